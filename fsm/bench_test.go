@@ -148,3 +148,31 @@ func BenchmarkLimitedRun(b *testing.B) {
 		})
 	}
 }
+
+// BenchmarkTwoLimits measures a run of a workflow that has a limit for all runs and another for each user, while the runs
+// of many users wait. The time must not grow with the number of users.
+func BenchmarkTwoLimits(b *testing.B) {
+	for _, users := range []int{10, 100, 1000} {
+		b.Run(fmt.Sprint("users=", users), func(b *testing.B) {
+			cluster := newTestCluster(b)
+			cluster.skipsInvariantChecks = true
+			cluster.registerWorkflowWithLimits(limitedWorkflow{
+				name: "w", scheduleTimeout: 1000 * time.Hour, taskLimits: [][]*limpetv1.Concurrency{nil},
+				limits: []*limpetv1.Concurrency{concurrencyLimit(definition.GroupRoundRobin, 1, "'all'"), concurrencyLimit(definition.GroupRoundRobin, 1, "input.user")},
+			})
+			cluster.registerNamedWorker("one", 10, nil, "w:t0")
+			cluster.attach("one", "node-1")
+			for n := range users {
+				cluster.triggerForUser(fmt.Sprint("run ", n), fmt.Sprint("user-", n))
+			}
+			for n := 0; b.Loop(); n++ {
+				cluster.entries = nil
+				cluster.triggerForUser(fmt.Sprint("run ", users+n), fmt.Sprint("user-", n%users))
+				cluster.apply(reportCommand("completed", cluster.id(fmt.Sprint("run ", n)), 0, ""))
+			}
+			if n := cluster.m.Peek().Counts().LiveRuns; n != users {
+				b.Fatalf("got %d unfinished runs, want %d", n, users)
+			}
+		})
+	}
+}

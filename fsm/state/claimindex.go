@@ -125,15 +125,29 @@ func (v View) NextToAdmit(key string) *admission.Claim {
 			continue // usually, no claim waits
 		}
 		for c := range v.queueHeads(key, as) {
-			if v.hasRoomAtKey(c, c.NextKeys()[c.FullKey]) {
+			k := c.NextKeys()[c.FullKey]
+			if v.hasRoomAtKey(c, k) {
 				return c
 			}
-			if looked++; looked >= maxQueuesChecked {
+			if looked++; looked >= maxQueuesChecked || v.isSmallestRequest(k) {
 				break
 			}
 		}
 	}
 	return nil
+}
+
+// isSmallestRequest reports whether a limit that has no room for k has none for the first runs of other queues either.
+// All runs need one place at a concurrency limit, and at least one unit of a rate limit.
+func (v View) isSmallestRequest(k admission.Key) bool {
+	if k.Units != 1 {
+		return k.Units == 0
+	}
+	// Without a stored limit, each request has its own size of the limit. Below level 6, the queues that are skipped
+	// here would count towards maxQueuesChecked.
+	tenant, key, _ := admission.SplitRateKey(k.Key)
+	_, stored := v.RateLimit(TenantID(tenant), key)
+	return stored && v.HasLevel(6)
 }
 
 // queueHeads iterates over the first claims of all queues in which runs wait for a key of a limit, in the order in
