@@ -274,6 +274,8 @@ func damages() []damage {
 		{"parked", "parked"},
 		{"affectedByLoss", "affected by losses"},
 		{"waiting", "waiting"},
+		{"servedHeads", "served classes"},
+		{"unservedClasses", "classes without a worker"},
 		{"slotBorrowers", "borrowers"},
 		{"eventConditions", "event conditions"},
 		{"timers", "timers"},

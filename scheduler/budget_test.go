@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -142,11 +143,14 @@ func TestHighestPriorityFirstAmongManyClasses(t *testing.T) {
 // it spends half of them on the classes with the highest priority. The other half goes to the classes after the last
 // one of the previous call.
 func TestClassesExaminedByPass(t *testing.T) {
-	const each = 50 // number of steps for a class without workers
+	const each = 50 // number of steps for a class without free workers; the first class needs one more for the worker
 	w := newTestMachine(t)
 	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+	w.addWorker(1, nil, "w:a")
+	w.trigger("w")
+	w.assignAll()
 	for i := range 10 {
-		w.trigger("w", func(s *limpetv1.RunSpec) { s.Labels = []*limpetv1.LabelWish{newWish("k", fmt.Sprint(i), 0, true)} })
+		w.trigger("w", func(s *limpetv1.RunSpec) { s.Labels = []*limpetv1.LabelWish{newWish("k", fmt.Sprint(i), 0, false)} })
 	}
 	draft := w.machine.Draft(w.machine.Stamp())
 	all, _, _ := scheduler.Heads(draft, state.QueueHead{}, 1e9)
@@ -159,9 +163,9 @@ func TestClassesExaminedByPass(t *testing.T) {
 	}{
 		{-1, 4 * each, "0123"},
 		{-1, 4*each - 1, "0123"},
-		{-1, 4*each + 1, "01234"},
+		{-1, 4*each + 2, "01234"},
 		{-1, 10 * each, "0123456789"},
-		{-1, 10*each + 1, "0123456789 end"},
+		{-1, 10*each + 2, "0123456789 end"},
 		{3, 4 * each, "0145"},
 		{5, 4 * each, "0167"},
 		{7, 4 * each, "0189"},
@@ -205,5 +209,43 @@ func TestPassLimitsAssignments(t *testing.T) {
 		if next := scheduler.DecideWithin(draft, state.Cursor{}, 1000); draft.Len() < 5 || draft.Len() > 20 || next == (state.Cursor{}) {
 			t.Errorf("%s: assigned %d of 100 runs in 1000 steps, want about one in 50 to 100 steps; next pass starts at %+v", sticky, draft.Len(), next)
 		}
+	}
+}
+
+// The scheduler doesn't look at task runs whose action or labels no connected worker has. It must find them again when
+// such a worker appears, however many other workers there are.
+func TestTaskRunsWaitWithoutCostForTheirWorker(t *testing.T) {
+	for _, others := range []int{0, 1, 31, 32, 40} {
+		t.Run(fmt.Sprint(others, " other workers"), func(t *testing.T) {
+			w := newTestMachine(t)
+			expect := func(when string, hasWork bool, assignments int) {
+				t.Helper()
+				v := w.machine.View()
+				if got := len(w.decide()); v.HasWork() != hasWork || got != assignments {
+					t.Errorf("%s: got work %t and %d assignments, want %t and %d", when, v.HasWork(), got, hasWork, assignments)
+				}
+				if problems := v.Check(); len(problems) > 0 {
+					t.Errorf("%s: %v", when, problems)
+				}
+			}
+			w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a", ScheduleTimeout: int64(24 * time.Hour)})
+			w.trigger("w", func(s *limpetv1.RunSpec) { s.Labels = []*limpetv1.LabelWish{newWish("k", "wanted", 0, true)} })
+			for i := range others {
+				w.addWorker(1, []*limpetv1.Label{newLabel("k", fmt.Sprint(i))}, "w:a")
+			}
+			expect("without the worker", others > 32, 0) // the state compares labels with up to 32 groups of workers
+
+			id := w.addWorker(1, []*limpetv1.Label{newLabel("k", "wanted")}, "w:a")
+			expect("with the worker", true, 1)
+
+			worker, _ := w.machine.View().Worker(state.WorkerID(id))
+			w.apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
+				WorkerId: id, Epoch: worker.Lease.Epoch, Session: string(worker.Lease.Session), Reason: "test",
+			}}})
+			expect("after its loss", others+1 > 32, 0)
+
+			w.machine.Draft(state.Stamp{Instant: w.machine.Stamp().Instant.Add(2 * time.Hour)})
+			expect("after the lost worker was deleted", others > 32, 0)
+		})
 	}
 }

@@ -147,7 +147,7 @@ func (d *decider) selectClasses(from state.QueueHead) (q classQueue, last state.
 		if d.remainingSteps <= 0 && (first || from.Before(last)) { // stop only after this call has got further than the previous one
 			return q, last, false
 		}
-		h, ok := d.view.NextClass(last)
+		h, ok := d.view.NextServedClass(last)
 		if !ok {
 			return q, state.QueueHead{}, true
 		}

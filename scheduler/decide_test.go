@@ -300,6 +300,35 @@ func BenchmarkDecide(b *testing.B) {
 	}
 }
 
+// BenchmarkAbsentWorkers measures the assignment of one task run, while the runs of other workflows, or runs with other
+// labels, wait for workers that are not connected. The time must not grow with their number.
+func BenchmarkAbsentWorkers(b *testing.B) {
+	for _, missing := range []string{"action", "label"} {
+		for _, waiting := range []int{0, 20, 200, 2000} {
+			b.Run(fmt.Sprintf("missing=%s/waiting=%d", missing, waiting), func(b *testing.B) {
+				w := newTestMachine(b)
+				w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+				w.addWorker(4, nil, "w:a")
+				for i := range waiting {
+					if name := fmt.Sprint("other-", i); missing == "action" {
+						w.registerWorkflow(name, limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+						w.trigger(name)
+					} else {
+						w.trigger("w", func(s *limpetv1.RunSpec) { s.Labels = []*limpetv1.LabelWish{newWish("k", name, 0, true)} })
+					}
+				}
+				w.trigger("w")
+				v := w.machine.View()
+				for b.Loop() {
+					if n := len(scheduler.Plan(v)); n != 1 {
+						b.Fatalf("got %d assignments, want 1", n)
+					}
+				}
+			})
+		}
+	}
+}
+
 // BenchmarkManyWishes runs the scheduler with 1000 task runs that each require a different label, and 1000 disconnected
 // workers that have other labels. The scheduler must not compare each task run with each worker.
 func BenchmarkManyWishes(b *testing.B) {

@@ -14,6 +14,7 @@ import (
 func (v View) Check() []string {
 	c := &checker{v: v}
 	c.checkTaskRuns()
+	c.checkClasses()
 	c.checkTenants()
 	c.checkWorkflows()
 	c.checkWorkers()

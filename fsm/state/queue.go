@@ -66,33 +66,7 @@ func (s *State) enterQueue(t *TaskRun) {
 		}
 		s.changeParkedCount(k, 1)
 	} else {
-		s.addToClass(s.classQueueKeyOf(t))
-	}
-}
-
-func (v View) firstOfClass(class string) (classQueueKey, bool) {
-	k, ok := tablesOf(v).waiting.First(classQueueKey{class: class, queuePosition: queuePosition{priority: frontPriority}})
-	return k, ok && k.class == class
-}
-
-func (s *State) addToClass(k classQueueKey) {
-	head, ok := s.firstOfClass(k.class)
-	tablesOf(s.View).waiting.Set(k)
-	if ok && head.before(k.queuePosition) {
-		return
-	}
-	if ok {
-		tablesOf(s.View).heads.Delete(head)
-	}
-	tablesOf(s.View).heads.Set(k)
-}
-
-func (s *State) removeFromClass(k classQueueKey) {
-	tablesOf(s.View).waiting.Delete(k)
-	if _, was := tablesOf(s.View).heads.Delete(k); was {
-		if next, ok := s.firstOfClass(k.class); ok {
-			tablesOf(s.View).heads.Set(next)
-		}
+		s.addToClass(t)
 	}
 }
 
@@ -121,7 +95,7 @@ func (s *State) leaveQueue(t *TaskRun) {
 			s.changeParkedCount(k, -1)
 		}
 	} else {
-		s.removeFromClass(s.classQueueKeyOf(t))
+		s.removeFromClass(t)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"iter"
 	"strings"
+
+	"github.com/limpet-dev/limpet/fsm/table"
 )
 
 // This file contains the methods with which the scheduler finds queued task runs and free workers.
@@ -43,12 +45,12 @@ func (c Cursor) AfterChange() Cursor {
 	return c
 }
 
-// HasWork reports whether the scheduler may be able to assign a queued task run. This is the case if any unpinned task
-// run is queued, or if [View.NextWorkerToVisit] returns a worker.
+// HasWork reports whether the scheduler may be able to assign a queued task run. This is the case if
+// [View.NextServedClass] returns a class, or [View.NextWorkerToVisit] a worker.
 //
 //go:noinline
 func (v View) HasWork() bool {
-	return tablesOf(v).waiting.Len() > 0 || tablesOf(v).workersToVisit.Len() > 0
+	return tablesOf(v).servedHeads.Len() > 0 || tablesOf(v).workersToVisit.Len() > 0
 }
 
 // NextWorkerToVisit returns the next worker that the scheduler should visit, because it may be able to assign task runs
@@ -103,7 +105,7 @@ type QueueHead struct {
 	Task     TaskRunID
 }
 
-// Before reports whether h is served before o. A higher priority comes first, then an older run.
+// Before reports whether h comes before o. A higher priority comes first, then an older run.
 func (h QueueHead) Before(o QueueHead) bool {
 	return cmp.Or(cmp.Compare(o.Priority, h.Priority), cmp.Compare(h.Seq, o.Seq), strings.Compare(h.Class, o.Class)) < 0
 }
@@ -115,14 +117,24 @@ func (v View) Class(class string) (QueueHead, bool) {
 	return newQueueHead(k), ok
 }
 
-// NextClass returns the first task run of the class that is served after the given one. For the zero QueueHead, it
-// returns the first task run of the class that is served first.
-func (v View) NextClass(after QueueHead) (found QueueHead, ok bool) {
+// NextClass returns the first task run of the class that follows the given one in the scheduler's order. For the
+// zero QueueHead, it returns the first task run of the first class.
+func (v View) NextClass(after QueueHead) (QueueHead, bool) {
+	return nextHead(&tablesOf(v).heads, after)
+}
+
+// NextServedClass is like [View.NextClass], but skips classes whose action or required labels no connected and active
+// worker has.
+func (v View) NextServedClass(after QueueHead) (QueueHead, bool) {
+	return nextHead(&tablesOf(v).servedHeads, after)
+}
+
+func nextHead(heads *table.Index[classQueueKey], after QueueHead) (found QueueHead, ok bool) {
 	from := classQueueKey{class: after.Class, queuePosition: queuePosition{priority: -after.Priority, seq: after.Seq}}
 	if after == (QueueHead{}) {
 		from.priority = frontPriority
 	}
-	tablesOf(v).heads.Ascend(from, func(k classQueueKey) bool {
+	heads.Ascend(from, func(k classQueueKey) bool {
 		found = newQueueHead(k)
 		ok = after.Before(found) || after == (QueueHead{})
 		return !ok

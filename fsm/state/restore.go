@@ -141,6 +141,11 @@ func (s *State) rebuild() {
 		}
 		return true
 	})
+	tablesOf(s.View).workers.Scan(func(_ WorkerID, w *Worker) bool { // before the task runs, so that each class is checked once
+		w.profile = profileOf(w)
+		s.joinProfile(w)
+		return true
+	})
 	tablesOf(s.View).tasks.Scan(func(_ TaskRunID, t *TaskRun) bool {
 		tablesOf(s.View).payloadBytes += t.taskPayloadBytes()
 		if s.hasLiveRun(t) {
@@ -151,10 +156,8 @@ func (s *State) rebuild() {
 	})
 	s.rebuildDurable()
 	tablesOf(s.View).workers.Scan(func(_ WorkerID, w *Worker) bool {
-		w.profile = profileOf(w)
 		tablesOf(s.View).workerBytes += w.Cost()
 		s.addWorkerToTenant(w)
-		s.joinProfile(w)
 		s.indexWorker(w)
 		s.setWorkerOfIdentity(w)
 		return true

@@ -63,7 +63,9 @@ type tables struct {
 	heldTasks            table.Index[heldTaskKey]
 	pinnedRuns           table.Index[pinKey]
 	waiting              table.Index[classQueueKey]
-	heads                table.Index[classQueueKey] // first of the task runs with the same requirements, for each class of such task runs
+	heads                table.Index[classQueueKey]  // first of the task runs with the same requirements, for each class of such task runs
+	servedHeads          table.Index[classQueueKey]  // the heads of the classes that a connected worker may be able to run
+	unservedClasses      table.Index[actionClassKey] // all other classes
 	parked               table.Index[parkedTaskKey]
 	affectedByLoss       table.Index[parkedTaskKey] // task runs of HARD runs that fail or lose their pin if the pinned worker is lost
 	parkedCounts         table.Map[WorkerID, parkedTaskCounts]

@@ -89,6 +89,8 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[pinKey] { return &t.pinnedRuns }, lessPin),
 	setTableInfo(func(t *tables) *table.Index[classQueueKey] { return &t.waiting }, lessInClass),
 	setTableInfo(func(t *tables) *table.Index[classQueueKey] { return &t.heads }, lessClassHead),
+	setTableInfo(func(t *tables) *table.Index[classQueueKey] { return &t.servedHeads }, lessClassHead),
+	setTableInfo(func(t *tables) *table.Index[actionClassKey] { return &t.unservedClasses }, lessActionClass),
 	setTableInfo(func(t *tables) *table.Index[parkedTaskKey] { return &t.parked }, lessParkedTask),
 	setTableInfo(func(t *tables) *table.Index[parkedTaskKey] { return &t.affectedByLoss }, lessParkedTask),
 	setTableInfo(func(t *tables) *table.Index[profileActionKey] { return &t.profilesByAction }, lessProfileAction),

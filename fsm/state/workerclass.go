@@ -81,7 +81,11 @@ func (s *State) joinProfile(w *Worker) {
 			tablesOf(s.View).profilesByAction.Set(profileActionKey{w.Tenant, a, w.profile})
 		}
 	}
-	tablesOf(s.View).profiles.Set(w.profile, p.withWorker(w, 1))
+	joined := p.withWorker(w, 1)
+	tablesOf(s.View).profiles.Set(w.profile, joined)
+	if !ok || p.Serving == 0 && joined.Serving > 0 {
+		s.markServedClasses(joined)
+	}
 }
 
 func (s *State) leaveProfile(w *Worker) {
@@ -90,11 +94,16 @@ func (s *State) leaveProfile(w *Worker) {
 		return
 	}
 	if p.count > 1 {
-		tablesOf(s.View).profiles.Set(w.profile, p.withWorker(w, -1))
+		left := p.withWorker(w, -1)
+		tablesOf(s.View).profiles.Set(w.profile, left)
+		if p.Serving > 0 && left.Serving == 0 {
+			s.markUnservedClasses(left)
+		}
 		return
 	}
 	tablesOf(s.View).profiles.Delete(w.profile)
 	for _, a := range w.Actions {
 		tablesOf(s.View).profilesByAction.Delete(profileActionKey{w.Tenant, a, w.profile})
 	}
+	s.markUnservedClasses(p)
 }

@@ -1,0 +1,180 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
+
+// This file contains the queues of task runs without a pin. Task runs with the same requirements for a worker form a
+// class, and each class has a queue. A class is served if a connected worker may be able to run its task runs. The
+// scheduler visits only served classes, so runs that wait for an absent worker don't slow down other runs.
+
+// maxComparedProfiles limits how many groups of equal workers are compared with the labels that a class requires. If
+// more groups have registered an action, all its classes count as served. Without the limit, workers and runs with many
+// different labels could make a single command very slow.
+const maxComparedProfiles = 32
+
+// actionClassKey orders classes by the action of their task runs.
+type actionClassKey struct {
+	tenant        TenantID
+	action, class string
+}
+
+func lessActionClass(a, b actionClassKey) bool {
+	return cmp.Or(cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.action, b.action), cmp.Compare(a.class, b.class)) < 0
+}
+
+func (v View) actionClassKeyOf(t *TaskRun, class string) actionClassKey {
+	return actionClassKey{t.Tenant, v.Task(t).Action, class}
+}
+
+func (v View) firstOfClass(class string) (classQueueKey, bool) {
+	k, ok := tablesOf(v).waiting.First(classQueueKey{class: class, queuePosition: queuePosition{priority: frontPriority}})
+	return k, ok && k.class == class
+}
+
+func (s *State) addToClass(t *TaskRun) {
+	k := s.classQueueKeyOf(t)
+	head, exists := s.firstOfClass(k.class)
+	tablesOf(s.View).waiting.Set(k)
+	switch {
+	case exists && head.before(k.queuePosition):
+	case exists:
+		tablesOf(s.View).heads.Delete(head)
+		s.replaceHead(head, k)
+	case s.isServed(t):
+		tablesOf(s.View).heads.Set(k)
+		tablesOf(s.View).servedHeads.Set(k)
+	default:
+		tablesOf(s.View).heads.Set(k)
+		tablesOf(s.View).unservedClasses.Set(s.actionClassKeyOf(t, k.class))
+	}
+}
+
+func (s *State) removeFromClass(t *TaskRun) {
+	k := s.classQueueKeyOf(t)
+	tablesOf(s.View).waiting.Delete(k)
+	if _, wasHead := tablesOf(s.View).heads.Delete(k); !wasHead {
+		return
+	}
+	if next, ok := s.firstOfClass(k.class); ok {
+		s.replaceHead(k, next)
+	} else if _, served := tablesOf(s.View).servedHeads.Delete(k); !served {
+		tablesOf(s.View).unservedClasses.Delete(s.actionClassKeyOf(t, k.class))
+	}
+}
+
+// replaceHead makes next the first task run of its class. The caller has already deleted old from the index heads.
+func (s *State) replaceHead(old, next classQueueKey) {
+	tablesOf(s.View).heads.Set(next)
+	if _, served := tablesOf(s.View).servedHeads.Delete(old); served {
+		tablesOf(s.View).servedHeads.Set(next)
+	}
+}
+
+// isServed reports whether a connected and active worker may have the action and the labels that a task run requires.
+// It ignores slots, and labels that identify a single worker.
+func (v View) isServed(t *TaskRun) (served bool) {
+	wishes, compared := v.Wishes(t), 0
+	v.eachProfile(t.Tenant, v.Task(t).Action, func(p *Profile) bool {
+		compared++
+		served = compared > maxComparedProfiles || p.Serving > 0 && p.meets(wishes)
+		return !served
+	})
+	return served
+}
+
+// meets reports whether the workers of the profile have all required labels, apart from those that identify a worker.
+func (p *Profile) meets(wishes []LabelWish) bool {
+	for i := range wishes {
+		if w := &wishes[i]; w.Required && !strings.HasPrefix(w.Label.Key, IdentityPrefix) && !w.Holds(p.Labels) {
+			return false
+		}
+	}
+	return true
+}
+
+// hasManyProfiles reports whether all classes of an action count as served, because more than maxComparedProfiles
+// groups of equal workers have registered the action.
+func (v View) hasManyProfiles(t TenantID, action string) bool {
+	n := 0
+	v.eachProfile(t, action, func(*Profile) bool {
+		n++
+		return n <= maxComparedProfiles
+	})
+	return n > maxComparedProfiles
+}
+
+// markServedClasses is called when the profile p is new, or when its first worker has begun to accept tasks. It marks
+// the classes that are served from now on.
+func (s *State) markServedClasses(p *Profile) {
+	if tablesOf(s.View).unservedClasses.Len() == 0 {
+		return
+	}
+	for _, action := range p.Actions {
+		var found []actionClassKey
+		all := s.hasManyProfiles(p.Tenant, action)
+		if !all && p.Serving == 0 {
+			continue
+		}
+		tablesOf(s.View).unservedClasses.Ascend(actionClassKey{tenant: p.Tenant, action: action}, func(k actionClassKey) bool {
+			if k.tenant != p.Tenant || k.action != action {
+				return false
+			}
+			head, _ := s.firstOfClass(k.class)
+			if t, _ := s.TaskRun(head.task); all || p.meets(s.Wishes(t)) {
+				found = append(found, k)
+			}
+			return true
+		})
+		for _, k := range found {
+			head, _ := s.firstOfClass(k.class)
+			tablesOf(s.View).unservedClasses.Delete(k)
+			tablesOf(s.View).servedHeads.Set(head)
+		}
+	}
+}
+
+// markUnservedClasses is called when the profile p was deleted, or when its last worker has stopped accepting tasks. It
+// marks the classes that no other profile serves.
+func (s *State) markUnservedClasses(p *Profile) {
+	if tablesOf(s.View).servedHeads.Len() == 0 {
+		return
+	}
+	actions := slices.DeleteFunc(slices.Clone(p.Actions), func(a string) bool { return s.hasManyProfiles(p.Tenant, a) })
+	if len(actions) == 0 {
+		return
+	}
+	for _, head := range tablesOf(s.View).servedHeads.Items() {
+		t, _ := s.TaskRun(head.task)
+		if t.Tenant != p.Tenant {
+			continue
+		}
+		if _, affected := slices.BinarySearch(actions, s.Task(t).Action); affected && !s.isServed(t) {
+			tablesOf(s.View).servedHeads.Delete(head)
+			tablesOf(s.View).unservedClasses.Set(s.actionClassKeyOf(t, head.class))
+		}
+	}
+}
+
+// checkClasses checks the indexes of served and unserved classes.
+func (c *checker) checkClasses() {
+	s, served, unserved := c.v, 0, 0
+	tablesOf(s).heads.Scan(func(head classQueueKey) bool {
+		switch t, ok := s.TaskRun(head.task); {
+		case !ok: // checkTaskRuns reports this
+		case s.isServed(t):
+			served++
+			checkTaskIndexed(c, t, "servedHeads", tablesOf(s).servedHeads, head)
+		default:
+			unserved++
+			checkTaskIndexed(c, t, "unservedClasses", tablesOf(s).unservedClasses, s.actionClassKeyOf(t, head.class))
+		}
+		return true
+	})
+	if served != tablesOf(s).servedHeads.Len() || unserved != tablesOf(s).unservedClasses.Len() {
+		c.addProblem("indexes: served classes %d/%d, classes without a worker %d/%d (true/indexed)",
+			served, tablesOf(s).servedHeads.Len(), unserved, tablesOf(s).unservedClasses.Len())
+	}
+}
