@@ -56,7 +56,7 @@ export function Lab() {
         <Card title="Tasks assigned per second" note="dashed line: leader election">
           {series.length > 1 ? <Chart label="Tasks assigned per second" times={times} marks={elections(series)} series={[{ label: 'assigned', values: column(o, 'assigned') }]} /> : <Pending />}
         </Card>
-        <Card title="Time in queue (p99)" note="99% of tasks are faster">
+        <Card title="Time in queue (p99)" note="99% of tasks wait less than this">
           {series.length > 1 ? <Chart label="Time in queue (p99)" times={times} marks={elections(series)} series={[{ label: 'time in queue', values: column(o, 'assignP99Ms'), unit: 'ms' }]} /> : <Pending />}
         </Card>
       </div>

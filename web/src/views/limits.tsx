@@ -90,7 +90,7 @@ export function Limits() {
         {may('client') && <button type="button" onClick={() => put()}><Icon name="plus" /> New rate limit</button>}
       </Head>
       {(search || data?.rateLimits.length !== 0) && (
-        <div class="filters"><div class="row"><input type="search" placeholder="Part of the key" aria-label="Part of the key" value={search ?? ''} onChange={(e) => setQuery({ search: e.currentTarget.value.trim() })} /></div></div>
+        <div class="filters"><div class="row"><input type="search" placeholder="Search keys" aria-label="Search keys" value={search ?? ''} onChange={(e) => setQuery({ search: e.currentTarget.value.trim() })} /></div></div>
       )}
       {error && <Pending error={error} />}
       {!data ? !error && <Pending /> : data.rateLimits.length === 0 ? (

@@ -49,9 +49,9 @@ function Summary({ pins, more, s }: { pins: PinInfo[]; more: boolean; s: ReturnT
   return (
     <div class="figures">
       <Figure label="Pinned runs" value={`${count(pins.length)}${more ? '+' : ''}`} note={`${count(hard)} HARD, ${count(pins.length - hard)} SOFT`} />
-      <Figure label="Busiest worker" value={s.ratio ? `${s.ratio.toFixed(1)}×` : '–'} note={s.hottest ? `the average number of pins, on ${s.hottest.name}` : 'no active worker'} />
+      <Figure label="Busiest worker" value={s.ratio ? `${s.ratio.toFixed(1)}×` : '–'} note={s.hottest ? `pins on ${s.hottest.name}, relative to the average` : 'no active worker'} />
       <Figure label="Waiting for worker" value={count(s.waiting)} note="HARD runs, tied to their worker" />
-      <Figure label="Idle slots elsewhere" value={count(s.idle)} note={s.idle ? 'on workers that no HARD run waits for' : 'no HARD run waits for its worker'} />
+      <Figure label="Idle slots elsewhere" value={count(s.idle)} note={s.idle ? 'on workers without waiting HARD runs' : 'no HARD run waits for its worker'} />
     </div>
   );
 }

@@ -20,7 +20,7 @@ export function Settings() {
   return (
     <>
       <Head title="Settings" cli={tab === 'tokens' ? cli('token list') : cli('cluster status')} json={status.data} />
-      <div class="filters"><Tabs label="Part" tabs={tabs} value={tab} onPick={(t) => setQuery({ tab: t })} /></div>
+      <div class="filters"><Tabs label="Settings section" tabs={tabs} value={tab} onPick={(t) => setQuery({ tab: t })} /></div>
       {tab === 'members' && (status.data ? <Members c={status.data} /> : <Pending error={status.error} />)}
       {tab === 'tokens' && <Tokens />}
       {tab === 'about' && <About c={status.data} />}

@@ -119,7 +119,7 @@ const filterColumns: Column<FilterInfo>[] = [
 
 function dropFilter(f: FilterInfo): void {
   ask({
-    title: 'Delete event filter', act: 'Delete', danger: true, text: <>Events with the scope {f.scope} no longer start runs of {f.workflow} because of <code>{f.expression}</code>.</>,
+    title: 'Delete event filter', act: 'Delete', danger: true, text: <>This filter (scope {f.scope}, condition <code>{f.expression}</code>) will no longer start runs of {f.workflow}.</>,
     run: async () => { await call('DeleteFilter', { filter: f.id }); },
   });
 }
@@ -129,7 +129,7 @@ function newFilter(workflow = ''): void {
     title: 'New event filter', act: 'Create',
     fields: [
       { name: 'workflow', label: 'Workflow', value: workflow, required: true },
-      { name: 'scope', label: 'Scope', required: true, hint: 'The filter applies to events with this scope whose key triggers the workflow.' },
+      { name: 'scope', label: 'Scope', required: true, hint: 'Only events with this scope are checked. Their key must also trigger the workflow.' },
       { name: 'expression', label: 'Condition', value: 'true', required: true, hint: 'CEL expression over input, payload, event_key and additional_metadata, for example input.amount > 100' },
       { name: 'payload', label: 'Payload', value: '{}', lines: 3, hint: 'JSON object that the condition and the run can read' },
     ],

@@ -120,7 +120,7 @@ function Drained({ hard, soft }: { hard: number; soft: number }) {
 
 function DrainPanel({ d, at }: { d: Drain; at: number }) {
   return (
-    <Card title="Drain" note={d.drained ? 'finished' : d.etaSeconds >= 0 ? `finished in ${duration(d.etaSeconds * 1000)} at the latest` : ''}>
+    <Card title="Drain" note={d.drained ? 'finished' : d.etaSeconds >= 0 ? `finishes within ${duration(d.etaSeconds * 1000)}` : ''}>
       {d.drained ? <Drained hard={num(d.hardPins)} soft={num(d.softPins)} /> : (
         <>
           <p>Waiting for {plural(d.blockers.length, 'task or run', 'tasks and runs')}.{d.deadlineSeconds >= 0 && <> The worker leaves in <b><Left seconds={d.deadlineSeconds} at={at} /></b> at the latest.</>}</p>

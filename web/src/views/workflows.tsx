@@ -53,7 +53,7 @@ function pause(w: WorkflowInfo): void {
     text: 'No new tasks of the workflow start until it is unpaused. Running tasks continue.',
     fields: [
       { name: 'queueTtl', label: 'Cancel tasks that are queued for longer than', hint: 'For example 24h. Leave it empty to keep them.' },
-      { name: 'crons', label: 'Runs of crons', options: ['queue', 'drop'], value: 'queue' },
+      { name: 'crons', label: 'Cron runs while paused', options: ['queue', 'drop'], value: 'queue' },
       { name: 'scheduled', label: 'Other scheduled runs', options: ['queue', 'drop'], value: 'queue' },
     ],
     run: async (v) => { await call('PauseWorkflow', { workflow: w.name, ...v }); },
