@@ -679,7 +679,7 @@ func TestALimitMayBeComputed(t *testing.T) {
 	verifyReplay(t, b)
 }
 
-// If a new version computes the size of the limit, older runs have no computed size. MaxRuns applies to them.
+// If a new workflow version adds a MaxRunsExpression, runs that started earlier keep the fixed MaxRuns.
 func TestLimitWithNewMaxRunsExpression(t *testing.T) {
 	b := newTestCluster(t)
 	b.now = state.Instant(time.Second)

@@ -15,7 +15,7 @@ import (
 )
 
 // damage is one contradiction that a test adds to a state. [state.View.Check] must report it with a text that contains
-// wantProblem. If wantProblem starts with #, it is the name of a number that Check must report as wrong.
+// wantProblem. If wantProblem starts with #, the rest names a counter, which Check must report as "name a/b" with a != b.
 type damage struct {
 	name, wantProblem string
 	damageState       func(v state.View)

@@ -267,8 +267,8 @@ func pinReasons(v state.View, t *state.TaskRun, p *state.Pin) (out []cause.Reaso
 	return out
 }
 
-// pinnedWorkerModeReasons translates objections to a pinned worker into reasons why the run waits. The worker is
-// drained, paused or draining.
+// pinnedWorkerModeReasons maps the code for a drained, paused or draining worker to the reason why a run that is
+// pinned to this worker waits.
 var pinnedWorkerModeReasons = map[cause.Code]cause.Code{ //nolint:gochecknoglobals // a table that is never changed
 	cause.WorkerDrained: cause.PinWorkerDrained, cause.WorkerPaused: cause.PinWorkerPaused, cause.WorkerDraining: cause.PinWorkerDraining,
 }

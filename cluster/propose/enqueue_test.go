@@ -22,7 +22,7 @@ func saturate(p *Proposer) {
 	a := p.admission
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.load.mode, a.load.delayedShare, a.load.reliefTime = modeSaturated, 1e9, -time.Hour
+	a.load.mode, a.load.delayedShare, a.load.timeWithoutOverload = modeSaturated, 1e9, -time.Hour
 	a.decision.saturated, a.decision.budget = true, -1e9
 }
 

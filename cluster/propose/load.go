@@ -21,7 +21,7 @@ const (
 	overloadedDelayedShare     = 0.12                        // the leader is overloaded if reports are slow and at least this share of the workers' task runs waits for it
 	relievedDelayedShare       = 0.04                        // the leader no longer delays workers if less than this share of their task runs waits for it
 	relievedDelayedShareIfSlow = 0.01                        // replaces relievedDelayedShare while reports are slow
-	minReliefTime              = 3 * throttle.SaturationTime // a saturation ends after this time without refused runs or without delayed workers
+	minTimeWithoutOverload     = 3 * throttle.SaturationTime // a saturation ends after this time without refused runs or without delayed workers
 	baselineSamples            = 32                          // if more task runs wait for a slot than usual, their number counts as usual after about this number of samples
 	maxFutileSamples           = 8                           // after this number of successive samples in which refusing runs was futile, the current number of waiting task runs counts as usual
 	minDrainShare              = 0.125                       // refusing runs is futile if the number of waiting task runs falls by less than this for each run that ends
@@ -48,11 +48,11 @@ type loadState struct {
 	baseline       float64       // number of task runs that usually wait for a slot
 
 	// The following fields are only used while the leader is saturated.
-	requestRatio  float64       // requested runs per accepted run, averaged
-	reliefTime    time.Duration // how long no run was refused, or the leader did not delay workers
-	refusedRuns   bool          // whether runs were refused in the latest sample
-	backlog       int           // number of task runs that waited for a slot at the end of the latest sample
-	futileSamples int           // successive samples in which refusing runs did not shorten the backlog
+	requestRatio        float64       // requested runs per accepted run, averaged
+	timeWithoutOverload time.Duration // how long no run was refused, or the leader did not delay workers
+	refusedRuns         bool          // whether runs were refused in the latest sample
+	backlog             int           // number of task runs that waited for a slot at the end of the latest sample
+	futileSamples       int           // successive samples in which refusing runs did not shorten the backlog
 }
 
 // loadSample contains measurements of the leader's load during about a quarter of a second.
@@ -100,7 +100,7 @@ func evaluateSample(s loadState, l loadSample) (loadState, decision) {
 		budget = min(budget+minBudgetRate*l.duration.Seconds(), s.maxBudget())
 		updateAverage(&s.requestRatio, float64(l.requestedRuns)/float64(max(1, l.requestedRuns-l.refusedRuns)))
 		s.updateBaseline(&l)
-		if s.updateReliefTime(&l, slow); s.reliefTime >= minReliefTime {
+		if s.updateTimeWithoutOverload(&l, slow); s.timeWithoutOverload >= minTimeWithoutOverload {
 			s.mode = modeNormal
 		}
 	case !overloaded:
@@ -109,7 +109,7 @@ func evaluateSample(s loadState, l loadSample) (loadState, decision) {
 	case s.mode == modeNormal:
 		s.mode = modeSuspected
 	default:
-		s.mode, s.requestRatio, s.reliefTime, s.refusedRuns, s.backlog, s.futileSamples = modeSaturated, 1, 0, true, l.queuedTasks, 0
+		s.mode, s.requestRatio, s.timeWithoutOverload, s.refusedRuns, s.backlog, s.futileSamples = modeSaturated, 1, 0, true, l.queuedTasks, 0
 		budget = max(0, s.maxBudget()-(float64(l.queuedTasks)-s.baseline))
 	}
 	return s, s.decide(budget)
@@ -181,14 +181,14 @@ func (s *loadState) updateBaseline(l *loadSample) {
 	s.refusedRuns, s.backlog = l.refusedRuns > 0, l.queuedTasks
 }
 
-// updateReliefTime updates the field reliefTime: how long the leader has refused no run, or has not delayed workers.
+// updateTimeWithoutOverload counts how long the leader has refused no run, or has not delayed workers.
 // Fast reports alone are no proof, because refusing runs makes reports fast. While no entry gets into the log, the load
 // is unknown, so refusals continue.
-func (s *loadState) updateReliefTime(l *loadSample, slow bool) {
+func (s *loadState) updateTimeWithoutOverload(l *loadSample, slow bool) {
 	stalled := l.entries == 0 && l.inFlight > 0
 	if l.refusedRuns > 0 && (stalled || s.delayedShare >= relievedDelayedShare || slow && s.delayedShare >= relievedDelayedShareIfSlow || l.oldestWait >= lateEntryWait) {
-		s.reliefTime = 0
+		s.timeWithoutOverload = 0
 		return
 	}
-	s.reliefTime += min(l.duration, maxSampleInterval)
+	s.timeWithoutOverload += min(l.duration, maxSampleInterval)
 }

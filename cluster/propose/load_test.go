@@ -31,24 +31,26 @@ func TestSampleChangesTheMode(t *testing.T) {
 		"overloaded once more": {modeSuspected, modeSaturated, nil},
 		"overloaded only once": {modeSuspected, modeNormal, func(_ *loadState, l *loadSample) { l.queuedTasks = 0 }},
 
-		"no task run waits":                      {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.queuedTasks = 0 }},
-		"delayed share below 0.12":               {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.totalReportTime -= 10 * ms }},
-		"delayed share average below 0.12":       {modeNormal, modeNormal, func(s *loadState, _ *loadSample) { s.delayedShare = 0.11 }},
-		"reports of 20 ms":                       {modeNormal, modeSuspected, func(_ *loadState, l *loadSample) { l.reports = 600 }},
-		"reports of less than 20 ms":             {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.reports = 601 }},
-		"reports take 3 times the fastest":       {modeNormal, modeSuspected, func(s *loadState, _ *loadSample) { s.fastestReport = 40 * ms }},
-		"reports take less":                      {modeNormal, modeNormal, func(s *loadState, _ *loadSample) { s.fastestReport = 41 * ms }},
-		"fastest report unknown, 30 ms":          {modeNormal, modeSuspected, func(s *loadState, l *loadSample) { s.fastestReport, l.reports = 0, 400 }},
-		"fastest report unknown, < 30 ms":        {modeNormal, modeNormal, func(s *loadState, l *loadSample) { s.fastestReport, l.reports = 0, 401 }},
-		"the disk takes 100 of 120 ms":           {modeNormal, modeSuspected, func(_ *loadState, l *loadSample) { l.meanWriteTime = 50 * ms }},
-		"the disk takes 102 of 120 ms":           {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.meanWriteTime = 51 * ms }},
-		"no report, and entries wait":            {modeNormal, modeSuspected, func(_ *loadState, l *loadSample) { l.reports, l.totalReportTime, l.oldestWait = 0, 0, 250*ms }},
-		"no report, and entries wait less":       {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.reports, l.totalReportTime, l.oldestWait = 0, 0, 249*ms }},
-		"entries wait, but no task run does":     {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.queuedTasks, l.oldestWait = 0, time.Second }},
-		"overloaded, and runs are refused":       {modeSaturated, modeSaturated, func(_ *loadState, l *loadSample) { l.refusedRuns = 1 }},
-		"overloaded, and no run is refused":      {modeSaturated, modeNormal, nil},
-		"no run is refused, but only briefly":    {modeSaturated, modeSaturated, func(s *loadState, _ *loadSample) { s.reliefTime -= ms }},
-		"a long sample counts as a second":       {modeSaturated, modeSaturated, func(s *loadState, l *loadSample) { s.reliefTime, l.duration = s.reliefTime-ms, time.Minute }},
+		"no task run waits":                   {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.queuedTasks = 0 }},
+		"delayed share below 0.12":            {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.totalReportTime -= 10 * ms }},
+		"delayed share average below 0.12":    {modeNormal, modeNormal, func(s *loadState, _ *loadSample) { s.delayedShare = 0.11 }},
+		"reports of 20 ms":                    {modeNormal, modeSuspected, func(_ *loadState, l *loadSample) { l.reports = 600 }},
+		"reports of less than 20 ms":          {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.reports = 601 }},
+		"reports take 3 times the fastest":    {modeNormal, modeSuspected, func(s *loadState, _ *loadSample) { s.fastestReport = 40 * ms }},
+		"reports take less":                   {modeNormal, modeNormal, func(s *loadState, _ *loadSample) { s.fastestReport = 41 * ms }},
+		"fastest report unknown, 30 ms":       {modeNormal, modeSuspected, func(s *loadState, l *loadSample) { s.fastestReport, l.reports = 0, 400 }},
+		"fastest report unknown, < 30 ms":     {modeNormal, modeNormal, func(s *loadState, l *loadSample) { s.fastestReport, l.reports = 0, 401 }},
+		"the disk takes 100 of 120 ms":        {modeNormal, modeSuspected, func(_ *loadState, l *loadSample) { l.meanWriteTime = 50 * ms }},
+		"the disk takes 102 of 120 ms":        {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.meanWriteTime = 51 * ms }},
+		"no report, and entries wait":         {modeNormal, modeSuspected, func(_ *loadState, l *loadSample) { l.reports, l.totalReportTime, l.oldestWait = 0, 0, 250*ms }},
+		"no report, and entries wait less":    {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.reports, l.totalReportTime, l.oldestWait = 0, 0, 249*ms }},
+		"entries wait, but no task run does":  {modeNormal, modeNormal, func(_ *loadState, l *loadSample) { l.queuedTasks, l.oldestWait = 0, time.Second }},
+		"overloaded, and runs are refused":    {modeSaturated, modeSaturated, func(_ *loadState, l *loadSample) { l.refusedRuns = 1 }},
+		"overloaded, and no run is refused":   {modeSaturated, modeNormal, nil},
+		"no run is refused, but only briefly": {modeSaturated, modeSaturated, func(s *loadState, _ *loadSample) { s.timeWithoutOverload -= ms }},
+		"a long sample counts as a second": {modeSaturated, modeSaturated, func(s *loadState, l *loadSample) {
+			s.timeWithoutOverload, l.duration = s.timeWithoutOverload-ms, time.Minute
+		}},
 		"delayed share 0.04, fast reports":       {modeSaturated, modeSaturated, changeToRefusing(0.04, 4*time.Second, 1000, nil)},
 		"delayed share below 0.04, fast reports": {modeSaturated, modeNormal, changeToRefusing(0.04, 3990*ms, 1000, nil)},
 		"delayed share 0.01, slow reports":       {modeSaturated, modeSaturated, changeToRefusing(0.01, time.Second, 50, nil)},
@@ -61,7 +63,7 @@ func TestSampleChangesTheMode(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, l := overloadedLoad(c.from), overloadedSample()
-			s.reliefTime = minReliefTime - time.Second
+			s.timeWithoutOverload = minTimeWithoutOverload - time.Second
 			if c.but != nil {
 				c.but(&s, &l)
 			}
@@ -69,8 +71,8 @@ func TestSampleChangesTheMode(t *testing.T) {
 			if got.mode != c.want || d.saturated != (c.want == modeSaturated) {
 				t.Errorf("mode %d: got mode %d, want %d; saturated: %v", c.from, got.mode, c.want, d.saturated)
 			}
-			if c.from == modeSaturated && c.want == modeSaturated && l.refusedRuns > 0 && got.reliefTime != 0 {
-				t.Errorf("got %v of relief, want 0", got.reliefTime)
+			if c.from == modeSaturated && c.want == modeSaturated && l.refusedRuns > 0 && got.timeWithoutOverload != 0 {
+				t.Errorf("got %v without overload, want 0", got.timeWithoutOverload)
 			}
 		})
 	}

@@ -78,7 +78,7 @@ executed. It is 0 if the program ended because the agent received SIGTERM or SIG
 	f.DurationVar(&cfg.DrainTimeout, "drain-timeout", agent.DefaultDrainTimeout, "maximum time to wait for running tasks when the agent stops")
 	f.DurationVar(&cfg.StopTimeout, "stop-timeout", agent.DefaultStopTimeout, "time for the program to exit after SIGTERM, before it is killed")
 	f.StringVar(&cfg.Listen, "listen", agent.DefaultListen, "address on which the agent listens for the program")
-	f.StringVar(&cfg.GossipBind, "gossip", "", "address for gossip (default: the one that reaches the nodes, any port)")
+	f.StringVar(&cfg.GossipBind, "gossip", "", "listen address for gossip (default: the local IP address used to reach the nodes, with a free port)")
 	f.StringVar(&cfg.GossipAdvertise, "advertise-gossip", "", "address at which other machines reach --gossip")
 	f.BoolVar(&cfg.NoGossip, "no-gossip", false, "disable gossip")
 	f.StringVar(&level, "log-level", "info", "minimum level of log messages: debug, info, warn or error")

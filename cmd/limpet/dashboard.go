@@ -47,7 +47,7 @@ func (s *settings) oidcConfig() (*dashboard.OIDC, error) {
 	case s.ServerURL == "":
 		return nil, s.invalidSetting("server-url", "", "must be the URL at which browsers reach the nodes, because the identity provider redirects them to /ui/oidc/callback there")
 	case len(s.OIDCRoles) == 0:
-		return nil, s.invalidSetting("oidc-roles", "", "must assign roles to groups, for example ops=operate; *=read gives all users of the provider read access")
+		return nil, s.invalidSetting("oidc-roles", "", "must assign roles to groups, for example ops=operate (use *=read to give all users read access)")
 	}
 	for _, pair := range s.OIDCRoles {
 		group, role, _ := strings.Cut(pair, "=")

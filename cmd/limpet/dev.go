@@ -47,7 +47,7 @@ func newDev(io stdio) *cobra.Command {
 	cmd.Flags().BoolVar(&d.openDashboard, "open", false, "open the dashboard in a browser")
 	cmd.Flags().BoolVar(&d.demo, "demo", false, "also start four workers, and runs that fail if a worker loses their state")
 	cmd.Flags().BoolVar(&d.checkRuns, "check", false, "with --demo, kill the leader and a worker, check the runs, and exit")
-	cmd.Flags().IntVar(&d.demoOptions.Runs, "demo-runs", d.demoOptions.Runs, "number of concurrent HARD runs in the demo, and of SOFT runs")
+	cmd.Flags().IntVar(&d.demoOptions.Runs, "demo-runs", d.demoOptions.Runs, "number of concurrent demo runs for each strategy (HARD and SOFT)")
 	cmd.Flags().DurationVar(&d.demoOptions.Step, "demo-step", d.demoOptions.Step, "duration of each of the twelve steps of a demo run")
 	cmd.AddCommand(newDemoWorker(), &cobra.Command{
 		Use: "start-node N", Short: "Restart node N of a running development cluster; the first node is 1", Args: cobra.ExactArgs(1),

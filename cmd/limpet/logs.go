@@ -35,7 +35,7 @@ func newLogs(c *client) *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "print new lines as they are logged")
-	cmd.Flags().Int32Var(&req.Limit, "limit", 1000, "maximum number of existing lines to print, newest first")
+	cmd.Flags().Int32Var(&req.Limit, "limit", 1000, "print only this many of the latest existing lines")
 	return cmd
 }
 
@@ -145,7 +145,7 @@ func newEvents(c *client) *cobra.Command {
 	var follow bool
 	cmd := &cobra.Command{
 		Use: "events", Short: "List events of the cluster: elections, nodes, leases, pins and operator actions",
-		Long: "List events of the cluster: elections, nodes, leases, pins and operator actions. Each node keeps its own list,\nand the command shows that of the node that answers.", Args: cobra.NoArgs,
+		Long: "List events of the cluster: elections, nodes, leases, pins and operator actions. Each node keeps its own list,\nand the command shows the list of the node that answers.", Args: cobra.NoArgs,
 		Annotations: map[string]string{"types": "--type"},
 		Example:     "  limpet events --type lease,pin --follow",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -157,7 +157,7 @@ func newEvents(c *client) *cobra.Command {
 	}
 	cmd.Flags().StringSliceVar(&req.Types, "type", nil, "list only these types, separated by commas: election, node, lease, pin, act, or push for events that clients sent")
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "print new events as they happen, until Ctrl-C")
-	cmd.Flags().Int32Var(&req.Limit, "limit", 100, "maximum number of existing events to print, newest first")
+	cmd.Flags().Int32Var(&req.Limit, "limit", 100, "print only this many of the latest existing events")
 	return cmd
 }
 

@@ -114,8 +114,8 @@ func (r *replayer) recordDeliveryTimeout(old *state.TaskRun) {
 	r.recordExpiry(old, check.CauseDelivery, r.output.Since(r.times.assignmentTimes[old.ID]), deliveryTimeout-clockSlack)
 }
 
-// recordStream records that a worker has opened or lost its stream to a node.
-func (r *replayer) recordStream(w *state.Worker) {
+// recordAttachOrDetach records that a worker has opened or lost its stream to a node.
+func (r *replayer) recordAttachOrDetach(w *state.Worker) {
 	session := w.Lease.Session
 	if w.Lease.State != state.LeaseLive {
 		session = "" // the state keeps the id of the ended stream for display

@@ -101,7 +101,7 @@ func (r *replayer) recordLease(v state.View, id state.WorkerID) {
 	if !ok {
 		return
 	}
-	r.recordStream(w)
+	r.recordAttachOrDetach(w)
 	now := fmt.Sprint(w.Lease.Epoch, w.Lease.State, w.Mode)
 	if r.leases[id] == now {
 		return

@@ -38,15 +38,15 @@ type Act struct {
 // Members returns all nodes, and then all workers of the demo.
 func (d *Cluster) Members() []Member {
 	var out []Member
-	for _, p := range d.allMembers() {
+	for _, p := range d.allProcesses() {
 		pid := d.pid(p)
 		out = append(out, Member{Name: p.name, Worker: p.worker, PID: pid, Frozen: pid != 0 && isStopped(pid)})
 	}
 	return out
 }
 
-func (d *Cluster) allMembers() []member {
-	var out []member
+func (d *Cluster) allProcesses() []processSpec {
+	var out []processSpec
 	for n := range d.Nodes {
 		out = append(out, d.node(n))
 	}
@@ -56,23 +56,23 @@ func (d *Cluster) allMembers() []member {
 	return out
 }
 
-// findMember returns the node or worker with a name. The result led is true if the name was [Leader].
-func (d *Cluster) findMember(ctx context.Context, name string) (p member, led bool, err error) {
+// findProcess returns the node or worker with a name. The result led is true if the name was [Leader].
+func (d *Cluster) findProcess(ctx context.Context, name string) (p processSpec, led bool, err error) {
 	if name == Leader {
 		if name, err = d.Leader(ctx); err != nil {
-			return member{}, false, err
+			return processSpec{}, false, err
 		}
 		led = true
 	}
-	all := d.allMembers()
-	if i := slices.IndexFunc(all, func(p member) bool { return p.name == name }); i >= 0 {
+	all := d.allProcesses()
+	if i := slices.IndexFunc(all, func(p processSpec) bool { return p.name == name }); i >= 0 {
 		return all[i], led, nil
 	}
 	names := []string{Leader}
 	for _, p := range all {
 		names = append(names, p.name)
 	}
-	return member{}, false, newErrorf(NotFound, "unknown name %q: this cluster has %s", name, strings.Join(names, ", "))
+	return processSpec{}, false, newErrorf(NotFound, "unknown name %q: this cluster has %s", name, strings.Join(names, ", "))
 }
 
 // Kill kills a process with SIGKILL, and waits until it has ended. The name is the name of a node or worker, or
@@ -104,8 +104,8 @@ func (d *Cluster) Thaw(ctx context.Context, name string) (Act, error) {
 }
 
 // injectFault records a fault and sends the signal.
-func (d *Cluster) injectFault(ctx context.Context, verb, name string, s syscall.Signal) (p member, act Act, err error) {
-	p, led, err := d.findMember(ctx, name)
+func (d *Cluster) injectFault(ctx context.Context, verb, name string, s syscall.Signal) (p processSpec, act Act, err error) {
+	p, led, err := d.findProcess(ctx, name)
 	if err != nil {
 		return p, Act{}, err
 	}
@@ -123,7 +123,7 @@ func (d *Cluster) injectFault(ctx context.Context, verb, name string, s syscall.
 // Restart starts a process. If it is running, Restart kills it first. The note is for the user; see
 // [Cluster.StartAgain].
 func (d *Cluster) Restart(ctx context.Context, name string) (act Act, note string, err error) {
-	p, _, err := d.findMember(ctx, name)
+	p, _, err := d.findProcess(ctx, name)
 	if err != nil {
 		return Act{}, "", err
 	}
@@ -137,7 +137,7 @@ func (d *Cluster) Restart(ctx context.Context, name string) (act Act, note strin
 		if _, err := d.spawn(p, true); err != nil {
 			return act, "", err
 		}
-	} else if note, err = d.StartAgain(ctx, slices.IndexFunc(d.allMembers(), func(o member) bool { return o.name == p.name })); err != nil {
+	} else if note, err = d.StartAgain(ctx, slices.IndexFunc(d.allProcesses(), func(o processSpec) bool { return o.name == p.name })); err != nil {
 		return act, "", err
 	}
 	act.PID = d.pid(p)

@@ -150,8 +150,8 @@ type Exit struct {
 	pid       int
 }
 
-// member describes the process of a node or worker.
-type member struct {
+// processSpec describes the process of a node or worker.
+type processSpec struct {
 	name    string
 	command Command
 	// commandMark is a part of the process's command line. No other program has the same text in its command line.
@@ -159,12 +159,12 @@ type member struct {
 	worker      bool // a worker of the demo
 }
 
-func (d *Cluster) node(n int) member {
+func (d *Cluster) node(n int) processSpec {
 	program := d.Programs[n]
 	if program == "" {
 		program = d.Program
 	}
-	m := member{name: d.Name(n), commandMark: "server\x00--name\x00" + d.Name(n) + "\x00"}
+	m := processSpec{name: d.Name(n), commandMark: "server\x00--name\x00" + d.Name(n) + "\x00"}
 	m.command = Command{Name: m.name, Args: append([]string{program}, d.args(n)...), Env: d.Settings, Log: d.logFile(m.name)}
 	return m
 }
@@ -180,7 +180,7 @@ func (d *Cluster) logFile(name string) string {
 func (d *Cluster) pidFile(name string) string { return d.Path(name + ".pid") }
 
 // spawn starts a node or worker, and writes its process id to a file, so that other commands find it.
-func (d *Cluster) spawn(m member, detached bool) (*Process, error) {
+func (d *Cluster) spawn(m processSpec, detached bool) (*Process, error) {
 	c := m.command
 	if c.Args[0] == "" {
 		self, err := os.Executable()
@@ -205,7 +205,7 @@ func (d *Cluster) spawn(m member, detached bool) (*Process, error) {
 }
 
 // startChild starts a node or worker that ends with this process, and reports its end to [Cluster.Exits].
-func (d *Cluster) startChild(m member) (*Process, error) {
+func (d *Cluster) startChild(m processSpec) (*Process, error) {
 	exits := d.Exits()
 	p, err := d.spawn(m, false)
 	if err != nil {
@@ -232,7 +232,7 @@ func (d *Cluster) Exits() chan Exit {
 }
 
 // pid returns the process id of a node or worker, or 0 if it is not running.
-func (d *Cluster) pid(m member) int {
+func (d *Cluster) pid(m processSpec) int {
 	pid, err := strconv.Atoi(readValue(d.pidFile(m.name)))
 	if err != nil || !isRunningWith(pid, m.commandMark) {
 		return 0
@@ -262,7 +262,7 @@ func isStopped(pid int) bool {
 }
 
 // signal sends a signal to a node or worker. It returns an [Error] if the process is not running.
-func (d *Cluster) signal(m member, s syscall.Signal) error {
+func (d *Cluster) signal(m processSpec, s syscall.Signal) error {
 	pid := d.pid(m)
 	if pid == 0 {
 		return newErrorf(Conflict, "%s is not running", m.name)
@@ -274,7 +274,7 @@ func (d *Cluster) signal(m member, s syscall.Signal) error {
 }
 
 // awaitEnd waits up to 10 seconds until the process of a node or worker has ended.
-func (d *Cluster) awaitEnd(ctx context.Context, m member) error {
+func (d *Cluster) awaitEnd(ctx context.Context, m processSpec) error {
 	const patience, poll = 10 * time.Second, 10 * time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

@@ -17,9 +17,9 @@ import (
 // directory and the worker's name follow.
 var WorkerCommand = []string{"dev", "demo-worker"} //nolint:gochecknoglobals // a table that is never changed
 
-func (d *Cluster) worker(name string) member {
+func (d *Cluster) worker(name string) processSpec {
 	args := slices.Concat([]string{d.Program}, WorkerCommand, []string{"--data-dir", d.Dir, "--name", name})
-	return member{
+	return processSpec{
 		name: name, command: Command{Name: name, Args: args, Log: d.logFile(name)}, worker: true,
 		commandMark: "\x00demo-worker\x00--data-dir\x00" + d.Dir + "\x00--name\x00" + name + "\x00",
 	}

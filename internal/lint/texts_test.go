@@ -110,7 +110,8 @@ func checkTexts(s source, sentences map[string]bool) (out []finding) {
 	return out
 }
 
-// isTextForPeople reports whether an expression is a text for people, or a string literal.
+// isTextForPeople reports whether e is a non-empty string literal, a name in sentences, or a call that returns a
+// message for users.
 func isTextForPeople(e ast.Expr, sentences map[string]bool) bool {
 	switch e := ast.Unparen(e).(type) {
 	case *ast.BasicLit:
