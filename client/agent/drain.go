@@ -68,8 +68,8 @@ func (a *Agent) reportExit(ctx context.Context, l startRecord, reason string) {
 	}
 }
 
-// drain waits until the workers have no tasks. It returns early if the timeout is over, the program has ended, or a
-// second signal arrives.
+// drain waits until the workers have no tasks, and evicts durable tasks that wait. It returns early if the timeout is
+// over, the program has ended, or a second signal arrives.
 func (a *Agent) drain(ctx context.Context, p *process) {
 	incarnation, workers := a.proxy.activeWorkers()
 	if len(workers) == 0 || a.cfg.DrainTimeout == 0 {
@@ -92,6 +92,7 @@ func (a *Agent) drain(ctx context.Context, p *process) {
 	tick := time.NewTicker(drainPollInterval)
 	defer tick.Stop()
 	for {
+		a.proxy.evictWaitingTasks()
 		left := 0
 		for _, worker := range workers {
 			if !a.isDrained(ctx, worker, incarnation) {

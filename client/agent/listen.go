@@ -24,7 +24,7 @@ const minRememberedAssignments = 50_000
 
 // assignment identifies an attempt that the program was told to start. The program must return the proof in its
 // reports. After the cluster was restored from a backup, it can assign the same attempt number again, but with another
-// proof.
+// proof. A durable task that returns after an eviction also has the same attempt number and another proof.
 type assignment struct {
 	taskRun string
 	attempt int32

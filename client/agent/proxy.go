@@ -41,6 +41,7 @@ const (
 	methodHeartbeat   = "/Dispatcher/Heartbeat"
 	methodUnsubscribe = "/Dispatcher/Unsubscribe"
 	methodResults     = "/Dispatcher/SubscribeToWorkflowRuns"
+	methodSteps       = "/v1.V1Dispatcher/DurableTask"
 )
 
 // proxy is the local gRPC server to which the program connects. It forwards the calls to the nodes.
@@ -54,6 +55,8 @@ type proxy struct {
 	// streamingMethods contains the full names of all streaming methods. The proxy forwards all other calls as unary
 	// calls.
 	streamingMethods map[string]bool
+	// stepStreams has the program's open streams for durable tasks as its keys.
+	stepStreams sync.Map
 
 	mu              sync.Mutex
 	programHasEnded bool // the program has ended, so no more streams may be opened
@@ -156,6 +159,8 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 		return p.forwardAssignments(stream, method)
 	case method == methodResults:
 		return p.forwardResults(stream, method)
+	case method == methodSteps:
+		return p.forwardSteps(stream)
 	case p.streamingMethods[method]:
 		return p.forwardStream(stream, method)
 	default:

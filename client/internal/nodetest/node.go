@@ -45,6 +45,7 @@ type Node struct {
 	mu             sync.Mutex
 	queuedErrors   map[string][]error
 	resultRequests chan resultRequest
+	stepStreams    chan *StepStream
 	identityStatus *limpetv1.GetPlaceResponse
 	httpAddr       string
 	hasTasks       bool
@@ -71,12 +72,13 @@ func Start(tb testing.TB) *Node {
 	const many = 1000
 	n := &Node{
 		Addr: ln.Addr().String(), Calls: make(chan Call, many), Streams: make(chan *Stream, many), queuedErrors: map[string][]error{},
-		resultRequests: make(chan resultRequest, many),
+		resultRequests: make(chan resultRequest, many), stepStreams: make(chan *StepStream, many),
 	}
 	n.server = grpc.NewServer(grpc.UnaryInterceptor(n.unary))
 	compat.RegisterDispatcherServer(n.server, n)
 	compat.RegisterWorkflowServiceServer(n.server, workflowService{})
 	compatv1.RegisterAdminServiceServer(n.server, n)
+	compatv1.RegisterV1DispatcherServer(n.server, durableService{streams: n.stepStreams})
 	limpetv1.RegisterMemberServer(n.server, n)
 	done := make(chan struct{})
 	go func() {
