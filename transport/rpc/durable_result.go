@@ -267,6 +267,9 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 		}
 	}
 	slices.SortFunc(ended, func(a, b *state.DurableStep) int { return cmp.Compare(a.Order, b.Order) })
+	if len(i.frames) == 0 {
+		i.markAnsweredEarlier(ended)
+	}
 	for _, x := range ended {
 		if x.Attempt != i.attempt { // this attempt has not taken the step yet
 			if x.Node > l.Node && time.Since(i.lastFrame) < orderDelay {
@@ -276,10 +279,7 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 		}
 		d := i.delivery(stepPosition{x.Branch, x.Node})
 		if d.answered.IsZero() && !d.asked {
-			if len(i.frames) > 0 { // the answer to the step must come first
-				return due
-			}
-			d.answered, d.earlier = time.Now(), true
+			return due // the answer to the step must come first
 		}
 		switch {
 		case (x.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked:
@@ -294,6 +294,19 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 	}
 	i.settled = l
 	return due
+}
+
+// markAnsweredEarlier records which of the steps the worker has taken on another stream. It marks all of them at once, so
+// that their times of askDelay don't add up. The caller must hold the stream's lock.
+func (i *invocation) markAnsweredEarlier(steps []*state.DurableStep) {
+	for _, x := range steps {
+		if x.Attempt != i.attempt {
+			continue
+		}
+		if d := i.delivery(stepPosition{x.Branch, x.Node}); d.answered.IsZero() && !d.asked {
+			d.answered, d.earlier = time.Now(), true
+		}
+	}
 }
 
 // asksForEach reports whether the SDK of a worker asks for each result that a task waits for, also after it has connected

@@ -156,17 +156,20 @@ func TestResultOfStepThatNodeAppliesLate(t *testing.T) {
 	}
 }
 
-// The Python SDK holds back all results behind one that the task doesn't wait for.
+// The Python SDK holds back all results behind one that the task doesn't wait for. If each received result delayed the
+// next one by a second, the stream of this test would time out.
 func TestReceivedResultIsNotRepeatedAfterReconnect(t *testing.T) {
+	const received = 150
 	w := newDurableWorker(t, compat.SDKS_PYTHON)
 	w.client.Trigger(t, triggerRequest("agent", `{}`))
 	a := w.tasks.Next(t)
-	w.sleep(a, "1m")
-	w.cluster.Advance(time.Minute)
-	if got := w.next().GetEntryCompleted().GetRef().GetNodeId(); got != 1 {
-		t.Fatalf("the worker gets the result of step %d, want 1", got)
+	for step := int64(1); step <= received; step++ {
+		w.sleep(a, "0s")
+		if got := w.next().GetEntryCompleted().GetRef().GetNodeId(); got != step {
+			t.Fatalf("the worker gets the result of step %d, want %d", got, step)
+		}
 	}
-	second := w.sleep(a, "1h")
+	last := w.sleep(a, "1h")
 	if err := w.steps.CloseSend(); err != nil {
 		t.Fatal(err)
 	}
@@ -176,12 +179,12 @@ func TestReceivedResultIsNotRepeatedAfterReconnect(t *testing.T) {
 	w.connect()
 	w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_WorkerStatus{WorkerStatus: &compatv1.DurableTaskWorkerStatusRequest{
 		WorkerId: string(w.id), WaitingEntries: []*compatv1.DurableTaskAwaitedCompletedEntry{{
-			DurableTaskExternalId: a.GetTaskRunExternalId(), InvocationCount: 1, BranchId: second.GetBranchId(), NodeId: second.GetNodeId(),
+			DurableTaskExternalId: a.GetTaskRunExternalId(), InvocationCount: 1, BranchId: last.GetBranchId(), NodeId: last.GetNodeId(),
 		}},
 	}}})
 	w.cluster.Advance(time.Hour)
-	if got := w.next().GetEntryCompleted().GetRef().GetNodeId(); got != 2 {
-		t.Errorf("after it has connected again, the worker gets the result of step %d, want 2, which the task waits for", got)
+	if got := w.next().GetEntryCompleted().GetRef().GetNodeId(); got != last.GetNodeId() {
+		t.Errorf("after it has connected again, the worker gets the result of step %d, want %d, which the task waits for", got, last.GetNodeId())
 	}
 }
 
