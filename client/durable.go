@@ -156,7 +156,10 @@ func WithDurableSlots(n int32) WorkerOption { return func(w *Worker) { w.durable
 // Use it for everything that can differ between attempts, for example random numbers, and for calls to other services.
 //
 // If the worker fails before the value is stored, the next attempt calls compute again. If compute returns an error, Memo
-// stores nothing and returns the error. The value is encoded as JSON. The key must be the same in each attempt.
+// stores nothing and returns the error. Then either call Memo again with the same key, or return an error from the task.
+// Don't continue with other steps: compute may succeed in a later attempt, whose steps would then differ.
+//
+// The value is encoded as JSON. The key must be the same in each attempt.
 func Memo[T any](ctx DurableContext, key string, compute func() (T, error)) (T, error) {
 	var out T
 	raw, err := ctx.Memo(key, func() (any, error) { return compute() })

@@ -176,6 +176,26 @@ func TestDurableTaskWaitsForConditions(t *testing.T) {
 	})
 }
 
+// A later attempt gets the value at its first call, so the repeated call must not be a step of its own.
+func TestRepeatedMemoUsesTheStepOfTheFailedOne(t *testing.T) {
+	testDurable(t, func(ctx limpet.DurableContext) (testOutput, error) {
+		if _, err := limpet.Memo(ctx, "n", func() (int, error) { return 0, errors.New("busy") }); err == nil {
+			return testOutput{}, errors.New("the first call has returned no error")
+		}
+		n, err := limpet.Memo(ctx, "n", func() (int, error) { return 5, nil })
+		return testOutput{N: n}, err
+	}, func(w *durableWorker) {
+		t := w.t
+		w.steps.takeStep(t)
+		w.steps.send(memoAck(1, ""))
+		if r := w.steps.takeStep(t); r.GetCompleteMemo().GetRef().GetNodeId() != 1 {
+			t.Errorf("got %v, want the value of step 1", r)
+		}
+		w.steps.send(stepResult(1, 1, ""))
+		w.wantReport(t, completedEvent, `{"N":5`)
+	})
+}
+
 func TestMemoIsStoredOnceAndReturnedLater(t *testing.T) {
 	computed := 0
 	fn := func(ctx limpet.DurableContext) (testOutput, error) {

@@ -33,8 +33,16 @@ type durableAttempt struct {
 	unanswered *compatv1.DurableTaskRequest       // nil if there is none
 	answer     chan *compatv1.DurableTaskResponse // gets the answer to the unanswered request; nil for an eviction
 	steps      map[stepPosition]*step
-	waiting    int       // number of steps whose results the task is waiting for
-	since      time.Time // when waiting was last 0
+	failedMemo *failedMemo // the latest step, if it is a memo whose function has failed
+	waiting    int         // number of steps whose results the task is waiting for
+	since      time.Time   // when waiting was last 0
+}
+
+// failedMemo is a memo step without a value. If the task repeats the memo as its next step, it must use the same step again.
+// Otherwise, a later attempt whose first call succeeds would take one step fewer.
+type failedMemo struct {
+	key string
+	ref *compatv1.DurableEventLogEntryRef
 }
 
 // durableKey identifies an attempt of a durable task. Each attempt has its own invocation number, also after an eviction.
@@ -67,6 +75,7 @@ func (a *durableAttempt) request(ctx context.Context, r *compatv1.DurableTaskReq
 	}
 	answer := make(chan *compatv1.DurableTaskResponse, 1)
 	a.stream.mu.Lock()
+	a.failedMemo = nil
 	a.send(r, answer)
 	a.stream.mu.Unlock()
 	select {
@@ -188,26 +197,46 @@ func (a *durableAttempt) wait(ctx context.Context, r *compatv1.DurableTaskWaitFo
 // memo returns the stored value of a memo. If there is none, it calls compute, and returns when the cluster has stored the
 // value.
 func (a *durableAttempt) memo(ctx context.Context, key string, compute func() ([]byte, error)) ([]byte, error) {
-	res, err := a.request(ctx, &compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_Memo{Memo: &compatv1.DurableTaskMemoRequest{
-		DurableTaskExternalId: a.key.taskRun, InvocationCount: a.key.invocation, Key: []byte(key),
-	}}})
-	if err != nil {
-		return nil, fmt.Errorf("limpet: memo %q: %w", key, err)
-	}
-	if ack := res.GetMemoAck(); ack.GetMemoAlreadyExisted() && len(ack.GetMemoResultPayload()) > 0 {
-		return ack.GetMemoResultPayload(), nil
+	ref := a.takeFailedMemo(key)
+	if ref == nil {
+		res, err := a.request(ctx, &compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_Memo{Memo: &compatv1.DurableTaskMemoRequest{
+			DurableTaskExternalId: a.key.taskRun, InvocationCount: a.key.invocation, Key: []byte(key),
+		}}})
+		if err != nil {
+			return nil, fmt.Errorf("limpet: memo %q: %w", key, err)
+		}
+		ack := res.GetMemoAck()
+		if ack.GetMemoAlreadyExisted() && len(ack.GetMemoResultPayload()) > 0 {
+			return ack.GetMemoResultPayload(), nil
+		}
+		ref = ack.GetRef()
 	}
 	value, err := compute()
 	if err != nil {
+		a.stream.mu.Lock()
+		defer a.stream.mu.Unlock()
+		a.failedMemo = &failedMemo{key, ref}
 		return nil, err
 	}
 	_, err = a.request(ctx, &compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_CompleteMemo{CompleteMemo: &compatv1.DurableTaskCompleteMemoRequest{
-		Ref: res.GetMemoAck().GetRef(), Payload: value, MemoKey: []byte(key),
+		Ref: ref, Payload: value, MemoKey: []byte(key),
 	}}})
 	if err != nil {
 		return nil, fmt.Errorf("limpet: store memo %q: %w", key, err)
 	}
 	return value, nil
+}
+
+// takeFailedMemo returns the latest step if it is a memo with this key whose function has failed, and otherwise nil.
+func (a *durableAttempt) takeFailedMemo(key string) *compatv1.DurableEventLogEntryRef {
+	a.stream.mu.Lock()
+	defer a.stream.mu.Unlock()
+	failed := a.failedMemo
+	if failed == nil || failed.key != key {
+		return nil
+	}
+	a.failedMemo = nil
+	return failed.ref
 }
 
 // startRuns starts child runs. The result of each run is a step of the task. The action describes the call in errors.
