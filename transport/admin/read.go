@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -203,8 +204,8 @@ func (s *Service) CancelRun(ctx context.Context, r *limpetv1.CancelRunRequest) (
 	return &limpetv1.CancelRunResponse{TaskRuns: res.IDs}, nil
 }
 
-// ReplayRun runs all tasks of a run again, or a durable task from one of its steps. If the run has moved to the history, ReplayRun starts a new run with the
-// same input.
+// ReplayRun runs all tasks of a run again, or a durable task from one of its steps. If the run has moved to the history,
+// ReplayRun starts a new run with the same input, unless the run has steps, whose results the new run wouldn't get.
 func (s *Service) ReplayRun(ctx context.Context, r *limpetv1.ReplayRunRequest) (*limpetv1.ReplayRunResponse, error) {
 	tenant, err := call.Tenant(ctx)
 	if err != nil {
@@ -213,11 +214,17 @@ func (s *Service) ReplayRun(ctx context.Context, r *limpetv1.ReplayRunRequest) (
 	if r.GetFromStep() != 0 || r.GetTask() != "" {
 		return s.replayFromStep(ctx, tenant, r)
 	}
-	_, run, err := s.findRunInStateOrHistory(ctx, tenant, r.GetId())
+	v, run, err := s.findRunInStateOrHistory(ctx, tenant, r.GetId())
 	if err != nil {
 		return nil, err
 	}
 	if _, live := s.view().Run(run.ID); !live {
+		if slices.ContainsFunc(run.Tasks, func(t state.TaskRunID) bool { l, ok := v.DurableLog(t); return ok && l.Steps > 0 }) {
+			return nil, &fsm.Refusal{
+				Code: fsm.CodeConflict, Field: "id", Got: string(run.ID), Want: "the run has moved to the history, so a replay would repeat all steps of its durable tasks",
+				Hint: "if you want that, start a new run with `limpet run trigger`",
+			}
+		}
 		return s.replayFromHistory(ctx, tenant, run)
 	}
 	res, err := s.calls.Propose(ctx, "replay the run", &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{

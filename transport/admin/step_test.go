@@ -97,3 +97,17 @@ func TestRestoreRun(t *testing.T) {
 	_, err = b.admin.RestoreRun(b.ctx, &limpetv1.RestoreRunRequest{Id: string(task.Run), Task: "pay"})
 	wantRefusal(t, err, fsm.CodeNotFound, "task", "no such task")
 }
+
+// A new run would start the child runs again, although a replay promises their stored results.
+func TestRunWithStepsIsNotReplayedFromHistory(t *testing.T) {
+	b := newTestCluster(t)
+	task := b.cluster.StartDurableTask(t, b.node.Client(t))
+	task.Remember(t, "payment", `"paid"`)
+	task.Stream.Completed(t, task.Assignment, `{}`)
+	b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
+		Settings: &limpetv1.Settings{RetentionAge: 1, ExecutionTimeout: int64(time.Hour)},
+	}}})
+	b.cluster.Advance(16 * time.Second)
+	_, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: string(task.Run)})
+	wantRefusal(t, err, fsm.CodeConflict, "id", "would repeat all steps")
+}
