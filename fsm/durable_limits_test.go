@@ -64,6 +64,18 @@ func TestLargeResultsOfSteps(t *testing.T) {
 	verifyReplay(t, p.testCluster)
 }
 
+// If each run waits for the approval with its own scope, an event must not count or visit the waits of all other runs.
+func TestEventReachesOnlyWaitsOfItsScope(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(durableFlow + "wait r.a event/e/eu\nwait r.a event/e/us\nwait r.a event/e\nwait r.a event/f/eu")
+	for scope, want := range map[string][2]int{"": {1, 2}, "eu": {2, 1}, "asia": {1, 2}} {
+		v := p.m.Peek()
+		if got := [2]int{len(v.StepListeners(testTenant, "e", scope)), len(v.StepListenersOfOtherScopes(testTenant, "e", scope, 10))}; got != want {
+			t.Errorf("scope %q: got %v waits that accept it and that don't, want %v", scope, got, want)
+		}
+	}
+}
+
 func TestInvalidSteps(t *testing.T) {
 	playScenarios(t, []scenario{
 		{"a wait for nothing", durableFlow + "wait r.a\n? refusal => INVALID wait_for_conditions \"0\": must have between 1 and 1000 conditions"},

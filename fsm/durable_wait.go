@@ -90,9 +90,9 @@ func (m *Machine) endStepSleeps(x *state.DurableStep) {
 	m.checkWait(x)
 }
 
-// offerEventToSteps checks the waits of durable tasks that wait for an event with this key.
+// offerEventToSteps checks the waits of durable tasks that wait for an event with this key and scope.
 func (m *Machine) offerEventToSteps(e *state.Event) {
-	for _, w := range m.st.StepListeners(e.Tenant, e.Key) {
+	for _, w := range m.st.StepListeners(e.Tenant, e.Key, e.Scope) {
 		if x, ok := m.st.StepByKey(w.Step); ok {
 			m.offerEvent(x, w.Cond, e)
 		}
@@ -105,7 +105,7 @@ func (m *Machine) offerEvent(x *state.DurableStep, cond int, e *state.Event) {
 	t, ok := m.st.TaskRun(x.Task)
 	c := &x.Conds[cond]
 	switch {
-	case !ok || t.Status.Final() || x.State != state.StepOpen || c.State != state.CondOpen || c.Scope != "" && c.Scope != e.Scope:
+	case !ok || t.Status.Final() || x.State != state.StepOpen || c.State != state.CondOpen:
 	case c.Expression == "":
 		m.meetStepCondition(x, cond, e.ID, e.Payload)
 	default:

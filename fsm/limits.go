@@ -171,7 +171,7 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 				break
 			}
 		}
-		reached += len(s.StepListeners(tenant, e.GetKey()))
+		reached += len(s.StepListeners(tenant, e.GetKey(), e.GetScope()))
 		bytes := len(e.GetKey()) + len(e.GetPayload()) + len(e.GetMetadata())
 		size, heard = size+(starts-started)*bytes, heard+(reached-told)*bytes
 		if tasks > maxTaskRunsPerCommand || tasks+idle+reached > maxTaskRunsPerCommand && len(events) > 1 {

@@ -17,7 +17,7 @@ import (
 type DurableLog struct {
 	Task TaskRunID
 	// Attempt is the attempt that has taken the latest step, Node is the position of this step, and Worker is the
-	// worker that ran the attempt.
+	// worker that ran the attempt. Worker is empty if it was told to free the state of the run.
 	Attempt int32
 	Node    int64
 	Worker  WorkerID
@@ -258,10 +258,11 @@ func (x *DurableStep) nextSleep() (at Instant) {
 	return at
 }
 
-// stepEventKey orders the events that durable tasks wait for by tenant and event key.
+// stepEventKey orders the events that durable tasks wait for by tenant, event key and scope.
 type stepEventKey struct {
 	tenant TenantID
 	key    string
+	scope  string
 	step   string
 	cond   int
 }
@@ -272,6 +273,9 @@ func lessStepEvent(a, b stepEventKey) bool {
 	}
 	if a.key != b.key {
 		return a.key < b.key
+	}
+	if a.scope != b.scope {
+		return a.scope < b.scope
 	}
 	if a.step != b.step {
 		return a.step < b.step
@@ -356,14 +360,32 @@ type StepListener struct {
 	Cond int // index in the conditions of the step
 }
 
-// StepListeners returns the conditions of durable tasks that wait for an event with a key.
-func (v View) StepListeners(t TenantID, key string) (out []StepListener) {
+// StepListeners returns the conditions of durable tasks that wait for an event with a key and a scope. Conditions without
+// a scope accept every scope. They come first.
+func (v View) StepListeners(t TenantID, key, scope string) (out []StepListener) {
+	for _, wanted := range slices.Compact([]string{"", scope}) {
+		tablesOf(v).stepEvents.Ascend(stepEventKey{tenant: t, key: key, scope: wanted}, func(k stepEventKey) bool {
+			same := k.tenant == t && k.key == key && k.scope == wanted
+			if same {
+				out = append(out, StepListener{k.step, k.cond})
+			}
+			return same
+		})
+	}
+	return out
+}
+
+// StepListenersOfOtherScopes returns up to limit conditions of durable tasks that wait for an event with a key, but
+// don't accept the scope.
+func (v View) StepListenersOfOtherScopes(t TenantID, key, scope string, limit int) (out []StepListener) {
 	tablesOf(v).stepEvents.Ascend(stepEventKey{tenant: t, key: key}, func(k stepEventKey) bool {
-		same := k.tenant == t && k.key == key
-		if same {
+		if k.tenant != t || k.key != key || len(out) == limit {
+			return false
+		}
+		if k.scope != "" && k.scope != scope {
 			out = append(out, StepListener{k.step, k.cond})
 		}
-		return same
+		return true
 	})
 	return out
 }
@@ -425,7 +447,7 @@ func (s *State) indexStep(x *DurableStep, add bool) {
 	}
 	for i := range x.Conds {
 		if c := &x.Conds[i]; !c.IsSleep() && c.State == CondOpen {
-			updateIndex(&tablesOf(s.View).stepEvents, stepEventKey{t.Tenant, c.EventKey, key, i}, add)
+			updateIndex(&tablesOf(s.View).stepEvents, stepEventKey{t.Tenant, c.EventKey, c.Scope, key, i}, add)
 		}
 	}
 }
@@ -516,7 +538,7 @@ func (c *checker) checkDurable(used map[TenantID]Usage) (payload int) {
 				continue
 			}
 			events++
-			if _, ok := s.stepEvents.Get(stepEventKey{t.Tenant, x.Conds[i].EventKey, key, i}); !ok {
+			if _, ok := s.stepEvents.Get(stepEventKey{t.Tenant, x.Conds[i].EventKey, x.Conds[i].Scope, key, i}); !ok {
 				c.addProblem("indexes: an event of step %s is not in \"stepEvents\"", key)
 			}
 		}

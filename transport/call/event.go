@@ -124,7 +124,8 @@ func (e *EventPusher) findListeners(cmd *limpetv1.PushEvents) (out []waitingTask
 			out = append(out, waitingTaskRun{task: l.Task, conditions: []int{l.Cond}})
 		}
 	}
-	for _, l := range view.StepListeners(tenant, key) {
+	scope := cmd.GetEvents()[0].GetScope()
+	for _, l := range append(view.StepListeners(tenant, key, scope), view.StepListenersOfOtherScopes(tenant, key, scope, maxListeners)...) {
 		x, ok := view.StepByKey(l.Step)
 		if !ok || len(out) == maxListeners {
 			break
