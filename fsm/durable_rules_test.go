@@ -317,6 +317,13 @@ func TestPinsOfEvictedTasks(t *testing.T) {
 			evict r.a
 		`
 	}
+	const single = `
+		workflow w HARD a:durable
+		on-lost w restart
+		worker one 1 w
+		trigger r w
+		worker two 1 w
+	`
 	playScenarios(t, []scenario{
 		{"HARD, and the worker returns", flow("HARD", "fail") + `
 			lose one
@@ -348,6 +355,20 @@ func TestPinsOfEvictedTasks(t *testing.T) {
 			memo r.a m
 			? result => 2 1 false
 			? steps r.a => 1/1 wait done#1 e, 2/1 memo open; at 1`},
+		{"HARD, and a single task starts again without its memo", single + `
+			memo r.a model
+			remember r.a 1 1
+			lose one
+			? r.a => ASSIGNED attempt=1 on two ...
+			memo r.a model
+			? steps r.a => 1/1 memo done 1, 2/1 memo open; at 1`},
+		{"HARD, and a single task that has only waited keeps its event", single + `
+			wait r.a event/e
+			push e
+			lose one
+			? r.a => ASSIGNED attempt=1 on two ...
+			wait r.a event/e
+			? steps r.a => 1/1 wait done#1 e; at 1`},
 		{"HARD, and the worker drains", flow("HARD", "wait") + `
 			drain one
 			? worker one => live epoch=1 draining

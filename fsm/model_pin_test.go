@@ -48,9 +48,11 @@ func (r *modelRun) hasTaskOnWorker() bool {
 	return slices.ContainsFunc(r.tasks, func(t *modelTask) bool { return t.isHeld() && t.worker.lease != state.LeaseLost })
 }
 
-// hasCompletedTask reports whether a completed task run may have left state on the worker of the run.
-func (r *modelRun) hasCompletedTask() bool {
-	return slices.ContainsFunc(r.tasks, func(t *modelTask) bool { return t.status == state.Completed })
+// hasFinishedWork reports whether a completed task run may have left state on the worker of the run.
+func (r *modelRun) hasFinishedWork() bool {
+	return slices.ContainsFunc(r.tasks, func(t *modelTask) bool {
+		return t.status == state.Completed || t.log != nil && slices.ContainsFunc(t.log.path, func(x *modelDurableStep) bool { return x.kind != state.StepWait })
+	})
 }
 
 // applyOneOnLostRule applies the on-lost rule to one HARD run, and reports whether there is one. The run must have a
@@ -67,7 +69,7 @@ func (m *model) applyOneOnLostRule() bool {
 		switch {
 		case t == nil:
 			continue
-		case r.effectiveOnLost() == definition.OnLostRestart && r.hasCompletedTask() && !t.def.onFailure && r.restarts < 3:
+		case r.effectiveOnLost() == definition.OnLostRestart && r.hasFinishedWork() && !t.def.onFailure && r.restarts < 3:
 			r.restarts++
 			r.pin, r.pinCleared = nil, true
 			for _, t := range r.tasks {
@@ -77,7 +79,7 @@ func (m *model) applyOneOnLostRule() bool {
 				}
 			}
 			m.replayRun(r, slices.Clone(r.tasks))
-		case r.effectiveOnLost() == definition.OnLostRestart && r.hasCompletedTask() && !t.def.onFailure, r.effectiveOnLost() == definition.OnLostFail:
+		case r.effectiveOnLost() == definition.OnLostRestart && r.hasFinishedWork() && !t.def.onFailure, r.effectiveOnLost() == definition.OnLostFail:
 			m.endTaskRun(t, state.Failed, cause.PinLost)
 		default:
 			r.pin, r.pinCleared = nil, true

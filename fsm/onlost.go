@@ -137,8 +137,8 @@ func (m *Machine) releasePinToLostWorker(r *state.Run, p *state.Pin, why cause.R
 	m.clearPin(r, p)
 }
 
-// restartRun applies the on_lost policy "restart" to a run whose task run t waits for a lost worker. Completed tasks
-// may have created state on this worker, so all tasks run again on another worker. If no task has completed, or if only
+// restartRun applies the on_lost policy "restart" to a run whose task run t waits for a lost worker. Finished work
+// may have created state on this worker, so all tasks run again on another worker. If there is no such work, or if only
 // the on-failure task is left, the run continues on another worker. After maxRestarts restarts, t fails. why is the
 // reason why t waits.
 func (m *Machine) restartRun(t *state.TaskRun, p *state.Pin, why cause.Reason) {
@@ -151,12 +151,8 @@ func (m *Machine) restartRun(t *state.TaskRun, p *state.Pin, why cause.Reason) {
 	}
 	loss = truncateReason(loss)
 	because := cause.Because(cause.RestartedWhenLost).From(loss)
-	hasCompleted := slices.ContainsFunc(r.Tasks, func(id state.TaskRunID) bool {
-		o, _ := s.TaskRun(id)
-		return o.Status == state.Completed
-	})
 	switch {
-	case !hasCompleted || t.Index == v.OnFailure:
+	case !slices.ContainsFunc(r.Tasks, m.hasFinishedWork) || t.Index == v.OnFailure:
 		m.releasePinToLostWorker(r, p, because)
 	case r.Restarts >= maxRestarts:
 		m.endTaskRun(t, state.Failed, m.newStoredEndReason(cause.PinLost, cause.Because(cause.RestartsUsedUp, s.Task(t).Name, itoa(r.Restarts), why.Code.Name()).From(loss)))
@@ -174,6 +170,21 @@ func (m *Machine) restartRun(t *state.TaskRun, p *state.Pin, why cause.Reason) {
 		}
 		m.replayRun(r.ID, allTaskIndexes(r), taskevent.Event{Kind: taskevent.Replayed, Cause: cause.PinLost, Worker: string(p.Worker), Why: &loss})
 	}
+}
+
+// hasFinishedWork reports whether a task run has done work that another attempt would not repeat: it has completed, or it
+// is durable and has started a child run or a memo.
+func (m *Machine) hasFinishedWork(id state.TaskRunID) bool {
+	if t, _ := m.st.TaskRun(id); t.Status == state.Completed {
+		return true
+	}
+	l, _ := m.st.DurableLog(id)
+	for x := range m.st.DurableSteps(id) {
+		if x.Kind != state.StepWait && l.Contains(x) {
+			return true
+		}
+	}
+	return false
 }
 
 // applyNewOnLostPolicy applies the new on_lost policy of a workflow to the task runs that wait for a lost worker. Runs
