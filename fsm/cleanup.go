@@ -191,6 +191,19 @@ func (m *Machine) startCleanup(d pendingCleanup) {
 	n := *r
 	n.CleanupRun = id
 	s.SetRun(&n)
+	m.forgetWorkerOfSteps(r, w.ID)
+}
+
+// forgetWorkerOfSteps is called when a worker is told to free the state of a run. If a durable task of the run returns to
+// this worker later, it must not be told that its state is still there.
+func (m *Machine) forgetWorkerOfSteps(r *state.Run, w state.WorkerID) {
+	for _, id := range r.Tasks {
+		if old, ok := m.st.DurableLog(id); ok && old.Worker == w {
+			l := *old
+			l.Worker = ""
+			m.st.SetDurableLog(&l)
+		}
+	}
 }
 
 // cleanupInput returns the input of a cleanup run as JSON. It contains no texts that JSON would have to escape, because

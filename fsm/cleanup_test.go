@@ -148,3 +148,14 @@ func TestInputOfCleanupRun(t *testing.T) {
 		t.Error("a finished cleanup run stays in the state")
 	}
 }
+
+// The worker in the log decides whether a replayed task is told that it has resumed with its state.
+func TestDurableTaskIsColdAfterCleanup(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText("workflow w HARD a:durable\nworkflow free HARD f\nworker one 2 w free")
+	p.apply(setCleanup("w", "free"))
+	p.playText("trigger r w\nmemo r.a m\ncomplete r.a")
+	if l, _ := p.m.Peek().DurableLog(p.task("r.a").ID); len(p.cleanupRuns()) != 1 || l.Worker != "" {
+		t.Errorf("got %d cleanup runs and the worker %q in the log, want 1 and none", len(p.cleanupRuns()), l.Worker)
+	}
+}
