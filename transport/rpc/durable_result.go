@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -25,6 +26,8 @@ const (
 	// sureAfter is the time after which a worker has received a result, if its stream is still open. If this is wrong, an
 	// evicted task waits for the next result.
 	sureAfter = 2 * time.Second
+	// stopDelay is the time after which the function of an ended task is stopped if it still waits.
+	stopDelay = time.Second
 )
 
 // resendAfter contains the times after which a result is sent again to a worker that never asks.
@@ -45,6 +48,10 @@ type invocation struct {
 	// lastFrame is the time of the latest frame of the task.
 	lastFrame time.Time
 	steps     map[stepPosition]*stepDelivery
+	lastAsked int64 // the highest position of a step whose result the worker has asked for
+	// endedAt is when the stream saw that the task was cancelled or had failed while it waited, or zero. The mutex
+	// delivering protects this field.
+	endedAt time.Time
 	// settled is the log of the task when no result had to be sent any more. As long as the task has this log, its steps
 	// need no check.
 	settled *state.DurableLog
@@ -131,6 +138,15 @@ func (s *durableStream) markAnswered(i *invocation, branch, node int64) {
 	i.delivery(stepPosition{branch, node}).answered = time.Now()
 }
 
+// ownWorker returns the worker with an ID if the stream comes from its process, and otherwise nil.
+func (s *durableStream) ownWorker(view state.View, id state.WorkerID) *state.Worker {
+	w, ok := view.Worker(id)
+	if !ok || w.Tenant != s.tenant || !w.IsSameProcess(transport.CallerForWorker(s.ctx, w)) {
+		return nil
+	}
+	return w
+}
+
 // findTasks adds the durable tasks that the worker executes and that have taken steps through another node or on an earlier
 // stream. Some SDKs never ask for the results of these steps. It is called again and again, because this node may not have
 // applied the steps yet when the worker connects.
@@ -139,8 +155,7 @@ func (s *durableStream) findTasks() {
 	id := s.worker
 	s.mu.Unlock()
 	view := s.cfg.Backend.View()
-	w, ok := view.Worker(id)
-	if !ok || w.Tenant != s.tenant || !w.IsSameProcess(transport.CallerForWorker(s.ctx, w)) {
+	if s.ownWorker(view, id) == nil {
 		return
 	}
 	for t := range view.Assignments(id) {
@@ -159,19 +174,19 @@ func (s *durableStream) handleStatus(m *compatv1.DurableTaskWorkerStatusRequest)
 		if !ok || t.Tenant != s.tenant {
 			continue
 		}
-		if w, ok := view.Worker(t.Worker); t.Attempt >= e.GetInvocationCount() || !ok || !w.IsSameProcess(transport.CallerForWorker(s.ctx, w)) {
+		if t.Attempt >= e.GetInvocationCount() {
 			s.sendStop(&invocation{task: t.ID, attempt: e.GetInvocationCount() - 1}, "a later attempt of the task has replaced this one")
 			continue
 		}
-		if _, ok := view.DurableStep(t.ID, e.GetBranchId(), e.GetNodeId()); !ok {
-			continue // this node has not applied the step yet, and the worker will ask again
+		if _, ok := view.DurableStep(t.ID, e.GetBranchId(), e.GetNodeId()); !ok || s.ownWorker(view, t.Worker) == nil {
+			continue // this node may not have applied the assignment or the step yet, and the worker will ask again
 		}
 		i := s.invocationOf(t.ID, e.GetInvocationCount()-1)
 		s.mu.Lock()
 		s.asksForResults = true
 		d := i.delivery(stepPosition{e.GetBranchId(), e.GetNodeId()})
 		d.asked = true
-		i.settled = nil
+		i.settled, i.lastAsked = nil, max(i.lastAsked, e.GetNodeId())
 		if time.Since(d.sent) > askDelay { // it asks again, so it has not received the result
 			d.sent = time.Time{}
 		}
@@ -229,10 +244,14 @@ func (s *durableStream) sendResults(id state.TaskRunID) {
 	view := s.cfg.Backend.View()
 	t, ok := view.TaskRun(id)
 	switch {
-	case !ok || t.Status.Final():
-		if !busy { // otherwise, this node may not have applied the start of the attempt yet
-			s.forget(i)
+	case !ok || t.Tenant != s.tenant || t.Status.Final():
+		if busy { // this node may not have applied the start of the attempt yet
+			return
 		}
+		if ok && t.Tenant == s.tenant && t.Status != state.Completed && !s.stopWaitingFunction(view, i) {
+			return
+		}
+		s.forget(i)
 		return
 	case t.Attempt > i.attempt: // for example because the lease of the worker was lost for a moment
 		s.sendStop(i, "a later attempt of the task has replaced this one")
@@ -244,10 +263,30 @@ func (s *durableStream) sendResults(id state.TaskRunID) {
 	if !ok || l.Attempt != i.attempt {
 		return
 	}
-	w, _ := view.Worker(t.Worker)
+	w := s.ownWorker(view, t.Worker)
+	if w == nil { // any caller can name a task in a frame, but only its worker may see its results
+		return
+	}
 	for _, x := range s.dueResults(view, l, i, w) {
 		s.sendCompletion(completionOf(i, x, w))
 	}
+}
+
+// stopWaitingFunction stops the function of a task that was cancelled or has failed while a step was open. Without this, the
+// function would wait forever if its worker missed the cancellation. The cancellation gets stopDelay to arrive first,
+// because programs can react only to it. stopWaitingFunction returns false if it must be called again later.
+func (s *durableStream) stopWaitingFunction(view state.View, i *invocation) (done bool) {
+	if l, ok := view.DurableLog(i.task); !ok || l.Open == 0 && i.endedAt.IsZero() {
+		return true
+	}
+	if i.endedAt.IsZero() {
+		i.endedAt = time.Now()
+	}
+	if time.Since(i.endedAt) < stopDelay {
+		return false
+	}
+	s.sendStop(i, "the task has ended")
+	return true
 }
 
 // dueResults returns the ended steps whose results must be sent now, and records that they are.
@@ -257,13 +296,18 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 	if i.settled == l {
 		return nil
 	}
-	var ended []*state.DurableStep // without those whose results the worker has
+	var ended []*state.DurableStep   // steps of this attempt whose results the worker doesn't have
+	holdFrom := int64(math.MaxInt64) // results from this position in the order of ends must wait
+	takesSteps := time.Since(i.lastFrame) < orderDelay
 	for x := range view.DurableSteps(l.Task) {
-		if x.Order == 0 || !l.Contains(x) {
-			continue
-		}
-		if d := i.steps[stepPosition{x.Branch, x.Node}]; x.Attempt != i.attempt || d == nil || d.sent.IsZero() {
-			ended = append(ended, x)
+		switch {
+		case x.Order == 0 || !l.Contains(x):
+		case x.Attempt == i.attempt:
+			if d := i.steps[stepPosition{x.Branch, x.Node}]; d == nil || d.sent.IsZero() {
+				ended = append(ended, x)
+			}
+		case x.Node > l.Node && takesSteps: // the task will probably take this step soon, and then its result must come first
+			holdFrom = min(holdFrom, x.Order)
 		}
 	}
 	slices.SortFunc(ended, func(a, b *state.DurableStep) int { return cmp.Compare(a.Order, b.Order) })
@@ -271,11 +315,8 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 		i.markAnsweredEarlier(ended)
 	}
 	for _, x := range ended {
-		if x.Attempt != i.attempt { // this attempt has not taken the step yet
-			if x.Node > l.Node && time.Since(i.lastFrame) < orderDelay {
-				return due // the task will probably ask for it soon, and then it must come first
-			}
-			continue
+		if x.Order > holdFrom {
+			return due
 		}
 		d := i.delivery(stepPosition{x.Branch, x.Node})
 		if d.answered.IsZero() && !d.asked {
@@ -283,7 +324,7 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 		}
 		switch {
 		case (x.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked:
-			if time.Since(d.answered) < askDelay {
+			if x.Node > i.lastAsked && time.Since(d.answered) < askDelay { // SDKs ask in the order of the steps
 				return due
 			}
 		default:
@@ -292,7 +333,9 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 			due = append(due, x)
 		}
 	}
-	i.settled = l
+	if holdFrom == math.MaxInt64 {
+		i.settled = l
+	}
 	return due
 }
 
@@ -300,9 +343,6 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 // that their times of askDelay don't add up. The caller must hold the stream's lock.
 func (i *invocation) markAnsweredEarlier(steps []*state.DurableStep) {
 	for _, x := range steps {
-		if x.Attempt != i.attempt {
-			continue
-		}
 		if d := i.delivery(stepPosition{x.Branch, x.Node}); d.answered.IsZero() && !d.asked {
 			d.answered, d.earlier = time.Now(), true
 		}
@@ -332,7 +372,7 @@ func (s *durableStream) mayLackResult(i *invocation) bool {
 		}
 		d := i.delivery(stepPosition{x.Branch, x.Node})
 		switch {
-		case (x.Kind == state.StepChild || d.earlier && asksForEach(w)) && !d.asked && d.sent.IsZero(): // the task doesn't wait for it
+		case (x.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked && d.sent.IsZero(): // the task doesn't wait for it
 		case d.sent.IsZero(), time.Since(d.sent) < sureAfter && i.lastStepBefore(d.sent):
 			return true
 		}

@@ -119,7 +119,7 @@ func (s *durableStream) propose(i *invocation, what string, cmd *limpetv1.Comman
 	err := s.checkParentOwner(s.ctx, s.tenant, i.task)
 	var res fsm.Result
 	if err == nil {
-		cmd.RequestId = stepRequestID(i)
+		cmd.RequestId = stepRequestID(s.tenant, i)
 		res, err = s.cluster.ProposeFor(s.ctx, what, stepTimeout, cmd)
 	}
 	if err == nil {
@@ -143,13 +143,13 @@ func (s *durableStream) propose(i *invocation, what string, cmd *limpetv1.Comman
 
 // stepRequestID returns the id of the command for the current frame. If the worker sends the frame again with the same id of
 // its own, the command gets the same id too, and isn't applied again.
-func stepRequestID(i *invocation) []byte {
+func stepRequestID(tenant state.TenantID, i *invocation) []byte {
 	if i.request == "" {
 		id := make([]byte, stepRequestIDSize)
 		_, _ = rand.Read(id) // it never returns an error
 		return id
 	}
-	sum := sha256.Sum256([]byte(string(i.task) + "/" + itoa(i.attempt) + "/" + i.request))
+	sum := sha256.Sum256([]byte(string(tenant) + "/" + string(i.task) + "/" + itoa(i.attempt) + "/" + i.request))
 	return sum[:stepRequestIDSize]
 }
 

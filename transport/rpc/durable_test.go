@@ -14,6 +14,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -124,6 +125,110 @@ func TestDurableTaskIsEvictedAndRestored(t *testing.T) {
 	}
 }
 
+// askForResult tells the node that the task waits for the result of a step.
+func (w *durableWorker) askForResult(ref *compatv1.DurableEventLogEntryRef) {
+	w.t.Helper()
+	w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_WorkerStatus{WorkerStatus: &compatv1.DurableTaskWorkerStatusRequest{
+		WorkerId: string(w.id), WaitingEntries: []*compatv1.DurableTaskAwaitedCompletedEntry{{
+			DurableTaskExternalId: ref.GetDurableTaskExternalId(), InvocationCount: ref.GetInvocationCount(), BranchId: ref.GetBranchId(), NodeId: ref.GetNodeId(),
+		}},
+	}}})
+}
+
+// framesUntilNow returns the frames that the node has due for the stream. A registration makes it send all due results, and
+// the answer to a second one marks their end.
+func (w *durableWorker) framesUntilNow() (frames []*compatv1.DurableTaskResponse) {
+	w.t.Helper()
+	for range 2 {
+		w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_RegisterWorker{
+			RegisterWorker: &compatv1.DurableTaskRequestRegisterWorker{WorkerId: string(w.id)},
+		}})
+		for r := w.next(); r.GetRegisterWorker() == nil; r = w.next() {
+			frames = append(frames, r)
+		}
+	}
+	return frames
+}
+
+func TestResultsOfStepsGoOnlyToTheirWorker(t *testing.T) {
+	for _, caller := range []string{"another tenant", "another token"} {
+		t.Run(caller, func(t *testing.T) {
+			w := newDurableWorker(t, compat.SDKS_GO)
+			w.client.Trigger(t, triggerRequest("agent", `{}`))
+			a := w.tasks.Next(t)
+			ref := w.sleep(a, "1m")
+			node, tenant := w.cluster.Nodes[0], w.cluster.Tenant
+			if caller == "another tenant" {
+				tenant = w.cluster.AddTenant(t, "other")
+			}
+			other := &durableWorker{t: t, client: node.ClientWith(t, node.TokenOf(t, tenant, auth.RoleAdmin)), id: w.id}
+			other.connect()
+			other.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_Memo{Memo: &compatv1.DurableTaskMemoRequest{
+				InvocationCount: 1, DurableTaskExternalId: a.GetTaskRunExternalId(),
+			}}})
+			if r := other.next(); r.GetMemoAck() != nil {
+				t.Fatalf("the step is answered with %v, want a refusal", r)
+			}
+			w.cluster.Advance(time.Minute)
+			if w.next().GetEntryCompleted() == nil {
+				t.Fatal("the worker of the task has not received the result")
+			}
+			other.askForResult(ref)
+			if got := other.framesUntilNow(); len(got) > 0 {
+				t.Errorf("the other caller receives %v, want nothing", got)
+			}
+		})
+	}
+}
+
+// The worker would stop the function without a report, and the task would wait for its timeout.
+func TestLaggingNodeDoesNotStopNewerInvocation(t *testing.T) {
+	w := newDurableWorker(t, compat.SDKS_PYTHON)
+	w.client.Trigger(t, triggerRequest("agent", `{}`))
+	ref := w.sleep(w.tasks.Next(t), "1h")
+	w.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: &limpetv1.EvictTask{
+		TenantId: string(w.cluster.Tenant), TaskRunId: ref.GetDurableTaskExternalId(),
+	}}})
+	ref.InvocationCount = 2 // the node has not applied this assignment
+	w.askForResult(ref)
+	for _, r := range w.framesUntilNow() {
+		if r.GetServerEvict().GetInvocationCount() == 2 {
+			t.Errorf("the worker receives %v, want no end of the invocation that it runs", r)
+		}
+	}
+}
+
+// Some workers never receive the cancellation of a task.
+func TestCancelledTaskStopsWaiting(t *testing.T) {
+	w := newDurableWorker(t, compat.SDKS_RUBY)
+	w.client.Trigger(t, triggerRequest("agent", `{}`))
+	ref := w.sleep(w.tasks.Next(t), "1h")
+	w.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
+		TenantId: string(w.cluster.Tenant), Ids: []string{ref.GetDurableTaskExternalId()},
+	}}})
+	if r := w.next(); r.GetServerEvict().GetInvocationCount() != 1 {
+		t.Errorf("the worker receives %v, want the end of invocation 1", r)
+	}
+}
+
+// Otherwise, each such child run would delay a replay by a second.
+func TestChildThatIsNotAwaitedDelaysNoResult(t *testing.T) {
+	w := newDurableWorker(t, compat.SDKS_PYTHON)
+	w.client.Trigger(t, triggerRequest("agent", `{}`))
+	a := w.tasks.Next(t)
+	w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
+		InvocationCount: 1, DurableTaskExternalId: a.GetTaskRunExternalId(), TriggerOpts: []*compatv1.TriggerWorkflowRequest{{Name: "child", Input: `{}`}},
+	}}})
+	w.next()
+	w.tasks.Completed(t, w.tasks.Next(t), `{}`)
+	ref := w.sleep(a, "1m")
+	w.askForResult(ref)
+	w.cluster.Advance(time.Minute)
+	if got := w.framesUntilNow(); len(got) != 1 || got[0].GetEntryCompleted().GetRef().GetNodeId() != 2 {
+		t.Errorf("the worker receives %v, want only the result of the sleep", got)
+	}
+}
+
 func TestResultsAfterReconnect(t *testing.T) {
 	w := newDurableWorker(t, compat.SDKS_GO)
 	w.client.Trigger(t, triggerRequest("agent", `{}`))
@@ -177,11 +282,7 @@ func TestReceivedResultIsNotRepeatedAfterReconnect(t *testing.T) {
 		t.Fatalf("the closed stream still sends %v", r)
 	}
 	w.connect()
-	w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_WorkerStatus{WorkerStatus: &compatv1.DurableTaskWorkerStatusRequest{
-		WorkerId: string(w.id), WaitingEntries: []*compatv1.DurableTaskAwaitedCompletedEntry{{
-			DurableTaskExternalId: a.GetTaskRunExternalId(), InvocationCount: 1, BranchId: last.GetBranchId(), NodeId: last.GetNodeId(),
-		}},
-	}}})
+	w.askForResult(last)
 	w.cluster.Advance(time.Hour)
 	if got := w.next().GetEntryCompleted().GetRef().GetNodeId(); got != last.GetNodeId() {
 		t.Errorf("after it has connected again, the worker gets the result of step %d, want %d, which the task waits for", got, last.GetNodeId())
