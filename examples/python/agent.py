@@ -7,20 +7,15 @@ import asyncio
 import sys
 from datetime import timedelta
 
-from hatchet_sdk import Context, Hatchet, StickyStrategy
+from hatchet_sdk import Context, DurableContext, Hatchet, StickyStrategy
 from pydantic import BaseModel
 
 LONG = timedelta(minutes=10)
+PROMPT = ": approve? [y/n] "
 
 
 class Question(BaseModel):
     question: str
-
-
-class Plan(Question):
-    plan: str
-    chat: str
-    worker: str
 
 
 class Model:
@@ -53,45 +48,41 @@ async def find_order(input: Question, ctx: Context) -> dict[str, str]:
     return {"order": "a lamp for 40 euros"}
 
 
-@hatchet.task(name="agent", input_validator=Question, sticky=StickyStrategy.SOFT, execution_timeout=LONG)
-async def agent(input: Question, ctx: Context) -> Plan:
-    chat = ctx.workflow_run_id
-    model = await load(chat, input.question)
+agent = hatchet.workflow(name="agent", input_validator=Question, sticky=StickyStrategy.SOFT)
+
+
+@agent.task(execution_timeout=LONG)
+async def plan(input: Question, ctx: Context) -> dict[str, str]:
+    model = await load(ctx.workflow_run_id, input.question)
     found = await find_order.aio_run(input)
-    plan = f"refund {found['order']}"
-    for word in model.write(f"I would {plan}.").split():
+    for word in model.write(f"I would refund {found['order']}.").split():
         await ctx.aio_put_stream(word + " ")
         await asyncio.sleep(0.3)
-    return Plan(question=input.question, plan=plan, chat=chat, worker=ctx.worker_id)
+    return {"plan": f"refund {found['order']}"}
 
 
-@hatchet.task(name="refund", input_validator=Plan, sticky=StickyStrategy.SOFT, execution_timeout=LONG)
-async def refund(input: Plan, ctx: Context) -> dict[str, str]:
-    model = await load(input.chat, input.question)
-    del models[input.chat]
-    mail = model.write("We have refunded your order.")
-    print(f"refund: sent this mail: {mail}", flush=True)
-    return {"mail": mail}
-
-
-@hatchet.task(name="approved", input_validator=Plan, on_events=["plan:approved"])
-async def approved(input: Plan, ctx: Context) -> dict[str, str]:
-    """Runs on any worker, and starts the refund on the worker that has the chat."""
-    run = await refund.aio_run(input, sticky=True, desired_worker_id=input.worker, wait_for_result=False)
-    return {"refund": run.workflow_run_id}
+@agent.durable_task(parents=[plan], execution_timeout=timedelta(hours=1))
+async def refund(input: Question, ctx: DurableContext) -> dict[str, str]:
+    chat = ctx.workflow_run_id
+    await ctx.aio_put_stream("\n" + ctx.task_output(plan)["plan"] + PROMPT)
+    decision = await ctx.aio_wait_for_event("plan:decided", scope=chat, lookback_window=LONG)
+    model = await load(chat, input.question)
+    del models[chat]
+    return {"mail": model.write("We have refunded your order." if decision["ok"] else "We can't refund your order.")}
 
 
 async def main() -> None:
     run = await agent.aio_run(Question(question="Can I return my lamp?"), wait_for_result=False)
-    async for word in hatchet.runs.subscribe_to_stream(run.workflow_run_id):
-        print(word, end="", flush=True)
-    plan = await run.aio_result()
-    if input(f"\n{plan.plan}: approve? [y/n] ") == "y":
-        hatchet.event.push("plan:approved", plan.model_dump())
+    async for text in hatchet.runs.subscribe_to_stream(run.workflow_run_id):
+        print(text, end="", flush=True)
+        if text.endswith(PROMPT):
+            break
+    hatchet.event.push("plan:decided", {"ok": input() == "y"}, scope=run.workflow_run_id)
+    print("mail:", (await run.aio_result())["refund"]["mail"])
 
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["worker"]:
-        hatchet.worker(sys.argv[2], workflows=[find_order, agent, refund, approved]).start()
+        hatchet.worker(sys.argv[2], workflows=[find_order, agent]).start()
     else:
         asyncio.run(main())

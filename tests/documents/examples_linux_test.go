@@ -8,7 +8,7 @@ import (
 )
 
 // runExampleScript is a shell script that starts two workers of an example and then its client. If the example is "agent", it
-// kills the worker that executes the agent's run. Then it waits until the refund, which the client approves, is paid. If the
+// kills the worker that executes the agent's run. The client approves the refund, and waits for its result. If the
 // example is "model", it waits until the worker has freed the model.
 const runExampleScript = `
 export PATH=$PWD/bin:$PATH
@@ -41,7 +41,6 @@ if [ "$program" = agent ]; then
 	kill -9 -- -$(cat $out/$worker.pid)
 fi
 wait $client || { cat $out/output; exit 1; }
-[ "$program" != agent ] || wait_for "COMPLETED.*$language-" limpet run list --workflow refund
 [ "$program" != model ] || wait_for "COMPLETED.*$language-" limpet run list --workflow free
 `
 

@@ -1,11 +1,12 @@
 // An agent that plans a refund, and pays it when a person has approved the plan.
 // "agent.ts worker NAME" starts a worker, and "agent.ts" asks the agent.
-import { createInterface } from 'node:readline/promises';
+import { once } from 'node:events';
+import { createInterface } from 'node:readline';
 import { setTimeout } from 'node:timers/promises';
-import { HatchetClient, StickyStrategy, type RunOpts } from '@hatchet-dev/typescript-sdk';
+import { HatchetClient, StickyStrategy } from '@hatchet-dev/typescript-sdk';
 
 type Question = { question: string };
-type Plan = Question & { plan: string; chat: string; worker: string };
+const PROMPT = ': approve? [y/n] ';
 
 /** A fake language model. Like a real one, it loads slowly and remembers what it has read. */
 class Model {
@@ -38,59 +39,48 @@ const findOrder = hatchet.task({
   },
 });
 
-const agent = hatchet.task({
-  name: 'agent',
-  sticky: StickyStrategy.SOFT,
+const agent = hatchet.workflow<Question, { refund: { mail: string } }>({ name: 'agent', sticky: StickyStrategy.SOFT });
+
+const plan = agent.task({
+  name: 'plan',
   executionTimeout: '10m',
-  fn: async ({ question }: Question, ctx): Promise<Plan> => {
-    const chat = ctx.workflowRunId();
-    const model = await load(chat, question);
+  fn: async ({ question }, ctx) => {
+    const model = await load(ctx.workflowRunId(), question);
     const { order } = await findOrder.run({ question });
-    const plan = `refund ${order}`;
-    for (const word of model.write(`I would ${plan}.`).split(' ')) {
+    for (const word of model.write(`I would refund ${order}.`).split(' ')) {
       await ctx.putStream(word + ' ');
       await setTimeout(300);
     }
-    return { question, plan, chat, worker: ctx.worker.id() ?? '' };
+    return { plan: `refund ${order}` };
   },
 });
 
-const refund = hatchet.task({
+agent.durableTask({
   name: 'refund',
-  sticky: StickyStrategy.SOFT,
-  executionTimeout: '10m',
-  fn: async ({ chat, question }: Plan) => {
+  parents: [plan],
+  executionTimeout: '1h',
+  fn: async ({ question }, ctx) => {
+    const chat = ctx.workflowRunId();
+    await ctx.putStream('\n' + (await ctx.parentOutput(plan)).plan + PROMPT);
+    const decision = await ctx.waitForEvent('plan:decided', undefined, undefined, chat, '10m');
     const model = await load(chat, question);
     models.delete(chat);
-    const mail = model.write('We have refunded your order.');
-    console.log(`refund: sent this mail: ${mail}`);
-    return { mail };
-  },
-});
-
-/** Runs on any worker, and starts the refund on the worker that has the chat. */
-const approved = hatchet.task({
-  name: 'approved',
-  onEvents: ['plan:approved'],
-  fn: async (plan: Plan) => {
-    const run = await refund.runNoWait(plan, { desiredWorkerId: plan.worker } as RunOpts);
-    return { refund: await run.getWorkflowRunId() };
+    return { mail: model.write(decision.ok ? 'We have refunded your order.' : "We can't refund your order.") };
   },
 });
 
 if (process.argv[2] === 'worker') {
-  const workflows = [findOrder, agent, refund, approved];
-  const worker = await hatchet.worker(process.argv[3] ?? 'agent', { workflows });
+  const worker = await hatchet.worker(process.argv[3] ?? 'agent', { workflows: [findOrder, agent] });
   await worker.start();
 } else {
   const run = await agent.runNoWait({ question: 'Can I return my lamp?' });
-  for await (const word of hatchet.runs.subscribeToStream(await run.getWorkflowRunId())) {
-    process.stdout.write(word);
+  const chat = await run.getWorkflowRunId();
+  for await (const text of hatchet.runs.subscribeToStream(chat)) {
+    process.stdout.write(text);
+    if (text.endsWith(PROMPT)) break;
   }
-  const plan = await run.output;
-  const terminal = createInterface(process.stdin, process.stdout);
-  if ((await terminal.question(`\n${plan.plan}: approve? [y/n] `)) === 'y') {
-    await hatchet.events.push('plan:approved', plan);
-  }
+  const [answer] = await once(createInterface(process.stdin), 'line');
+  await hatchet.events.push('plan:decided', { ok: answer === 'y' }, { scope: chat });
+  console.log('mail:', (await run.output).refund.mail);
   process.exit();
 }
