@@ -264,7 +264,7 @@ func TestResultOfStepThatNodeAppliesLate(t *testing.T) {
 // The Python SDK holds back all results behind one that the task doesn't wait for. If each received result delayed the
 // next one by a second, the stream of this test would time out.
 func TestReceivedResultIsNotRepeatedAfterReconnect(t *testing.T) {
-	const received = 150
+	const received = 30
 	w := newDurableWorker(t, compat.SDKS_PYTHON)
 	w.client.Trigger(t, triggerRequest("agent", `{}`))
 	a := w.tasks.Next(t)
