@@ -159,7 +159,7 @@ sdk-test: ## test a real cluster with the published SDKs
 	scripts/sdk-test.sh
 
 .PHONY: conformance
-conformance: build deps ## test each promise of sticky runs with each SDK, also while nodes are killed; TLS=tls or TLS=mtls to connect over TLS
+conformance: build deps ## test sticky runs and durable tasks with each SDK, also while nodes are killed; TLS=tls or TLS=mtls to connect over TLS
 	@LIMPET_DEV_TLS=$(TLS) scripts/conformance.sh
 
 .PHONY: liveness

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Tests each promise that the SDKs' documentation makes about sticky assignment, with the
-# published SDKs and a cluster of three nodes. Each test runs twice: without faults, and
-# while a node is killed every ten seconds. Usage: scripts/conformance.sh [PART ...]. A part
-# selects the steps whose name contains it, for example python or typescript/kills.
+# Tests each promise that the SDKs' documentation makes about sticky assignment and durable
+# tasks, with the published SDKs and a cluster of three nodes. Each test runs twice: without
+# faults, and while a node is killed every ten seconds. Usage: scripts/conformance.sh [PART ...].
+# A part selects the steps whose name contains it, for example python, typescript/kills or durable.
 #
 # You need Go, Node 20, npm and Python 3.11 with venv. The tests of other SDKs are the
-# executables tests/conformance/run-*.sh, which get the argument calm or kills. LIMPET_BIN
-# is the program to test (default: bin/limpet). LIMPET_DEV_TLS=tls uses TLS, and mtls also
-# client certificates. The results are also written to .cache/conformance.tsv, and logs and
-# records of the workers to .cache/conformance.
+# executables tests/conformance/run-*.sh, which get the argument calm or kills, and then
+# durable for the tests of durable tasks. LIMPET_BIN is the program to test (default:
+# bin/limpet). LIMPET_DEV_TLS=tls uses TLS, and mtls also client certificates. The results are
+# also written to .cache/conformance.tsv, and logs and records of the workers to .cache/conformance.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -20,8 +20,9 @@ sdk_ts=$top/tests/sdk/typescript
 sdk_py=$top/tests/sdk/python
 own_ts=$top/tests/conformance/typescript
 own_py=$top/tests/conformance/python
+durable=$top/tests/conformance/durable/driver.py
 python=$cache/venv/bin/python
-step_seconds=240
+step_seconds=360
 
 parts=("$@")
 running= # process ID of the running driver
@@ -115,11 +116,14 @@ main() {
 	set_up_python
 	for mode in calm kills; do
 		step typescript "$mode" env -C "$own_ts" node --import tsx main.ts
+		step durable-typescript "$mode" env -C "$own_ts" "$durable" typescript "$mode" node --import tsx durableworker.ts
 		step python "$mode" "$python" "$own_py/driver.py"
+		step durable-python "$mode" "$durable" python "$mode" "$python" "$own_py/durable_worker.py"
 		for script in tests/conformance/run-*.sh; do
 			[ -x "$script" ] || continue
 			sdk=${script##*/run-}
 			step "${sdk%.sh}" "$mode" "$script" "$mode"
+			step "durable-${sdk%.sh}" "$mode" "$script" "$mode" durable
 		done
 	done
 	say

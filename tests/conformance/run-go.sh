@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the published Go SDK with a cluster of three nodes. Usage: run-go.sh [calm|kills].
+# Tests the published Go SDK with a cluster of three nodes. Usage: run-go.sh [calm|kills [durable]].
 # Prints rows with these columns: ROW, SDK, mode, promise, kept|broken|n/a, note.
 #
 # LIMPET_BIN is the program to test (default: bin/limpet). Logs are in .cache/conformance/go.
@@ -8,6 +8,7 @@ set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 sdk=go
 mode=${1:-calm}
+part=${2:-}
 work=$root/.cache/conformance/go/$mode
 programs=$root/.cache/conformance/go/bin
 
@@ -30,6 +31,10 @@ fi
 if ! go mod download >"$work/download.log" 2>&1; then
 	no_rows "the Go SDK cannot be downloaded: $(tail -n 1 "$work/download.log" | tr '\t' ' ' | cut -c 1-300)"
 	exit 0
+fi
+if [ "$part" = durable ]; then
+	go build -o "$programs/" ./durable
+	exec "$durable_driver" "$sdk" "$mode" "$programs/durable"
 fi
 go build -o "$programs/" ./worker ./driver
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the published Ruby SDK with a cluster of three nodes. Usage: run-ruby.sh [calm|kills].
+# Tests the published Ruby SDK with a cluster of three nodes. Usage: run-ruby.sh [calm|kills [durable]].
 # Prints rows with these columns: ROW, SDK, mode, promise, kept|broken|n/a, note.
 #
 # LIMPET_BIN is the program to test (default: bin/limpet). HATCHET_RUBY_LIB is the lib directory
@@ -11,6 +11,7 @@ set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 sdk=ruby
 mode=${1:-calm}
+part=${2:-}
 work=$root/.cache/conformance/ruby/$mode
 debian=(ruby ruby-grpc ruby-concurrent ruby-marcel)
 export GEM_HOME=$root/.cache/gems
@@ -75,7 +76,7 @@ if ! reason=$(set_up_debian) || ! reason=$(set_up_sdk); then
 	no_rows "$reason"
 	# Make the same calls without the SDK. Only without killed nodes, because this client doesn't reconnect like the
 	# SDK.
-	[ "$mode" = calm ] && [ -x "$root/.cache/venv/bin/python" ] || exit 0
+	[ "$mode" = calm ] && [ -z "$part" ] && [ -x "$root/.cache/venv/bin/python" ] || exit 0
 	trap end_all EXIT
 	trap 'exit 130' INT TERM HUP
 	start_cluster
@@ -87,6 +88,9 @@ if ! reason=$(set_up_debian) || ! reason=$(set_up_sdk); then
 	exit 0
 fi
 lib=$reason
+if [ "$part" = durable ]; then
+	exec "$durable_driver" "$sdk" "$mode" ruby -I"$lib" "$root/tests/conformance/ruby/durable_worker.rb"
+fi
 
 trap end_all EXIT
 trap 'exit 130' INT TERM HUP

@@ -2,11 +2,12 @@
 # Functions that start a cluster of three nodes and two workers, and kill a random node every ten seconds.
 #
 # run-go.sh and run-ruby.sh source this file. They must set these variables before: sdk and mode (columns of
-# the output), root (of the repository), work (directory for logs and data) and more_promises (promises that
-# only this SDK has). end_all stops all processes that were started here.
+# the output), root (of the repository), work (directory for logs and data), part (durable or empty) and
+# more_promises (promises that only this SDK has). end_all stops all processes that were started here.
 
 binary=$(realpath -m "${LIMPET_BIN:-$root/bin/limpet}")
 data=$work/data
+durable_driver=$root/tests/conformance/durable/driver.py
 started=()
 storm_seconds=30
 
@@ -19,6 +20,10 @@ say() { printf '%s\n' "$*" >&2; }
 # no_rows REASON: prints a row with the result n/a for each promise.
 no_rows() {
 	local promise
+	if [ "$part" = durable ]; then
+		"$durable_driver" "$sdk" "$mode" --skip "$1"
+		return
+	fi
 	for promise in "${promises[@]}"; do
 		printf 'ROW\t%s\t%s\t%s\tn/a\t%s\n' "$sdk" "$mode" "$promise" "$1"
 	done

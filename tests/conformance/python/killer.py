@@ -12,7 +12,9 @@ EVERY, DOWN = 10.0, 1.0
 
 
 class NodeKiller:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, in_turn: bool = False) -> None:
+        """If in_turn is true, the nodes are killed one after the other. Otherwise, they are chosen at random."""
+        self._in_turn = in_turn
         self._cluster = cluster
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
@@ -31,11 +33,13 @@ class NodeKiller:
 
     def _work(self) -> None:
         self._stopped.wait(2)
+        node = 0
         while not self._stopped.is_set():
             since = time.monotonic()
             leader = self._cluster.leader()
             # Kill the leader first, so that each test includes an election.
-            node = leader if self.kills == 0 else random.choice(NODES)
+            following = node % len(NODES) + 1 if self._in_turn else random.choice(NODES)
+            node = leader if self.kills == 0 else following
             self._cluster.kill(node)
             self.kills += 1
             self.leaders += node == leader
@@ -47,6 +51,11 @@ class NodeKiller:
 
     def _all_ready(self) -> bool:
         return all(node["term"] > 0 for node in self._cluster.ask("cluster", "status")["nodes"])
+
+    def wait_for_kill(self) -> None:
+        """Returns as soon as the next node was killed."""
+        kills = self.kills
+        until("the next kill of a node", 60, lambda: self.kills > kills, 0.01)
 
     def stop(self) -> None:
         """Stops killing nodes, and waits until all nodes are running."""

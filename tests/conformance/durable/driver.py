@@ -1,0 +1,162 @@
+#!/usr/bin/env python3
+"""Tests durable tasks with one SDK. Usage: driver.py SDK calm|kills COMMAND...
+
+The command starts a worker of the SDK. One such worker connects directly, and one runs under `limpet agent`. With
+`--skip REASON` as the command, all rows are n/a. LIMPET_BIN is the program to test.
+
+The worker reads DURABLE_SETTINGS (see Worker in durable_testbed.py). The input of each run is a program: a tag and a list of steps. The
+worker appends a record to a file when the function starts (step 0), after each step, and in each child run (step -1).
+"""
+
+import os
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+TOP = Path(__file__).resolve().parents[3]
+sys.path += [str(TOP / "tests" / "conformance" / "python"), str(TOP / "tests" / "sdk" / "python")]
+
+import trials
+from durable_testbed import Testbed, Worker
+from killer import NodeKiller
+from processes import install_exit_handlers
+
+# The steps that an SDK doesn't have.
+MISSING_STEPS = {"go": {"approval"}, "ruby": {"approval", "memo", "child", "children"}}
+RESTART_TRIALS = 50
+
+Trial = Callable[[Worker], None]
+# Each promise has its trial, and the step that the SDK needs for it.
+TRIALS: dict[str, tuple[Trial, str]] = {
+    "durable-sleep": (trials.sleep, "sleep"),
+    "durable-event": (trials.event, "event"),
+    "durable-early-event": (trials.early_event, "approval"),
+    "durable-children": (trials.children, "children"),
+    "durable-memo": (trials.memo, "memo"),
+    "durable-eviction": (trials.eviction, "event"),
+    "durable-branch": (trials.branch, "event"),
+    "durable-replay": (trials.replay, "event"),
+    "durable-cancel": (trials.cancel, "event"),
+    "durable-timeout": (trials.timeout, "event"),
+}
+KILLED, HIDDEN, STOPPED = "durable-worker-killed", "durable-agent-hides-kills", "durable-agent-stops"
+WARM, COLD = "durable-resumes-warm", "durable-resumes-cold"
+PROMISES = (*TRIALS, KILLED, HIDDEN, STOPPED, WARM, COLD)
+
+
+@dataclass(frozen=True)
+class Restart:
+    """A restart of a worker while count runs wait. resumed is the expected value of `limpet.resumed`."""
+
+    promise: str
+    worker: Worker
+    restart: Callable[[], None]
+    count: int
+    resumed: str
+
+
+class Driver:
+    def __init__(self, testbed: Testbed, has_kills: bool) -> None:
+        self.testbed, self.has_kills = testbed, has_kills
+        self.pool = ThreadPoolExecutor(500)
+        self.faults: dict[str, list[str]] = defaultdict(list)  # one for each trial, empty if the promise was kept
+        self.kills = 0
+
+    @contextmanager
+    def killing_nodes(self) -> Iterator[NodeKiller | None]:
+        """Kills the leader, and then the next node every ten seconds. Does nothing in the mode calm."""
+        if not self.has_kills:
+            yield None
+            return
+        killer = NodeKiller(self.testbed.cluster, in_turn=True)
+        killer.begin()
+        try:
+            yield killer
+        finally:
+            killer.stop()
+            self.kills += killer.kills
+        if killer.fault:
+            raise RuntimeError(killer.fault)
+
+    def start(self, promise: str, trial: Callable[..., None], worker: Worker, *args: object) -> Future[None]:
+        def judge() -> None:
+            fault = ""
+            try:
+                trial(worker, *args)
+            except Exception as err:
+                fault = f"worker {worker.name}: {err!r}"
+                print(promise, fault, file=sys.stderr)
+            self.faults[promise].append(fault)
+
+        return self.pool.submit(judge)
+
+    def test_steps(self) -> None:
+        """Starts all trials on both workers. If nodes are killed, it repeats this until each node was killed once."""
+        futures = []
+        with self.killing_nodes() as killer:
+            while not futures or killer and killer.kills < 3 and not killer.fault:
+                for promise, (trial, needed) in TRIALS.items():
+                    workers = (self.testbed.direct, self.testbed.agent)
+                    futures += [self.start(promise, trial, worker) for worker in workers if needed not in worker.missing_steps]
+                    if killer:
+                        futures.append(self.start(HIDDEN, trials.many_steps, self.testbed.agent))
+                        time.sleep(1)
+        wait(futures)
+
+    def test_restarts(self, *restarts: Restart) -> None:
+        """Restarts workers right after the leader was killed. Half of their waiting tasks are evicted before."""
+        waiting = [(r, self.pool.submit(trials.start_waiting, r.worker, r.resumed, n % 2 == 1)) for r in restarts for n in range(r.count)]
+        runs = [(r, future.result()) for r, future in waiting]
+        with self.killing_nodes() as killer:
+            if killer:
+                killer.wait_for_kill()
+            list(self.pool.map(lambda r: r.restart(), restarts))
+            wait([self.start(r.promise, trials.finish_after_restart, r.worker, run, r.resumed) for r, run in runs])
+
+    def play(self) -> None:
+        direct, agent = self.testbed.direct, self.testbed.agent
+        self.test_steps()
+        self.test_restarts(Restart(WARM, agent, agent.kill_program, RESTART_TRIALS, "warm"), Restart(KILLED, direct, direct.kill_and_start, 10, "cold"))
+        self.test_restarts(Restart(STOPPED, agent, agent.stop_and_start, 10, "warm"))
+        self.test_restarts(Restart(COLD, agent, lambda: agent.kill_and_start(lose_state=True), RESTART_TRIALS, "cold"))
+
+
+def print_row(sdk: str, mode: str, promise: str, verdict: str, note: str) -> None:
+    print("ROW", sdk, mode, promise, verdict, " ".join(note.split())[:400], sep="\t")
+
+
+def main() -> int:
+    sdk, mode, *command = sys.argv[1:]
+    if command[0] == "--skip":
+        for promise in PROMISES:
+            print_row(sdk, mode, promise, "n/a", command[1])
+        return 0
+    binary = Path(os.environ.get("LIMPET_BIN", TOP / "bin" / "limpet"))
+    install_exit_handlers()
+    testbed = Testbed(binary, TOP / ".cache" / "conformance" / f"durable-{sdk}" / mode, command, MISSING_STEPS.get(sdk, set()))
+    driver = Driver(testbed, mode == "kills")
+    if driver.has_kills:  # SDKs don't wait until the value of a memo is stored, so it can be lost with their node
+        testbed.direct.missing_steps = testbed.direct.missing_steps | {"memo"}
+    try:
+        testbed.start_workers()
+        driver.play()
+    finally:
+        testbed.close()
+        for promise in PROMISES:
+            outcomes = driver.faults[promise]
+            faults = list(filter(None, outcomes))
+            if outcomes:
+                note = [f"{len(outcomes) - len(faults)} of {len(outcomes)} kept", f"{driver.kills} nodes killed", *faults[:1]]
+                print_row(sdk, mode, promise, "broken" if faults else "kept", "; ".join(note))
+            elif promise in TRIALS and TRIALS[promise][1] in testbed.agent.missing_steps:
+                print_row(sdk, mode, promise, "n/a", "the SDK has no such step")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
