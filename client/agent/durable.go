@@ -177,15 +177,14 @@ func (s *stepStream) forwardFromNode(ctx context.Context, conn *nodes.Conn, prog
 			return err
 		}
 		b.nextWait = 0
-		if r = s.handleResponse(r); r == nil {
-			continue
-		}
-		data, err := proto.Marshal(r)
-		if err != nil {
-			return status.Error(codes.Internal, fmt.Sprintf("encode the answer to a durable task: %v", err))
-		}
-		if err := program.SendMsg(&rawMessage{data}); err != nil {
-			return err
+		for _, answer := range s.handleResponse(r) {
+			data, err := proto.Marshal(answer)
+			if err != nil {
+				return status.Error(codes.Internal, fmt.Sprintf("encode the answer to a durable task: %v", err))
+			}
+			if err := program.SendMsg(&rawMessage{data}); err != nil {
+				return err
+			}
 		}
 	}
 }
@@ -322,8 +321,8 @@ func (i *invocation) isWaiting() bool {
 	return false
 }
 
-// handleResponse records a message of a node. It returns the message that the program must receive, or nil.
-func (s *stepStream) handleResponse(r *compatv1.DurableTaskResponse) *compatv1.DurableTaskResponse {
+// handleResponse records a message of a node. It returns the messages that the program must receive.
+func (s *stepStream) handleResponse(r *compatv1.DurableTaskResponse) []*compatv1.DurableTaskResponse {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch m := r.GetMessage().(type) {
@@ -355,24 +354,43 @@ func (s *stepStream) handleResponse(r *compatv1.DurableTaskResponse) *compatv1.D
 			})
 		})
 	case *compatv1.DurableTaskResponse_Error:
+		isOwn := false
 		s.update(m.Error.GetRef(), func(i *invocation) {
-			if q := i.removeOldestRequest(); q != nil && q == i.ownEviction {
-				r = nil // the program would fail its next step
-			}
+			q := i.removeOldestRequest()
+			isOwn = q != nil && q == i.ownEviction
 		})
+		if isOwn {
+			return nil // the program would fail its next step
+		}
 	case *compatv1.DurableTaskResponse_EvictionAck:
 		key := keyOf(m.EvictionAck)
-		if i := s.invocations[key]; i != nil && i.ownEviction != nil && i.removeOldestRequest() == i.ownEviction {
-			// SDKs ignore the answer to an eviction that they have not requested.
-			r = &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_ServerEvict{ServerEvict: &compatv1.DurableTaskServerEvictNotice{
-				DurableTaskExternalId: key.taskRun, InvocationCount: key.count, Reason: evictionReason,
-			}}}
+		if i := s.invocations[key]; i != nil && slices.Contains(i.unanswered, i.ownEviction) { // SDKs ignore an answer to no request
+			return s.stopInvocation(key, evictionReason)
 		}
 		delete(s.invocations, key)
 	case *compatv1.DurableTaskResponse_ServerEvict:
-		delete(s.invocations, keyOf(m.ServerEvict))
+		return s.stopInvocation(keyOf(m.ServerEvict), m.ServerEvict.GetReason())
 	}
-	return r
+	return []*compatv1.DurableTaskResponse{r}
+}
+
+// stopInvocation removes an invocation that is over, and returns the messages that make the program stop it. The caller
+// must hold the mutex.
+//
+// If a node dies right after an eviction, the next node only reports that the invocation is over. SDKs would still wait 30
+// seconds for the answer to their request, and evict no other task in this time. So the agent adds the answer.
+func (s *stepStream) stopInvocation(key invocationKey, reason string) (messages []*compatv1.DurableTaskResponse) {
+	if i := s.invocations[key]; i != nil && slices.ContainsFunc(i.unanswered, func(q *compatv1.DurableTaskRequest) bool {
+		return q.GetEvictInvocation() != nil && q != i.ownEviction
+	}) {
+		messages = append(messages, &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_EvictionAck{
+			EvictionAck: &compatv1.DurableTaskEvictionAckResponse{DurableTaskExternalId: key.taskRun, InvocationCount: key.count},
+		}})
+	}
+	delete(s.invocations, key)
+	return append(messages, &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_ServerEvict{
+		ServerEvict: &compatv1.DurableTaskServerEvictNotice{DurableTaskExternalId: key.taskRun, InvocationCount: key.count, Reason: reason},
+	}})
 }
 
 // update calls change with the invocation that m names, if the agent knows it. It removes the invocation if nothing is

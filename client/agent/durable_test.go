@@ -271,16 +271,23 @@ func TestTasksThatDrainEvicts(t *testing.T) {
 	}
 }
 
-func TestAnswersToEvictionsOfAgent(t *testing.T) {
-	s := playSteps(waitRequest("a"), waitAck("a", 1), waitRequest("b"), waitAck("b", 1), evictRequest("b"))
-	s.evictWaitingTasks()
-	if got := s.handleResponse(stepError("a")); got != nil {
-		t.Errorf("after a refused eviction, the program got %v, want nothing", got)
-	}
-	s.evictWaitingTasks()
-	for task, want := range map[string]*response{"a": stopNotice("a", 1), "b": evictionAck("b")} {
-		if got := s.handleResponse(evictionAck(task)); !proto.Equal(got, want) {
-			t.Errorf("the program got %v, want %v", got, want)
+func TestAnswersToEvictions(t *testing.T) {
+	const byAgent, byProgram = "evicted by the agent", "evicted by the program"
+	for _, c := range []struct {
+		fromNode *response
+		want     []*response
+	}{
+		{stepError(byAgent), nil},
+		{evictionAck(byAgent), []*response{stopNotice(byAgent, 1)}},
+		{stopNotice(byAgent, 1), []*response{stopNotice(byAgent, 1)}},
+		{stepError(byProgram), []*response{stepError(byProgram)}},
+		{evictionAck(byProgram), []*response{evictionAck(byProgram)}},
+		{stopNotice(byProgram, 1), []*response{evictionAck(byProgram), stopNotice(byProgram, 1)}},
+	} {
+		s := playSteps(waitRequest(byAgent), waitAck(byAgent, 1), waitRequest(byProgram), waitAck(byProgram, 1), evictRequest(byProgram))
+		s.evictWaitingTasks()
+		if got := s.handleResponse(c.fromNode); !slices.EqualFunc(got, c.want, func(a, b *response) bool { return proto.Equal(a, b) }) {
+			t.Errorf("the node sent %v, and the program got %v, want %v", c.fromNode, got, c.want)
 		}
 	}
 }
