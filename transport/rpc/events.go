@@ -32,11 +32,38 @@ type eventService struct {
 
 // Push stores an event. The event starts the workflows that it triggers, and ends the wait of tasks that wait for it.
 func (e *eventService) Push(ctx context.Context, r *compat.PushEventRequest) (*compat.Event, error) {
+	if r.GetKey() == "" && !isLimpetClient(ctx) {
+		return e.dropEvent(ctx, r)
+	}
 	out, err := e.pushEvents(ctx, "", r)
 	if err != nil {
 		return nil, err
 	}
 	return out[0], nil
+}
+
+// isLimpetClient reports whether the caller is Limpet's command line, dashboard or Go SDK. They send a request id, and the
+// published SDKs don't. The agent adds a request id to the calls of its program, but also the program's user agent.
+func isLimpetClient(ctx context.Context) bool {
+	return transport.Header(ctx, limpetv1.HeaderRequestID) != "" && transport.Header(ctx, limpetv1.HeaderUserAgent) == ""
+}
+
+// dropEvent accepts an event without a key, and logs a warning instead of storing it. The published engine accepts such an
+// event too, so programs don't expect an error.
+func (e *eventService) dropEvent(ctx context.Context, r *compat.PushEventRequest) (*compat.Event, error) {
+	t, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	id, err := call.NewID()
+	if err != nil {
+		return nil, err
+	}
+	e.cfg.Logger.Warn("dropped an event because its key is empty", "tenant", t, "event", id)
+	return &compat.Event{
+		TenantId: string(t), EventId: id, Payload: r.GetPayload(), EventTimestamp: timestamppb.Now(),
+		Scope: r.Scope, AdditionalMetadata: r.AdditionalMetadata,
+	}, nil
 }
 
 // BulkPush is like Push for several events. Either all of them are pushed or none.
