@@ -198,10 +198,17 @@ func TestRequestsForNextNode(t *testing.T) {
 		"a replaced invocation":                   {[]any{waitRequest("a"), stopNotice("a", 1)}, nil},
 		"another invocation was replaced":         {[]any{waitRequest("a"), stopNotice("a", 0)}, []*request{waitRequest("a")}},
 		"an awaited result":                       {[]any{childRequest("a"), childAck("a", 1), statusRequest("a", 1)}, []*request{statusRequest("a", 1)}},
-		"a result that nobody has asked for":      {[]any{childRequest("a"), childAck("a", 1)}, nil},
-		"a result that is no longer awaited":      {[]any{childRequest("a"), childAck("a", 1), statusRequest("a", 1), askedRecently}, nil},
-		"a result that the program has received":  {[]any{waitRequest("a"), waitAck("a", 1), stepResult("a", 1), statusRequest("a", 1)}, nil},
-		"a request that waits for very long":      {[]any{waitRequest("a"), 2 * forgetAfter, statusRequest("b", 1)}, []*request{waitRequest("a")}},
+		"an awaited result among other steps": {
+			[]any{
+				memoValueRequest("b", 1), stepResult("b", 1), childRequest("b"), childAck("b", 2), waitRequest("b"), waitAck("b", 3),
+				statusRequest("b", 2), statusRequest("b", 3), stepResult("b", 2),
+			},
+			[]*request{statusRequest("b", 3)},
+		},
+		"a result that nobody has asked for":     {[]any{childRequest("a"), childAck("a", 1)}, nil},
+		"a result that is no longer awaited":     {[]any{childRequest("a"), childAck("a", 1), statusRequest("a", 1), askedRecently}, nil},
+		"a result that the program has received": {[]any{waitRequest("a"), waitAck("a", 1), stepResult("a", 1), statusRequest("a", 1)}, nil},
+		"a request that waits for very long":     {[]any{waitRequest("a"), 2 * forgetAfter, statusRequest("b", 1)}, []*request{waitRequest("a")}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
