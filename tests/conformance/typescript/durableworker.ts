@@ -48,7 +48,7 @@ async function take(ctx: DurableContext<Program>, tag: string, step: Step): Prom
 const declare = (spec: Spec) =>
   hatchet.durableTask({
     name: spec.name,
-    sticky: spec.hard ? StickyStrategy.HARD : undefined,
+    ...(spec.hard ? { sticky: StickyStrategy.HARD } : {}),
     retries: spec.retries,
     executionTimeout: `${spec.timeout}s`,
     evictionPolicy: { ttl: `${spec.ttl}s`, allowCapacityEviction: true },
