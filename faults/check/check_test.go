@@ -333,8 +333,29 @@ var plantedHistories = []struct {
 	{"batches one after the other", "I20", "", history.History{
 		batchJoinedEvent("a", "1", "x", "w"), batchJoinedEvent("b", "1", "x", "w"), batchJoinedEvent("c", "2", "y", "w"), {Kind: history.Ended, TaskRun: "a"}, {Kind: history.Ended, TaskRun: "b"}, batchJoinedEvent("a", "3", "x", "v"),
 	}},
-	{"steps with their results", "I21", "", history.History{stepTakenEvent("1/1", "a"), stepTakenEvent("1/2", "b"), stepTakenEvent("1/1", "a")}},
-	{"a step with two results", "I21", "step 1/1 of task run t had the result", history.History{stepTakenEvent("1/1", "a"), stepTakenEvent("1/1", "b")}},
+	{"steps with their results", "I21", "", history.History{stepStoredEvent("1/1", "", 0), stepStoredEvent("1/1", "a", 1), stepTakenEvent("1/1", "a"), stepStoredEvent("1/1", "a", 1)}},
+	{"a result that isn't stored", "I21", "has the result \"a\", and attempt 0 got \"b\"", history.History{stepStoredEvent("1/1", "a", 1), stepTakenEvent("1/1", "b")}},
+	{"the own memo of an attempt that is over", "I21", "", history.History{{Kind: history.Ended, TaskRun: "t"}, stepStoredEvent("1/1", "a", 0), stepTakenEvent("1/1", "b")}},
+	{"a step with two results", "I21", "had result 1, \"a\", and now has result 1, \"b\"", history.History{stepStoredEvent("1/1", "a", 1), stepStoredEvent("1/1", "b", 1)}},
+	{"a step with two requests", "I21", "has changed from", history.History{stepStoredEvent("1/1", "", 0), {Kind: history.StepStored, TaskRun: "t", Call: "1/1", Task: "other"}}},
+	{"a child run of two steps", "I21", "have the same child run", history.History{{Kind: history.StepStored, Call: "1/1", From: "c"}, {Kind: history.StepStored, Call: "1/2", From: "c"}}},
+	{"a branch", "I21", "", history.History{{Kind: history.Invoke, Op: history.OpReplay, Step: 2}, {Kind: history.StepStored, Call: "2/2", Step: 2}}},
+	{"a branch that begins early", "I21", "was taken anew as 2/1", history.History{{Kind: history.Invoke, Op: history.OpReplay, Step: 2}, {Kind: history.StepStored, Call: "2/1", Step: 1}}},
+	{"an acknowledged step", "I22", "", history.History{stepStoredEvent("1/1", "", 0), {Kind: history.StepAnswered, TaskRun: "t", Call: "1/1"}}},
+	{"a step of another attempt", "I22", "is not stored for this attempt", history.History{stepStoredEvent("1/1", "", 0), {Kind: history.StepAnswered, TaskRun: "t", Call: "1/1", Attempt: 1}}},
+	{"an eviction of another attempt", "I22", "has not asked for that", history.History{{Kind: history.EvictionRequested}, {Kind: history.Ended, Status: history.Evicted, Attempt: 1}}},
+	{"an eviction after a result", "I23", "", history.History{stepStoredEvent("1/1", "a", 1), stepTakenEvent("1/1", "a"), {Kind: history.EvictedAfterStep, TaskRun: "t", Call: "1/1"}}},
+	{"an eviction without a result", "I23", "stays evicted", history.History{{Kind: history.EvictedAfterStep, TaskRun: "t", Call: "1/1"}}},
+	{"a wrong event", "I23", "which it doesn't wait for", history.History{{Kind: history.StepStored, Call: "1/1", Detail: "{}"}}},
+	{"a stray answer", "I24", "got an answer, which", history.History{{Kind: history.StrayMessage, Detail: "an answer"}}},
+	{"a stop after the end", "I24", "", history.History{{Kind: history.Ended}, {Kind: history.AttemptStopped}}},
+	{"a stop of the current attempt", "I24", "is not over", history.History{{Kind: history.Ended}, {Kind: history.AttemptStopped, Attempt: 1}}},
+	{"results in the wrong order", "I24", "got result 1 after result 2", history.History{
+		stepStoredEvent("1/1", "a", 2), stepStoredEvent("1/2", "b", 1), stepTakenEvent("1/1", "a"), stepTakenEvent("1/2", "b"),
+	}},
+	{"a result that overtakes another one during a fault", "I24", "", history.History{
+		{Kind: history.FaultBegin}, stepStoredEvent("1/1", "a", 2), stepStoredEvent("1/2", "b", 1), withTime(stepTakenEvent("1/1", "a"), time.Second), withTime(stepTakenEvent("1/2", "b"), time.Second),
+	}},
 	{"a step that is refused", "I21", "was refused: it differs", history.History{{Kind: history.StepRefused, TaskRun: "t", Detail: "it differs"}}},
 	{"a member too many", "I20", "batch 1 has 3 members, and may have 2", history.History{batchJoinedEvent("a", "1", "x", "w"), batchJoinedEvent("b", "1", "x", "w"), batchJoinedEvent("c", "1", "x", "w")}},
 	{"a batch too many", "I20", "2 batches of the group \"x\" are under way, and 1 may be", history.History{batchJoinedEvent("a", "1", "x", "w"), batchJoinedEvent("b", "2", "x", "w")}},
@@ -496,7 +517,11 @@ var plantedHistories = []struct {
 }
 
 func stepTakenEvent(position, output string) history.Event {
-	return history.Event{Kind: history.StepTaken, TaskRun: "t", Call: position, Output: output}
+	return history.Event{Kind: history.StepTaken, Op: history.OpSteps, TaskRun: "t", Call: position, Output: output}
+}
+
+func stepStoredEvent(position, output string, order int64) history.Event {
+	return history.Event{Kind: history.StepStored, TaskRun: "t", Call: position, Output: output, Order: order}
 }
 
 func TestCheckersFindPlantedViolations(t *testing.T) {

@@ -46,10 +46,19 @@ const (
 	Report   Kind = "worker.report"
 	Reported Kind = "worker.reported"
 	// StepTaken records that the function of a durable task received the result of a step. Call is the position of the
-	// step, and Output its result. StepRefused records that the cluster refused a step because an earlier attempt took
-	// another step there.
+	// step, and Output its result. Op is OpSteps if a node sent the result on a stream. Then Since is the time at which
+	// the function began to take the steps that it waits for together. StepRefused records that the cluster
+	// refused a step because an earlier attempt took another step there.
 	StepTaken   Kind = "worker.step"
 	StepRefused Kind = "worker.step-refused"
+	// StepAnswered records that the cluster acknowledged a step of Attempt, and gave it the position Call.
+	StepAnswered Kind = "worker.step-answered"
+	// EvictionRequested records that a waiting durable task asked to leave its worker.
+	EvictionRequested Kind = "worker.eviction-requested"
+	// AttemptStopped records that a node told an SDK on the stream for steps that Attempt is over. StrayMessage records
+	// a message on this stream that the attempt didn't wait for. Detail describes the message.
+	AttemptStopped Kind = "worker.attempt-stopped"
+	StrayMessage   Kind = "worker.stray-message"
 	// Heartbeat records that Node acknowledged a heartbeat of the worker.
 	Heartbeat Kind = "worker.heartbeat"
 
@@ -140,6 +149,12 @@ const (
 	// Detail. Limits contains the maximum number of members of a batch, and the maximum number of unfinished batches of
 	// a group.
 	BatchJoined Kind = "state.batch-joined"
+	// StepStored records a new or changed step of the durable task TaskRun. Call is its position, and Attempt the latest
+	// attempt that has taken it. Task describes the request, From is the child run, and Output is the result or empty.
+	// Detail is the data of an event that has ended a wait although the wait doesn't accept it, or empty.
+	StepStored Kind = "state.step-stored"
+	// EvictedAfterStep records that TaskRun is evicted, and that the step Call of its last attempt has ended.
+	EvictedAfterStep Kind = "state.evicted-after-step"
 	// InFinalState records an object of the final state, at the end of the history: either Run with its Status and Output,
 	// or a pushed event with the id Detail.
 	InFinalState Kind = "state.kept"
@@ -205,6 +220,7 @@ const (
 	OpListen  = "listen"  // assignments
 	OpResults = "results" // results of runs
 	OpWatch   = "watch"   // events of one run
+	OpSteps   = "steps"   // steps of durable tasks
 
 	// Calls with which a worker process or its agent reports changes of the process.
 	OpLeave = "leave"
@@ -250,6 +266,9 @@ const (
 	Skipped   = "SKIPPED"
 )
 
+// Evicted is the Status of an Ended event if a durable task now waits without a worker.
+const Evicted = "EVICTED"
+
 // Values of Status and Mode in a Lease event.
 const (
 	LeaseLive    = "live"
@@ -292,6 +311,11 @@ type Event struct {
 	Limits map[string]int `json:"limits,omitempty"`
 	// Parent is the run whose task triggers the new run.
 	Parent string `json:"parent,omitempty"`
+
+	// Step is the number of a step of a durable task, from 1. In a replay, it is the first step to take again, or 0 if
+	// all steps keep their results. Order is n for the nth wait or child run of the task that has ended.
+	Step  int64 `json:"step,omitempty"`
+	Order int64 `json:"order,omitempty"`
 
 	Term  uint64 `json:"term,omitempty"`
 	Index uint64 `json:"index,omitempty"`

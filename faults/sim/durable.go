@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"math/rand/v2"
-	"strings"
+	"slices"
 	"time"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -25,6 +25,10 @@ const (
 	durableTimeout = 30 * time.Second
 	// evictAfter is how long a durable task waits at least before it may leave its worker.
 	evictAfter = 300 * time.Millisecond
+	// stepPollInterval is how often a waiting durable task decides whether it leaves its worker.
+	stepPollInterval = 150 * time.Millisecond
+	// stepExpression is the expression with which some waits choose their event.
+	stepExpression = "input.n > 1"
 )
 
 // attemptOf returns the attempt that an assignment is about. For durable tasks, the retry count is smaller than the number
@@ -36,138 +40,231 @@ func attemptOf(a *compat.AssignedAction) attempt {
 	return attempt{a.GetTaskRunExternalId(), a.GetRetryCount()}
 }
 
+// stepOutcome is the effect of a step on the function of a durable task.
+type stepOutcome uint8
+
+const (
+	stepDone    stepOutcome = iota // the function continues
+	stepFailed                     // the function fails, and the worker reports this
+	attemptOver                    // the task has left its worker, or a later attempt has begun; the worker reports nothing
+)
+
+// position identifies a step within its task.
+type position struct{ branch, node int64 }
+
+func (p position) String() string { return fmt.Sprintf("%d/%d", p.branch, p.node) }
+
+// stepClient connects the function of a durable task to the cluster.
+type stepClient interface {
+	// send sends a step or the value of a memo, and waits for the answer. memo is the stored value of a memo, or nil.
+	send(step *limpetv1.Command) (at position, memo []byte, outcome stepOutcome)
+	// await waits for the results of steps, and records them. It may evict the task instead.
+	await(open []position) stepOutcome
+}
+
 // runDurableFunction runs the function of a durable task. Its steps are random, but always the same for a task run, as if
-// they were the code of a program. It returns true if the attempt is over, because the task has left its worker or another
-// attempt has begun. Then the worker must report nothing.
-func (b *execution) runDurableFunction() (over bool) {
+// they were the code of a program. The function takes one or two steps, waits for their results, and repeats this.
+func (b *execution) runDurableFunction() stepOutcome {
+	var c stepClient = directSteps{b}
+	if b.sdk != nil {
+		inbox, ok := b.openInbox()
+		if !ok {
+			return attemptOver
+		}
+		defer b.closeInbox()
+		c = &streamedSteps{execution: b, inbox: inbox, answered: map[position]bool{}}
+	}
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(b.key.task))
 	code := rand.New(rand.NewPCG(h.Sum64(), 1)) //nolint:gosec // must be the same for each attempt
-	for range 2 + code.IntN(3) {
-		step := &limpetv1.Command{}
-		switch code.IntN(4) {
-		case 0:
-			step.Kind = &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{Conditions: []*limpetv1.StepCondition{sleepStep(time.Duration(200+code.IntN(2500)) * time.Millisecond)}}}
-		case 1:
-			event := &limpetv1.StepCondition{Key: "go", Group: "g", EventKey: "go"}
-			if code.IntN(2) == 0 {
-				event.Expression = "input.n > 1"
+	for range 2 + code.IntN(2) {
+		var open []position
+		for range 1 + code.IntN(2) {
+			step := drawStep(code)
+			at, memo, outcome := c.send(step)
+			if outcome != stepDone {
+				return outcome
 			}
-			step.Kind = &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{Conditions: []*limpetv1.StepCondition{event, sleepStep(2 * time.Second)}}}
-		case 2:
-			step.Kind = &limpetv1.Command_AddMemo{AddMemo: &limpetv1.AddMemo{Key: []byte{byte(code.IntN(9))}}}
-		default:
-			step.Kind = &limpetv1.Command_AddChildren{AddChildren: &limpetv1.AddChildren{Runs: []*limpetv1.RunSpec{{
-				Workflow: []string{"plain", "soft-one"}[code.IntN(2)], Input: []byte("{}"), ChildIndex: int32(code.IntN(1 << 20)),
-			}}}}
+			b.recordStep(history.StepAnswered, at, "")
+			if step.GetAddMemo() == nil {
+				open = append(open, at)
+			} else if outcome := b.useMemo(c, at, memo); outcome != stepDone {
+				return outcome
+			}
 		}
-		if b.takeStep(step) {
-			return true
-		}
-	}
-	return false
-}
-
-func sleepStep(d time.Duration) *limpetv1.StepCondition {
-	return &limpetv1.StepCondition{Key: "sleep", Group: "g", Sleep: int64(d), SleepText: d.String()}
-}
-
-// takeStep takes the next step of a durable task, and waits for its result.
-func (b *execution) takeStep(step *limpetv1.Command) (over bool) {
-	res, over := b.proposeStep(step)
-	if over || len(res.IDs) < 2 {
-		return over
-	}
-	var branch, node int64
-	_, _ = fmt.Sscan(res.IDs[0]+" "+res.IDs[1], &branch, &node) // the state machine has written the numbers
-	if step.GetAddMemo() != nil {
-		value := fmt.Sprintf("%q", b.world.uuid())
-		if _, over := b.proposeStep(&limpetv1.Command{Kind: &limpetv1.Command_SetMemo{SetMemo: &limpetv1.SetMemo{Branch: branch, Node: node, Value: []byte(value)}}}); over {
-			return true
+		if outcome := c.await(open); outcome != stepDone {
+			return outcome
 		}
 	}
-	for began := time.Now(); b.waitThawed() && b.ctx.Err() == nil; _ = sleep(b.ctx, 150*time.Millisecond) {
-		x, ended, over := b.readStep(branch, node)
-		switch {
-		case over:
-			return true
-		case x == nil:
-		case x.State != state.StepOpen:
-			e := b.event(history.StepTaken)
-			e.Call, e.Output = x.Position(), describeResult(x)
-			b.world.recorder.Add(e)
-			return false
-		case time.Since(began) > evictAfter && b.world.chance(0.2):
-			_, over := b.proposeStep(&limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: &limpetv1.EvictTask{EndedSteps: ended, Reason: "it waits"}}})
-			return over || b.ctx.Err() == nil
+	return stepDone
+}
+
+// drawStep returns a sleep, a wait for an event with a time limit, a memo or a child run.
+func drawStep(code *rand.Rand) *limpetv1.Command {
+	sleep := func(d time.Duration) *limpetv1.StepCondition {
+		return &limpetv1.StepCondition{Key: "sleep", Group: "g", Sleep: int64(d), SleepText: d.String()}
+	}
+	wait := func(all ...*limpetv1.StepCondition) *limpetv1.Command {
+		return &limpetv1.Command{Kind: &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{Conditions: all}}}
+	}
+	switch code.IntN(4) {
+	case 0:
+		return wait(sleep(time.Duration(200+code.IntN(2500)) * time.Millisecond))
+	case 1:
+		event := &limpetv1.StepCondition{Key: "go", Group: "g", EventKey: "go"}
+		if code.IntN(2) == 0 {
+			event.Expression = stepExpression
+		}
+		if code.IntN(2) == 0 {
+			event.EventScope, event.Since = eventScope, time.Now().Add(-time.Second).UnixNano()
+		}
+		return wait(sleep(2*time.Second), event)
+	case 2:
+		return &limpetv1.Command{Kind: &limpetv1.Command_AddMemo{AddMemo: &limpetv1.AddMemo{Key: []byte{byte(code.IntN(9))}}}}
+	}
+	return &limpetv1.Command{Kind: &limpetv1.Command_AddChildren{AddChildren: &limpetv1.AddChildren{Runs: []*limpetv1.RunSpec{{
+		Workflow: []string{"plain", "soft-one"}[code.IntN(2)], Input: []byte("{}"), ChildIndex: code.Int32(),
+	}}}}}
+}
+
+// useMemo records the value of a memo. If no value is stored, the function computes one and uses it, like the SDKs.
+func (b *execution) useMemo(c stepClient, at position, value []byte) stepOutcome {
+	if value == nil {
+		value = fmt.Appendf(nil, "%q", b.world.uuid())
+		set := &limpetv1.SetMemo{Branch: at.branch, Node: at.node, Value: value}
+		if _, _, outcome := c.send(&limpetv1.Command{Kind: &limpetv1.Command_SetMemo{SetMemo: set}}); outcome != stepDone {
+			return outcome
 		}
 	}
-	return false
+	b.recordStep(history.StepTaken, at, string(value))
+	return stepDone
 }
 
-// describeResult returns everything about a step that must never change after its end.
-func describeResult(x *state.DurableStep) string {
-	var s strings.Builder
-	fmt.Fprintf(&s, "%d %d %d %s %s", x.Kind, x.State, x.Order, x.Child, x.Error)
-	for i := range x.Conds {
-		fmt.Fprintf(&s, " %d:%d %s", x.Conds[i].State, x.Conds[i].At, x.Conds[i].Data)
-	}
-	for _, r := range x.Results {
-		fmt.Fprintf(&s, " %s", r.Data)
-	}
-	return s.String()
+func (b *execution) recordStep(kind history.Kind, at position, result string) {
+	e := b.event(kind)
+	e.Call, e.Output = at.String(), result
+	b.world.recorder.Add(e)
 }
 
-// readStep reads a step from any node, and the number of the task's steps that have ended.
-func (b *execution) readStep(branch, node int64) (x *state.DurableStep, ended int64, over bool) {
+// recordAnswer records an answer that is neither the position of a step nor its result.
+func (b *execution) recordAnswer(kind history.Kind, detail string) {
+	e := b.event(kind)
+	e.Detail = detail
+	b.world.recorder.Add(e)
+}
+
+// wantsEviction reports whether a task that has waited since began leaves its worker now, and records the request.
+func (b *execution) wantsEviction(began time.Time) bool {
+	if time.Since(began) <= evictAfter || !b.world.chance(0.2) {
+		return false
+	}
+	b.world.recorder.Add(b.event(history.EvictionRequested))
+	return true
+}
+
+func evictCommand(endedSteps int64) *limpetv1.Command {
+	return &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: &limpetv1.EvictTask{EndedSteps: endedSteps, Reason: "it waits"}}}
+}
+
+// directSteps takes the steps of a worker without an SDK. It sends each command to a random node, and reads the results
+// from the states of random nodes.
+type directSteps struct{ *execution }
+
+func (b directSteps) await(open []position) stepOutcome {
+	for began := time.Now(); len(open) > 0; {
+		if sleep(b.ctx, stepPollInterval) != nil || !b.waitThawed() {
+			return attemptOver
+		}
+		v, ok := b.readState()
+		if !ok {
+			continue
+		}
+		id := state.TaskRunID(b.key.task)
+		if t, ok := v.TaskRun(id); ok && t.Attempt > b.key.number {
+			return attemptOver
+		}
+		open = slices.DeleteFunc(open, func(at position) bool {
+			x, ok := v.DurableStep(id, at.branch, at.node)
+			if ok = ok && x.State != state.StepOpen; ok {
+				b.recordStep(history.StepTaken, at, describeResult(x))
+			}
+			return ok
+		})
+		if l, ok := v.DurableLog(id); ok && len(open) > 0 && b.wantsEviction(began) {
+			b.evict(l.Ended)
+			return attemptOver
+		}
+	}
+	return stepDone
+}
+
+// evict takes the task away from its worker. Some attempts send another command later, when the next attempt may have
+// begun: they repeat the request as if they had missed the answer, or take a step as if their code ignored the eviction.
+func (b directSteps) evict(endedSteps int64) {
+	b.send(evictCommand(endedSteps))
+	switch {
+	case b.world.chance(0.5) || sleep(b.workerProcess.ctx, b.world.drawDurationBetween(0, 4*time.Second)) != nil:
+	case b.world.chance(0.5):
+		b.send(evictCommand(endedSteps))
+	default:
+		if at, _, outcome := b.send(&limpetv1.Command{Kind: &limpetv1.Command_AddMemo{AddMemo: &limpetv1.AddMemo{}}}); outcome == stepDone {
+			b.recordStep(history.StepAnswered, at, "")
+		}
+	}
+}
+
+// readState returns the state of a random node.
+func (b directSteps) readState() (v state.View, ok bool) {
 	ctx, cancel := context.WithTimeout(b.ctx, 2*time.Second)
 	defer cancel()
-	id := state.TaskRunID(b.key.task)
-	err := b.world.call(ctx, b.host, b.world.anyNode(), func(_ context.Context, p *nodeProcess) error {
-		v := p.node.View()
-		if t, ok := v.TaskRun(id); ok {
-			over = t.Attempt > b.key.number
-		}
-		if l, ok := v.DurableLog(id); ok {
-			ended = l.Ended
-		}
-		x, _ = v.DurableStep(id, branch, node)
+	got := make(chan state.View, 1)
+	if b.world.call(ctx, b.host, b.world.anyNode(), func(_ context.Context, p *nodeProcess) error {
+		got <- p.node.View()
 		return nil
-	})
-	if err != nil {
-		return nil, 0, false
+	}) != nil {
+		return v, false
 	}
-	return x, ended, over
+	return <-got, true
 }
 
-// proposeStep sends a command of the attempt to a node. It repeats the command at random nodes until one of them answers.
-func (b *execution) proposeStep(step *limpetv1.Command) (res fsm.Result, over bool) {
+// send repeats the command at random nodes until one of them answers. It continues after the attempt was cancelled,
+// like a message that is already on its way.
+func (b directSteps) send(step *limpetv1.Command) (position, []byte, stepOutcome) {
 	b.addAttempt(step)
 	id := []byte(b.world.uuid())
-	for b.waitThawed() && b.ctx.Err() == nil {
-		ctx, cancel := context.WithTimeout(b.ctx, 4*time.Second)
-		err := b.world.call(ctx, b.host, b.world.anyNode(), func(ctx context.Context, p *nodeProcess) (err error) {
-			if res, err = p.node.Propose(ctx, &limpetv1.Command{Kind: step.GetKind(), RequestId: id}); err == nil && res.Refusal != nil {
-				err = res.Refusal
+	for b.waitThawed() {
+		var at position
+		var memo []byte
+		ctx, cancel := context.WithTimeout(b.workerProcess.ctx, 4*time.Second)
+		err := b.world.call(ctx, b.host, b.world.anyNode(), func(ctx context.Context, p *nodeProcess) error {
+			res, err := p.node.Propose(ctx, &limpetv1.Command{Kind: step.GetKind(), RequestId: id})
+			switch {
+			case err != nil:
+				return err
+			case res.Refusal != nil:
+				return res.Refusal
+			case len(res.IDs) >= 2:
+				_, _ = fmt.Sscan(res.IDs[0]+" "+res.IDs[1], &at.branch, &at.node) // the state machine has written the numbers
 			}
-			return err
+			if x, ok := p.node.View().DurableStep(state.TaskRunID(b.key.task), at.branch, at.node); ok && x.Kind == state.StepMemo && x.State == state.StepDone {
+				memo = x.Results[0].Data
+			}
+			return nil
 		})
 		cancel()
 		var no *fsm.Refusal
 		switch {
 		case err == nil:
-			return res, false
+			return at, memo, stepDone
 		case errors.As(err, &no) && no.Why.Code == cause.StepDiffers:
-			e := b.event(history.StepRefused)
-			e.Detail = no.Error()
-			b.world.recorder.Add(e)
-			return fsm.Result{}, false
+			b.recordAnswer(history.StepRefused, no.Error())
+			return position{}, nil, stepFailed
 		case errors.As(err, &no) && no.Code != fsm.CodeBusy && no.Code != fsm.CodeExhausted:
-			return res, true
+			return position{}, nil, attemptOver
 		}
-		_ = sleep(b.ctx, b.world.drawDurationBetween(50*time.Millisecond, 300*time.Millisecond))
+		_ = sleep(b.workerProcess.ctx, b.world.drawDurationBetween(50*time.Millisecond, 300*time.Millisecond))
 	}
-	return fsm.Result{}, false
+	return position{}, nil, attemptOver
 }
 
 // addAttempt adds the tenant, the task run and the attempt to a command for a step.
@@ -190,8 +287,8 @@ func (b *execution) addAttempt(step *limpetv1.Command) {
 	}
 }
 
-// useDurableTasks starts some durable tasks. An operator restores one that has left its worker, and runs another one again
-// from its first step.
+// useDurableTasks starts some durable tasks, and pushes events for them. An operator restores tasks that have left their
+// workers, and runs some tasks again from one of their first steps.
 func (w *world) useDurableTasks(host string) {
 	var runs []string
 	for range 4 {
@@ -200,45 +297,17 @@ func (w *world) useDurableTasks(host string) {
 		}
 	}
 	for _, run := range runs {
-		if sleep(w.ctx, w.drawDurationBetween(200*time.Millisecond, time.Second)) != nil {
+		if sleep(w.ctx, w.drawDurationBetween(200*time.Millisecond, 1500*time.Millisecond)) != nil {
 			return
 		}
+		w.clients.pushEvent(w.ctx, host, "go")
 		w.clients.propose(w.ctx, host, history.Event{Op: history.OpRestoreTask, Run: run}, func() *limpetv1.Command {
 			return &limpetv1.Command{Kind: &limpetv1.Command_RestoreTask{RestoreTask: &limpetv1.RestoreTask{TenantId: tenant, TaskRunId: run, Actor: "sim"}}}
 		})
-		if w.chance(0.5) {
-			w.clients.propose(w.ctx, host, history.Event{Op: history.OpReplay, Run: run}, func() *limpetv1.Command {
-				return &limpetv1.Command{Kind: &limpetv1.Command_BranchTask{BranchTask: &limpetv1.BranchTask{TenantId: tenant, TaskRunId: run, Node: 1, Actor: "sim"}}}
+		if node := int64(1 + w.randomIndex(2)); w.chance(0.5) {
+			w.clients.propose(w.ctx, host, history.Event{Op: history.OpReplay, Run: run, Step: node}, func() *limpetv1.Command {
+				return &limpetv1.Command{Kind: &limpetv1.Command_BranchTask{BranchTask: &limpetv1.BranchTask{TenantId: tenant, TaskRunId: run, Node: node, Actor: "sim"}}}
 			})
-		}
-	}
-}
-
-// seenStep is a step of a durable task after the previous log entry, and the time at which it began.
-type seenStep struct {
-	step  *state.DurableStep
-	since time.Duration
-}
-
-// recordSteps records the sleeps of a durable task that have ended.
-func (d *entryDiff) recordSteps(t state.TaskRunID) {
-	l, ok := d.view.DurableLog(t)
-	if !ok || d.previous.durableLogs[t] == l {
-		return
-	}
-	d.previous.durableLogs[t] = l
-	for x := range d.view.DurableSteps(t) {
-		key := string(t) + " " + x.Position()
-		old, known := d.previous.steps[key]
-		if !known {
-			old = seenStep{x, d.at}
-		}
-		d.previous.steps[key] = seenStep{x, old.since}
-		for i := range x.Conds {
-			if c := &x.Conds[i]; known && c.IsSleep() && c.State == state.CondMet && old.step.Conds[i].State != state.CondMet {
-				length, _ := time.ParseDuration(c.Text)
-				d.recordDeadline(history.Event{Kind: history.DeadlineExpired, TaskRun: string(t), Cause: "the sleep of a durable task", Since: old.since, Limit: length})
-			}
 		}
 	}
 }

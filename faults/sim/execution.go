@@ -42,7 +42,11 @@ func (b *execution) execute() {
 	if err == nil && f.child != "" && s.name == "a" && b.waitThawed() {
 		w.clients.triggerChild(b.ctx, b, f)
 	}
-	if err == nil && s.durable && b.runDurableFunction() {
+	outcome := stepDone
+	if err == nil && s.durable {
+		outcome = b.runDurableFunction()
+	}
+	if outcome == attemptOver && b.ctx.Err() == nil {
 		w.recorder.Add(b.event(history.TaskInterrupted))
 		return
 	}
@@ -61,7 +65,7 @@ func (b *execution) execute() {
 		first = w.anyNode()
 	}
 	switch {
-	case w.chance(s.failureRate):
+	case outcome == stepFailed || w.chance(s.failureRate):
 		op := history.OpFailed
 		if w.chance(0.1) {
 			op = history.OpFailedWithoutRetry

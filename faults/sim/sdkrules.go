@@ -122,6 +122,7 @@ func (d randomizer) addSDKs(p *Plan) {
 			p.SDKClients[host] = names[d.IntN(len(names))]
 		}
 	}
+	p.Steps = append(p.Steps, Step{At: d.randomDuration(0, p.Length/2), Operation: UseDurableTasks}) // only SDKs use the stream for steps
 }
 
 func (p *Plan) usesSDKs() bool {

@@ -65,6 +65,8 @@ type workerProcess struct {
 	sdk           *sdk               // nil if the process calls the nodes directly, without gRPC
 	closeStream   context.CancelFunc // ends the stream of assignments
 	losesMessages bool               // messages to the process are lost
+
+	steps stepStream // only used with an SDK
 }
 
 type attempt struct {
