@@ -233,8 +233,12 @@ func (x *DurableStep) Position() string { return fmt.Sprintf("%d/%d", x.Branch, 
 
 func (x *DurableStep) key() string { return stepKey(x.Task, x.Branch, x.Node) }
 
+// stepKey returns a key such as "TASK/00000001/00000007". With fmt.Sprintf, the keys would take a quarter of the time that
+// the end of a sleep needs.
 func stepKey(t TaskRunID, branch, node int64) string {
-	return fmt.Sprintf("%s/%08d/%08d", t, branch, node)
+	const zeros = "00000000"
+	b, n := strconv.FormatInt(branch, 10), strconv.FormatInt(node, 10)
+	return string(t) + "/" + zeros[min(len(b), len(zeros)):] + b + "/" + zeros[min(len(n), len(zeros)):] + n
 }
 
 func updateIndex[T any](x *table.Index[T], key T, add bool) {
