@@ -10,9 +10,14 @@ import (
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
-// minScenariosForAllKinds is a number of scenarios. If a test runs this many, their logs together must contain every
-// kind of command.
-const minScenariosForAllKinds = 300
+const (
+	// minScenariosForAllKinds is a number of random scenarios. If a test runs this many, their logs together must contain
+	// every kind of command. The rarest kind occurs in about one of 50 scenarios, so a few hundred could miss it by chance.
+	minScenariosForAllKinds = 2000
+	// maxPlansWithAllOperations limits the scenarios of TestScenariosContainEveryCommand, which ends as soon as it has seen
+	// everything. Some commands depend on the order of goroutines, and occur in only half of these scenarios.
+	maxPlansWithAllOperations = 64
+)
 
 // impossibleKinds returns the kinds of commands that no scenario can contain, each with the reason.
 func impossibleKinds() map[string]string { return map[string]string{} }
@@ -37,7 +42,7 @@ func checkAllKinds(t *testing.T, had map[string]int) {
 func TestScenariosContainEveryCommand(t *testing.T) {
 	testkit.SkipSlow(t)
 	had, granted := map[string]int{}, map[string]int{}
-	for seed := uint64(1); seed <= 8 && !hasAllKinds(had, granted); seed++ {
+	for seed := uint64(1); seed <= maxPlansWithAllOperations && !t.Failed() && !hasAllKinds(had, granted); seed++ {
 		out := playScenario(t, planWithAllOperations(seed))
 		if out.Failed() {
 			reportOutcome(t, planWithAllOperations(seed), out)
