@@ -19,7 +19,8 @@ import (
 
 const (
 	// protocolVersion is the version of the SDK protocol that this server implements. SDKs use it to decide which features
-	// they can use. It is not Limpet's version.
+	// they can use. It is not Limpet's version. It stays below v0.82.0, which promises that the engine stores the traces of
+	// SDKs. No SDK turns off a feature because of this; docs/sdk-compatibility.md lists the versions that they check.
 	protocolVersion = "v0.80.0"
 	// defaultSlotCount is the number of slots of a worker that doesn't configure any.
 	defaultSlotCount = 100
