@@ -135,8 +135,9 @@ class FaultTests:
         victim = await asyncio.to_thread(self._victim, [*moving, *stranded])
         at = time.time()
         await asyncio.to_thread(self._testbed.kill_worker, victim.name)
+        dead = time.time()  # on a busy machine, the worker can still start a task after `at`
         await asyncio.gather(
-            *(self._check_moved(ref, victim, at) for ref in victim.runs if ref in moving),
+            *(self._check_moved(ref, victim, dead) for ref in victim.runs if ref in moving),
             *(self._check_stranded(ref, victim, at) for ref in victim.runs if ref in stranded),
         )
         self.start_worker()

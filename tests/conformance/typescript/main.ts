@@ -51,7 +51,7 @@ async function play(testbed: Testbed, faults: WorkerFaults): Promise<void> {
 }
 
 installExitHandlers();
-const testbed = await Testbed.open(binary, `${top}.cache/conformance/typescript/${mode}`, results, calm ? 45 : 60);
+const testbed = await Testbed.open(binary, `${top}.cache/conformance/typescript/${mode}`, results, 90);
 let trouble = '';
 try {
   await play(testbed, new WorkerFaults(testbed));

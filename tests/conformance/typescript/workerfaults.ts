@@ -53,7 +53,7 @@ export class WorkerFaults {
   }
 
   /** Pauses or freezes a worker for some seconds, while it executes the first task of each run. */
-  async #hold(runs: number, how: 'pause' | 'freeze'): Promise<void> {
+  async #hold(runs: number, how: 'pause' | 'freeze', tries = 4): Promise<void> {
     const { testbed } = this;
     const started = await this.#start('hold', runs);
     const victim = await this.#victim(started);
@@ -62,6 +62,11 @@ export class WorkerFaults {
     const from = Date.now();
     if (how === 'pause') {
       await testbed.pause(victim.id, true);
+      // On a busy machine or during an election, the pause can come too late to test anything.
+      if (tries > 1 && victim.runs.some((r) => this.#ended(r.run, 'first'))) {
+        await testbed.pause(victim.id, false);
+        return this.#hold(runs, how, tries - 1);
+      }
       try {
         await until('the first tasks to end', 15_000, () => victim.runs.every((r) => this.#ended(r.run, 'first')));
         await sleep(apartMs);

@@ -150,7 +150,7 @@ export function declareAll(hatchet: HatchetClient, recorder?: Recorder) {
   const refused = hatchet.task({
     name: 'conform-refused',
     sticky: StickyStrategy.SOFT,
-    executionTimeout: '40s',
+    executionTimeout: '80s', // the SDK repeats each refused call for about 20 seconds
     // Two calls must not get the same child. They share an index of children, so the refused calls come first, one
     // after the other.
     fn: async ({ kind }: { kind: 'plain' | 'absent' }, ctx): Promise<Where & { refusals: Refusals }> => {
