@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -29,7 +30,18 @@ func newQuery(r *http.Request) *query {
 	if err != nil {
 		return &query{err: input.Invalid("query", r.URL.RawQuery, "must be a valid query: "+err.Error(), "")}
 	}
+	if strings.HasSuffix(r.UserAgent(), "/ruby") {
+		extendUntil(values)
+	}
 	return &query{values: values}
+}
+
+// extendUntil moves the parameter until to the end of its second, if it has no fraction. The Ruby SDK sends the current
+// time without its fraction, so its lists would miss the objects that were created in the current second.
+func extendUntil(values url.Values) {
+	if t, err := time.Parse(time.RFC3339, values.Get("until")); err == nil && t.Nanosecond() == 0 {
+		values.Set("until", t.Add(time.Second-time.Nanosecond).Format(time.RFC3339Nano))
+	}
 }
 
 func (q *query) addError(err error) {

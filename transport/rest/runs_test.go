@@ -4,11 +4,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -223,6 +225,35 @@ func TestListRuns(t *testing.T) {
 				t.Errorf("the ids are %q, want %q", h.runNames(ids), c.want)
 			}
 		})
+	}
+}
+
+// The Ruby SDK lists runs until the current time, but sends only whole seconds.
+func TestRubyListsRunsOfTheCurrentSecond(t *testing.T) {
+	b := newTestCluster(t)
+	client := b.node.Client(t)
+	client.PutWorkflow(t, oneTaskWorkflow())
+	second := b.cluster.Wall().Truncate(time.Second).Add(time.Second).UTC()
+	b.cluster.Advance(second.Sub(b.cluster.Wall()) + 500*time.Millisecond)
+	client.Trigger(t, runRequest())
+	const ruby = "OpenAPI-Generator/0.0.1/ruby"
+	for _, c := range []struct {
+		agent string
+		until time.Time
+		want  int
+	}{
+		{ruby, second, 1},
+		{ruby, second.Add(-time.Second), 0},
+		{ruby, second.Add(time.Millisecond), 0},
+		{"curl/8.0.0", second, 0},
+	} {
+		r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, b.tenantPath("workflow-runs?until="+c.until.Format(time.RFC3339Nano)), nil)
+		r.Header.Set("User-Agent", c.agent)
+		w := b.serve(r)
+		var got sdkRunList
+		if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil || w.Code != http.StatusOK || len(got.Rows) != c.want {
+			t.Errorf("%s until %v: got %d %s, want %d runs", c.agent, c.until, w.Code, w.Body, c.want)
+		}
 	}
 }
 
