@@ -35,6 +35,9 @@ func (m *Machine) addChildren(c *limpetv1.AddChildren) (Result, *Refusal) {
 		refusal = m.checkSpawnedAgain(t, steps[known:], plans)
 	}
 	if refusal == nil {
+		refusal = m.checkChildIndexes(t, l, plans)
+	}
+	if refusal == nil {
 		refusal = m.checkRoomForRuns(t.Tenant, plans)
 	}
 	if refusal != nil {
@@ -125,6 +128,39 @@ func (m *Machine) checkSpawnedAgain(t *state.TaskRun, steps []*state.DurableStep
 		inputs[p.childKey] = p.spec.GetInput()
 	}
 	return nil
+}
+
+// checkChildIndexes refuses new child runs whose index belongs to an earlier step with a child run of another workflow.
+// The keys of child runs contain the workflow, so checkSpawnedAgain doesn't find such a step.
+func (m *Machine) checkChildIndexes(t *state.TaskRun, l *state.DurableLog, plans []runPlan) *Refusal {
+	keys := map[int32]string{} // dedupe keys of the new runs by their index; never iterated, because the order of a map is random
+	for i := range plans {
+		p := &plans[i]
+		if p.childKey == "" || p.spec.GetChildKey() != "" {
+			continue
+		}
+		index := p.spec.GetChildIndex()
+		key, taken := keys[index]
+		taken = taken && key != p.childKey
+		for _, run := range m.st.ChildRunsWithKey(t.ID, "#"+itoa(index)) {
+			taken = taken || run != p.existingRun && m.isChildStep(l, run)
+		}
+		if taken {
+			return refuse(CodeConflict, "child_index", itoa(index), cause.ChildIndexTaken, m.st.Task(t).Name)
+		}
+		keys[index] = p.childKey
+	}
+	return nil
+}
+
+// isChildStep reports whether a step in the current branch of a durable task has started the run.
+func (m *Machine) isChildStep(l *state.DurableLog, run state.RunID) bool {
+	for x := range m.st.DurableSteps(l.Task) {
+		if x.Child == run && l.Contains(x) {
+			return true
+		}
+	}
+	return false
 }
 
 // endChildSteps ends the steps that wait for a run, and stores its result with them.

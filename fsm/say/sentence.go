@@ -347,8 +347,8 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.StepResultTooLarge:       {"the result of the step has {1} bytes, and the limit is {2}", "store large data elsewhere, and return a reference to it"},
 	cause.StepConditionsOutOfRange: {text: "must have between 1 and {1} conditions"},
 	cause.ChildIndexTaken: {
-		"NON_DETERMINISM: the durable task {1q} has already started a child run with this index, and with another input",
-		"use a child key to start the same run again",
+		"NON_DETERMINISM: the durable task {1q} has already started a child run with this index, and with another workflow or input",
+		"remove the non-determinism from the task, or use a child key to start the same run again",
 	},
 	cause.TimeoutInStep:    {text: "TIMED_OUT: Task exceeded timeout of {1} while it waited for {*, }; use a longer execution timeout, or an eviction policy, so that the task leaves its worker while it waits"},
 	cause.ChildResultGone:  {text: "the child run {1} ended long ago, and its result is no longer in memory"},

@@ -50,6 +50,29 @@ func (v View) visitSpawnedRuns(parent TaskRunID, visit func(key string, run RunI
 // ChildRun returns the run that was spawned with a dedupe key. The key begins with the ID of the parent task run.
 func (v View) ChildRun(key string) (RunID, bool) { return tablesOf(v).runsByDedupeKey.Get(key) }
 
+// ChildRunsWithKey returns the runs that a task run has spawned with a key, one for each workflow. It doesn't visit the
+// other child runs.
+func (v View) ChildRunsWithKey(parent TaskRunID, key string) []RunID {
+	var out []RunID
+	prefix := string(parent) + "/"
+	for from := prefix; ; {
+		var next string
+		tablesOf(v).runsByDedupeKey.Ascend(from, func(k string, _ RunID) bool {
+			next = k
+			return false
+		})
+		rest, ok := strings.CutPrefix(next, prefix)
+		if !ok {
+			return out
+		}
+		workflow, _, _ := strings.Cut(rest, "/")
+		if run, ok := v.ChildRun(prefix + workflow + "/" + key); ok {
+			out = append(out, run)
+		}
+		from = prefix + workflow + "0" // "0" follows "/", so this skips all keys of the workflow
+	}
+}
+
 // AddChildKey stores the dedupe key of a spawned run.
 func (s *State) AddChildKey(key string, run RunID) {
 	tablesOf(s.View).runsByDedupeKey.Set(key, run)

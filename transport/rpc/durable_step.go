@@ -162,7 +162,7 @@ func parseStepNumber(text string) int64 {
 func (s *durableStream) sendError(ref *compatv1.DurableEventLogEntryRef, err error) {
 	kind := compatv1.DurableTaskErrorType_DURABLE_TASK_ERROR_TYPE_UNSPECIFIED
 	var refusal *fsm.Refusal
-	if errors.As(err, &refusal) && refusal.Why.Code == cause.StepDiffers {
+	if errors.As(err, &refusal) && (refusal.Why.Code == cause.StepDiffers || refusal.Why.Code == cause.ChildIndexTaken) {
 		kind = compatv1.DurableTaskErrorType_DURABLE_TASK_ERROR_TYPE_NONDETERMINISM
 	}
 	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_Error{

@@ -321,6 +321,50 @@ func TestRepeatedStepIsAppliedOnce(t *testing.T) {
 	}
 }
 
+// The published engine identifies a child run by its index alone, and reports another run with this index as non-determinism.
+func TestChildIndexIsUsedOnce(t *testing.T) {
+	child := func(name, input string, index int32) *compatv1.TriggerWorkflowRequest {
+		return &compatv1.TriggerWorkflowRequest{Name: name, Input: input, ChildIndex: &index}
+	}
+	withKey := child("other", `{}`, 0)
+	withKey.ChildKey = new("k")
+	for _, c := range []struct {
+		name    string
+		runs    []*compatv1.TriggerWorkflowRequest
+		refused bool
+	}{
+		{"the same run", []*compatv1.TriggerWorkflowRequest{child("child", `{}`, 0)}, false},
+		{"another index", []*compatv1.TriggerWorkflowRequest{child("other", `{}`, 2)}, false},
+		{"a child key", []*compatv1.TriggerWorkflowRequest{withKey}, false},
+		{"another input", []*compatv1.TriggerWorkflowRequest{child("child", `{"n":1}`, 0)}, true},
+		{"the index of the first workflow", []*compatv1.TriggerWorkflowRequest{child("other", `{}`, 0)}, true},
+		{"the index of the second workflow", []*compatv1.TriggerWorkflowRequest{child("child", `{}`, 1)}, true},
+		{"twice in one step", []*compatv1.TriggerWorkflowRequest{child("child", `{}`, 2), child("other", `{}`, 2)}, true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			w := newDurableWorker(t, compat.SDKS_GO)
+			w.client.PutWorkflow(t, oneTaskWorkflow("other"))
+			w.client.Trigger(t, triggerRequest("agent", `{}`))
+			task := w.tasks.Next(t).GetTaskRunExternalId()
+			spawn := func(runs ...*compatv1.TriggerWorkflowRequest) *compatv1.DurableTaskResponse {
+				w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
+					InvocationCount: 1, DurableTaskExternalId: task, TriggerOpts: runs,
+				}}})
+				return w.next()
+			}
+			if got := spawn(child("child", `{}`, 0), child("other", `{}`, 1)); got.GetTriggerRunsAck() == nil {
+				t.Fatalf("the first step is answered with %v, want two runs", got)
+			}
+			got := spawn(c.runs...)
+			refused := got.GetError().GetErrorType() == compatv1.DurableTaskErrorType_DURABLE_TASK_ERROR_TYPE_NONDETERMINISM &&
+				strings.Contains(got.GetError().GetErrorMessage(), "non-determinism")
+			if refused != c.refused || !refused && got.GetTriggerRunsAck() == nil {
+				t.Errorf("the second step is answered with %v, want refused = %v", got, c.refused)
+			}
+		})
+	}
+}
+
 // Other streams only accept small messages. Steps contain the data of a task.
 func TestLargeStep(t *testing.T) {
 	w := newDurableWorker(t, compat.SDKS_GO)
