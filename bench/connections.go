@@ -117,6 +117,7 @@ type workflow struct {
 	tasks           []task
 	sticky          string // none, soft or hard
 	limitExpression string // expression of a concurrency limit that allows one run for each value; empty for no limit
+	durable         bool   // the tasks are durable
 }
 
 type task struct {
@@ -152,7 +153,7 @@ func (w *connections) registerWorkflows(ctx context.Context, list ...workflow) e
 		wait := "24h"
 		for _, t := range def.tasks {
 			req.Tasks = append(req.Tasks, &compatv1.CreateTaskOpts{
-				ReadableId: t.name, Action: def.action(t.name), Parents: t.parents, Timeout: "600s", ScheduleTimeout: &wait, Inputs: "{}",
+				ReadableId: t.name, Action: def.action(t.name), Parents: t.parents, Timeout: "600s", ScheduleTimeout: &wait, Inputs: "{}", IsDurable: def.durable,
 			})
 		}
 		if _, err := compatv1.NewAdminServiceClient(w.callerConn(0)).PutWorkflow(ctx, req); err != nil {

@@ -21,7 +21,7 @@ func Fanout(ctx context.Context, o *Options, children int) (*Result, error) {
 	var s *targetSession
 	ctx, s, err := o.newSession(ctx, func(spec *workerPoolConfig) {
 		spec.reporters += o.Outstanding // each parent that waits for its children blocks a goroutine for reports
-		spec.execute = func(ctx context.Context, w *worker, a *compat.AssignedAction) {
+		spec.execute = func(ctx context.Context, w *worker, a *compat.AssignedAction) bool {
 			switch {
 			case a.GetActionId() == parent.action("task"):
 				if err := s.runChildren(ctx, w, a, child.name, children); err != nil {
@@ -31,6 +31,7 @@ func Fanout(ctx context.Context, o *Options, children int) (*Result, error) {
 			case o.Sticky != "none" && parentWorker(a) != w.id:
 				elsewhere.Add(1)
 			}
+			return true
 		}
 	}, parent, child)
 	if err != nil {

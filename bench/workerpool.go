@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -45,17 +46,20 @@ type workerPool struct {
 type workerPoolConfig struct {
 	actions   []string
 	slots     int
+	slotType  string // empty for the default type
 	reporters int
 	// onAssigned, if not nil, is called for each assignment. If it returns false, the worker ignores the assignment.
 	onAssigned func(w *worker, a *compat.AssignedAction) bool
-	// execute, if not nil, is called before the worker reports the completion of a task.
-	execute func(ctx context.Context, w *worker, a *compat.AssignedAction)
+	// execute, if not nil, is called before the worker reports the completion of a task. If it returns false, the
+	// worker reports no completion.
+	execute func(ctx context.Context, w *worker, a *compat.AssignedAction) bool
 	// onCompleted, if not nil, is called after the server has accepted a completion.
 	onCompleted func(a *compat.AssignedAction)
 }
 
 type worker struct {
 	id        string
+	number    int // chooses the first connection
 	connIndex int
 	stop      context.CancelFunc
 }
@@ -106,12 +110,12 @@ func (f *workerPool) addWorker(ctx context.Context) error {
 	n := f.conns.nextWorkerNumber()
 	d := compat.NewDispatcherClient(f.conns.workerConn(n))
 	reg, err := d.Register(ctx, &compat.WorkerRegisterRequest{
-		WorkerName: fmt.Sprintf("bench-%d", n), Actions: f.config.actions, SlotConfig: map[string]int32{"default": int32(f.config.slots)},
+		WorkerName: fmt.Sprintf("bench-%d", n), Actions: f.config.actions, SlotConfig: map[string]int32{cmp.Or(f.config.slotType, "default"): int32(f.config.slots)},
 	})
 	if err != nil {
 		return fmt.Errorf("register a worker: %w", err)
 	}
-	w := &worker{id: reg.GetWorkerId(), connIndex: n}
+	w := &worker{id: reg.GetWorkerId(), number: n, connIndex: n}
 	ctx, w.stop = context.WithCancel(ctx) //nolint:gosec // the context ends with its parent
 	stream, err := d.ListenV2(ctx, &compat.WorkerListenRequest{WorkerId: w.id})
 	if err != nil {
@@ -202,8 +206,8 @@ func (f *workerPool) reportStart(ctx context.Context, event *compat.StepActionEv
 
 // executeJob executes a task and reports its completion.
 func (f *workerPool) executeJob(ctx context.Context, event *compat.StepActionEvent, j *job) {
-	if f.config.execute != nil {
-		f.config.execute(ctx, j.worker, j.assignment)
+	if f.config.execute != nil && !f.config.execute(ctx, j.worker, j.assignment) {
+		return
 	}
 	if f.report(ctx, event, j, compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, taskOutput) && f.config.onCompleted != nil {
 		f.config.onCompleted(j.assignment)
@@ -255,7 +259,11 @@ func (f *workerPool) sendHeartbeats(ctx context.Context, first int) {
 				return
 			}
 			req.WorkerId = all[i].id
-			_, _ = compat.NewDispatcherClient(f.conns.workerConn(i)).Heartbeat(ctx, req)
+			for next := range f.conns.workerConns { // a workload may have killed a node
+				if _, err := compat.NewDispatcherClient(f.conns.workerConn(i+next)).Heartbeat(ctx, req); status.Code(err) != codes.Unavailable {
+					break
+				}
+			}
 		}
 	}
 }

@@ -91,6 +91,18 @@ func (c *command) addFaultWorkloads(root *cobra.Command) {
 				return bench.Failover(ctx, o, n, *p)
 			}}
 		}),
+		c.newWorkloadCommand("sleep", "Start durable tasks that sleep, and measure their memory and how late they wake", func(cmd *cobra.Command) workload {
+			p := &bench.SleepPlan{}
+			cmd.Flags().IntVar(&p.Tasks, "tasks", 100_000, "number of sleeping tasks")
+			cmd.Flags().DurationVar(&p.Sleep, "sleep", 90*time.Second, "time from the first trigger until the first sleep ends; all tasks must be asleep --duration before that")
+			cmd.Flags().DurationVar(&p.Spread, "spread", 0, "time from the end of the first sleep to the end of the last one")
+			cmd.Flags().BoolVar(&p.Kill, "kill", false, "kill the leader in the middle of --spread (needs --self-cluster)")
+			outstanding := cmd.Flags().Int("outstanding", 512, "maximum number of tasks that the workers execute at a time")
+			sticky := cmd.Flags().String("sticky", "none", "sticky strategy of the workflow: none, soft or hard")
+			return workload{func(o *bench.Options) { o.Outstanding, o.Sticky = *outstanding, *sticky }, func(ctx context.Context, o *bench.Options, n bench.Cluster) (*bench.Result, error) {
+				return bench.Sleep(ctx, o, n, *p)
+			}}
+		}),
 		c.newWorkloadCommand("overload", "Start more runs than the target can handle", func(cmd *cobra.Command) workload {
 			p := &bench.OverloadPlan{}
 			cmd.Flags().Float64Var(&p.Factor, "factor", 3, "number of calls, as a multiple of the capacity of the target")

@@ -62,6 +62,8 @@ func TestBenchReportsInvalidFlags(t *testing.T) {
 		{"bulk --batch 0 --target a:1 --token x", `--batch is "0": must be 1 to 1000`},
 		{"dag --sticky firm", `--sticky is "firm": must be none, soft or hard`},
 		{"failover --target a:1 --token x", `--self-cluster is "0": must be 3 or 5`},
+		{"sleep --kill --target a:1 --token x", `--kill is "true": must be false without --self-cluster 3 or 5`},
+		{"sleep --sleep 5s --target a:1 --token x", `--sleep is "5s": must be longer than --duration`},
 		{"throughput --compare a:1", "--compare has 1 targets: must be 2"},
 		{"throughput more", `unexpected argument "more"`},
 		{"throughput --compare a:1 b:1 --rounds 0", `--rounds is "0": must be 1 to 1000`},
