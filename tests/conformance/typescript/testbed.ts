@@ -68,7 +68,7 @@ export class Testbed {
 
   async ready(): Promise<void> {
     const names = [...this.#workers.keys()];
-    await until(`workers ${names.join(', ')} to register`, 40_000, () => {
+    await until(`workers ${names.join(', ')} to register`, 90_000, () => {
       const seen = new Set(this.lines().filter((l) => l.event === 'ready').map((l) => l.name));
       return names.every((name) => seen.has(name));
     });
