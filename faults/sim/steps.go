@@ -69,12 +69,12 @@ func meetsCondition(e *state.Event, x *state.DurableStep, c *state.StepCond) boo
 
 // describeRequest returns everything about a step that must never change after its beginning.
 func describeRequest(x *state.DurableStep) string {
-	s := fmt.Sprintf("kind %d, key %x, child %q", x.Kind, x.Key, x.Child)
+	s := fmt.Appendf(nil, "kind %d, key %x, child %q", x.Kind, x.Key, x.Child)
 	for i := range x.Conds {
 		c := &x.Conds[i]
-		s += fmt.Sprintf(", %s %d %s %d %s", c.Key, c.At, c.Scope, c.Since, c.Expression)
+		s = fmt.Appendf(s, ", %s %d %s %d %s", c.Key, c.At, c.Scope, c.Since, c.Expression)
 	}
-	return s
+	return string(s)
 }
 
 // describeResult returns the result of a step in the format in which SDKs receive it, or "" if the step is open.
