@@ -201,8 +201,8 @@ func (b directSteps) await(open []position) stepOutcome {
 // evict takes the task away from its worker. Some attempts send another command later, when the next attempt may have
 // begun: they repeat the request as if they had missed the answer, or take a step as if their code ignored the eviction.
 func (b directSteps) evict(endedSteps int64) {
-	b.send(evictCommand(endedSteps))
-	switch {
+	switch _, _, outcome := b.send(evictCommand(endedSteps)); {
+	case outcome != stepDone: // the attempt may still be the current one, and then another step would be accepted
 	case b.world.chance(0.5) || sleep(b.workerProcess.ctx, b.world.drawDurationBetween(0, 4*time.Second)) != nil:
 	case b.world.chance(0.5):
 		b.send(evictCommand(endedSteps))
