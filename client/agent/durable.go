@@ -59,6 +59,9 @@ type invocation struct {
 	unanswered  []*compatv1.DurableTaskRequest
 	ownEviction *compatv1.DurableTaskRequest // the agent's latest request to evict the task
 	steps       map[stepPosition]*openStep   // waits and child runs whose results the program has not received
+	// early contains the steps whose results arrived before the answers to their requests. This can happen when a request is
+	// repeated at another node.
+	early       []stepPosition
 	lastRequest time.Time
 }
 
@@ -335,19 +338,22 @@ func (s *stepStream) handleResponse(r *compatv1.DurableTaskResponse) []*compatv1
 		s.update(m.MemoAck.GetRef(), func(i *invocation) { i.removeOldestRequest() })
 	case *compatv1.DurableTaskResponse_WaitForAck:
 		s.update(m.WaitForAck.GetRef(), func(i *invocation) {
+			i.addStep(positionOf(m.WaitForAck.GetRef()), true)
 			i.removeOldestRequest()
-			i.steps[positionOf(m.WaitForAck.GetRef())] = &openStep{isWait: true}
 		})
 	case *compatv1.DurableTaskResponse_TriggerRunsAck:
 		s.update(m.TriggerRunsAck, func(i *invocation) {
-			i.removeOldestRequest()
 			for _, e := range m.TriggerRunsAck.GetRunEntries() {
-				i.steps[positionOf(e)] = &openStep{}
+				i.addStep(positionOf(e), false)
 			}
+			i.removeOldestRequest()
 		})
 	case *compatv1.DurableTaskResponse_EntryCompleted:
 		at := positionOf(m.EntryCompleted.GetRef())
 		s.update(m.EntryCompleted.GetRef(), func(i *invocation) {
+			if i.steps[at] == nil && len(i.unanswered) > 0 {
+				i.early = append(i.early, at)
+			}
 			delete(i.steps, at)
 			i.unanswered = slices.DeleteFunc(i.unanswered, func(q *compatv1.DurableTaskRequest) bool { // the result of a memo confirms its value
 				return q.GetCompleteMemo() != nil && positionOf(q.GetCompleteMemo().GetRef()) == at
@@ -411,6 +417,15 @@ func (i *invocation) removeOldestRequest() *compatv1.DurableTaskRequest {
 		return nil
 	}
 	r := i.unanswered[0]
-	i.unanswered = slices.Delete(i.unanswered, 0, 1)
+	if i.unanswered = slices.Delete(i.unanswered, 0, 1); len(i.unanswered) == 0 {
+		i.early = nil
+	}
 	return r
+}
+
+// addStep records a step that a node has confirmed, unless the program already has its result.
+func (i *invocation) addStep(at stepPosition, isWait bool) {
+	if !slices.Contains(i.early, at) {
+		i.steps[at] = &openStep{isWait: isWait}
+	}
 }

@@ -260,6 +260,7 @@ func TestTasksThatDrainEvicts(t *testing.T) {
 		"an awaited child":            {[]any{childRequest("a"), childAck("a", 1), statusRequest("a", 1)}, true},
 		"a child that nobody awaits":  {[]any{childRequest("a"), childAck("a", 1)}, false},
 		"a wait that has ended":       {[]any{waitRequest("a"), waitAck("a", 1), stepResult("a", 1)}, false},
+		"a result before its answer":  {[]any{waitRequest("a"), stepResult("a", 1), waitAck("a", 1)}, false},
 		"a memo that is computed":     {[]any{memoRequest("a"), memoAck("a", 1), statusRequest("a", 1)}, false},
 		"a request without an answer": {[]any{waitRequest("a"), waitAck("a", 1), memoRequest("a")}, false},
 	} {
