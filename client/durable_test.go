@@ -351,6 +351,39 @@ func TestServerWithoutDurableTasks(t *testing.T) {
 	})
 }
 
+func TestRefusedChildRunUsesNoIndex(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFakeCluster(t)
+		child := limpet.NewStandaloneTask(w.client, "child", func(limpet.Context, testInput) (testOutput, error) { return testOutput{}, nil })
+		task := limpet.NewStandaloneDurableTask(w.client, "x", func(ctx limpet.DurableContext, _ testInput) (testOutput, error) {
+			if out, err := child.Run(ctx, testInput{1}); err == nil {
+				return out, nil
+			}
+			return child.Run(ctx, testInput{1})
+		})
+		d := w.startDurableWorker(t, limpet.WithWorkflows(task))
+		d.assignments.send(durableAssignment(1))
+		for call := range 2 {
+			if runs := d.steps.takeStep(t).GetTriggerRuns().GetTriggerOpts(); len(runs) != 1 || runs[0].GetChildIndex() != 0 {
+				t.Errorf("call %d starts %v, want one run with the index 0", call, runs)
+			}
+			d.steps.send(stepError(compatv1.DurableTaskErrorType_DURABLE_TASK_ERROR_TYPE_UNSPECIFIED, "no memory"))
+		}
+		d.wantReport(t, failedEvent, "no memory")
+		if err := d.stop(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestEventNeedsKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		if err := newFakeCluster(t).client.Push(t.Context(), "", struct{}{}); err == nil || !strings.Contains(err.Error(), "must not be empty") {
+			t.Errorf("got %v, want an error for the empty key", err)
+		}
+	})
+}
+
 func TestChildRunsOfDurableTaskAreSteps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFakeCluster(t)

@@ -7,6 +7,8 @@ import (
 	"maps"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/api/compat/v1"
@@ -285,6 +287,9 @@ func (c *Client) Push(ctx context.Context, key string, payload any) error {
 
 // PushWith is like Push, with options such as [WithScope].
 func (c *Client) PushWith(ctx context.Context, key string, payload any, opts ...PushOption) error {
+	if key == "" { // nodes drop such an event without an error if it comes through an agent
+		return status.Error(codes.InvalidArgument, "limpet: push event: the key must not be empty")
+	}
 	raw, err := encodeObject("payload", payload)
 	if err != nil {
 		return fmt.Errorf("limpet: push event %q: %w", key, err)

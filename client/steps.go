@@ -248,6 +248,12 @@ func (a *durableAttempt) startRuns(ctx context.Context, action string, w *workfl
 		DurableTaskExternalId: a.key.taskRun, InvocationCount: a.key.invocation, TriggerOpts: list,
 	}}})
 	if err != nil {
+		if parent, ok := ctx.Value(taskContextKey{}).(*taskContext); ok && ctx.Err() == nil && a.ctx.Err() == nil {
+			// The node has refused the runs, so they are no steps. A later attempt, whose call may succeed at once, must give
+			// the following runs the same indexes as this one.
+			first := list[0].GetChildIndex()
+			parent.childCount.CompareAndSwap(first+int32(len(list)), first)
+		}
 		return nil, fmt.Errorf("%s: %w", action, err)
 	}
 	entries := res.GetTriggerRunsAck().GetRunEntries()
