@@ -248,7 +248,7 @@ func (s *durableStream) sendResults(id state.TaskRunID) {
 		if busy { // this node may not have applied the start of the attempt yet
 			return
 		}
-		if ok && t.Tenant == s.tenant && t.Status != state.Completed && !s.stopWaitingFunction(view, i) {
+		if ok && t.Tenant == s.tenant && t.Status != state.Completed && i.attempt <= t.Attempt && !s.stopWaitingFunction(view, i) {
 			return
 		}
 		s.forget(i)

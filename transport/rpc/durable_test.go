@@ -84,6 +84,9 @@ func (w *durableWorker) sleep(a *compat.AssignedAction, length string) *compatv1
 		}}},
 	}}})
 	r := w.next()
+	for r.GetEntryCompleted() != nil { // on a busy machine, the node can repeat the result of the previous step
+		r = w.next()
+	}
 	if r.GetWaitForAck() == nil {
 		w.t.Fatalf("the wait is answered with %v, want its position", r)
 	}
