@@ -10,8 +10,11 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # goroutines, or because their tests start nodes as separate processes.
 without_race='/(fsm|scheduler|tests|cmd|faults/bugs|faults/lab|internal/lint|internal/mutate|internal/cronexpr)(/|$)'
 
-# Many tests wait most of the time, so test more packages at a time than there are cores.
-flags=(-json -vet=off -timeout 20m -p 4)
+# The tests of these packages compute for minutes, and none of them depends on real time. They run with a low priority.
+# Otherwise, they would slow down the nodes and workers of other tests until these tests time out.
+computing='/(fsm|scheduler|faults/sim|faults/bugs|internal/lint|internal/cronexpr)(/|$)'
+
+flags=(-json -vet=off -timeout 30m)
 if [ -n "${CI:-}" ]; then flags+=(-shuffle=on); fi # without -shuffle, go test doesn't repeat the tests of unchanged packages
 
 export CGO_ENABLED=0
@@ -21,15 +24,34 @@ if [ "${1:-}" = --race ]; then
 	export CGO_ENABLED=1
 	name=race
 	flags+=(-race)
-	# shellcheck disable=SC2046 # a list of packages
-	if [ $# -eq 0 ]; then set -- $(go list ./... | grep -vE "$without_race"); fi
 fi
-if [ $# -eq 0 ]; then set -- ./...; fi
 
 counts=$PWD/.cache/$name-counts
 mkdir -p .cache
-rm -f "$counts"
-# shellcheck disable=SC2016 # gotestsum sets the variables
-exec .tools/bin/gotestsum --format pkgname-and-test-fails --format-hide-empty-pkg --hide-summary=skipped --raw-command \
-	--post-run-command "bash -c 'echo \$((TESTS_TOTAL - TESTS_FAILED - TESTS_SKIPPED)) \$((TESTS_FAILED + TESTS_ERRORS)) \$TESTS_SKIPPED >$counts'" \
-	-- go test "${flags[@]}" "$@"
+rm -f "$counts" "$counts".*
+
+# run_tests PART NICENESS ARGUMENT...: replaces the current shell with go test, and writes the counts to a file for this part.
+run_tests() {
+	exec nice -n "$2" .tools/bin/gotestsum --format pkgname-and-test-fails --format-hide-empty-pkg --hide-summary=skipped --raw-command \
+		--post-run-command "bash -c 'echo \$((TESTS_TOTAL - TESTS_FAILED - TESTS_SKIPPED)) \$((TESTS_FAILED + TESTS_ERRORS)) \$TESTS_SKIPPED >$counts.$1'" \
+		-- go test "${flags[@]}" "${@:3}"
+}
+
+status=0
+if [ $# -gt 0 ]; then
+	(run_tests selected 0 -p 4 "$@") || status=1
+else
+	packages=$(go list ./...)
+	if [ "$name" = race ]; then packages=$(grep -vE "$without_race" <<<"$packages"); fi
+	# shellcheck disable=SC2046 # lists of packages
+	run_tests computing 12 -p 2 $(grep -E "$computing" <<<"$packages") &
+	background=$!
+	trap 'kill "$background" 2>/dev/null || true' INT TERM
+	# Many of the other tests wait most of the time, so test more packages at a time than there are cores.
+	# shellcheck disable=SC2046
+	(run_tests waiting 0 -p 3 $(grep -vE "$computing" <<<"$packages")) || status=1
+	wait "$background" || status=1
+fi
+awk '{ passed += $1; failed += $2; skipped += $3 } END { print passed, failed, skipped }' "$counts".* >"$counts"
+rm "$counts".*
+exit "$status"
