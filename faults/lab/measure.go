@@ -108,7 +108,7 @@ func (l *Lab) startProcessAndWait(ctx context.Context, w *workerProcess) (*worke
 
 // awaitLive waits until the worker of a process has a live lease and is connected to a node.
 func (l *Lab) awaitLive(ctx context.Context, w *workerProcess) (found *limpetv1.WorkerInfo, err error) {
-	const patience = 60 * time.Second
+	const patience = 3 * time.Minute // on a busy machine, Python can need more than a minute to import its SDK
 	err = waitUntil(ctx, patience, "worker "+w.workerName()+" to be live", func() bool {
 		all, err := l.workers(ctx)
 		if err != nil {

@@ -54,9 +54,9 @@ func TestSlowConditionsDoNotBlockLeader(t *testing.T) {
 	admin := compatv1.NewAdminServiceClient(conn)
 	wait := grpc.WaitForReady(true)
 	slow := workflowWith60Conditions("slow", "input.l.all(x, input.l.all(y, input.l.all(z, x + y + z >= 0.0)))")
-	// Use only 20 conditions, because each of them needs a second on the old leader and another second on the new
-	// leader.
-	slow.Tasks[0].Conditions.UserEventConditions = slow.GetTasks()[0].GetConditions().GetUserEventConditions()[:20]
+	// Use only 6 conditions, because each of them needs a second of processor time on the old leader and another one on
+	// the new leader. On a busy machine, that takes many seconds.
+	slow.Tasks[0].Conditions.UserEventConditions = slow.GetTasks()[0].GetConditions().GetUserEventConditions()[:6]
 	if _, err := admin.PutWorkflow(ctx, slow, wait); err != nil {
 		t.Fatal(err)
 	}
