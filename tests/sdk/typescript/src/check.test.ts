@@ -42,6 +42,13 @@ for (const { name, outcome: given, lines, fault } of planted) {
   });
 }
 
+test('only an attempt that began during an outage may run again after it', () => {
+  const lines = [...good(), line('begin', 'left', { at: 20 }), line('end', 'left', { at: 21 })];
+  assert.deepEqual(check([outcome()], lines, { outage: { from: 0, to: 10 } }).faults, []);
+  assert.equal(check([outcome()], lines, { outage: { from: 5, to: 10 } }).faults.length, 2);
+  assert.equal(check([outcome()], lines, { outage: { from: 0, to: 30 } }).faults.length, 2);
+});
+
 test('a SOFT run may move only where that is expected', () => {
   const lines = good().map((l, k) => ({ ...l, workflow: 'storm-soft', worker: k > 3 ? 'w2' : 'w1' }));
   const moved = outcome({ strategy: 'soft', answer: { left: { worker: 'w1' }, right: { worker: 'w1' }, join: { worker: 'w2' } } });

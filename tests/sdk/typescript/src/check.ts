@@ -31,6 +31,11 @@ export type Expectations = {
   softMayMove?: boolean;
   /** Unknown runs are allowed, because a node was killed during trigger calls. */
   straysAllowed?: boolean;
+  /**
+   * The time in milliseconds in which no node could store reports. The cluster sends an attempt of this time to its worker
+   * again, unless the SDK repeats its report within 2 seconds after the worker has reconnected.
+   */
+  outage?: { from: number; to: number } | undefined;
 };
 
 export function check(outcomes: Outcome[], lines: Line[], expect: Expectations = {}): Findings {
@@ -53,13 +58,22 @@ export function check(outcomes: Outcome[], lines: Line[], expect: Expectations =
   const hard = figures('hard');
   const soft = figures('soft');
 
+  const repeatedAfterOutage = ([first, second, ...more]: Line[]) =>
+    expect.outage !== undefined && more.length === 0 && first!.attempt === second!.attempt && first!.worker === second!.worker &&
+    first!.at >= expect.outage.from && first!.at <= expect.outage.to && second!.at > expect.outage.to;
+
   const ends = group(lines.filter((l) => l.event === 'end'), (l) => l.taskRun);
   const doubled = [...ends].filter(([, list]) => list.length > 1);
-  for (const [, list] of doubled) faults.push(`task run ended ${list.length} times: ${describe(list)}`);
+  for (const [taskRun, list] of doubled) {
+    const begun = lines.filter((l) => l.event === 'begin' && l.taskRun === taskRun);
+    if (begun.length !== list.length || !repeatedAfterOutage(begun)) faults.push(`task run ended ${list.length} times: ${describe(list)}`);
+  }
 
   const begins = group(lines.filter((l) => l.event === 'begin'), (l) => `${l.taskRun} ${l.attempt}`);
   const begunTwice = [...begins].filter(([, list]) => list.length > 1);
-  for (const [, list] of begunTwice) faults.push(`one attempt began ${list.length} times: ${describe(list)}`);
+  for (const [, list] of begunTwice) {
+    if (!repeatedAfterOutage(list)) faults.push(`one attempt began ${list.length} times: ${describe(list)}`);
+  }
 
   const known = new Set(outcomes.map((o) => o.run));
   const strays = [...byRun].filter(([run]) => !known.has(run));

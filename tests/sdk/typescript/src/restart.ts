@@ -40,7 +40,9 @@ async function play({ cluster, fleet, hatchet, workflows }: Stage, config: Confi
   const gone = await outage;
   if (gone === undefined) faults.push('the nodes were not restarted');
 
-  const findings = check(outcomes, readEvidence(fleet.evidence), { straysAllowed: true });
+  // The outage begins earlier for reports, because those that were on their way when the nodes died are lost too.
+  const unreported = gone && { from: gone.from - 2000, to: gone.from + 1000 * gone.seconds };
+  const findings = check(outcomes, readEvidence(fleet.evidence), { straysAllowed: true, outage: unreported });
   faults.push(...findings.faults, ...fleet.lost().map((name) => `${name} ended by itself`));
   const acknowledged = outcomes.filter((o) => o.run !== '');
   const before = outcomes.filter((o) => gone !== undefined && (o.finishedAt ?? Infinity) < gone.from);
