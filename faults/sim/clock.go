@@ -14,7 +14,7 @@ type clockError struct {
 type leaderChange struct {
 	node       string
 	at         time.Time
-	wallBefore time.Time // wall time of the previous leader at this moment
+	wallBefore time.Time // the latest wall time that a previous leader had when it was replaced
 }
 
 // setClock makes the wall clock of a node wrong by an offset and a drift.
@@ -43,7 +43,7 @@ func (t *observer) wallTime(node string, now time.Time) time.Time {
 // leader. Then the command may be based on an earlier wall time, and tickEarliness compares tick with the later one of
 // both wall times.
 func (t *observer) tickEarliness(tick int64, node string, wall int64, stamped time.Duration) time.Duration {
-	const waits = 2 * time.Second // maximum time for which a command waits for its log entry
+	const waits = 15 * time.Second // maximum time for which a command waits for its log entry, also at an isolated node
 	if c, ok := t.clocks[node]; ok {
 		if later := stamped - t.rec.Since(c.startedAt); later >= 0 && later < waits {
 			wall = max(wall, c.wallBefore.UnixNano())

@@ -20,16 +20,18 @@ func TestTickOfPreviousLeaderIsNotEarly(t *testing.T) {
 		observer.setClock("behind", -time.Hour, 0)
 		observer.recordWrite("right", &raft.Log{Index: 1, Term: 1})
 		time.Sleep(10 * time.Second)
-		early := func() time.Duration {
-			tick := time.Now().Add(-time.Second)
+		early := func(ago time.Duration) time.Duration {
+			tick := time.Now().Add(-ago)
 			return observer.tickEarliness(tick.UnixNano(), "behind", observer.readWall("behind").UnixNano(), observer.rec.Since(time.Now()))
 		}
 		observer.recordWrite("behind", &raft.Log{Index: 2, Term: 2})
-		if by := early(); by > 0 {
-			t.Errorf("got a tick %v early, want none: it was due a second ago", by)
+		time.Sleep(5 * time.Second) // the previous leader is isolated
+		observer.recordWrite("behind", &raft.Log{Index: 3, Term: 3})
+		if by := early(6 * time.Second); by > 0 {
+			t.Errorf("got a tick %v early, want none: it was due before the first election", by)
 		}
-		time.Sleep(5 * time.Second)
-		if by := early(); by < 59*time.Minute {
+		time.Sleep(20 * time.Second)
+		if by := early(time.Second); by < 59*time.Minute {
 			t.Errorf("got a tick %v early by the leader's own clock, want 59m or more", by)
 		}
 	})

@@ -101,7 +101,11 @@ func (t *observer) recordWrite(node string, l *raft.Log) {
 	}
 	if _, ok := t.termStarts[l.Term]; !ok {
 		t.termStarts[l.Term] = t.rec.Since(time.Now())
-		t.lastChange = leaderChange{node, time.Now(), t.wallTime(t.lastChange.node, time.Now())}
+		before := t.wallTime(t.lastChange.node, time.Now())
+		if before.Before(t.lastChange.wallBefore) { // a command can wait through several elections
+			before = t.lastChange.wallBefore
+		}
+		t.lastChange = leaderChange{node, time.Now(), before}
 		if l.Type == raft.LogNoop {
 			t.rec.Add(history.Event{Kind: history.Leader, Node: node, Term: l.Term})
 		}
