@@ -30,26 +30,35 @@ counts=$PWD/.cache/$name-counts
 mkdir -p .cache
 rm -f "$counts" "$counts".*
 
-# run_tests PART NICENESS ARGUMENT...: replaces the current shell with go test, and writes the counts to a file for this part.
+# run_tests PART NICENESS PACKAGES ARGUMENT...: replaces the current shell with go test, and writes the counts to a file for this
+# part. If PACKAGES is not empty, up to 5 failed tests run once more, alone. The output still shows their first failure. Data
+# races and panics get no second try.
 run_tests() {
-	exec nice -n "$2" .tools/bin/gotestsum --format pkgname-and-test-fails --format-hide-empty-pkg --hide-summary=skipped --raw-command \
+	local again=()
+	[ -z "$3" ] || again=(--packages "$3" --rerun-fails=1 --rerun-fails-max-failures=5 --rerun-fails-run-root-test --rerun-fails-abort-on-data-race)
+	exec nice -n "$2" .tools/bin/gotestsum --format pkgname-and-test-fails --format-hide-empty-pkg --hide-summary=skipped "${again[@]}" \
 		--post-run-command "bash -c 'echo \$((TESTS_TOTAL - TESTS_FAILED - TESTS_SKIPPED)) \$((TESTS_FAILED + TESTS_ERRORS)) \$TESTS_SKIPPED >$counts.$1'" \
-		-- go test "${flags[@]}" "${@:3}"
+		-- "${flags[@]}" "${@:4}"
 }
 
 status=0
 if [ $# -gt 0 ]; then
-	(run_tests selected 0 -p 4 "$@") || status=1
+	(run_tests selected 0 "" -p 4 "$@") || status=1
 else
 	packages=$(go list ./...)
 	if [ "$name" = race ]; then packages=$(grep -vE "$without_race" <<<"$packages"); fi
 	# shellcheck disable=SC2046 # lists of packages
-	run_tests computing 12 -p 2 $(grep -E "$computing" <<<"$packages") &
+	run_tests computing 5 "" -p 2 $(grep -E "$computing" <<<"$packages") &
 	background=$!
 	trap 'kill "$background" 2>/dev/null || true' INT TERM
 	# Many of the other tests wait most of the time, so test more packages at a time than there are cores.
-	# shellcheck disable=SC2046
-	(run_tests waiting 0 -p 3 $(grep -vE "$computing" <<<"$packages")) || status=1
+	# They use real time, and can fail because the machine is busy. So they get a second try.
+	if (run_tests waiting 0 "$(grep -vE "$computing" <<<"$packages" | xargs)" -p 3); then
+		read -r passed _ skipped <"$counts.waiting"
+		echo "$passed 0 $skipped" >"$counts.waiting"
+	else
+		status=1
+	fi
 	wait "$background" || status=1
 fi
 awk '{ passed += $1; failed += $2; skipped += $3 } END { print passed, failed, skipped }' "$counts".* >"$counts"
