@@ -19,7 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/member"
-	"github.com/limpet-dev/limpet/client/internal/recent"
+	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -62,9 +62,9 @@ type Worker struct {
 
 	mu              sync.Mutex
 	id              string
-	running         map[string]*execution      // by id of the task run
-	seenAssignments *recent.Set[assignmentKey] // assignments that the worker has received, to ignore repeated ones
-	stopped         bool                       // no more attempts can start
+	running         map[string]*execution            // by id of the task run
+	seenAssignments *nodes.RecentKeys[assignmentKey] // assignments that the worker has received, to ignore repeated ones
+	stopped         bool                             // no more attempts can start
 	stopOnce        sync.Once
 	stopping        chan struct{}
 	started         bool
@@ -143,7 +143,7 @@ func NewWorker(c *Client, name string, opts ...WorkerOption) (*Worker, error) {
 	w := &Worker{
 		client: c, name: name, log: c.cfg.log.With("worker", name), handlers: map[string]handler{}, workflowByAction: map[string]string{},
 		durableTasks: map[string]*durableTask{}, slots: DefaultSlots, durableSlots: DefaultDurableSlots, labels: map[string]any{}, drainTimeout: DefaultDrainTimeout, incarnation: uuid.NewString(),
-		running: map[string]*execution{}, seenAssignments: recent.New[assignmentKey](minRememberedAssignments), stopping: make(chan struct{}),
+		running: map[string]*execution{}, seenAssignments: nodes.NewRecentKeys[assignmentKey](minRememberedAssignments), stopping: make(chan struct{}),
 	}
 	w.steps = newStepStream(w)
 	for _, o := range opts {

@@ -23,11 +23,9 @@ import (
 	"github.com/limpet-dev/limpet/cluster/lease"
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
-	"github.com/limpet-dev/limpet/cluster/noderequests"
 	"github.com/limpet-dev/limpet/cluster/peer"
 	"github.com/limpet-dev/limpet/cluster/quorum"
 	"github.com/limpet-dev/limpet/cluster/raftnet"
-	"github.com/limpet-dev/limpet/cluster/status"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/seam"
@@ -36,8 +34,6 @@ import (
 
 // Node is a coordinator node. Its methods are safe for concurrent use.
 type Node struct {
-	*status.Reporter
-
 	cfg         Config
 	log         hclog.Logger
 	incarnation string
@@ -51,7 +47,7 @@ type Node struct {
 	peerServer     *peer.Server
 	nodes          *member.Nodes
 	keys           *member.Keys
-	nodeRequests   *noderequests.Nodes
+	nodeRequests   *nodeRequests
 	leaderContact  *member.Contact
 	awakeClock     awake.Clock
 	quorumAcks     quorum.Acks
@@ -155,12 +151,8 @@ func (n *Node) open(ctx context.Context) (err error) {
 	if err = n.openMembership(ctx); err != nil {
 		return err
 	}
-	n.nodeRequests = &noderequests.Nodes{Name: n.Name(), Members: n.nodes, Processes: n.nodes.Workers(), Calls: n.peerCalls}
+	n.nodeRequests = &nodeRequests{Name: n.Name(), Members: n.nodes, Processes: n.nodes.Workers(), Calls: n.peerCalls}
 	n.historySearch = history.NewSearch(n.history, n.nodeRequests)
-	n.Reporter = status.New(status.Node{
-		Name: n.Name(), DataDir: n.cfg.DataDir, PortSecurity: n.cfg.Ports, Load: n.Load, Closed: n.ctx, HasFirstCommand: n.cfg.BootstrapCommand != nil,
-		Group: n.group, Nodes: n.nodes, Contact: n.leaderContact, Storage: n.storage, Awake: &n.awakeClock,
-	})
 	return nil
 }
 

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/hostport"
+	"github.com/limpet-dev/limpet/internal/input"
 )
 
 // Restart is the policy for restarting a program that has ended.
@@ -108,7 +108,7 @@ func (c *Config) setDefaultsAndCheck() error {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	for _, addr := range []*string{&c.Listen, &c.GossipBind, &c.GossipAdvertise} {
-		*addr = hostport.Normal(*addr)
+		*addr = input.NormalizeAddress(*addr)
 	}
 	c.Token = strings.TrimSpace(c.Token) // files and shells add a line break
 	switch {

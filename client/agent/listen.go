@@ -15,7 +15,6 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
-	"github.com/limpet-dev/limpet/client/internal/recent"
 )
 
 // The agent remembers at least the latest minRememberedAssignments assignments, to ignore repeated ones. A node repeats recent
@@ -48,7 +47,7 @@ func (p *proxy) forwardAssignments(stream grpc.ServerStream, method string) erro
 	if !ok {
 		return status.Error(codes.Unavailable, "the program of this stream has exited")
 	}
-	l := &assignmentStream{proxy: p, stream: stream, method: method, request: first, worker: r.GetWorkerId(), forwarded: recent.New[assignment](minRememberedAssignments)}
+	l := &assignmentStream{proxy: p, stream: stream, method: method, request: first, worker: r.GetWorkerId(), forwarded: nodes.NewRecentKeys[assignment](minRememberedAssignments)}
 	var b backoff
 	for {
 		conn, err := p.nodes.Get()
@@ -128,7 +127,7 @@ type assignmentStream struct {
 	method     string
 	request    rawMessage
 	worker     string
-	forwarded  *recent.Set[assignment]
+	forwarded  *nodes.RecentKeys[assignment]
 	headerSent bool
 	accepted   bool  // the current node has accepted the stream
 	programErr error // error of the connection to the program

@@ -15,7 +15,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/boltfile"
-	"github.com/limpet-dev/limpet/internal/errno"
+	"github.com/limpet-dev/limpet/internal/files"
 )
 
 // The buckets of a file. runsBucket contains blocks of runs; the key of a block is the position of its last run.
@@ -146,7 +146,7 @@ func checkVersion(tx *bbolt.Tx) error {
 
 // returnPanicsAsErrors runs an operation on a file. It returns panics and invalid memory accesses, which bbolt causes
 // on damaged files, as errors. It also restores errnos that bbolt has turned into text.
-func returnPanicsAsErrors(do func() error) error { return errno.Restore(boltfile.Guard(do)) }
+func returnPanicsAsErrors(do func() error) error { return files.RestoreErrno(boltfile.Guard(do)) }
 
 func (f *historyFile) size() int64 { return f.bytes.Load() }
 

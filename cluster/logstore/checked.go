@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/limpet-dev/limpet/internal/boltfile"
-	"github.com/limpet-dev/limpet/internal/errno"
+	"github.com/limpet-dev/limpet/internal/files"
 )
 
 // checkedStore adds checksums to a boltStore. It returns either the data that was written or [ErrDamaged]. bbolt
@@ -101,7 +101,7 @@ func (s checkedStore) GetLog(index uint64, l *raft.Log) error {
 	if errors.Is(err, raft.ErrLogNotFound) {
 		return err
 	}
-	if err = boltfile.Explain(s.store.path, err); errno.Is(err) {
+	if err = boltfile.Explain(s.store.path, err); files.HasErrno(err) {
 		return fmt.Errorf("read entry %d of the log: %w", index, err)
 	}
 	sum := l.Extensions

@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/setting"
-	"github.com/limpet-dev/limpet/internal/errno"
+	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/seam"
 )
 
@@ -155,7 +155,7 @@ func (g *writeGuard) GetLog(index uint64, l *raft.Log) error {
 	case errors.Is(err, ErrDamaged):
 		g.stop(err)
 		runtime.Goexit()
-	case errno.Is(err):
+	case files.HasErrno(err):
 		g.stopAfterFailures(err)
 		runtime.Goexit()
 	}

@@ -19,7 +19,6 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/logstore/journal"
 	"github.com/limpet-dev/limpet/cluster/logstore/syncsink"
-	"github.com/limpet-dev/limpet/internal/errno"
 	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/seam"
 )
@@ -156,7 +155,7 @@ func (s *Store) ExplainStartError(err error) error {
 			return fmt.Errorf("%w: %w", err, unreadable)
 		}
 	}
-	if err = errno.Restore(err); errno.Is(err) {
+	if err = files.RestoreErrno(err); files.HasErrno(err) {
 		return err
 	}
 	return MarkDamaged(err)

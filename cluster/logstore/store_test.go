@@ -16,7 +16,7 @@ import (
 	bbolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/limpet-dev/limpet/internal/boltfile"
-	"github.com/limpet-dev/limpet/internal/errno"
+	"github.com/limpet-dev/limpet/internal/files"
 )
 
 func newConfig(dir, node string) Config {
@@ -194,7 +194,7 @@ func TestWhichErrorsAreDamage(t *testing.T) {
 		t.Error("got an error for nil")
 	}
 	// A page that the disk can't read looks like damage, because the file is mapped into memory.
-	if got := explainError(filepath.Dir(file), &boltfile.Error{What: "cannot be read"}); errors.Is(got, ErrDamaged) || !errno.Is(got) {
+	if got := explainError(filepath.Dir(file), &boltfile.Error{What: "cannot be read"}); errors.Is(got, ErrDamaged) || !files.HasErrno(got) {
 		t.Errorf("got %v for a page that the disk can't read", got)
 	}
 	dir := t.TempDir()

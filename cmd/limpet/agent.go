@@ -13,7 +13,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/limpet-dev/limpet/client/agent"
-	"github.com/limpet-dev/limpet/internal/manager"
 )
 
 func newAgent(c *client) *cobra.Command {
@@ -51,7 +50,7 @@ executed. It is 0 if the program ended because the agent received SIGTERM or SIG
 			signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 			defer signal.Stop(signals)
 			cfg.Signals = signals
-			if err := manager.New().Tell(manager.Ready); err != nil {
+			if err := findServiceManager().send(serviceReady); err != nil {
 				cfg.Logger.Warn("could not tell the service manager that the agent is ready", "error", err)
 			}
 			code, err := agent.Run(context.WithoutCancel(cmd.Context()), cfg)

@@ -5,22 +5,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/grades"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
-// gradeAnnotation is the annotation of commands that return a [grades.Grade] as exit code.
+// gradeAnnotation is the annotation of commands that return a grade as exit code.
 const gradeAnnotation = "exit codes are grades"
 
 func newCheck(c *client) *cobra.Command {
-	limits := grades.Limits{DiskWarning: 20, DiskCritical: 5}
+	limits := diskThresholds{DiskWarning: 20, DiskCritical: 5}
 	var node, healthcheck bool
 	cmd := &cobra.Command{
 		Use: "check", Short: "Check the health of the cluster, for Nagios and other monitoring", Args: cobra.NoArgs,
@@ -39,7 +40,7 @@ func newCheck(c *client) *cobra.Command {
 			if !healthcheck || !errors.Is(err, errReported) {
 				return err
 			}
-			if exitCodeOf(err) == int(grades.Warning) {
+			if exitCodeOf(err) == int(gradeWarning) {
 				return nil
 			}
 			return &exitError{code: exitFailure, err: errReported} // Docker expects 0 or 1 from a health check, and reserves 2
@@ -72,33 +73,33 @@ func (c *client) checkNode(ctx context.Context) error {
 	answer, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{})
 	switch {
 	case err != nil:
-		return c.reportGrade([]grades.Finding{{Grade: grades.Critical, Text: errorFromStatus(err, addrs[:1]).Error()}}, "")
+		return c.reportGrade([]finding{{Grade: gradeCritical, Text: errorFromStatus(err, addrs[:1]).Error()}}, "")
 	case answer.GetStatus() != healthv1.HealthCheckResponse_SERVING:
-		return c.reportGrade([]grades.Finding{{Grade: grades.Critical, Text: "the node at " + addrs[0] + " is not ready; /readyz?verbose on its HTTP port shows the reason"}}, "")
+		return c.reportGrade([]finding{{Grade: gradeCritical, Text: "the node at " + addrs[0] + " is not ready; /readyz?verbose on its HTTP port shows the reason"}}, "")
 	}
 	return c.reportGrade(nil, "the node at "+addrs[0]+" is ready")
 }
 
-func (c *client) checkCluster(ctx context.Context, limits grades.Limits) error {
+func (c *client) checkCluster(ctx context.Context, limits diskThresholds) error {
 	var st *limpetv1.GetClusterStatusResponse
 	err := c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) (err error) {
 		st, err = a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
 		return err
 	})
 	if code := exitCodeOf(err); err != nil && code == exitUnavailable && !errors.Is(err, errNoCluster) {
-		return c.reportGrade([]grades.Finding{{Grade: grades.Critical, Text: err.Error()}}, "")
+		return c.reportGrade([]finding{{Grade: gradeCritical, Text: err.Error()}}, "")
 	} else if err != nil {
 		return err
 	}
-	findings, summary := grades.Check(st, limits)
+	findings, summary := findClusterProblems(st, limits)
 	return c.reportGrade(findings, summary)
 }
 
 // reportGrade prints all findings, the worst first: in one line, or in the format of --output for programs. It returns
 // an error with the grade of the worst finding as exit code, or nil if there are no findings.
-func (c *client) reportGrade(findings []grades.Finding, summary string) error {
-	slices.SortStableFunc(findings, func(a, b grades.Finding) int { return cmp.Compare(b.Grade, a.Grade) })
-	worst, texts := grades.OK, []string{}
+func (c *client) reportGrade(findings []finding, summary string) error {
+	slices.SortStableFunc(findings, func(a, b finding) int { return cmp.Compare(b.Grade, a.Grade) })
+	worst, texts := gradeOK, []string{}
 	for _, f := range findings {
 		worst = max(worst, f.Grade)
 		texts = append(texts, f.Text)
@@ -114,7 +115,7 @@ func (c *client) reportGrade(findings []grades.Finding, summary string) error {
 		// Monitoring programs treat the text after a "|" as performance data.
 		c.printLine("LIMPET %s: %s", worst.String(), strings.ReplaceAll(input.Line(strings.Join(texts, "; ")), "|", "/"))
 	}
-	if worst == grades.OK {
+	if worst == gradeOK {
 		return nil
 	}
 	return &exitError{code: int(worst), err: errReported}
@@ -122,3 +123,152 @@ func (c *client) reportGrade(findings []grades.Finding, summary string) error {
 
 // errReported sets an exit code without a message, because the command has already printed the result.
 var errReported = errors.New("said")
+
+// grade is the severity of a problem. Its values are the exit codes of Nagios plugins.
+type grade int
+
+// The grades, with the values that Nagios defines.
+const (
+	gradeOK grade = iota
+	gradeWarning
+	gradeCritical
+	gradeUnknown
+)
+
+// String returns the name of the grade in the output of a Nagios plugin.
+func (g grade) String() string {
+	return [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[g]
+}
+
+// diskThresholds contains the thresholds for free disk space.
+type diskThresholds struct {
+	DiskWarning, DiskCritical int // in percent
+}
+
+// finding is a problem in the cluster.
+type finding struct {
+	Grade grade
+	Text  string
+}
+
+// findClusterProblems returns the problems of a cluster, and a summary of its state.
+func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits diskThresholds) (out []finding, summary string) {
+	var silent, answering []string
+	free := 100
+	// Findings about disks with the names of their nodes. The nodes of a development cluster share a disk, and its
+	// findings must be reported only once.
+	disks := map[finding][]string{}
+	for _, n := range st.GetNodes() {
+		switch {
+		case n.GetError() == "":
+			found, percent := checkDisk(n, limits)
+			for _, f := range found {
+				disks[f] = append(disks[f], n.GetName())
+			}
+			out, free = append(out, checkCertificate(n, time.Now())...), min(free, percent)
+			if n.GetVoter() {
+				answering = append(answering, n.GetName())
+			}
+			if n.GetVoter() && n.GetHealth() != "" && !n.GetHealthy() {
+				out = append(out, finding{gradeWarning, n.GetName() + " is unhealthy: it " + n.GetHealth()})
+			}
+		case n.GetVoter():
+			silent = append(silent, n.GetName())
+		}
+	}
+	for _, f := range slices.SortedFunc(maps.Keys(disks), func(a, b finding) int { return strings.Compare(a.Text, b.Text) }) {
+		out = append(out, finding{f.Grade, fmt.Sprintf(f.Text, strings.Join(disks[f], " and "))})
+	}
+	voters := len(silent) + len(answering)
+	if quorum := voters/2 + 1; len(answering) < quorum {
+		out = append(out, finding{gradeCritical, fmt.Sprintf("no quorum: %d of %d nodes answer, and %d are needed; start %s", len(answering), voters, quorum, strings.Join(silent, " and "))})
+	} else if len(silent) > 0 {
+		out = append(out, finding{gradeWarning, fmt.Sprintf("%s %s not answer; the cluster tolerates %s; start %s, or remove %[4]s with `limpet cluster remove`",
+			strings.Join(silent, " and "), plural(len(silent), "does", "do"), describeToleratedFailures(len(answering)-quorum), plural(len(silent), "it", "them"))})
+	}
+	if st.GetLeader() == "" {
+		out = append(out, finding{gradeCritical, "no leader: the cluster accepts no changes; /readyz?verbose on each node shows what the node waits for"})
+	}
+	if st.GetSaturated() {
+		out = append(out, finding{gradeWarning, "saturated: clients start more runs than the cluster can finish"})
+	}
+	return append(out, checkVersions(st)...), fmt.Sprintf("leader %s, %d of %d nodes answer, %d%% free space on the fullest disk", cmp.Or(st.GetLeader(), "-"), len(answering), voters, free)
+}
+
+// describeToleratedFailures describes how many more nodes can fail before the cluster loses its majority.
+func describeToleratedFailures(n int) string {
+	if n == 0 {
+		return "no further failure"
+	}
+	return fmt.Sprintf("%d further %s", n, plural(n, "failure", "failures"))
+}
+
+func plural(n int, one, more string) string {
+	if n == 1 {
+		return one
+	}
+	return more
+}
+
+// checkCertificate returns a finding if the TLS certificate of a node expires soon.
+func checkCertificate(n *limpetv1.NodeInfo, now time.Time) []finding {
+	const early, late = 30 * day, 7 * day
+	if n.GetCertificateEndsMs() == 0 {
+		return nil
+	}
+	left := time.UnixMilli(n.GetCertificateEndsMs()).Sub(now)
+	switch text := fmt.Sprintf("the certificate of %s expires in %d days; renew it with `limpet tls cert`", n.GetName(), max(0, int(left/day))); {
+	case left < late:
+		return []finding{{gradeCritical, text}}
+	case left < early:
+		return []finding{{gradeWarning, text}}
+	}
+	return nil
+}
+
+// checkDisk checks the disk of a node, and returns how much of it is free, in percent. The result is 100 if the size is
+// unknown. The texts of the findings contain %s in place of the node's name.
+func checkDisk(n *limpetv1.NodeInfo, limits diskThresholds) (out []finding, percent int) {
+	if n.GetDiskFails() {
+		out = append(out, finding{gradeCritical, "%s cannot write its log; free space on its disk, or repair the disk"})
+	}
+	if n.GetDiskSize() == 0 {
+		return out, 100
+	}
+	percent = int(100 * float64(n.GetDiskFree()) / float64(n.GetDiskSize()))
+	severity := gradeOK
+	if percent < limits.DiskWarning {
+		severity = gradeWarning
+	}
+	if percent < limits.DiskCritical {
+		severity = gradeCritical
+	}
+	if severity != gradeOK {
+		out = append(out, finding{severity, fmt.Sprintf("the disk of %%s has only %d%%%% free space; free some, because a node stops when its disk is full", percent)})
+	}
+	return out, percent
+}
+
+// checkVersions compares the voting nodes that answer. It returns findings if they have different versions, or if two
+// of them have a different state at the same position in the log.
+func checkVersions(st *limpetv1.GetClusterStatusResponse) (out []finding) {
+	versions, hashes := map[string][]string{}, map[uint64]string{}
+	for _, n := range st.GetNodes() {
+		if n.GetError() != "" || !n.GetVoter() {
+			continue
+		}
+		versions[n.GetVersion()] = append(versions[n.GetVersion()], n.GetName())
+		if first, ok := hashes[n.GetSeq()]; ok && first != n.GetStateHash() {
+			out = append(out, finding{gradeCritical, fmt.Sprintf("the state of %s differs from that of other nodes at seq %d; this is a bug in Limpet; keep the data directories, and report it", n.GetName(), n.GetSeq())})
+		}
+		hashes[n.GetSeq()] = n.GetStateHash()
+	}
+	if len(versions) < 2 {
+		return out
+	}
+	var texts []string
+	for _, version := range slices.Sorted(maps.Keys(versions)) {
+		texts = append(texts, strings.Join(versions[version], " and ")+" "+version)
+	}
+	return append(out, finding{gradeWarning, "the nodes have different versions (" + strings.Join(texts, ", ") + "); for the next step, see `limpet cluster upgrade-status`"})
+}

@@ -4,8 +4,9 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/grades"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
 func TestCheckReturnsNagiosExitCodes(t *testing.T) {
@@ -18,21 +19,73 @@ func TestCheckReturnsNagiosExitCodes(t *testing.T) {
 	}
 	for _, c := range []struct {
 		args      string
-		code      grades.Grade
+		code      grade
 		out, errs string
 	}{
-		{"--addr 127.0.0.1:1 --timeout 2s --node", grades.Critical, "LIMPET CRITICAL: 127.0.0.1:1: ", ""},
-		{"--addr 127.0.0.1:1 --timeout 2s --token-file token", grades.Critical, "LIMPET CRITICAL: 127.0.0.1:1: ", ""},
-		{"--addr 127.0.0.1:1 --timeout 2s --node --healthcheck", grades.Warning, "LIMPET CRITICAL: 127.0.0.1:1: ", ""}, // exit code 1, because Docker reserves 2
-		{"--addr 127.0.0.1:1 --healthcheck", grades.Warning, "", "no token"},
-		{"--nope", grades.Unknown, "", "unknown flag: --nope"},
-		{"--disk-warning 3", grades.Unknown, "", "must be percentages from 0 to 100"},
-		{"--addr 127.0.0.1:1", grades.Unknown, "", "no token"},
-		{"more", grades.Unknown, "", "unexpected argument"},
+		{"--addr 127.0.0.1:1 --timeout 2s --node", gradeCritical, "LIMPET CRITICAL: 127.0.0.1:1: ", ""},
+		{"--addr 127.0.0.1:1 --timeout 2s --token-file token", gradeCritical, "LIMPET CRITICAL: 127.0.0.1:1: ", ""},
+		{"--addr 127.0.0.1:1 --timeout 2s --node --healthcheck", gradeWarning, "LIMPET CRITICAL: 127.0.0.1:1: ", ""}, // exit code 1, because Docker reserves 2
+		{"--addr 127.0.0.1:1 --healthcheck", gradeWarning, "", "no token"},
+		{"--nope", gradeUnknown, "", "unknown flag: --nope"},
+		{"--disk-warning 3", gradeUnknown, "", "must be percentages from 0 to 100"},
+		{"--addr 127.0.0.1:1", gradeUnknown, "", "no token"},
+		{"more", gradeUnknown, "", "unexpected argument"},
 	} {
 		code, out, errs := runCLI(t, append([]string{"check"}, strings.Fields(c.args)...)...)
 		if code != int(c.code) || !strings.HasPrefix(out, c.out) || !strings.Contains(errs, c.errs) || strings.Count(out, "\n") > 1 {
 			t.Errorf("check %s: exit %d with %q and %q; want %s with %q and %q", c.args, code, out, errs, c.code, c.out, c.errs)
 		}
+	}
+}
+
+func TestClusterGrades(t *testing.T) {
+	node := func(name string, change func(*limpetv1.NodeInfo)) *limpetv1.NodeInfo {
+		n := &limpetv1.NodeInfo{Name: name, Voter: true, Seq: 7, StateHash: "aa", Version: "1", DiskFree: 50, DiskSize: 100}
+		if change != nil {
+			change(n)
+		}
+		return n
+	}
+	silent := func(n *limpetv1.NodeInfo) { n.Error, n.Seq, n.StateHash = "refused", 0, "" }
+	for _, c := range []struct {
+		name   string
+		change [3]func(*limpetv1.NodeInfo)
+		status *limpetv1.GetClusterStatusResponse
+		grade  grade
+		want   string
+	}{
+		{"all is well", [3]func(*limpetv1.NodeInfo){}, nil, gradeOK, "leader a, 3 of 3 nodes answer, 50% free space on the fullest disk"},
+		{"a node is down", [3]func(*limpetv1.NodeInfo){2: silent}, nil, gradeWarning, "c does not answer; the cluster tolerates no further failure; start it"},
+		{"two are down", [3]func(*limpetv1.NodeInfo){1: silent, 2: silent}, nil, gradeCritical, "no quorum: 1 of 3 nodes answer, and 2 are needed; start b and c"},
+		{"no leader", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{}, gradeCritical, "no leader"},
+		{"saturated", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", Saturated: true}, gradeWarning, "saturated"},
+		{"a disk fills up", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 19 }}, nil, gradeWarning, "the disk of a has only 19% free"},
+		{"a disk is full", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 4 }}, nil, gradeCritical, "the disk of a has only 4% free"},
+		{"a disk that is not known", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree, n.DiskSize = 0, 0 }}, nil, gradeOK, ""},
+		{"a disk fails", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFails = true }}, nil, gradeCritical, "a cannot write its log"},
+		{"a certificate ends soon", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.CertificateEndsMs = time.Now().Add(29 * 24 * time.Hour).UnixMilli() }}, nil, gradeWarning, "the certificate of a expires in 28 days"},
+		{"a certificate has ended", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.CertificateEndsMs = 1 }}, nil, gradeCritical, "the certificate of a expires in 0 days"},
+		{"an upgrade", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Version = "2" }}, nil, gradeWarning, "different versions (b and c 1, a 2)"},
+		{"states differ", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.StateHash = "bb" }}, nil, gradeCritical, "differs from that of other nodes at seq 7"},
+		{"a node is behind", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Seq, n.StateHash = 6, "bb" }}, nil, gradeOK, ""},
+		{"a stranger is down", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { silent(n); n.Voter = false }}, nil, gradeOK, "2 of 2 nodes answer"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			st := c.status
+			if st == nil {
+				st = &limpetv1.GetClusterStatusResponse{Leader: "a"}
+			}
+			for i, name := range []string{"a", "b", "c"} {
+				st.Nodes = append(st.Nodes, node(name, c.change[i]))
+			}
+			findings, summary := findClusterProblems(st, diskThresholds{DiskWarning: 20, DiskCritical: 5})
+			worst, text := gradeOK, summary
+			for _, f := range findings {
+				worst, text = max(worst, f.Grade), f.Text+"; "+text
+			}
+			if worst != c.grade || !strings.Contains(text, c.want) {
+				t.Errorf("%s: %s; want %s: %s", worst, text, c.grade, c.want)
+			}
+		})
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/uuid"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -21,8 +22,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/anynode"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/contexts"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
@@ -46,9 +45,9 @@ type client struct {
 	addrFromToken bool
 	localAddr     string // address to try for a node on this machine
 	tls           tlsfiles.Settings
-	contextStore  *contexts.Store // nil until the file with the contexts is read
-	watchOutput   io.Writer       // the real output while --watch collects each result in io.out; otherwise nil
-	silent        bool            // print no warnings and ask no questions, as for shell completion
+	contextStore  *contextStore // nil until the file with the contexts is read
+	watchOutput   io.Writer     // the real output while --watch collects each result in io.out; otherwise nil
+	silent        bool          // print no warnings and ask no questions, as for shell completion
 }
 
 // hasPort reports whether addr is a host followed by a numeric port.
@@ -120,7 +119,7 @@ func (c *client) call(ctx context.Context, timeout time.Duration, call func(cont
 	if err != nil {
 		return err
 	}
-	var nodes anynode.Conns
+	var nodes failoverConns
 	for i := range addrs {
 		// Each connection starts with a different node. It uses one of the others if it can't reach that node.
 		conn, err := dial(slices.Concat(addrs[i:], addrs[:i]), secure)
@@ -173,7 +172,7 @@ func callLocalNode(ctx context.Context, local string, secure func() *tls.Config,
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	err = call(ctx, anynode.Conns{conn})
+	err = call(ctx, failoverConns{conn})
 	switch status.Code(err) {
 	case codes.Unavailable, codes.Unauthenticated, codes.PermissionDenied, codes.DeadlineExceeded:
 		return unreached
@@ -245,4 +244,30 @@ func orDash(s string) string {
 		return "-"
 	}
 	return s
+}
+
+// failoverConns contains connections to several nodes. Each call goes to the first node that can process it. A node
+// that has just started, or that has lost the connection to the others, answers but can't process calls. All attempts
+// have the same request ID, so that the cluster executes the call only once.
+type failoverConns []grpc.ClientConnInterface
+
+// Invoke implements [grpc.ClientConnInterface].
+func (n failoverConns) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	ctx = metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderRequestID, uuid.NewString())
+	var first error
+	for _, c := range n {
+		err := c.Invoke(ctx, method, args, reply, opts...)
+		if status.Code(err) != codes.Unavailable || ctx.Err() != nil {
+			return err
+		}
+		if first == nil {
+			first = err
+		}
+	}
+	return first
+}
+
+// NewStream implements [grpc.ClientConnInterface]. It always uses the first node.
+func (n failoverConns) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	return n[0].NewStream(ctx, desc, method, opts...)
 }

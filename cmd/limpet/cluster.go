@@ -8,16 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cluster/levels"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/contexts"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/upgrade"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
@@ -110,40 +106,6 @@ func healthText(n *limpetv1.NodeInfo) string {
 	return orDash(n.GetHealth())
 }
 
-func (c *client) printUpgradeStatus(ctx context.Context) error {
-	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
-		st, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
-		if err != nil {
-			return err
-		}
-		servers := upgrade.Servers(st)
-		u := upgrade.StatusOf(int(st.GetLevel()), servers)
-		if c.isForPrograms() {
-			return c.printValue(u)
-		}
-		c.printLine("the cluster uses feature level %d; the highest level that a node supports is %d", u.Level, u.Newest)
-		var rows [][]string
-		for _, s := range servers {
-			knows, holds := strconv.Itoa(s.Level), "no"
-			if s.Level == 0 {
-				knows = "-"
-			}
-			if len(levels.Behind([]levels.Server{s}, u.Newest)) > 0 {
-				holds = "yes"
-			}
-			if !s.IsAlive {
-				holds += " (down)"
-			}
-			rows = append(rows, []string{s.Name, orDash(s.Version), knows, holds})
-		}
-		if err := c.printTable("NODE VERSION MAX-LEVEL DELAYS-UPGRADE", rows); err != nil {
-			return err
-		}
-		c.printLine("next step: %s", u.Next)
-		return nil
-	})
-}
-
 // warnAboutTLS prints a warning for each node that allows other machines to connect without TLS, or whose certificate
 // expires soon.
 func (c *client) warnAboutTLS(nodes []*limpetv1.NodeInfo) {
@@ -199,7 +161,7 @@ func (c *client) selectLeavingNode() error {
 		c.addr = os.Getenv("LIMPET_ADDR")
 	}
 	if c.addr == "" {
-		book, err := contexts.Open()
+		book, err := openContextStore()
 		if err != nil {
 			return &exitError{code: exitUsage, err: err}
 		}

@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/pflag"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/contexts"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/internal/input"
 )
@@ -77,7 +76,7 @@ func (c *client) suggestions(ctx context.Context, word string) (out []string) {
 		}
 	}
 	if word == "CONTEXT" {
-		if b, err := contexts.Open(); err == nil {
+		if b, err := openContextStore(); err == nil {
 			out = b.Names()
 		}
 		return out

@@ -14,7 +14,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/contexts"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/textfile"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
@@ -100,14 +99,14 @@ func (c *client) contextOverride() string {
 
 // selectedContext returns the context for this command. The result is empty if no context is selected, or if a flag or
 // variable overrides it.
-func (c *client) selectedContext() (contexts.Context, error) {
+func (c *client) selectedContext() (clusterContext, error) {
 	if c.contextOverride() != "" {
-		return contexts.Context{}, nil
+		return clusterContext{}, nil
 	}
 	if c.contextStore == nil {
-		book, err := contexts.Open()
+		book, err := openContextStore()
 		if err != nil {
-			return contexts.Context{}, &exitError{code: exitUsage, err: err}
+			return clusterContext{}, &exitError{code: exitUsage, err: err}
 		}
 		c.contextStore = book
 	}
@@ -129,7 +128,7 @@ func (c *client) overrideHint() string {
 	if by == "" || c.addr != "" {
 		return ""
 	}
-	book, err := contexts.Open()
+	book, err := openContextStore()
 	if err != nil || book.Selected == "" {
 		return ""
 	}

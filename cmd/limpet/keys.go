@@ -12,7 +12,6 @@ import (
 	"syscall"
 
 	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/manager"
 	"github.com/limpet-dev/limpet/internal/textfile"
 )
 
@@ -93,7 +92,7 @@ func (p *program) reloadOnSIGHUP(ctx context.Context) {
 			return
 		case <-hup:
 		}
-		p.notifyManager(manager.Reloading)
+		p.notifyManager(serviceReloading)
 		if p.certificate != nil {
 			p.certificate.Reload()
 		}
@@ -101,7 +100,7 @@ func (p *program) reloadOnSIGHUP(ctx context.Context) {
 		if err == nil {
 			err = p.node.SetKeys(primary, others)
 		}
-		p.notifyManager(manager.Ready)
+		p.notifyManager(serviceReady)
 		if err != nil {
 			p.log.Error("SIGHUP: could not read the cluster keys; the node keeps the current ones", "error", err)
 			continue

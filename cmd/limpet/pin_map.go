@@ -1,13 +1,15 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/board"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 )
 
@@ -16,7 +18,7 @@ func newMapPins(c *client) *cobra.Command {
 		Use: "map", Short: "Show the pinned runs of each worker as a row of letters", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.do(cmd.Context(), c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
-				all, err := board.ListWithPins(ctx, a)
+				all, err := listWorkersWithPins(ctx, a)
 				if err != nil {
 					return err
 				}
@@ -26,7 +28,7 @@ func newMapPins(c *client) *cobra.Command {
 	})
 }
 
-func (c *client) showPinMap(all []*board.Worker) error {
+func (c *client) showPinMap(all []*workerPins) error {
 	if c.isForPrograms() {
 		out := make([]map[string]any, 0, len(all))
 		for _, p := range all {
@@ -40,7 +42,7 @@ func (c *client) showPinMap(all []*board.Worker) error {
 	}
 	rows := make([][]string, 0, len(all))
 	for _, p := range all {
-		rows = append(rows, []string{p.Info.GetName(), p.Info.GetLease(), orDash(p.Info.GetMode()), orDash(formatSlots(p.Info)), fmt.Sprint(len(p.Pins)), p.Letters(width)})
+		rows = append(rows, []string{p.Info.GetName(), p.Info.GetLease(), orDash(p.Info.GetMode()), orDash(formatSlots(p.Info)), fmt.Sprint(len(p.Pins)), p.letters(width)})
 	}
 	if len(rows) == 0 {
 		return c.printNote("no workers found")
@@ -61,7 +63,7 @@ A task of a HARD run waits for its worker even if other workers are idle. If it 
 "limpet pin move", or drain the worker with "limpet worker drain".`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.do(cmd.Context(), c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
-				all, err := board.ListWithPins(ctx, a)
+				all, err := listWorkersWithPins(ctx, a)
 				if err != nil {
 					return err
 				}
@@ -71,8 +73,8 @@ A task of a HARD run waits for its worker even if other workers are idle. If it 
 	})
 }
 
-func (c *client) showSkew(all []*board.Worker) error {
-	s := board.SkewOf(all)
+func (c *client) showSkew(all []*workerPins) error {
+	s := measurePinSkew(all)
 	if c.isForPrograms() {
 		return c.printValue(s)
 	}
@@ -87,9 +89,149 @@ func (c *client) showSkew(all []*board.Worker) error {
 	c.printLine("%d task(s) of HARD runs are waiting for their worker, while other workers have %d free slot(s)\n", s.Waiting, s.Stranded)
 	var rows [][]string
 	for _, p := range all {
-		if w := p.PinsWithWaitingTask(); len(w) > 0 {
+		if w := p.pinsWithWaitingTask(); len(w) > 0 {
 			rows = append(rows, []string{p.Info.GetName(), p.Info.GetLease(), fmt.Sprint(len(p.Pins)), fmt.Sprint(p.FreeSlots), fmt.Sprint(len(w)), w[0].GetWhyCode() + ": " + w[0].GetWhy()})
 		}
 	}
 	return c.printTable("WORKER LEASE PINS FREE-SLOTS WAITING-TASKS REASON", rows)
+}
+
+// workerPins is a worker with the runs that are pinned to it.
+type workerPins struct {
+	Info      *limpetv1.WorkerInfo // has no ID if the cluster no longer knows the worker
+	Pins      []*limpetv1.PinInfo
+	FreeSlots int32 // number of free slots
+}
+
+// pinsWithWaitingTask returns the pins of runs that have a task waiting for this worker.
+func (p *workerPins) pinsWithWaitingTask() (out []*limpetv1.PinInfo) {
+	for _, x := range p.Pins {
+		if x.GetWaitingTask() != "" {
+			out = append(out, x)
+		}
+	}
+	return out
+}
+
+func (p *workerPins) acceptsTasks() bool {
+	return p.Info.GetLease() == "live" && p.Info.GetMode() == "active"
+}
+
+// listAllPins returns all pins, sorted by worker. Like [listAllWorkers], it may need several calls.
+func listAllPins(ctx context.Context, a limpetv1.AdminClient) (out []*limpetv1.PinInfo, err error) {
+	for req := (&limpetv1.ListPinsRequest{}); ; {
+		page, err := a.ListPins(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, page.GetPins()...)
+		if next := page.GetNext(); !page.GetMore() || next == "" || next == req.GetCursor() {
+			return out, nil
+		}
+		req.Cursor = page.GetNext()
+	}
+}
+
+// listWorkersWithPins returns all workers with their pins. The workers with the most pins come first.
+func listWorkersWithPins(ctx context.Context, a limpetv1.AdminClient) ([]*workerPins, error) {
+	workers, err := listAllWorkers(ctx, a)
+	if err != nil {
+		return nil, err
+	}
+	pins, err := listAllPins(ctx, a)
+	if err != nil {
+		return nil, err
+	}
+	at, out := map[string]*workerPins{}, []*workerPins{}
+	for _, w := range workers {
+		p := &workerPins{Info: w}
+		for _, s := range w.GetSlots() {
+			p.FreeSlots += s.GetTotal() - s.GetUsed()
+		}
+		at[w.GetId()], out = p, append(out, p)
+	}
+	for _, x := range pins {
+		p, ok := at[x.GetWorker()]
+		if !ok {
+			p = &workerPins{Info: &limpetv1.WorkerInfo{Name: cmp.Or(x.GetWorkerName(), x.GetWorker()), Lease: x.GetLease()}}
+			at[x.GetWorker()], out = p, append(out, p)
+		}
+		p.Pins = append(p.Pins, x)
+	}
+	slices.SortStableFunc(out, func(a, b *workerPins) int { return len(b.Pins) - len(a.Pins) })
+	return out, nil
+}
+
+// pinSkew describes how unevenly the pinned runs are spread over the workers.
+type pinSkew struct {
+	Workers       int     `json:"workers"` // workers that accept tasks
+	Pins          int     `json:"pins"`    // pins to these workers
+	Mean          float64 `json:"mean"`
+	MaxPins       int     `json:"most"`
+	BusiestWorker string  `json:"at"` // name of the worker with the most pins
+	// Waiting is the number of HARD runs with a task that waits for their worker. Stranded is the number of free slots
+	// on workers for which no HARD run waits. It is 0 if Waiting is 0.
+	Waiting  int   `json:"waiting"`
+	Stranded int32 `json:"stranded_slots"`
+	// Orphaned is the number of pins to workers whose lease is lost or suspect.
+	Orphaned int `json:"orphaned"`
+}
+
+// measurePinSkew calculates the skew from the list of all workers.
+func measurePinSkew(all []*workerPins) (s pinSkew) {
+	var busy int32 // free slots of workers for which HARD runs wait
+	for _, p := range all {
+		hard := 0
+		for _, x := range p.pinsWithWaitingTask() {
+			if strings.EqualFold(x.GetStrategy(), "HARD") {
+				hard++
+			}
+		}
+		s.Waiting += hard
+		if !p.acceptsTasks() {
+			if p.Info.GetLease() != "live" {
+				s.Orphaned += len(p.Pins)
+			}
+			continue
+		}
+		s.Workers, s.Pins, s.Stranded = s.Workers+1, s.Pins+len(p.Pins), s.Stranded+p.FreeSlots
+		if hard > 0 {
+			busy += p.FreeSlots
+		}
+		if len(p.Pins) > s.MaxPins {
+			s.MaxPins, s.BusiestWorker = len(p.Pins), p.Info.GetName()
+		}
+	}
+	if s.Stranded -= busy; s.Waiting == 0 {
+		s.Stranded = 0
+	}
+	if s.Workers > 0 {
+		s.Mean = float64(s.Pins) / float64(s.Workers)
+	}
+	return s
+}
+
+// letters returns one letter for each pinned run: H for HARD and S for SOFT, in lower case if a task waits for the
+// worker. After width letters, it adds the number of remaining runs, as in "+12".
+func (p *workerPins) letters(width int) string {
+	var out strings.Builder
+	for i, x := range p.Pins {
+		if i == width {
+			fmt.Fprintf(&out, "+%d", len(p.Pins)-width)
+			break
+		}
+		out.WriteString(pinLetter(x))
+	}
+	return out.String()
+}
+
+func pinLetter(p *limpetv1.PinInfo) string {
+	letter := "S"
+	if strings.EqualFold(p.GetStrategy(), "HARD") {
+		letter = "H"
+	}
+	if p.GetWaitingTask() != "" {
+		letter = strings.ToLower(letter)
+	}
+	return letter
 }

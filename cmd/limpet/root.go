@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/grades"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/internal/input"
 )
@@ -78,7 +77,7 @@ func run(ctx context.Context, args []string, io stdio) int {
 	}
 	code, text := exitCodeOf(err), err.Error()
 	if _, ok := cmd.Annotations[gradeAnnotation]; ok && !errors.Is(err, errReported) {
-		code = int(grades.Unknown)
+		code = int(gradeUnknown)
 		if forDocker, _ := cmd.Flags().GetBool("healthcheck"); forDocker {
 			code = exitFailure
 		}

@@ -26,10 +26,8 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/secrets"
 	"github.com/limpet-dev/limpet/fsm"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
-	"github.com/limpet-dev/limpet/internal/errno"
 	"github.com/limpet-dev/limpet/internal/gcpace"
 	"github.com/limpet-dev/limpet/internal/logs"
-	"github.com/limpet-dev/limpet/internal/manager"
 	"github.com/limpet-dev/limpet/internal/memlimit"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/seam"
@@ -97,7 +95,7 @@ type program struct {
 	wallClock      func() time.Time
 	effectSink     hubSink
 	keys           *secret.Keys // cluster keys, which encrypt the key that signs tokens
-	serviceManager *manager.Notifier
+	serviceManager *serviceManager
 	memory         memlimit.Limit
 	logTail        *logs.Tail
 	// keyRetryTime is the time for which a new node retries hosts that refuse its cluster key.
@@ -163,7 +161,7 @@ func newProgram(s *settings, labOptions *labFlags, tail *logs.Tail, log hclog.Lo
 		log.Warn("some memory limits could not be read; using the others", "error", err)
 	}
 	log.Info("memory", "limit", memory.Bytes, "from", memory.Source)
-	p := &program{settings: s, log: log, metrics: metrics.New(version()), fatal: make(chan error, 4), keys: secret.NewKeys(cfg.ClusterKey, cfg.OldKeys), certificate: certificate, serviceManager: manager.New(), memory: memory, logTail: tail, keyRetryTime: labOptions.keyRetryTime}
+	p := &program{settings: s, log: log, metrics: metrics.New(version()), fatal: make(chan error, 4), keys: secret.NewKeys(cfg.ClusterKey, cfg.OldKeys), certificate: certificate, serviceManager: findServiceManager(), memory: memory, logTail: tail, keyRetryTime: labOptions.keyRetryTime}
 	p.traces = tracing.New(s.Name, version(), s.TraceErrorText, os.Getenv, log.Named("traces"))
 	meter := memlimit.NewMeter()
 	cfg.Memory = func(stateBytes int) (limit, used uint64) { return memory.Bytes, meter.Used(stateBytes) }
@@ -195,7 +193,7 @@ func newProgram(s *settings, labOptions *labFlags, tail *logs.Tail, log hclog.Lo
 	}
 	if p.node, err = cluster.Open(context.Background(), cfg); err != nil {
 		// The error of memberlist contains only the text of the system's error, so errors.Is does not find it.
-		if strings.Contains(err.Error(), errno.ErrAddressInUse.Error()) {
+		if strings.Contains(err.Error(), errAddressInUse.Error()) {
 			err = seam.Mark(fmt.Errorf("%w; stop the program that uses the port, or set another --peer or --gossip", err), errPortUnavailable)
 		}
 		return nil, addFaultExitCode(err)
@@ -326,7 +324,7 @@ func (p *program) run(ctx context.Context) error {
 			if p.traces != nil {
 				go p.traces.Run(ctx, p.node)
 			}
-			p.notifyManager(manager.Ready)
+			p.notifyManager(serviceReady)
 			go p.runBackups(ctx)
 			select {
 			case <-ctx.Done():
@@ -347,7 +345,7 @@ func portError(setting, addr string, err error) error {
 		return nil
 	}
 	next := "use an address of this machine"
-	if errors.Is(err, errno.ErrAddressInUse) {
+	if errors.Is(err, errAddressInUse) {
 		next = "stop the program that uses the port, or choose another port"
 	}
 	return seam.Mark(fmt.Errorf("--%s is %q: %w; %s", setting, addr, err, next), errPortUnavailable)
@@ -361,7 +359,7 @@ func (p *program) reportFatal(err error) {
 
 func (p *program) stop() error {
 	p.log.Info("stopping; a second signal stops at once")
-	p.notifyManager(manager.Stopping)
+	p.notifyManager(serviceStopping)
 	second := make(chan os.Signal, 1)
 	signal.Notify(second, os.Interrupt, syscall.SIGTERM)
 	const patience = 10 * time.Second

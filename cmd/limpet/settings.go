@@ -11,8 +11,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/limpet-dev/limpet/cluster"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/allowed"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/settingsfile"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/metrics"
@@ -203,8 +201,8 @@ func (s *settings) load(f *pflag.FlagSet, file string, env func(string) (string,
 	var errs []error
 	set := func(name, value, origin string) {
 		if err := f.Set(name, value); err != nil {
-			if e, ok := errors.AsType[*pflag.InvalidValueError](err); ok && allowed.ExpectedValue(e) != "" {
-				err = errors.New(allowed.ExpectedValue(e))
+			if e, ok := errors.AsType[*pflag.InvalidValueError](err); ok && expectedFlagValue(e) != "" {
+				err = errors.New(expectedFlagValue(e))
 			}
 			errs = append(errs, fmt.Errorf("%s: setting %s is %q: %w", origin, name, value, err))
 		}
@@ -225,7 +223,7 @@ func (s *settings) load(f *pflag.FlagSet, file string, env func(string) (string,
 		}
 	})
 	if file != "" {
-		if err := settingsfile.Load(f, known, file, set, func(text string) { s.warnings = append(s.warnings, text) }); err != nil {
+		if err := loadSettingsFile(f, known, file, set, func(text string) { s.warnings = append(s.warnings, text) }); err != nil {
 			errs = append(errs, err)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/setting"
-	"github.com/limpet-dev/limpet/internal/hostport"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
 
@@ -60,7 +60,7 @@ func (s *settings) checkAddresses() error {
 	const wantPort = "must be host:port with a port from 1 to 65535, or 0 for any free port"
 	type place struct{ name, host string }
 	for i, addr := range s.Join {
-		s.Join[i] = hostport.Normal(addr)
+		s.Join[i] = input.NormalizeAddress(addr)
 	}
 	taken := map[int][]place{} // listen addresses by port number
 	for _, a := range []struct {
@@ -72,7 +72,7 @@ func (s *settings) checkAddresses() error {
 		{"gossip", &s.Gossip, &s.AdvertiseGossip},
 		{"http", &s.HTTP, &s.AdvertiseHTTP},
 	} {
-		*a.listens, *a.advertise = hostport.Normal(*a.listens), hostport.Normal(*a.advertise)
+		*a.listens, *a.advertise = input.NormalizeAddress(*a.listens), input.NormalizeAddress(*a.advertise)
 		listen := *a.listens
 		host, port, err := net.SplitHostPort(listen)
 		if err != nil {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/errno"
 	"github.com/limpet-dev/limpet/internal/seam"
 )
 
@@ -34,7 +33,7 @@ func faults() []fault {
 		{"disk-read-only", exitReadOnly, []error{syscall.EROFS}, "mount the disk of --data-dir with write access, or repair it, then start this node again"},
 		{"log-damaged", exitDamaged, []error{cluster.ErrDamaged}, ""},
 		{"directory-taken", exitDirectory, []error{cluster.ErrDirectory}, ""},
-		{"port-taken", exitPort, []error{errPortUnavailable, errno.ErrAddressInUse, syscall.EADDRNOTAVAIL}, ""},
+		{"port-taken", exitPort, []error{errPortUnavailable, errAddressInUse, syscall.EADDRNOTAVAIL}, ""},
 		{"access-denied", exitAccess, []error{syscall.EACCES, syscall.EPERM}, "make the user of this node the owner of --data-dir with chown -R, then start this node again"},
 		{"key-refused", exitKey, []error{errKeyMismatch}, ""},
 		{"clock-wrong", exitClock, []error{errClockNotSet}, ""},

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/manager"
 	"github.com/limpet-dev/limpet/internal/seam"
 )
 
@@ -34,11 +33,11 @@ func (p *program) supervise(ctx context.Context) {
 		}
 		var news []string
 		if status != said {
-			news, said = append(news, manager.Status(status)), status
+			news, said = append(news, serviceStatus(status)), status
 		}
 		// Send the message for the watchdog twice as often as necessary, because one may be late.
-		if every := p.serviceManager.Watchdog / 2; every > 0 && time.Since(beat) >= every-superviseInterval {
-			news, beat = append(news, manager.Alive), time.Now()
+		if every := p.serviceManager.watchdog / 2; every > 0 && time.Since(beat) >= every-superviseInterval {
+			news, beat = append(news, serviceAlive), time.Now()
 		}
 		if len(news) > 0 {
 			p.notifyManager(news...)
@@ -81,7 +80,7 @@ func (p *program) checkKeyMismatch(d *keyMismatch, now time.Time) error {
 
 // notifyManager sends messages to the service manager, if there is one.
 func (p *program) notifyManager(what ...string) {
-	if err := p.serviceManager.Tell(what...); err != nil {
+	if err := p.serviceManager.send(what...); err != nil {
 		p.log.Warn("could not send the status of this node to the service manager", "error", err)
 	}
 }

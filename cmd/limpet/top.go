@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/board"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/top"
 )
@@ -48,7 +47,7 @@ func (s *topSource) Look(ctx context.Context) (*top.Cluster, error) {
 	if err != nil {
 		return nil, errorFromStatus(err, nil)
 	}
-	workers, err := board.ListWorkers(ctx, s.a)
+	workers, err := listAllWorkers(ctx, s.a)
 	if err != nil {
 		return nil, errorFromStatus(err, nil)
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/contexts"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
@@ -95,11 +94,11 @@ func userFiles(t *testing.T) []userFile {
 		{name: "token of a context", text: sampleToken, read: func(t *testing.T, file string) (string, error) {
 			t.Helper()
 			t.Setenv("XDG_CONFIG_HOME", t.TempDir())
-			b, err := contexts.Open()
+			b, err := openContextStore()
 			if err != nil {
 				return "", err
 			}
-			b.Put(contexts.Context{Name: "c", TokenFile: file})
+			b.Put(clusterContext{Name: "c", TokenFile: file})
 			return (&client{context: "c", contextStore: b}).requireToken()
 		}, emptyFileError: "context c: no token found in FILE: the file is empty"},
 		{name: "contexts", text: "used: prod\ncontexts:\n  - name: prod\n    addr: 10.0.0.1:7077", read: func(t *testing.T, file string) (string, error) {
@@ -110,7 +109,7 @@ func userFiles(t *testing.T) []userFile {
 			if err := errors.Join(err, os.Mkdir(filepath.Join(home, "limpet"), 0o700), os.WriteFile(filepath.Join(home, "limpet", "contexts.yaml"), raw, 0o600)); err != nil {
 				t.Fatal(err)
 			}
-			b, err := contexts.Open()
+			b, err := openContextStore()
 			if err != nil {
 				return "", err
 			}

@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cmd/limpet/internal/board"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/handbook"
@@ -357,7 +356,7 @@ func withoutReplaced(workers []*limpetv1.WorkerInfo) (rest []*limpetv1.WorkerInf
 // list returns the workers that match the filter, and a note if the list is not complete. If all is false, it omits
 // lost workers that have been replaced.
 func (f *workerFilter) list(ctx context.Context, a limpetv1.AdminClient, all bool) ([]*limpetv1.WorkerInfo, string, error) {
-	workers, err := board.ListWorkers(ctx, a)
+	workers, err := listAllWorkers(ctx, a)
 	if err != nil {
 		return nil, "", err
 	}
@@ -376,4 +375,20 @@ func (f *workerFilter) list(ctx context.Context, a limpetv1.AdminClient, all boo
 		return workers, fmt.Sprintf("... %d lost worker(s) with the names of newer workers omitted; to list them, use --all", replaced), nil
 	}
 	return workers, "", nil
+}
+
+// listAllWorkers returns all workers, sorted by ID. It needs several calls if there are many, because a node returns a
+// limited number of workers per call.
+func listAllWorkers(ctx context.Context, a limpetv1.AdminClient) (out []*limpetv1.WorkerInfo, err error) {
+	for req := (&limpetv1.ListWorkersRequest{}); ; {
+		page, err := a.ListWorkers(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, page.GetWorkers()...)
+		if next := page.GetNext(); !page.GetMore() || next == "" || next == req.GetCursor() {
+			return out, nil
+		}
+		req.Cursor = page.GetNext()
+	}
 }

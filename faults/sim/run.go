@@ -9,7 +9,6 @@ import (
 
 	"github.com/limpet-dev/limpet/faults/check"
 	"github.com/limpet-dev/limpet/faults/history"
-	"github.com/limpet-dev/limpet/faults/linear"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -48,7 +47,7 @@ func Play(p *Plan, log io.Writer) *Outcome {
 	if o.Violations == nil {
 		o.Violations = check.Late(check.MaxDelayInSimulation)(h)
 	}
-	reads, _ := linear.Reads(h)
+	reads, _ := checkLinearizableReads(h)
 	o.Violations = append(o.Violations, reads...)
 	for _, text := range w.fatalErrors {
 		o.Violations = append(o.Violations, check.Violation{Invariant: "process", Text: text})

@@ -12,7 +12,6 @@ import (
 	"go.etcd.io/bbolt"
 	bbolterrors "go.etcd.io/bbolt/errors"
 
-	"github.com/limpet-dev/limpet/internal/errno"
 	"github.com/limpet-dev/limpet/internal/files"
 )
 
@@ -27,7 +26,7 @@ const temporarySuffix = ".new"
 // that wraps the ErrTimeout of bbolt.
 func Open(path string, options *bbolt.Options) (*bbolt.DB, error) {
 	if err := createDatabase(path, options); err != nil {
-		return nil, fmt.Errorf("create %q: %w", path, errno.Restore(err))
+		return nil, fmt.Errorf("create %q: %w", path, files.RestoreErrno(err))
 	}
 	var db *bbolt.DB
 	err := Guard(func() (err error) {
@@ -37,7 +36,7 @@ func Open(path string, options *bbolt.Options) (*bbolt.DB, error) {
 	if errors.Is(err, bbolterrors.ErrTimeout) {
 		return nil, fmt.Errorf("another process has the file open; stop that process: %w", err)
 	}
-	return db, errno.Restore(err)
+	return db, files.RestoreErrno(err)
 }
 
 // ownerOnlyMode is the file mode of a new database. Only the owner can access it.
@@ -102,7 +101,7 @@ func databaseExists(path string) (bool, error) {
 // converted an errno to text, errors.Is finds the errno in the result.
 func Explain(path string, err error) error {
 	if !Damaged(err) {
-		return errno.Restore(err)
+		return files.RestoreErrno(err)
 	}
 	f, readErr := os.Open(path)
 	if readErr == nil {

@@ -39,7 +39,7 @@ var layers = []layer{
 	{dir: "cluster/forward", allowedDirs: []string{"api", "fsm", "internal/seam"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/pack", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/setting", "internal/seam"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/lease", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/clustertest", "cluster/setting"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/logstore", allowedDirs: []string{"cluster/setting", "internal/files", "internal/boltfile", "internal/errno", "internal/seam"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/logstore", allowedDirs: []string{"cluster/setting", "internal/files", "internal/boltfile", "internal/seam"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/member", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/levels", "cluster/setting", "cluster/workergossip", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
 	{dir: "cluster/propose", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/forward", "cluster/pack", "internal/seam"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/raftnet", allowedDirs: []string{"cluster/quorum", "internal/seam"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
@@ -48,7 +48,7 @@ var layers = []layer{
 	// All other packages of transport import transport/metrics, so it can't import them.
 	{dir: "transport/metrics", allowedDirs: []string{"fsm", "internal"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// The client checks values with the same rules as a node, before it sends them.
-	{dir: "client", allowedDirs: []string{"api", "internal/files", "internal/gossipnet", "internal/hostport", "internal/input", "internal/naming", "internal/netlimit", "internal/tlsfiles"}, deniedLibs: []string{raftLib, metricsLib}},
+	{dir: "client", allowedDirs: []string{"api", "internal/files", "internal/gossipnet", "internal/input", "internal/naming", "internal/netlimit", "internal/tlsfiles"}, deniedLibs: []string{raftLib, metricsLib}},
 	{dir: "web"},
 	{dir: "docs"},
 	{dir: "examples", allowedDirs: []string{"api", "client"}, deniedLibs: []string{raftLib}},

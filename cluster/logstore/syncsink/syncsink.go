@@ -16,7 +16,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/limpet-dev/limpet/internal/errno"
 	"github.com/limpet-dev/limpet/internal/files"
 )
 
@@ -52,7 +51,7 @@ func Open(dir string, retain int, log hclog.Logger) (Store, error) {
 // Open implements raft.SnapshotStore.
 func (s Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, content, err := s.SnapshotStore.Open(id) // also reads the whole snapshot, to verify its checksum
-	if errno.Is(err) && s.unreadableError != nil {
+	if files.HasErrno(err) && s.unreadableError != nil {
 		s.unreadableError.Store(&err)
 	}
 	return meta, content, err

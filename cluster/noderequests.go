@@ -1,0 +1,118 @@
+package cluster
+
+import (
+	"context"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cluster/history"
+	"github.com/limpet-dev/limpet/cluster/lease"
+	"github.com/limpet-dev/limpet/cluster/member"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/seam"
+)
+
+// memberList provides access to the nodes of the cluster. [member.Nodes] implements it.
+type memberList interface {
+	Member(name string) (m member.Member, known bool)
+	Servers() []raft.Server
+	Others() []raft.Server
+	PeerAddrOf(s raft.Server) (addr string)
+}
+
+// workerProcesses provides access to the worker processes in this node's gossip. [workergossip.Ring] implements it.
+type workerProcesses interface {
+	IsGone(name string) bool
+	Probe(ctx context.Context, name string) limpetv1.ProbeAnswer_Verdict
+	Count() (inState [3]int64, deaths int64)
+}
+
+// peerCaller sends requests to other nodes. [peer.Calls] implements it.
+type peerCaller interface {
+	Ask(ctx context.Context, name, addr string, f *limpetv1.PeerFrame) (answer *limpetv1.PeerFrame, sent bool, err error)
+	AskWhileActive(ctx context.Context, silence time.Duration, name, addr string, f *limpetv1.PeerFrame) (answer *limpetv1.PeerFrame, err error)
+}
+
+// maxHistorySilence limits the time between two parts of a finished run from another node. The whole transfer may take
+// longer, because a run can have several megabytes.
+const maxHistorySilence = time.Second
+
+// nodeRequests sends requests from this node to the others: to find out whether a worker's process is alive, and to get
+// finished runs that are missing in this node's history.
+type nodeRequests struct {
+	Name      state.NodeID // name of this node
+	Members   memberList
+	Processes workerProcesses
+	Calls     peerCaller
+	// Probes counts the finished probes.
+	Probes lease.Probes
+}
+
+// NodeState implements [lease.Gossip].
+func (n *nodeRequests) NodeState(name state.NodeID) lease.NodeState {
+	m, ok := n.Members.Member(string(name))
+	switch {
+	case !ok:
+		return lease.NodeUnknown
+	case m.State == member.Dead:
+		return lease.NodeDead
+	case m.State == member.Left:
+		return lease.NodeLeft
+	}
+	return lease.NodeAlive
+}
+
+// IsGone implements [lease.Gossip].
+func (n *nodeRequests) IsGone(process string) bool { return n.Processes.IsGone(process) }
+
+// Servers implements [lease.Nodes].
+func (n *nodeRequests) Servers() []lease.Server {
+	servers := n.Members.Servers()
+	out := make([]lease.Server, len(servers))
+	for i, s := range servers {
+		out[i] = lease.Server{Name: state.NodeID(s.ID), Addr: n.Members.PeerAddrOf(s), Voter: s.Suffrage == raft.Voter}
+	}
+	return out
+}
+
+// Probe implements [lease.Nodes].
+func (n *nodeRequests) Probe(ctx context.Context, s lease.Server, process string) *limpetv1.ProbeAnswer {
+	if s.Name == n.Name {
+		return n.ProbeLocally(ctx, process)
+	}
+	f, _, err := n.Calls.Ask(ctx, string(s.Name), s.Addr, &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ProbeRequest{ProbeRequest: &limpetv1.ProbeRequest{Member: process}}})
+	if err != nil {
+		return nil
+	}
+	return f.GetProbeAnswer()
+}
+
+// ProbeLocally pings a worker's process and returns the result of this node alone.
+func (n *nodeRequests) ProbeLocally(ctx context.Context, process string) *limpetv1.ProbeAnswer {
+	return &limpetv1.ProbeAnswer{Verdict: n.Processes.Probe(ctx, process)}
+}
+
+// WorkerGossip returns counts of the worker processes in this node's gossip, and of the probes.
+func (n *nodeRequests) WorkerGossip() seam.WorkerGossip {
+	state, deaths := n.Processes.Count()
+	return seam.WorkerGossip{
+		Alive: state[0], Dead: state[1], Left: state[2], Deaths: deaths,
+		ProbedAlive: n.Probes[lease.Alive].Load(), ProbedGone: n.Probes[lease.Gone].Load(), ProbedUnsure: n.Probes[lease.Unsure].Load(),
+	}
+}
+
+// Others implements [history.Nodes].
+func (n *nodeRequests) Others() (others []history.Node) {
+	for _, s := range n.Members.Others() {
+		others = append(others, history.Node{Name: string(s.ID), Addr: n.Members.PeerAddrOf(s)})
+	}
+	return others
+}
+
+// AskHistory implements [history.Nodes].
+func (n *nodeRequests) AskHistory(ctx context.Context, to history.Node, r *limpetv1.HistoryRequest) (*limpetv1.HistoryAnswer, error) {
+	f, err := n.Calls.AskWhileActive(ctx, maxHistorySilence, to.Name, to.Addr, &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_HistoryRequest{HistoryRequest: r}})
+	return f.GetHistoryAnswer(), err
+}

@@ -1,0 +1,168 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/cluster/member"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/seam"
+)
+
+// statusApplyWait is how long a node waits until it has applied the log entry that a status request names. Then it
+// answers in any case.
+const statusApplyWait = 150 * time.Millisecond
+
+// ClusterStatus requests the status of every node. For a short time, it retries to get the state hashes of all nodes at
+// the same log position.
+func (n *Node) ClusterStatus(ctx context.Context) (seam.ClusterStatus, error) {
+	if n.ctx.Err() != nil {
+		return seam.ClusterStatus{}, fmt.Errorf("get the status: %w", seam.ErrClosed)
+	}
+	nodes := n.nodes.Status(ctx, n.NodeStatus) // this takes a while, so it comes before the values that should be current
+	view := n.group.View()
+	status := seam.ClusterStatus{ClusterID: view.ClusterID(), Saturated: n.Load().Saturated, Level: view.Level(), Nodes: nodes}
+	_, id := n.group.Raft().LeaderWithID()
+	status.Leader = state.NodeID(id)
+	return status, nil
+}
+
+// QuickStatus requests the status of every node without the state hashes.
+func (n *Node) QuickStatus(ctx context.Context) []seam.NodeStatus {
+	return n.nodes.QuickStatus(ctx, n.NodeStatus)
+}
+
+// NodeStatus returns the status of this node.
+func (n *Node) NodeStatus(ctx context.Context, asked *limpetv1.NodeStatusRequest) *limpetv1.NodeStatusAnswer {
+	soon, cancel := context.WithTimeout(ctx, statusApplyWait)
+	_ = n.group.AwaitApplied(soon, state.Instant(asked.GetWaitInstant())) // if the wait fails, the answer still contains the log position that this node has reached
+	cancel()
+	at := n.group.Applied()
+	view := at.View()
+	meta := n.nodes.Published()
+	raftNode := n.group.Raft()
+	_, leader := raftNode.LeaderWithID()
+	a := &limpetv1.NodeStatusAnswer{
+		State: strings.ToLower(raftNode.State().String()), Leader: string(leader),
+		Term: raftNode.CurrentTerm(), Commit: raftNode.CommitIndex(), Applied: raftNode.AppliedIndex(),
+		Seq: uint64(view.Seq()), Instant: int64(view.Now()),
+		Version: meta.GetVersion(), PeerAddr: meta.GetPeerAddr(), GrpcAddr: meta.GetGrpcAddr(), HttpAddr: meta.GetHttpAddr(),
+		ClusterId: n.nodes.ClusterID(), UptimeNanos: int64(n.awakeClock.Now().Sub(n.leaderContact.StartedAt())),
+		FormerIds: view.FormerIDs(), Health: n.nodes.Health(), Servers: map[string]string{}, Level: meta.GetLevel(), DiskFails: n.storage.Health().Fails,
+	}
+	if next := n.nodes.RecoveredClusterID(); next != "" { // a recovered cluster continues without this node and the other old nodes
+		a.ClusterId, a.FormerIds = next, append(slices.Clone(a.GetFormerIds()), a.GetClusterId())
+	}
+	a.DiskFree, a.DiskSize = logstore.DiskSpace(n.cfg.DataDir)
+	ports := n.Ports()
+	if a.Insecure = ports.Insecure; !ports.CertificateEnds.IsZero() {
+		a.CertificateEnds = ports.CertificateEnds.Unix()
+	}
+	for _, s := range n.nodes.Servers() {
+		a.Servers[string(s.ID)] = string(s.Address)
+	}
+	if asked.GetWithHash() {
+		a.StateHash = fmt.Sprintf("%016x", at.Hash())
+	}
+	for w := range view.Workers() {
+		if w.Lease.State == state.LeaseLive && w.Lease.Node == n.Name() {
+			a.Workers++
+		}
+	}
+	return a
+}
+
+// Ports returns how the ports for clients are secured.
+func (n *Node) Ports() seam.Ports {
+	if n.cfg.Ports == nil {
+		return seam.Ports{}
+	}
+	return n.cfg.Ports()
+}
+
+// Standing returns this node's view of the cluster. It doesn't contact other nodes, so it returns immediately even if
+// they are down.
+func (n *Node) Standing() seam.Standing {
+	node := n.group.Raft()
+	_, leader := node.LeaderWithID()
+	out := seam.Standing{Leader: state.NodeID(leader), Term: node.CurrentTerm(), Saturated: n.Load().Saturated}
+	for _, s := range n.nodes.Servers() {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		out.Voters++
+		if m, known := n.nodes.Member(string(s.ID)); string(s.ID) == string(n.Name()) || known && m.State == member.Alive {
+			out.Alive++
+		}
+	}
+	for _, m := range n.nodes.Members() {
+		out.Members = append(out.Members, seam.Member{Name: m.Name, State: m.State.String()})
+	}
+	out.Quorum = 2*out.Alive > out.Voters && !n.leaderContact.HasNoLeader()
+	if node.State() != raft.Leader {
+		out.Behind = n.leaderContact.SinceContact(n.awakeClock.Now())
+	}
+	return out
+}
+
+// Checks returns all conditions for serving calls, in the order in which a starting node reaches them.
+func (n *Node) Checks() []seam.Check {
+	lost := ""
+	start := "start the missing nodes, and check that all nodes have the same `join` and cluster key"
+	wait := "wait 2 s for an election; if there is still no leader, run `limpet cluster status` on the other nodes"
+	older := n.nodes.OlderRelease()
+	if older != "" {
+		start = "stop all nodes, then start all of them with the new version"
+		wait = start
+	}
+	switch {
+	case !n.leaderContact.HasNoLeader():
+	case older != "":
+		lost = "no contact with a leader; " + older
+	default:
+		lost = "no contact with a leader" + n.nodes.MissingMajority()
+		if twice := n.nodes.NameConflict(); twice != "" {
+			lost += "; " + twice
+		}
+		if by, _ := n.nodes.KeyMismatch(); by != "" {
+			lost += fmt.Sprintf("; the host at %s, which is in `join`, does not accept the cluster key of this node", by)
+		}
+	}
+	behind := ""
+	if n.group.View().ClusterID() == "" && n.cfg.BootstrapCommand != nil {
+		behind = "this node has not received the data of the cluster from the leader yet"
+	}
+	closing := ""
+	if n.ctx.Err() != nil {
+		closing = seam.ErrClosed.Error()
+	}
+	disk := ""
+	if n.storage.IsAbandoned() {
+		disk = logstore.ErrDisk.Error()
+	}
+	return []seam.Check{
+		{Name: "process", Wrong: closing, Next: "use another node until this node is started again"},
+		{Name: "disk", Wrong: disk, Next: "free space on the disk or repair it, then start this node again"},
+		{Name: "formed", Wrong: n.nodes.FormationStatus(), Next: start},
+		{Name: "member", Wrong: n.nodes.Outside(), Next: "stop this node, or start it again to join the cluster"},
+		{Name: "leader", Wrong: lost, Next: wait},
+		{Name: "state", Wrong: behind, Next: "wait until this node has caught up; `limpet cluster status` shows its progress"},
+	}
+}
+
+// Ready reports whether the node can serve calls. If not, it returns the first reason.
+func (n *Node) Ready() (bool, string) {
+	for _, c := range n.Checks() {
+		if c.Wrong != "" {
+			return false, c.Wrong
+		}
+	}
+	return true, ""
+}

@@ -1,0 +1,94 @@
+package cluster_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/limpet-dev/limpet/cluster"
+	"github.com/limpet-dev/limpet/cluster/clustertest"
+	"github.com/limpet-dev/limpet/internal/seam"
+)
+
+// openLoneNode starts a node that expects a cluster of expect nodes.
+func openLoneNode(t *testing.T, expect int) *cluster.Node {
+	t.Helper()
+	cfg := cluster.DefaultConfig()
+	cfg.Name, cfg.Dev, cfg.PeerListen, cfg.GossipListen = "node-1", true, "127.0.0.1:0", "127.0.0.1:0"
+	cfg.BootstrapExpect, cfg.BootstrapCommand, cfg.Version = expect, clustertest.Bootstrap, "test"
+	if expect > 1 {
+		cfg.Join = []string{"127.0.0.1:1"}
+	}
+	cfg.Ports = func() seam.Ports { return seam.Ports{Insecure: true} }
+	n, err := cluster.Open(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = n.Close(context.Background()) })
+	return n
+}
+
+// failedChecks returns the names of the failed checks, in their order.
+func failedChecks(n *cluster.Node) string {
+	var names []string
+	for _, c := range n.Checks() {
+		if c.Wrong != "" {
+			names = append(names, c.Name)
+		}
+		if c.Next == "" {
+			names = append(names, c.Name+" has no advice")
+		}
+	}
+	return strings.Join(names, ", ")
+}
+
+// awaitFailedChecks waits until exactly the given checks fail.
+func awaitFailedChecks(t *testing.T, n *cluster.Node, want string) {
+	t.Helper()
+	for end := time.Now().Add(20 * time.Second); failedChecks(n) != want; time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("after 20 s: got failed checks %q, want %q", failedChecks(n), want)
+		}
+	}
+}
+
+// A node that has no cluster yet must not report that "0 of 0 nodes do not answer".
+func TestWaitingNodeReportsWhatItWaitsFor(t *testing.T) {
+	n := openLoneNode(t, 3)
+	if _, why := n.Ready(); strings.Contains(why, "0 of 0") {
+		t.Errorf("got reason %q, which counts the nodes of a cluster that doesn't exist", why)
+	}
+	awaitFailedChecks(t, n, "formed, leader, state")
+	if ready, why := n.Ready(); ready || !strings.Contains(why, "1 of 3") {
+		t.Errorf("got ready %t, reason %q, want a reason that counts 1 of 3 nodes", ready, why)
+	}
+}
+
+func TestNodeIsReadyWhenAllChecksPass(t *testing.T) {
+	n := openLoneNode(t, 1)
+	awaitFailedChecks(t, n, "")
+	if ready, why := n.Ready(); !ready || why != "" {
+		t.Errorf("got ready %t, reason %q, want a ready node", ready, why)
+	}
+	status, err := n.ClusterStatus(t.Context())
+	if err != nil || status.Leader != "node-1" || status.ClusterID != "cluster-under-test" || len(status.Nodes) != 1 || len(status.Nodes[0].StateHash) != 16 || !status.Nodes[0].Ports.Insecure {
+		t.Errorf("got cluster status %+v, %v", status, err)
+	}
+	if seen := n.QuickStatus(t.Context()); len(seen) != 1 || seen[0].StateHash != "" || seen[0].State != "leader" {
+		t.Errorf("got quick status %+v, want only this leader, without a hash", seen)
+	}
+	if s := n.Standing(); !s.Quorum || s.Leader != "node-1" || s.Voters != 1 || s.Alive != 1 || s.Behind != 0 {
+		t.Errorf("got standing %+v, want node-1 as the leader and only voter", s)
+	}
+	if err := n.Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if got := failedChecks(n); !strings.HasPrefix(got, "process") {
+		t.Errorf("closed node: got failed checks %q, want the check of the process first", got)
+	}
+	if _, err := n.ClusterStatus(t.Context()); !errors.Is(err, seam.ErrClosed) {
+		t.Errorf("status of a closed node: got %v, want ErrClosed", err)
+	}
+}

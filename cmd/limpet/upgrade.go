@@ -1,0 +1,114 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cluster/levels"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+func (c *client) printUpgradeStatus(ctx context.Context) error {
+	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
+		st, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
+		if err != nil {
+			return err
+		}
+		servers := upgradeServers(st)
+		u := newUpgradeStatus(int(st.GetLevel()), servers)
+		if c.isForPrograms() {
+			return c.printValue(u)
+		}
+		c.printLine("the cluster uses feature level %d; the highest level that a node supports is %d", u.Level, u.Newest)
+		var rows [][]string
+		for _, s := range servers {
+			knows, holds := strconv.Itoa(s.Level), "no"
+			if s.Level == 0 {
+				knows = "-"
+			}
+			if len(levels.Behind([]levels.Server{s}, u.Newest)) > 0 {
+				holds = "yes"
+			}
+			if !s.IsAlive {
+				holds += " (down)"
+			}
+			rows = append(rows, []string{s.Name, orDash(s.Version), knows, holds})
+		}
+		if err := c.printTable("NODE VERSION MAX-LEVEL DELAYS-UPGRADE", rows); err != nil {
+			return err
+		}
+		c.printLine("next step: %s", u.Next)
+		return nil
+	})
+}
+
+// upgradeStatus describes the progress of a rolling upgrade. A feature level is a version of the rules by which all
+// nodes change the replicated state.
+type upgradeStatus struct {
+	Level  int      `json:"level"`  // feature level that the cluster uses
+	Newest int      `json:"newest"` // highest feature level that a node supports
+	Behind []string `json:"held_back_by"`
+	Next   string   `json:"next"`
+}
+
+// upgradeServers returns the nodes that must support a feature level before the cluster uses it.
+func upgradeServers(st *limpetv1.GetClusterStatusResponse) (out []levels.Server) {
+	for _, n := range st.GetNodes() {
+		if n.GetVoter() || n.GetState() == "joining" {
+			out = append(out, levels.Server{Name: n.GetName(), Version: n.GetVersion(), IsAlive: n.GetError() == "", Level: int(n.GetLevel())})
+		}
+	}
+	return out
+}
+
+// newUpgradeStatus returns the nodes that delay the newest feature level, and the next step for the operator.
+func newUpgradeStatus(level int, servers []levels.Server) upgradeStatus {
+	u := upgradeStatus{Level: level, Newest: level, Behind: []string{}}
+	for _, s := range servers {
+		u.Newest = max(u.Newest, s.Level)
+	}
+	var down, old []string
+	for _, s := range levels.Behind(servers, u.Newest) {
+		u.Behind = append(u.Behind, s.Name)
+		if s.IsAlive {
+			old = append(old, s.Name)
+		} else {
+			down = append(down, s.Name)
+		}
+	}
+	back := "until then, you can downgrade every node to its old version"
+	if level <= state.FirstLevel {
+		back += ", unless that is release 236f2ee"
+	}
+	switch {
+	case len(old) > 0:
+		u.Next = fmt.Sprintf("upgrade %s; %s", strings.Join(old, " and "), back)
+	case u.Newest > level && len(down) > 0:
+		u.Next = fmt.Sprintf("start %s with the new version, or remove it with `limpet cluster remove`; %s", strings.Join(down, " and "), back)
+	case u.Newest > level:
+		u.Next = fmt.Sprintf("none; level %d starts when all nodes have supported it for %s; %s", u.Newest, levels.SettleTime, back)
+	case sameVersion(servers):
+		u.Next = "none; no upgrade is in progress"
+	default:
+		u.Next = "upgrade the other nodes too; both versions use the same feature level, so you can downgrade at any time"
+	}
+	return u
+}
+
+// sameVersion reports whether all nodes that answer have the same version.
+func sameVersion(servers []levels.Server) bool {
+	version := ""
+	for _, s := range servers {
+		if !s.IsAlive {
+			continue
+		}
+		if version != "" && s.Version != version {
+			return false
+		}
+		version = s.Version
+	}
+	return true
+}
