@@ -1,118 +1,57 @@
 package bench
 
 import (
-	"math/bits"
 	"sync"
 	"time"
+
+	"github.com/HdrHistogram/hdrhistogram-go"
 )
 
 const (
-	// histogramBits determines the precision: each power of two is divided into 2^7 buckets, so recorded values are off by
-	// less than 1 %.
-	histogramBits        = 7
-	bucketsPerPowerOfTwo = 1 << histogramBits
-	// maxRecorded is the longest duration that can be recorded, in nanoseconds. Longer durations are recorded as this
-	// value.
-	maxRecorded = int64(time.Hour)
+	// significantDigits determines the precision: quantiles and the mean are off by at most 0.1 %.
+	significantDigits = 3
+	// maxRecorded is the longest duration that can be recorded. Longer durations are recorded as this value.
+	maxRecorded = time.Hour
 )
 
-// Histogram counts durations in buckets whose size grows with the value. It is safe for concurrent use.
+// Histogram counts durations in an HdrHistogram. It is safe for concurrent use, and its zero value is empty.
 type Histogram struct {
-	mu     sync.Mutex
-	counts []uint64
-	total  uint64
-	sum    float64
-	max    int64
-}
-
-// bucketIndex returns the index of a value's bucket. Each small value has its own bucket.
-func bucketIndex(v int64) int {
-	if v < bucketsPerPowerOfTwo {
-		return int(v)
-	}
-	shift := bits.Len64(uint64(v)) - histogramBits - 1
-	return shift*bucketsPerPowerOfTwo + int(v>>shift)
-}
-
-// bucketMiddle returns the value in the middle of bucket i.
-func bucketMiddle(i int) int64 {
-	if i < 2*bucketsPerPowerOfTwo {
-		return int64(i)
-	}
-	shift := i/bucketsPerPowerOfTwo - 1
-	low := int64(i-shift*bucketsPerPowerOfTwo) << shift
-	return low + int64(1)<<shift/2
+	mu      sync.Mutex
+	buckets *hdrhistogram.Histogram // nil until the first duration is recorded
+	max     time.Duration           // exact, while the library rounds up to the end of a bucket
 }
 
 // Record adds a duration.
 func (h *Histogram) Record(d time.Duration) {
-	v := min(max(int64(d), 0), maxRecorded)
-	i := bucketIndex(v)
+	d = min(max(d, 0), maxRecorded)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if i >= len(h.counts) {
-		h.counts = append(h.counts, make([]uint64, i+1-len(h.counts))...)
+	if h.buckets == nil {
+		h.buckets = hdrhistogram.New(1, int64(maxRecorded), significantDigits)
 	}
-	h.counts[i]++
-	h.total++
-	h.sum += float64(v)
-	h.max = max(h.max, v)
-}
-
-// Merge adds the contents of another histogram.
-func (h *Histogram) Merge(other *Histogram) {
-	other.mu.Lock()
-	defer other.mu.Unlock()
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if n := len(other.counts) - len(h.counts); n > 0 {
-		h.counts = append(h.counts, make([]uint64, n)...)
-	}
-	for i, n := range other.counts {
-		h.counts[i] += n
-	}
-	h.total += other.total
-	h.sum += other.sum
-	h.max = max(h.max, other.max)
-}
-
-// Count returns the number of recorded durations.
-func (h *Histogram) Count() uint64 {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.total
+	_ = h.buckets.RecordValue(int64(d)) // fails only for values out of range
+	h.max = max(h.max, d)
 }
 
 // Quantile returns the duration that is not exceeded by the share q of all durations. q is between 0 and 1.
 func (h *Histogram) Quantile(q float64) time.Duration {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.total == 0 {
-		return 0
-	}
-	rank := min(max(uint64(q*float64(h.total)+0.5), 1), h.total)
-	var seen uint64
-	for i, n := range h.counts {
-		if seen += n; seen >= rank {
-			return time.Duration(min(bucketMiddle(i), h.max))
-		}
-	}
-	return time.Duration(h.max)
-}
-
-// Max returns the longest duration.
-func (h *Histogram) Max() time.Duration {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return time.Duration(h.max)
+	return h.read(func() time.Duration { return time.Duration(h.buckets.ValueAtPercentile(100 * q)) })
 }
 
 // Mean returns the average duration.
 func (h *Histogram) Mean() time.Duration {
+	return h.read(func() time.Duration { return time.Duration(h.buckets.Mean()) })
+}
+
+// Max returns the longest duration.
+func (h *Histogram) Max() time.Duration { return h.read(func() time.Duration { return h.max }) }
+
+// read calls value with the lock held, and limits the result to the longest duration. It returns 0 if h is empty.
+func (h *Histogram) read(value func() time.Duration) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.total == 0 {
+	if h.buckets == nil {
 		return 0
 	}
-	return time.Duration(h.sum / float64(h.total))
+	return min(value(), h.max)
 }
