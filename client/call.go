@@ -3,7 +3,6 @@ package limpet
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"time"
 
@@ -18,7 +17,8 @@ import (
 )
 
 const (
-	pauseMin, pauseMax = 20 * time.Millisecond, time.Second
+	// maxPause limits the pause between two tries.
+	maxPause = time.Second
 	// tryTimeout limits one try at one node. A node holds a call for up to 10 s during an election.
 	tryTimeout = 12 * time.Second
 )
@@ -38,7 +38,8 @@ const outageLogDelay = 3 * time.Second
 
 // backoff computes growing pauses between tries, and decides when an outage is logged.
 type backoff struct {
-	nextPause      time.Duration
+	nodes.Backoff
+
 	outageStart    time.Time // time of the first failure since a node last answered
 	outageReported bool
 }
@@ -60,17 +61,7 @@ func (b *backoff) shouldReportOutage() bool {
 }
 
 // wait pauses before the next try. It returns false if ctx ends first.
-func (b *backoff) wait(ctx context.Context) bool {
-	b.nextPause = min(pauseMax, max(pauseMin, 2*b.nextPause))
-	t := time.NewTimer(b.nextPause/2 + rand.N(b.nextPause/2+1)) //nolint:gosec // the pause needs no secure random number
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
-}
+func (b *backoff) wait(ctx context.Context) bool { return b.Wait(ctx, maxPause) }
 
 // call makes a unary call, and repeats it at the next node until a node answers or ctx ends. All
 // tries have the same request id, so the call takes effect only once. The action describes the call

@@ -65,7 +65,7 @@ func (w *Worker) receiveAssignments(ctx context.Context, conn *nodes.Conn, b *ba
 		if err != nil {
 			return err
 		}
-		b.nextPause = 0
+		b.Reset()
 		switch a.GetActionType() {
 		case compat.ActionType_START_STEP_RUN:
 			w.start(a) //nolint:contextcheck // An attempt continues if the stream of its assignment breaks.

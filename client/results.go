@@ -197,7 +197,7 @@ func (r *resultReceiver) receive(conn *nodes.Conn, b *backoff) error {
 		if err != nil {
 			return err
 		}
-		b.nextPause = 0
+		b.Reset()
 		r.mu.Lock()
 		list := r.waiters[e.GetWorkflowRunId()]
 		delete(r.waiters, e.GetWorkflowRunId())

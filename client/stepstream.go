@@ -92,7 +92,7 @@ func (s *stepStream) serve(ctx context.Context, conn *nodes.Conn, b *backoff) er
 		if err != nil {
 			return err
 		}
-		b.nextPause = 0
+		b.Reset()
 		s.handle(r)
 	}
 }

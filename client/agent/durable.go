@@ -179,7 +179,7 @@ func (s *stepStream) forwardFromNode(ctx context.Context, conn *nodes.Conn, prog
 		if err != nil {
 			return err
 		}
-		b.nextWait = 0
+		b.Reset()
 		for _, answer := range s.handleResponse(r) {
 			data, err := proto.Marshal(answer)
 			if err != nil {

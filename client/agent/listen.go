@@ -167,7 +167,7 @@ func (l *assignmentStream) forwardAssignmentsFromNode(ctx context.Context, conn 
 			}
 			return err
 		}
-		b.nextWait = 0
+		b.Reset()
 		if l.isDuplicate(&f) {
 			continue
 		}

@@ -6,7 +6,6 @@ import (
 	"io"
 	"log/slog"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -29,8 +28,8 @@ import (
 
 const (
 	maxMessage = 64 << 20
-	// Minimum and maximum pause between two attempts to call a node.
-	pauseMin, pauseMax = 20 * time.Millisecond, 500 * time.Millisecond
+	// maxPause limits the pause between two attempts to call a node.
+	maxPause = 500 * time.Millisecond
 )
 
 // gRPC methods for which the agent does more than forward the call.
@@ -201,20 +200,10 @@ func isRetryable(err error) bool {
 	}
 }
 
-// backoff waits between attempts, a little longer each time. The method wait returns false if ctx is done.
-type backoff struct{ nextWait time.Duration }
+// backoff waits between attempts, for at most maxPause. The method wait returns false if ctx is done.
+type backoff struct{ nodes.Backoff }
 
-func (b *backoff) wait(ctx context.Context) bool {
-	b.nextWait = min(pauseMax, max(pauseMin, 2*b.nextWait))
-	t := time.NewTimer(b.nextWait/2 + rand.N(b.nextWait/2+1)) //nolint:gosec // the pause needs no secure random number
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
-}
+func (b *backoff) wait(ctx context.Context) bool { return b.Wait(ctx, maxPause) }
 
 // forwardStream forwards a stream of any kind to one node. If the node fails, the program's stream ends too.
 func (p *proxy) forwardStream(stream grpc.ServerStream, method string) error {

@@ -123,7 +123,7 @@ func (w *resultStream) forwardResultsFromNode(ctx context.Context, conn *nodes.C
 			}
 			return err
 		}
-		b.nextWait = 0
+		b.Reset()
 		w.removeRun(&f)
 		if err := w.stream.SendMsg(&f); err != nil {
 			return err
