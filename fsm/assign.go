@@ -3,6 +3,8 @@ package fsm
 import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limits"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
@@ -51,19 +53,19 @@ func (m *Machine) assign(c *limpetv1.Assign) (Result, *Refusal) {
 	if why := currentObjection(s.View, room, t); why.code != "" {
 		return Result{}, refuseWithReason(CodeStale, "worker_id", c.GetWorkerId(), cause.Because(cause.WorkerRejects).From(why.reason()))
 	}
-	pin, pinMoved, refusal := pinAfterAssignment(s.View, w, t, c.GetMovePin())
-	if refusal == nil && def.Limited() {
-		refusal = m.checkPlaces(t)
-	}
+	first, refusal := m.prepareAssignment(t, def, w, c.GetMovePin())
 	if refusal != nil {
 		return Result{}, refusal
 	}
-	if def.Limited() {
-		m.takePlaces(t)
-	}
-	all := []taskAssignment{{t, pin, pinMoved}}
+	all := []taskAssignment{first}
 	if t.Batch != nil {
-		all = append(all, m.collectBatch(t, w)...)
+		m.limits.FillBatch(t, func(member *state.TaskRun) bool {
+			next, refusal := m.prepareAssignment(member, s.Task(member), w, false)
+			if refusal == nil {
+				all = append(all, next)
+			}
+			return refusal == nil
+		})
 	}
 	for i := range all {
 		n := m.assignTask(&all[i], w, c.GetReason(), lender, all)
@@ -86,6 +88,16 @@ type taskAssignment struct {
 	pinMoved bool       // the assignment pins the run, or moves its pin to this worker
 }
 
+// prepareAssignment checks that the pin of its run and its limits allow a task run to use a worker, and takes its places
+// at the limits. If it returns a refusal, it has changed nothing.
+func (m *Machine) prepareAssignment(t *state.TaskRun, def *definition.Task, w *state.Worker, movePin bool) (taskAssignment, *Refusal) {
+	pin, pinMoved, refusal := pinAfterAssignment(m.st.View, w, t, movePin)
+	if refusal == nil && def.Limited() {
+		refusal = m.limits.TakePlaces(t)
+	}
+	return taskAssignment{t, pin, pinMoved}, refusal
+}
+
 // assignTask assigns one task run to a worker, and returns the changed task run. all contains the task runs of its
 // batch, or only this task run. A batch uses the slots of one task, so only the first task run in all uses slots of the
 // worker. If lender is not nil, it uses the slots of lender, its parent task run.
@@ -99,14 +111,13 @@ func (m *Machine) assignTask(x *taskAssignment, w *state.Worker, reason string, 
 	if _, durable := s.DurableLog(t.ID); n.Attempt > 0 && !durable { // for durable tasks, failAttempt does this, because not every new attempt is a retry
 		m.forgetFailedChildren(t.ID)
 	}
-	first := t.ID == all[0].task.ID
-	if lender != nil && first {
+	if lender != nil && t.ID == all[0].task.ID {
 		from := *lender
 		from.LentTo, n.Lender = n.ID, from.ID
 		s.SetTaskRun(&from)
 	}
 	if t.Batch != nil {
-		n.Batch = newBatchMember(t.Batch, all, !first)
+		n.Batch = limits.AssignedBatchMember(t, all[0].task, len(all))
 	}
 	m.addPinEvent(&n, x.pin, x.pinMoved)
 	s.SetTaskRun(&n) // must come before SetPin, which would move a task run that is still queued to another queue

@@ -55,8 +55,8 @@ func (m *Machine) applyFormat1(e *Entry) (out Outcome, ok bool) {
 // m.st yet. Then convertFormat1 converts them and stores them there.
 func (m *Machine) convertFormat1() {
 	if m.format1Machine != nil {
-		m.st, m.format1Machine = fromFormat1(m.format1Machine), nil
-		m.st.EnableCache()
+		m.setState(fromFormat1(m.format1Machine))
+		m.format1Machine = nil
 	}
 }
 

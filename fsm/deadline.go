@@ -23,7 +23,7 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 		}
 		if now < t.ScheduleBy {
 			if t.Batch != nil && !t.HeldByLimit {
-				m.endBatchWait(t)
+				m.limits.BatchTimerFired(t)
 			} else {
 				m.endWaitForPinnedWorker(t)
 			}

@@ -24,5 +24,5 @@
 //
 // The level of a cluster is the version of these rules; see [state.FirstLevel]. A run with a sticky strategy is pinned
 // to a worker: a HARD run can use only this worker, and a SOFT run prefers it. A place is the right of one run or task
-// run to run under a concurrency limit, and a claim is its request for places; see package admission.
+// run to run under a concurrency limit, and a claim is its request for places; see package limits.
 package fsm

@@ -6,6 +6,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/ids"
+	"github.com/limpet-dev/limpet/fsm/limits"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -209,8 +210,8 @@ func (m *Machine) startEventRuns(e *state.Event, pushed *limpetv1.Event) {
 // the result. If the evaluation failed, fault is the error message. costly means that the evaluation would have taken
 // too long.
 func NewJudgement(x *state.Case, holds bool, key, fault string, costly bool) Command {
-	if len(key) > maxNameBytes { // the key is written to the log, so its length is limited
-		key, fault = "", "it gives a key of more than "+itoa(maxNameBytes)+" bytes: put it into checksum(...)"
+	if len(key) > limits.MaxKeyBytes {
+		key, fault = "", "it gives a key of more than "+itoa(limits.MaxKeyBytes)+" bytes: put it into checksum(...)"
 	}
 	c := &limpetv1.JudgeCondition{TaskRunId: string(x.Task), Condition: int32(x.Cond), EventId: x.Event, Step: x.Step, Holds: holds, Key: key, Error: fault}
 	if fault != "" {
@@ -243,7 +244,7 @@ func (m *Machine) judgeCondition(c *limpetv1.JudgeCondition) (Result, *Refusal) 
 	}
 	s.DeleteCase(x)
 	if x.ForKey() {
-		m.handleEvaluatedKey(x, c)
+		m.limits.KeyEvaluated(x, c)
 		return Result{IDs: []string{string(x.Task)}}, nil
 	}
 	if x.Step != "" {

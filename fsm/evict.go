@@ -29,7 +29,7 @@ func (m *Machine) evictTask(c *limpetv1.EvictTask) (Result, *Refusal) {
 	n := *t
 	s.NextAttempt(&n, taskevent.Event{Kind: taskevent.Evicted, Worker: string(t.Worker), Text: c.GetReason()})
 	m.releaseTaskSlots(t)
-	m.keepUnits(t)
+	m.limits.TaskEvicted(t)
 	l.Evictions, l.EvictedAttempt = l.Evictions+1, t.Attempt
 	s.SetDurableLog(l)
 	if c.GetUnsure() || l.Ended > c.GetEndedSteps() || !m.awaitsStep(l) {

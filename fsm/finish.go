@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -30,7 +29,7 @@ func (m *Machine) endTaskRun(t *state.TaskRun, status state.Status, why endReaso
 		}
 		m.st.SetTaskRun(&n)
 		if m.st.Task(&n).Limited() {
-			m.releasePlaces(&n, n.StartedWall != 0)
+			m.limits.TaskEnded(&n, n.StartedWall != 0)
 		}
 		m.addRunChangedEffect(&n)
 		if n.Worker != "" {
@@ -159,7 +158,7 @@ func (m *Machine) countEndedTask(id state.RunID) {
 	if n.Open == 0 {
 		m.endChildSteps(&n)
 		if v, ok := s.Version(n.Version); ok && len(v.Limits) > 0 {
-			s.DeleteClaim(admission.RunClaim(id))
+			m.limits.RunEnded(id)
 		}
 		m.addEffect(RunFinished, string(id))
 		if p, ok := s.Pin(id); ok {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/format1"
+	"github.com/limpet-dev/limpet/fsm/limits"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -29,6 +30,7 @@ const (
 type Machine struct {
 	st             *state.State
 	format1Machine *format1.Machine // set while entries of log format 1 are replayed; it then contains the current state, and st is outdated
+	limits         limits.Limiter
 	effects        []Effect
 	firstEffect    int // index in effects where the effects of the current command begin
 	fencedReports  int
@@ -45,9 +47,6 @@ type Machine struct {
 	tasksToRestore []state.TaskRunID
 	// requestedEvaluations contains the expressions that the leader must evaluate because of the current entry.
 	requestedEvaluations []*state.Case
-	// keysFromCommand contains the values of limit expressions that came with the current command, for each run that it
-	// has created.
-	keysFromCommand []evaluatedKeys
 }
 
 // NewMachine returns a machine with an empty state.
@@ -55,8 +54,15 @@ func NewMachine() *Machine { return newMachine(state.New()) }
 
 // newMachine returns a machine with the state s, which only the machine may use from then on.
 func newMachine(s *state.State) *Machine {
+	m := &Machine{}
+	m.setState(s)
+	return m
+}
+
+// setState replaces the state of the machine and of its limiter.
+func (m *Machine) setState(s *state.State) {
 	s.EnableCache()
-	return &Machine{st: s}
+	m.st, m.limits = s, limits.NewLimiter(s, limitsHost{m})
 }
 
 // Apply applies one entry of the log. Callers must apply all entries in the order of the log, each of them once.

@@ -13,7 +13,7 @@ import (
 func (m *Machine) enqueue(t *state.TaskRun) {
 	s := m.st
 	def, pause := s.Task(t), s.PauseOf(t)
-	if def.Limited() && !m.requestPlaces(t, def, pause != nil) {
+	if def.Limited() && !m.limits.RequestPlaces(t, def, pause != nil) {
 		return
 	}
 	t.Status, t.Overflow, t.ExecuteBy = state.Queued, false, 0
@@ -31,8 +31,7 @@ func (m *Machine) enqueue(t *state.TaskRun) {
 		return
 	}
 	t.ScheduleBy = s.Now().Add(patience)
-	t.HeldByLimit = def.Limited() && s.BlockingClaim(t) != nil
-	m.startBatchWait(t, def)
+	m.limits.TaskQueued(t, def)
 	t.Deadline = m.nextDeadline(t)
 	s.SetTaskRun(t)
 	m.addRunChangedEffect(t)

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
@@ -102,13 +101,7 @@ func (m *Machine) replayRun(id state.RunID, replayedTasks []int, why taskevent.E
 	if p, ok := s.Pin(id); ok {
 		m.cancelCleanup(id, p.Worker)
 	}
-	if c, ok := s.Claim(admission.RunClaim(id)); len(v.Limits) > 0 && (!ok || c.Stage == admission.NeedsKeys) {
-		// When the run ended, it gave up its places at concurrency limits. Now it requests them again, as the newest
-		// run.
-		m.createClaim(r, nil, v.Limits, s.NextRunSeq(), nil)
-	}
-	whole, asks := s.Claim(admission.RunClaim(id))
-	asks = asks && whole.Stage == admission.NeedsKeys
+	needsKeys := m.limits.RunReplayed(r, v)
 	var ready []state.TaskRunID
 	for _, i := range again {
 		t, _ := s.TaskRun(r.Tasks[i])
@@ -119,7 +112,7 @@ func (m *Machine) replayRun(id state.RunID, replayedTasks []int, why taskevent.E
 			}
 		}
 		s.SetTaskRun(&n)
-		if n.Waiting == 0 && i != v.OnFailure && !asks { // if the limits of the run must be evaluated first, its task runs start after that
+		if n.Waiting == 0 && i != v.OnFailure && !needsKeys { // if the limits of the run must be evaluated first, its task runs start after that
 			ready = append(ready, n.ID)
 		}
 	}
@@ -175,7 +168,7 @@ func (m *Machine) resetTaskRun(t *state.TaskRun, why taskevent.Event) {
 		s.DeleteChildKeys(t.ID, nil)
 	}
 	s.SetTaskRun(n)
-	m.releasePlaces(n, t.StartedWall != 0)
+	m.limits.TaskEnded(n, t.StartedWall != 0)
 	if t.Worker != "" {
 		m.endLeaseIfDrained(t.Worker)
 	}

@@ -142,17 +142,16 @@ func (m *Machine) failAttempt(t *state.TaskRun, why endReason, final bool, retry
 	if _, durable := s.DurableLog(t.ID); durable {
 		m.forgetFailedChildren(t.ID)
 	}
-	if def.Limited() {
-		m.markUnitsUsed(t)
-	}
 	delay := RetryDelay(def.BackoffFactor, def.BackoffMax, n.Failures)
 	if retryAfter != nil && s.HasLevel(6) {
 		delay = min(time.Duration(*retryAfter), MaxRetryDelay)
 	}
+	if def.Limited() {
+		m.limits.TaskRetried(t, delay > 0)
+	}
 	if delay <= 0 {
 		m.enqueue(&n)
 	} else {
-		m.releasePlacesForRetry(t)
 		n.Status, n.ExecuteBy = state.Backoff, 0
 		n.Deadline = s.Now().Add(delay)
 		s.SetTaskRun(&n)
@@ -180,7 +179,7 @@ func (m *Machine) returnToQueue(t *state.TaskRun, why endReason) {
 	m.st.NextAttempt(&n, taskevent.Event{Kind: taskevent.Reassigned, Cause: why.cause, Worker: string(t.Worker), Text: why.text, Why: why.detail})
 	m.releaseTaskSlots(t)
 	if t.Status == state.Running && m.st.Task(t).Limited() {
-		m.markUnitsUsed(t)
+		m.limits.TaskRetried(t, false)
 	}
 	m.enqueue(&n)
 	m.endLeaseIfDrained(t.Worker)

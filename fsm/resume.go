@@ -61,7 +61,7 @@ func (m *Machine) Resume(by ResumeOptions) {
 			m.returnToQueue(t, m.newStoredEndReason(cause.LeaseLost, by.Why))
 		}
 	}
-	m.applyLimitChanges()
+	m.finishCommand()
 	m.skipAttempts()
 	if t, ok := s.FirstTenant(); ok {
 		m.addAuditRecord(&state.Audit{Tenant: t.ID, Actor: by.Actor, Action: by.Action, Why: &by.Why})

@@ -37,6 +37,40 @@ func (m *Machine) releaseTaskSlots(t *state.TaskRun) {
 	}
 }
 
+// passSlotsToBatchMember is called when task run t gives up its slots. If t holds the slots of its batch, another
+// member of the batch gets them. It returns false if t holds no slots for a batch, or if no other member needs them.
+func (m *Machine) passSlotsToBatchMember(t *state.TaskRun) bool {
+	if t.Batch == nil || t.Batch.SharesSlots || t.Released {
+		return false
+	}
+	s := m.st
+	var heir *state.TaskRun
+	for _, id := range s.BatchMembers(t.Batch.Batch) {
+		if other, ok := s.TaskRun(state.TaskRunID(id)); ok && other.ID != t.ID && !other.Released { // skip task runs that have released their slots, because their end would not free the slots of the batch
+			heir = other
+			break
+		}
+	}
+	if heir == nil {
+		return false
+	}
+	task, member := *heir, *heir.Batch
+	member.SharesSlots, task.Batch = false, &member
+	task.LentTo, task.Lender = t.LentTo, t.Lender
+	s.SetTaskRun(&task)
+	if child, ok := s.TaskRun(t.LentTo); ok {
+		borrower := *child
+		borrower.Lender = task.ID
+		s.SetTaskRun(&borrower)
+	}
+	if parent, ok := s.TaskRun(t.Lender); ok && parent.LentTo == t.ID {
+		lender := *parent
+		lender.LentTo = task.ID
+		s.SetTaskRun(&lender)
+	}
+	return true
+}
+
 // returnBorrowedSlots returns borrowed slots to the parent task run that has lent them, when the borrower ends. If
 // these slots are no longer free, the parent task run continues without them.
 func (m *Machine) returnBorrowedSlots(t *state.TaskRun, w *state.Worker) {

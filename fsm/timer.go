@@ -18,7 +18,7 @@ func (m *Machine) fireTimer(t state.Timer) bool {
 		}
 	case state.RateTimer:
 		if x, ok := m.st.RateLimitByID(t.ID); ok {
-			m.endRateLimitWindow(x)
+			m.limits.RateTimerFired(x)
 			return true
 		}
 	case state.StepTimer:
@@ -53,7 +53,7 @@ func (m *Machine) fireTimers() int {
 			continue
 		}
 		fired++
-		m.applyLimitChanges()
+		m.finishCommand()
 		if t.Kind >= state.WorkflowTimer { // one entry executes only one step of a pause or a tenant's deletion; these timers come last
 			break
 		}

@@ -217,7 +217,7 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 	switch {
 	case len(v.Limits) > 0:
 		// The task runs are queued later, when the expressions of the workflow's limits have been evaluated.
-		m.createClaim(r, nil, v.Limits, r.Seq, m.limitKeysInCommand(v, spec.GetVerdict()))
+		m.limits.RunCreated(r, v, spec.GetVerdict())
 	case v.Conditional:
 		m.startRootTasks(r, v)
 	}

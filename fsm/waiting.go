@@ -5,9 +5,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limits"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -22,19 +22,14 @@ func WaitReasons(v state.View, t *state.TaskRun) []cause.Reason { return WaitRea
 // WaitReasonsAmong is like [WaitReasons], for callers that explain many task runs of one tenant. To save time, they
 // group the workers of the tenant once with [GroupWorkers], and pass the groups in workers.
 func WaitReasonsAmong(v state.View, t *state.TaskRun, workers []WorkerGroup) []cause.Reason {
+	if why, ok := limits.WaitReason(v, t); ok {
+		return []cause.Reason{why}
+	}
 	if t.Status != state.Queued {
 		return []cause.Reason{unqueuedReason(v, t)}
 	}
 	if t.Paused {
 		return []cause.Reason{pauseReason(v, t)}
-	}
-	if t.HeldByLimit {
-		return []cause.Reason{limitReason(v, t)}
-	}
-	if t.Batch != nil && !t.Batch.Leads {
-		if why, ok := batchReason(v, t); ok {
-			return []cause.Reason{why}
-		}
 	}
 	p, ok := v.Pin(t.Run)
 	if !ok {
@@ -82,31 +77,8 @@ func pauseReason(v state.View, t *state.TaskRun) cause.Reason {
 	return cause.Because(cause.PausedUntil, version.Name, formatDuration(t.Deadline.Sub(v.Now())))
 }
 
-// limitReason returns the reason why a task run waits for a limit. For a concurrency limit, this includes its name, and
-// the oldest run that holds a place there.
-func limitReason(v state.View, t *state.TaskRun) cause.Reason {
-	c := v.BlockingClaim(t)
-	if c == nil || c.Stage == admission.NeedsKeys {
-		return cause.Because(cause.KeyPending)
-	}
-	full := v.FullKeyOf(c)
-	if full.Units > 0 {
-		return rateLimitReason(v, full)
-	}
-	key, holder := full.Key, ""
-	if o := v.OldestHolder(key, c.ID()); o != nil {
-		holder = string(o.Run)
-	}
-	return cause.Because(cause.LimitFull, v.LimitText(key), itoa(v.DeclaredMax(key)), truncate(admission.KeyValue(key), maxQuotedValue), itoa(v.CountsAt(key).Holding), holder)
-}
-
 // unqueuedReason returns the reason why a task run that isn't queued is not running.
 func unqueuedReason(v state.View, t *state.TaskRun) cause.Reason {
-	if t.Status == state.Blocked && t.Waiting == 0 {
-		if c := v.BlockingClaim(t); c != nil && c.Stage == admission.NeedsKeys {
-			return cause.Because(cause.KeyPending)
-		}
-	}
 	switch code := WaitCode(t); code { //nolint:exhaustive // the other codes need no details
 	case cause.ParentsPending:
 		return cause.Because(code, itoa(t.Waiting))

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -95,14 +94,9 @@ func (m *Machine) pauseRun(r *state.Run, p *state.Pause) {
 		}
 		n := *t
 		m.pauseTask(&n, p)
-		// The task run may wait for a place at a limit that cancels queued runs. Then it keeps waiting during the
-		// pause. If it began to wait again after the pause, it would count as the newest there, and the limit could
-		// cancel it.
-		if c, ok := s.Claim(admission.TaskRunClaim(id)); ok && c.Stage > admission.Idle && (c.Stage != admission.Waiting || !c.NextKeys()[0].TakenWithoutWorker()) {
-			m.releasePlacesForRetry(t)
-		}
+		m.limits.TaskPaused(t)
 	}
-	m.makeRunClaimIdle(r.ID)
+	m.limits.RunPaused(r.ID)
 }
 
 // pauseTask changes a queued task run so that it waits outside the queue until its workflow is unpaused. t must be a

@@ -23,7 +23,7 @@ func RunClaim(r ids.Run) ClaimID { return ClaimID(r) }
 // TaskRunClaim returns the ID of a task run's claim to the limits of its task.
 func TaskRunClaim(t ids.TaskRun) ClaimID { return ClaimID("t" + t) }
 
-// Stage is the state of a claim. The documentation of the package has a diagram.
+// Stage is the state of a claim. The documentation of package limits has a diagram.
 type Stage uint8
 
 const (

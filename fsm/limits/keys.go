@@ -1,0 +1,235 @@
+package limits
+
+import (
+	"slices"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/refusal"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// This file creates claims and sets their keys. The state machine doesn't evaluate expressions. For the limits of a
+// workflow, the node that received the trigger evaluates them and sends the values with the command. The leader
+// evaluates the limits of tasks, and the limits for which the command has no value.
+
+// MaxKeyBytes limits the value of a limit's expression, because the log contains it.
+const MaxKeyBytes = 1024
+
+// maxAncestors limits how many ancestors of a run are checked for a place at a concurrency limit.
+const maxAncestors = 16
+
+// usableValues returns the values of a workflow's limit expressions that came with a command. It returns nil if the
+// leader must evaluate the expressions instead, because the values are missing or belong to another version. It also
+// returns nil while the leader evaluates any other expression: older runs may be waiting for the result, and must
+// request their places first.
+func (l *Limiter) usableValues(v *state.Version, verdict *limpetv1.Verdict) []string {
+	values := verdict.GetLimits()
+	tooLong := func(value string) bool { return len(value) > MaxKeyBytes }
+	if len(values) != len(v.Limits) || verdict.GetVersionId() != string(v.ID) || slices.ContainsFunc(values, tooLong) || l.st.Counts().Cases > 0 {
+		return nil
+	}
+	return values
+}
+
+// createClaim stores the claim of a task run, or of the run if t is nil. values contains the values of the limits'
+// expressions, which StartNextRun applies at the end of the command. If values is nil, the leader evaluates the
+// expressions.
+func (l *Limiter) createClaim(r *state.Run, t *state.TaskRun, limits []definition.Limit, seq state.Seq, values []string) {
+	c := &admission.Claim{Run: r.ID, Seq: seq, Priority: r.Priority, Keys: make([]admission.Key, len(limits))}
+	if pin, ok := l.st.Pin(r.ID); ok {
+		c.Worker, c.Hard = pin.Worker, pin.Strategy == definition.StrategyHard
+	}
+	caseOwner := r.Tasks[0] // the state stores each open expression under a task run
+	if t != nil {
+		c.Task, caseOwner = t.ID, t.ID
+	}
+	for i := range limits {
+		c.Keys[i].Strategy = limits[i].Strategy
+		if limit := &limits[i]; limit.Expression == "" {
+			c.Keys[i], _ = l.rateLimitKey(r, l.st.Task(t).Name, limit, "") // ignore the reason for a failure, because the registration of the workflow has checked this rate limit
+		} else if values == nil {
+			l.host.RequestEvaluation(state.LimitCase(caseOwner, t == nil, i))
+		}
+	}
+	if values != nil {
+		l.newRuns = append(l.newRuns, newRun{r.ID, values})
+	} else if c.HasAllKeys() {
+		c.SortKeys(func(admission.Key) bool { return false })
+		l.separateOversizedRequests(c)
+		c.Stage = admission.Idle
+	}
+	l.st.SetClaim(c)
+}
+
+func hasExpression(limits []definition.Limit) bool {
+	return slices.ContainsFunc(limits, func(limit definition.Limit) bool { return limit.Expression != "" })
+}
+
+// KeyEvaluated handles the leader's result for the expression of a limit. After the last result, the claim requests its
+// places, and its task runs are queued. If the expression can't be evaluated, the run or task run fails.
+func (l *Limiter) KeyEvaluated(question *state.Case, result *limpetv1.JudgeCondition) {
+	s := l.st
+	limit, c, index := s.LimitOf(question)
+	if limit == nil || c.Stage != admission.NeedsKeys {
+		return
+	}
+	if result.GetError() != "" || result.GetFault() != 0 {
+		l.failForBrokenExpression(c, limit, result)
+		return
+	}
+	r, _ := s.Run(c.Run)
+	task := ""
+	if t, ok := s.TaskRun(c.Task); ok {
+		task = s.Task(t).Name
+	}
+	claim := *c
+	claim.Keys = slices.Clone(c.Keys)
+	switch {
+	case limit.Strategy == definition.BatchGroupKey:
+		claim.Keys[index].Key = state.MarkGroup + admission.ShortValue(result.GetKey())
+	case limit.Rate == nil:
+		claim.Keys[index] = concurrencyKey(r, task, limit, result.GetKey())
+	default:
+		var why *cause.Reason
+		if claim.Keys[index], why = l.rateLimitKey(r, task, limit, result.GetKey()); why != nil {
+			l.failForRateLimit(c, limit, *why)
+			return
+		}
+	}
+	if !claim.HasAllKeys() {
+		s.SetClaim(&claim)
+		return
+	}
+	l.startWithKeys(r, &claim)
+}
+
+// failForBrokenExpression fails the run or task run of a claim, because the leader can't evaluate one of its keys.
+// Since level 6, the reason names the part of the definition that has failed.
+func (l *Limiter) failForBrokenExpression(c *admission.Claim, limit *definition.Limit, result *limpetv1.JudgeCondition) {
+	message := refusal.Clip(result.GetError(), refusal.MaxText)
+	var why cause.Reason
+	switch {
+	case l.st.HasLevel(6):
+		part := failedPart(limit, result.GetPart())
+		why = cause.Because(cause.PartBroken, clip(part.Text), message, part.Field)
+	case limit.Rate == nil:
+		why = cause.LimitKeyBroken.Because(clip(limit.Expression), message)
+	default:
+		why = cause.Because(cause.Verbatim, message)
+	}
+	if limit.Rate == nil {
+		l.fail(c, cause.LimitKeyBroken, why)
+	} else {
+		l.failForRateLimit(c, limit, why)
+	}
+}
+
+func (l *Limiter) failForRateLimit(c *admission.Claim, limit *definition.Limit, why cause.Reason) {
+	l.fail(c, cause.RateBroken, cause.RateBroken.Because(clip(limit.Rate.Name)).From(why))
+}
+
+// failedPart returns the expression of a limit that the definition has in the given field. A limit can combine several
+// expressions.
+func failedPart(limit *definition.Limit, field string) definition.Part {
+	parts := limit.Parts()
+	if len(parts) == 0 {
+		return definition.Part{Field: "expression", Text: limit.Expression}
+	}
+	if i := slices.IndexFunc(parts, func(p definition.Part) bool { return p.Field == field }); i >= 0 {
+		return parts[i]
+	}
+	return parts[len(parts)-1] // older builds don't report which expression has failed
+}
+
+// concurrencyKey returns the key of a concurrency limit for a run. result is the result of the limit's expression. task
+// is empty for a limit of the workflow.
+//
+// Workflows of a tenant share a limit if they declare it with the same name. Each task has its own queue at a shared
+// limit, so that a workflow without workers doesn't block the others.
+func concurrencyKey(r *state.Run, task string, limit *definition.Limit, result string) admission.Key {
+	value, size := limit.ParseResult(result)
+	k := admission.Key{Strategy: limit.Strategy, Limit: size}
+	if limit.Name == "" {
+		k.Key = admission.WorkflowKey(string(r.Workflow), limit.Sum, value)
+		return k
+	}
+	k.Key = admission.TenantKey(string(r.Tenant), limit.Sum, value)
+	if limit.Strategy == definition.GroupRoundRobin {
+		k.Key = admission.QueueKey(k.Key, queueName(r, task))
+	}
+	return k
+}
+
+// queueName returns the name of a task's queue at a shared limit or a rate limit. All task runs in a queue can use the
+// same workers.
+func queueName(r *state.Run, task string) string {
+	return string(r.Version) + "/" + admission.ShortValue(task) + r.Class()
+}
+
+// startWithKeys stores a claim whose keys are complete, requests its places, and queues the task runs that have waited
+// for the keys. c must be a copy that the caller owns.
+func (l *Limiter) startWithKeys(r *state.Run, c *admission.Claim) {
+	s := l.st
+	l.sortKeys(r, c)
+	hasComputedSize := slices.ContainsFunc(c.Keys, func(k admission.Key) bool { return k.Limit > 0 })
+	if c.Task != "" || hasComputedSize { // advance reads the size of a limit from the stored claims
+		c.Stage = admission.Idle
+		s.SetClaim(c)
+	}
+	if c.Task == "" {
+		if !l.advance(c, l.hasQueuedTask(c)) {
+			return
+		}
+		r, _ = s.Run(c.Run)
+		l.host.StartRootTasks(r)
+	} else if t, ok := s.TaskRun(c.Task); ok && t.Status == state.Blocked {
+		l.host.Enqueue(t)
+	}
+	l.updateHeldByLimit(c) // a replayed run may already have a queued task run: its on-failure task
+}
+
+// sortKeys puts the keys of a claim into the order in which it takes its places, and chooses its queues.
+//
+// An ancestor that waits for run r may hold a place at the same limit. If r had to wait for this place, the two runs
+// would wait for each other forever. So r waits in a separate queue, which has an extra place. At limits that cancel
+// runs, it shares the place of the ancestor.
+func (l *Limiter) sortKeys(r *state.Run, c *admission.Claim) {
+	for i, k := range c.Keys {
+		if k.Strategy != definition.GroupRoundRobin {
+			continue
+		}
+		if ancestor := l.findAncestorHolder(r, k.Key); ancestor != "" {
+			c.Keys[i].Key = admission.ChildKey(k.Key, string(ancestor))
+		}
+	}
+	c.SortKeys(func(k admission.Key) bool {
+		return k.Strategy != definition.GroupRoundRobin && l.findAncestorHolder(r, k.Key) != ""
+	})
+	l.separateOversizedRequests(c)
+}
+
+// findAncestorHolder returns the claim with which an ancestor of run r holds a place at key while it waits for the end
+// of r. It returns an empty ID if there is no such ancestor.
+func (l *Limiter) findAncestorHolder(r *state.Run, key string) admission.ClaimID {
+	s := l.st
+	if admission.IsRateKey(key) {
+		return ""
+	}
+	isSameLimit := func(k admission.Key) bool { return admission.BaseKey(k.Key) == admission.BaseKey(key) }
+	for range maxAncestors {
+		parent, ok := s.TaskRun(r.ParentTaskRun)
+		if !ok || !parent.Status.Held() && parent.Status != state.Evicted || parent.Tenant != r.Tenant {
+			return ""
+		}
+		for _, id := range []admission.ClaimID{admission.RunClaim(parent.Run), admission.TaskRunClaim(parent.ID)} {
+			if c, ok := s.Claim(id); ok && slices.ContainsFunc(c.Keys[:c.Held], isSameLimit) {
+				return id
+			}
+		}
+		r, _ = s.Run(parent.Run)
+	}
+	return ""
+}
