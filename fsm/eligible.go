@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -100,13 +99,9 @@ func checkLabels(c candidate) objection {
 	if c.run == nil {
 		return objection{}
 	}
-	wishes := c.view.WishesOf(c.task, c.run)
-	for i := range wishes {
-		// A worker without an ID represents a group of equal workers. It lacks the labels that identify a single
-		// worker, so ignore wishes for such labels.
-		if key := wishes[i].Label.Key; wishes[i].Required && !wishes[i].Holds(c.worker.Labels) && (c.worker.ID != "" || !strings.HasPrefix(key, state.IdentityPrefix)) {
-			return objection{cause.LabelMissing, key}
-		}
+	isGroup := c.worker.ID == "" // a worker without an ID represents a group of equal workers
+	if unmet := state.UnmetRequirement(c.view.WishesOf(c.task, c.run), c.worker.Labels, isGroup); unmet != nil {
+		return objection{cause.LabelMissing, unmet.Label.Key}
 	}
 	return objection{}
 }

@@ -87,12 +87,18 @@ func (v View) isServed(t *TaskRun) (served bool) {
 
 // meets reports whether the workers of the profile have all required labels, apart from those that identify a worker.
 func (p *Profile) meets(wishes []LabelWish) bool {
+	return UnmetRequirement(wishes, p.Labels, true) == nil
+}
+
+// UnmetRequirement returns the first required wish that labels don't meet, or nil. ofGroup means that the labels belong
+// to a group of equal workers. A group lacks the labels that identify a single worker, so wishes for them are ignored.
+func UnmetRequirement(wishes []LabelWish, labels []Label, ofGroup bool) *LabelWish {
 	for i := range wishes {
-		if w := &wishes[i]; w.Required && !strings.HasPrefix(w.Label.Key, IdentityPrefix) && !w.Holds(p.Labels) {
-			return false
+		if w := &wishes[i]; w.Required && (!ofGroup || !strings.HasPrefix(w.Label.Key, IdentityPrefix)) && !w.Holds(labels) {
+			return w
 		}
 	}
-	return true
+	return nil
 }
 
 // hasManyProfiles reports whether all classes of an action count as served, because more than maxComparedProfiles
