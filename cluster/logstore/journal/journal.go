@@ -1,7 +1,7 @@
 // Package journal makes writes to a Raft log store faster.
 //
 // A log store on a B+tree must write several pages for each entry and sync twice: first the pages, then the reference
-// to them. A journal needs one write and one sync. It passes the entries to the log store later, many at a time. Until
+// to them. A journal needs one synced write. It passes the entries to the log store later, many at a time. Until
 // then, it keeps them in memory for readers.
 //
 // The journal consists of two files of fixed size, which are overwritten again and again. So a sync never has to update

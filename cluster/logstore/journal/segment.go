@@ -23,7 +23,8 @@ const magic = "limpetj\x01"
 // headerSize is the length of the header: magic, generation, seed and checksum.
 const headerSize = len(magic) + 8 + 8 + 8
 
-// File is a file of the journal. It has a fixed size. A new file must contain a header without frames.
+// File is a file of the journal. It has a fixed size. A new file must contain a header without frames. The journal
+// writes only whole pages.
 type File interface {
 	io.ReaderAt
 	io.WriterAt
@@ -61,7 +62,7 @@ func openFile(path string, size int64, first bool) (File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the journal: %w", err)
 	}
-	return syncedFile{f}, nil
+	return newDiskFile(f), nil
 }
 
 // NewFileContent returns the initial content of a file: a header without frames.
@@ -83,7 +84,9 @@ func (g *segment) reset(gen uint64) error {
 	var random [8]byte
 	_, _ = rand.Read(random[:]) // never fails
 	seed := binary.BigEndian.Uint64(random[:])
-	if _, err := g.file.WriteAt(encodeHeader(gen, seed), 0); err != nil {
+	page := make([]byte, pageSize)
+	copy(page, encodeHeader(gen, seed))
+	if _, err := g.file.WriteAt(page, 0); err != nil {
 		return fmt.Errorf("write the header of the journal: %w", err)
 	}
 	if err := g.file.Sync(); err != nil {
