@@ -67,6 +67,11 @@ func (n *Node) raiseWithEqualStates(ctx context.Context, level int) error {
 	if err != nil {
 		return fmt.Errorf("pause the leader's proposals: %w", err)
 	}
+	// Followers may have applied entries that this node hasn't applied yet. The barrier waits for them.
+	if err := n.group.Configuration().Barrier(short); err != nil {
+		resume()
+		return fmt.Errorf("apply the entries in flight: %w", err)
+	}
 	result := n.nodes.CompareStates(short)
 	resume()
 	if result == member.NotCompared {

@@ -10,7 +10,8 @@ import (
 // RaftConfig configures the timing of Raft, its snapshots and its log.
 type RaftConfig struct {
 	Heartbeat, Election, Lease time.Duration
-	// CommitTimeout limits how late a follower learns about a commit while there are no new entries.
+	// CommitTimeout limits how late a follower learns about a commit while there are no new entries. It also paces a
+	// follower that is catching up: without new entries, Raft sends it 64 old ones in each CommitTimeout.
 	CommitTimeout time.Duration
 	// A snapshot is due when SnapshotBytes of uncompressed entries were added to the log since the latest snapshot. It
 	// is also due after SnapshotThreshold entries, but not before one to two SnapshotIntervals have passed. Both

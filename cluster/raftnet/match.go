@@ -13,11 +13,14 @@ import (
 type logMatches struct {
 	mu            sync.Mutex
 	latestMatches map[raft.ServerID]matchedEntry
-	newMatch      chan struct{} // capacity 1; signals that a follower has stored more entries
+	newMatch      chan struct{} // capacity 1; signals that a follower has stored entries whose commit it must still learn
 }
 
 // matchedEntry is an entry of a follower's log, and the term of the leader that sent it.
-type matchedEntry struct{ term, index uint64 }
+type matchedEntry struct {
+	term, index uint64
+	isCommitted bool // whether the follower knows that the entry is committed
+}
 
 func newMatches() *logMatches {
 	return &logMatches{latestMatches: map[raft.ServerID]matchedEntry{}, newMatch: make(chan struct{}, 1)}
@@ -30,12 +33,15 @@ func (m *logMatches) record(id raft.ServerID, req *raft.AppendEntriesRequest, re
 	if n == 0 || !resp.Success || resp.Term != req.Term {
 		return
 	}
-	got := matchedEntry{req.Term, req.Entries[n-1].Index}
+	index := req.Entries[n-1].Index
+	got := matchedEntry{term: req.Term, index: index, isCommitted: req.LeaderCommitIndex >= index}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if last := m.latestMatches[id]; got.term > last.term || got.term == last.term && got.index > last.index {
 		m.latestMatches[id] = got
-		signal(m.newMatch)
+		if !got.isCommitted {
+			signal(m.newMatch)
+		}
 	}
 }
 
@@ -54,8 +60,9 @@ func (t *Transport) Behind(id raft.ServerID, index uint64) (missing uint64, know
 	return index - min(index, last.index), known
 }
 
-// lacksEntry reports whether a follower has confirmed earlier entries, but not yet the entry with this index.
-func (m *logMatches) lacksEntry(id raft.ServerID, index uint64) bool {
+// needsNotification reports whether a follower should be told now that the entry with this index is committed. It
+// shouldn't if it knows that already, or if it has confirmed earlier entries but not yet this one.
+func (m *logMatches) needsNotification(id raft.ServerID, index uint64) bool {
 	last, known := m.get(id)
-	return known && last.index < index
+	return !known || last.index >= index && !last.isCommitted
 }

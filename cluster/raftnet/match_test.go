@@ -16,13 +16,13 @@ func TestMatchesRecordStoredEntries(t *testing.T) {
 		refused              bool
 		want                 matchedEntry
 	}{
-		{"the first entry", 7, 5, 7, false, matchedEntry{7, 5}},
-		{"a refused entry", 7, 9, 7, true, matchedEntry{7, 5}},
-		{"an answer with a later term", 7, 9, 8, false, matchedEntry{7, 5}},
-		{"a late answer", 7, 3, 7, false, matchedEntry{7, 5}},
-		{"the same again", 7, 5, 7, false, matchedEntry{7, 5}},
-		{"fewer entries from a later leader", 8, 2, 8, false, matchedEntry{8, 2}},
-		{"a late answer to the previous leader", 7, 99, 7, false, matchedEntry{8, 2}},
+		{"the first entry", 7, 5, 7, false, matchedEntry{term: 7, index: 5}},
+		{"a refused entry", 7, 9, 7, true, matchedEntry{term: 7, index: 5}},
+		{"an answer with a later term", 7, 9, 8, false, matchedEntry{term: 7, index: 5}},
+		{"a late answer", 7, 3, 7, false, matchedEntry{term: 7, index: 5}},
+		{"the same again", 7, 5, 7, false, matchedEntry{term: 7, index: 5}},
+		{"fewer entries from a later leader", 8, 2, 8, false, matchedEntry{term: 8, index: 2}},
+		{"a late answer to the previous leader", 7, 99, 7, false, matchedEntry{term: 8, index: 2}},
 	} {
 		before, _ := m.get("n2")
 		m.record("n2", &raft.AppendEntriesRequest{Term: c.term, Entries: []*raft.Log{{Index: 1}, {Index: c.index}}}, &raft.AppendEntriesResponse{Term: c.answers, Success: !c.refused})

@@ -19,7 +19,8 @@ const (
 )
 
 // Notifier notifies followers of a commit at once. Raft's own leader does so with the next entry, or after
-// CommitTimeout without an entry. Clients and workers at a follower would have to wait for that.
+// CommitTimeout without an entry. Clients and workers at a follower would have to wait for that. Followers of a
+// cluster with up to three voters rarely need a notification; see [Transport.withEarlyCommit].
 //
 // The notification is one of Raft's own messages: an AppendEntries without entries, which the leader also sends after
 // CommitTimeout. It is correct whenever it arrives. Its term is the term of the committed entry, so this node was the
@@ -147,7 +148,7 @@ func (n *Notifier) nextCommit(ctx context.Context, id raft.ServerID) *commit {
 // pendingCommit returns the latest commit if the follower needs a notification now, or nil. The caller must hold mu.
 func (n *Notifier) pendingCommit(id raft.ServerID, p *followerState) *commit {
 	c := n.latestCommit.Load()
-	if c == nil || c.index <= p.notifiedIndex || time.Now().Before(p.pauseUntil) || n.matches.lacksEntry(id, c.index) {
+	if c == nil || c.index <= p.notifiedIndex || time.Now().Before(p.pauseUntil) || !n.matches.needsNotification(id, c.index) {
 		return nil
 	}
 	return c

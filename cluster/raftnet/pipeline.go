@@ -11,14 +11,15 @@ import (
 // follower would get no more entries from this leader, and Raft could not be shut down.
 type pipeline struct {
 	raft.AppendPipeline
-	onSuccess func(raft.AppendFuture) // receives each successful answer before Raft does
+	prepare   func(*raft.AppendEntriesRequest) *raft.AppendEntriesRequest // returns the request to send for each message
+	onSuccess func(raft.AppendFuture)                                     // receives each successful answer before Raft does
 	answers   chan raft.AppendFuture
 	done      chan struct{}
 	once      sync.Once
 }
 
-func newPipeline(inner raft.AppendPipeline, successHandler func(raft.AppendFuture)) *pipeline {
-	p := &pipeline{AppendPipeline: inner, onSuccess: successHandler, answers: make(chan raft.AppendFuture), done: make(chan struct{})}
+func newPipeline(inner raft.AppendPipeline, prepare func(*raft.AppendEntriesRequest) *raft.AppendEntriesRequest, onSuccess func(raft.AppendFuture)) *pipeline {
+	p := &pipeline{AppendPipeline: inner, prepare: prepare, onSuccess: onSuccess, answers: make(chan raft.AppendFuture), done: make(chan struct{})}
 	go p.forwardAnswers()
 	return p
 }
@@ -54,9 +55,9 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	for sent := 0; ; {
 		next := sent + countEntriesThatFit(args.Entries[sent:])
 		if next == len(args.Entries) {
-			return p.AppendPipeline.AppendEntries(subRequest(args, sent, next), resp)
+			return p.AppendPipeline.AppendEntries(p.prepare(subRequest(args, sent, next)), resp)
 		}
-		if _, err := p.AppendPipeline.AppendEntries(subRequest(args, sent, next), new(raft.AppendEntriesResponse)); err != nil {
+		if _, err := p.AppendPipeline.AppendEntries(p.prepare(subRequest(args, sent, next)), new(raft.AppendEntriesResponse)); err != nil {
 			return nil, err
 		}
 		sent = next

@@ -12,7 +12,10 @@ import (
 )
 
 // leaderNode is the leader of a term, or a follower if the term is 0.
-type leaderNode struct{ term atomic.Uint64 }
+type leaderNode struct {
+	term atomic.Uint64
+	fixedServers
+}
 
 func (l *leaderNode) State() raft.RaftState {
 	if l.term.Load() == 0 {

@@ -51,11 +51,12 @@ type Transport struct {
 	once             sync.Once
 }
 
-// Node contains the methods of Raft that the transport needs to answer heartbeats.
+// Node contains the methods of Raft that the transport needs to answer heartbeats and to recognize commits.
 type Node interface {
 	State() raft.RaftState
 	CurrentTerm() uint64
 	LastIndex() uint64
+	GetConfiguration() raft.ConfigurationFuture
 }
 
 // New wraps a transport. Close closes both.
@@ -196,6 +197,7 @@ func (t *Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 
 func (t *Transport) appendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	asked := time.Now()
+	args = t.withEarlyCommit(id, args)
 	err := t.NetworkTransport.AppendEntries(id, t.cfg.Target(id, target), args, resp)
 	if err != nil {
 		return err
@@ -215,5 +217,6 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 	if err != nil {
 		return nil, err
 	}
-	return newPipeline(p, func(f raft.AppendFuture) { t.matches.record(id, f.Request(), f.Response()) }), nil
+	prepare := func(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest { return t.withEarlyCommit(id, req) }
+	return newPipeline(p, prepare, func(f raft.AppendFuture) { t.matches.record(id, f.Request(), f.Response()) }), nil
 }

@@ -18,6 +18,7 @@ import (
 type fixedNode struct {
 	state raft.RaftState
 	term  uint64
+	fixedServers
 }
 
 func (s *fixedNode) State() raft.RaftState { return s.state }
@@ -32,12 +33,12 @@ func TestHeartbeatIsAnsweredDirectlyOnlyByAFollowerOfItsTerm(t *testing.T) {
 		term  uint64
 		short bool // whether the transport answers directly
 	}{
-		"a follower of the term":         {&fixedNode{raft.Follower, 4}, 4, true},
-		"a follower of an earlier term":  {&fixedNode{raft.Follower, 3}, 4, false},
-		"a follower of a later term":     {&fixedNode{raft.Follower, 5}, 4, false},
-		"a candidate of an earlier term": {&fixedNode{raft.Candidate, 3}, 4, false},
-		"a candidate of the term":        {&fixedNode{raft.Candidate, 4}, 4, false},
-		"a leader of an earlier term":    {&fixedNode{raft.Leader, 3}, 4, false},
+		"a follower of the term":         {&fixedNode{state: raft.Follower, term: 4}, 4, true},
+		"a follower of an earlier term":  {&fixedNode{state: raft.Follower, term: 3}, 4, false},
+		"a follower of a later term":     {&fixedNode{state: raft.Follower, term: 5}, 4, false},
+		"a candidate of an earlier term": {&fixedNode{state: raft.Candidate, term: 3}, 4, false},
+		"a candidate of the term":        {&fixedNode{state: raft.Candidate, term: 4}, 4, false},
+		"a leader of an earlier term":    {&fixedNode{state: raft.Leader, term: 3}, 4, false},
 		"no node yet":                    {nil, 4, false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -80,7 +81,7 @@ func TestHeartbeatIsAnsweredDirectlyOnlyByAFollowerOfItsTerm(t *testing.T) {
 func TestRaftAlsoGetsAnsweredHeartbeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tr := &Transport{calls: make(chan raft.RPC), closed: make(chan struct{})}
-		tr.SetNode(&fixedNode{raft.Follower, 4})
+		tr.SetNode(&fixedNode{state: raft.Follower, term: 4})
 		heard := make(chan raft.RPC, 1)
 		go func() { heard <- <-tr.Consumer() }()
 		synctest.Wait()
@@ -103,7 +104,7 @@ func TestNodeWithoutDiskAnswersNoHeartbeats(t *testing.T) {
 	dead := make(chan struct{})
 	close(dead)
 	tr := &Transport{calls: make(chan raft.RPC), closed: make(chan struct{}), cfg: Config{Dead: dead, WhyDead: errors.New("the disk is dead")}}
-	tr.SetNode(&fixedNode{raft.Follower, 4})
+	tr.SetNode(&fixedNode{state: raft.Follower, term: 4})
 	answer := make(chan raft.RPCResponse, 1)
 	tr.answerHeartbeat(raft.RPC{Command: &raft.AppendEntriesRequest{Term: 4}, RespChan: answer})
 	if res := <-answer; res.Error == nil || !tr.LastHeartbeat().IsZero() {
