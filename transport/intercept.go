@@ -78,6 +78,7 @@ func (i *interceptor) wrapService(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 func (i *interceptor) wrapUnary(methodMetrics *metrics.Method, need auth.Permissions, handler grpc.MethodHandler) grpc.MethodHandler {
 	method, cost := methodMetrics.Name, auth.CostOf(methodMetrics.Name)
 	return func(srv any, ctx context.Context, read func(any) error, _ grpc.UnaryServerInterceptor) (resp any, err error) {
+		growStack()
 		start := time.Now()
 		defer func() {
 			if p := recover(); p != nil {

@@ -69,10 +69,11 @@ const (
 	// has started. Without the pause, the server read new calls faster than it started them, until the memory was full.
 	callsPerYield = 64
 
-	// defaultHandlerGoroutines is the default number of goroutines that serve calls. They are reused, so that their stacks don't
-	// have to grow for each call. A worker's stream occupies one of them as long as it is open. If all are busy, each
-	// further call gets a new goroutine.
-	defaultHandlerGoroutines = 4096
+	// defaultHandlerGoroutines is the default number of goroutines that serve calls. They are reused, so that their
+	// stacks don't have to grow for each call. They take turns, so more of them would make calls slower: their stacks
+	// wouldn't stay in the processor's cache. A worker's stream occupies one of them as long as it is open. If all are
+	// busy, each further call gets a new goroutine.
+	defaultHandlerGoroutines = 256
 )
 
 // ServerConfig configures a [Server].
