@@ -2,8 +2,9 @@
 //
 // The heap of a node is often small, but allocates a lot. With the default setting, the runtime
 // would collect it many times a second, which needs a fifth of the processor time. So a small heap
-// can grow by a fixed amount before the next collection. A large heap can double, like by default,
-// or grow by 150% while there is enough memory.
+// can grow by 400% before the next collection, up to a fixed amount. More growth costs more than it
+// saves, because the system must provide new pages, which are not in the processor's cache. A large
+// heap can double, like by default, or grow by 150% while there is enough memory.
 package gcpace
 
 import (
@@ -23,7 +24,7 @@ const (
 	defaultHeapGrowth            = 192 << 20
 	// minPercent and maxPercent limit the value for debug.SetGCPercent. The minimum is the default of the runtime. The
 	// value is at least freeMemoryPercent while the resulting heap is smaller than the memory divided by freeMemoryDivisor.
-	minPercent, freeMemoryPercent, maxPercent = 100, 150, 2000
+	minPercent, freeMemoryPercent, maxPercent = 100, 150, 400
 	freeMemoryDivisor                         = 4
 
 	interval = time.Second

@@ -13,7 +13,8 @@ func TestPercentOfSmallAndLargeHeaps(t *testing.T) {
 	}{
 		{0, maxPercent, maxPercent},
 		{1 * mib, maxPercent, maxPercent},
-		{20 * mib, 700, 960},
+		{20 * mib, maxPercent, maxPercent},
+		{60 * mib, 240, 320},
 		{96 * mib, 140, 200},
 		{192 * mib, minPercent, minPercent},
 		{4096 * mib, minPercent, minPercent},
