@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"runtime"
 	"sync"
 	"time"
 
@@ -325,6 +326,8 @@ func (f *Forwarder) Run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
+		// Yield, so that other runnable callers can add their commands to the same message.
+		runtime.Gosched()
 		last = f.sendNextBatch(ctx, last)
 	}
 }
