@@ -120,13 +120,17 @@ func (c codec) encode(v any) (mem.BufferSlice, error) {
 	if !ok {
 		return c.CodecV2.Marshal(v)
 	}
-	size := proto.Size(a.Message)
+	size, sized := proto.Size(a.Message), proto.MarshalOptions{UseCachedSize: true}
 	if mem.IsBelowBufferPoolingThreshold(size) {
-		return c.CodecV2.Marshal(a.Message)
+		b, err := sized.MarshalAppend(make([]byte, 0, size), a.Message)
+		if err != nil {
+			return nil, fmt.Errorf("encode response: %w", err)
+		}
+		return mem.BufferSlice{mem.SliceBuffer(b)}, nil
 	}
 	pool := mem.DefaultBufferPool()
 	buf := pool.Get(size)
-	if _, err := (proto.MarshalOptions{UseCachedSize: true}).MarshalAppend((*buf)[:0], a.Message); err != nil {
+	if _, err := sized.MarshalAppend((*buf)[:0], a.Message); err != nil {
 		pool.Put(buf)
 		return nil, fmt.Errorf("encode response: %w", err)
 	}

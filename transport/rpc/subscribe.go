@@ -162,10 +162,8 @@ func (s *resultSubscription) sendResults(runs ...state.RunID) error {
 func (s *resultSubscription) resultEvent(view state.View, run *state.Run) *compat.WorkflowRunEvent {
 	e := runFinishedEvent(view, run, s.cfg.MaxMessage)
 	large := proto.Size(e) > s.cfg.MaxMessage
-	if fetchesResultsOverHTTP(s.stream.Context()) {
-		if large || len(oversizedOutputs(view, run, s.cfg.MaxMessage)) > 0 {
-			e.Results = nil
-		}
+	if (large || len(oversizedOutputs(view, run, s.cfg.MaxMessage)) > 0) && fetchesResultsOverHTTP(s.stream.Context()) {
+		e.Results = nil
 	} else if large {
 		shrinkResultEvent(e, s.cfg.MaxMessage)
 	}

@@ -141,7 +141,9 @@ func taskPayload(view state.View, run *state.Run, task *definition.Task, t *stat
 	if w, ok := view.Worker(t.Worker); ok {
 		sdk = w.SDK
 	}
+	const fixedBytes = 128 // the names of the fields, and their values if they are empty
 	var b bytes.Buffer
+	b.Grow(fixedBytes + len(run.Input))
 	b.WriteString(`{"input":`)
 	b.Write(bytesOrDefault(run.Input, "{}"))
 	b.WriteString(`,"triggered_by":"manual","parents":`)
