@@ -38,7 +38,13 @@ type claimIndexEntry struct {
 }
 
 func lessClaimEntry(a, b claimIndexEntry) bool {
-	return cmp.Or(cmp.Compare(a.key, b.key), cmp.Compare(a.role, b.role), cmp.Compare(a.priority, b.priority), cmp.Compare(a.seq, b.seq), cmp.Compare(a.claim, b.claim)) < 0
+	if order := strings.Compare(a.key, b.key); order != 0 {
+		return order < 0
+	}
+	if order := cmp.Or(cmp.Compare(a.role, b.role), cmp.Compare(a.priority, b.priority), cmp.Compare(a.seq, b.seq)); order != 0 {
+		return order < 0
+	}
+	return a.claim < b.claim
 }
 
 // waitingEntryOf returns the index entry of a run or task run that waits for places at limits. c is its request for

@@ -1,11 +1,6 @@
 package state
 
-import (
-	"cmp"
-	"strings"
-
-	"github.com/limpet-dev/limpet/fsm/table"
-)
+import "github.com/limpet-dev/limpet/fsm/table"
 
 // This file contains the keys of derived indexes. Each type is followed by a function that defines its order. These
 // functions compare only as many fields as necessary. This saves time, because the text of a string is not in the same
@@ -76,7 +71,13 @@ func lessInClass(a, b classQueueKey) bool {
 // requirements. a and b are the first task runs of two classes. The higher priority comes first, and then the older
 // run.
 func lessClassHead(a, b classQueueKey) bool {
-	return cmp.Or(cmp.Compare(a.priority, b.priority), cmp.Compare(a.seq, b.seq), strings.Compare(a.class, b.class)) < 0
+	if a.priority != b.priority {
+		return a.priority < b.priority
+	}
+	if a.seq != b.seq {
+		return a.seq < b.seq
+	}
+	return a.class < b.class
 }
 
 // parkedQueue is one of the three queues of a worker for pinned task runs.
