@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -141,9 +142,9 @@ func openStepReasons(v state.View, t *state.TaskRun) (out []cause.Reason, event 
 			case c.IsSleep():
 				out = append(out, cause.Because(cause.SleepPending, formatDuration(c.At.Sub(v.Now()))))
 			default:
-				out = append(out, eventReason(c.EventKey, c.Scope, c.Expression, x.Wall))
+				out = append(out, eventReason(c.EventKey, c.Scope, c.Expression, min(x.Wall, cmp.Or(c.Since, x.Wall))))
 				if event == nil {
-					event = eventDescription(c.EventKey, c.Scope, c.Expression)
+					event = []string{c.EventKey, c.Scope, "JSON"} // the payload is the result of the wait, so the task may need it
 				}
 			}
 		}
@@ -175,17 +176,12 @@ func describeMissingEvent(v state.View, t *state.TaskRun) []string {
 		if t.Conds[i].State != state.CondOpen || c.Kind != definition.CondEvent || c.Action != definition.ActionQueue {
 			continue
 		}
-		return eventDescription(c.EventKey, c.EventScope, c.Expression)
+		if c.Expression == "" {
+			return []string{c.EventKey, c.EventScope, ""}
+		}
+		return []string{c.EventKey, c.EventScope, "JSON"}
 	}
 	return nil
-}
-
-func eventDescription(key, scope, expression string) []string {
-	payload := ""
-	if expression != "" {
-		payload = "JSON"
-	}
-	return []string{key, scope, payload}
 }
 
 // conditionsStartedAt returns the time from which events count for the conditions of a task run: the end of its last

@@ -130,7 +130,11 @@ func (e *EventPusher) findListeners(cmd *limpetv1.PushEvents) (out []waitingTask
 		if !ok || len(out) == maxListeners {
 			break
 		}
-		out = append(out, waitingTaskRun{x.Task, l.Step, []int{l.Cond}})
+		// The waits of ended tasks and of replaced steps stay open for a replay, but no task waits for them now.
+		t, _ := view.TaskRun(x.Task)
+		if log, _ := view.DurableLog(x.Task); !t.Status.Final() && log.Contains(x) {
+			out = append(out, waitingTaskRun{x.Task, l.Step, []int{l.Cond}})
+		}
 	}
 	return out
 }
