@@ -47,7 +47,7 @@ build: ## build bin/limpet, a static program; PGO=1 optimises it with a profile,
 	total=$$(go list -deps ./cmd/limpet | wc -l)
 	compiled=0
 	# -v prints the name of each compiled package. Count these lines, and print all other messages.
-	CGO_ENABLED=0 go build -v $(if $(PGO),-pgo $(PROFILE)) -ldflags "-s -w" -o bin/limpet ./cmd/limpet 2>&1 | while IFS= read -r line; do
+	CGO_ENABLED=0 go build -v $(if $(filter 1,$(PGO)),-pgo $(PROFILE)) -ldflags "-s -w" -o bin/limpet ./cmd/limpet 2>&1 | while IFS= read -r line; do
 		if [[ "$$line" =~ ^[a-z0-9][^\ :]*$$ ]]; then
 			compiled=$$((compiled + 1))
 			if [ $$((compiled % 50)) -eq 0 ]; then echo "  $$compiled of $$total packages"; fi

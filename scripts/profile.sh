@@ -16,7 +16,7 @@ limpet=$work/limpet
 cp "$1" "$limpet" # a profile contains the path of the program
 "$limpet" dev --base-port "$port" --data-dir "$work/data" >"$work/log" 2>&1 &
 cluster=$!
-trap 'kill "$cluster" 2>/dev/null; wait; rm -rf "$work"' EXIT
+trap 'kill "$cluster" 2>/dev/null || true; wait; rm -rf "$work"' EXIT
 until grep -q '^Ready' "$work/log"; do
 	kill -0 "$cluster" 2>/dev/null || { cat "$work/log" >&2; exit 1; }
 	sleep 0.2

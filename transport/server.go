@@ -70,9 +70,9 @@ const (
 	callsPerYield = 64
 
 	// defaultHandlerGoroutines is the default number of goroutines that serve calls. They are reused, so that their
-	// stacks don't have to grow for each call. They take turns, so more of them would make calls slower: their stacks
-	// wouldn't stay in the processor's cache. A worker's stream occupies one of them as long as it is open. If all are
-	// busy, each further call gets a new goroutine.
+	// stacks don't have to grow for each call. Calls rotate through all of these goroutines, so with a larger pool
+	// the stacks wouldn't stay in the processor's cache. A worker's stream occupies one goroutine as long as it is
+	// open. If all are busy, each further call gets a new goroutine.
 	defaultHandlerGoroutines = 256
 )
 

@@ -4,7 +4,7 @@ import "github.com/limpet-dev/limpet/faults/history"
 
 // Reads checks that clients can read existing runs. If any client knew that a run exists before a read of this run
 // began, the read must find it, no matter which node answers. This doesn't cover reads that find a run before its
-// trigger. The stricter check is in package linear.
+// trigger. The stricter check is in faults/sim/linearizable.go.
 func Reads(h history.History) []Violation {
 	f := violationList{invariant: "reads"}
 	known := map[string]history.Event{} // run -> the first answer that contained it

@@ -43,7 +43,7 @@
 //
 //	a run is created or replayed       RunCreated, RunReplayed
 //	the leader has evaluated a key     KeyEvaluated
-//	a task run is queued               RequestPlaces before, TaskQueued after
+//	a task run is queued               RequestPlaces, then TaskQueued
 //	it is assigned to a worker         TakePlaces; for batches also FillBatch and AssignedBatchMember
 //	it needs another attempt           TaskRetried, TaskEvicted
 //	its workflow is paused             TaskPaused, RunPaused
