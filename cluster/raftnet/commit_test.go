@@ -18,13 +18,23 @@ func (fixedServers) Error() error                                 { return nil }
 
 // serversOf returns a configuration with the given voters and nonvoters, which are separated by spaces.
 func serversOf(voters, nonvoters string) (servers fixedServers) {
-	for _, id := range strings.Fields(voters) {
+	for id := range strings.FieldsSeq(voters) {
 		servers = append(servers, raft.Server{ID: raft.ServerID(id), Suffrage: raft.Voter})
 	}
-	for _, id := range strings.Fields(nonvoters) {
+	for id := range strings.FieldsSeq(nonvoters) {
 		servers = append(servers, raft.Server{ID: raft.ServerID(id), Suffrage: raft.Nonvoter})
 	}
 	return servers
+}
+
+// receivedCommitIndex returns the commit index in the next request that the follower has received.
+func receivedCommitIndex(t *testing.T, p *testPair) uint64 {
+	t.Helper()
+	req, ok := (<-p.received).Command.(*raft.AppendEntriesRequest)
+	if !ok {
+		t.Fatal("the follower received another kind of request")
+	}
+	return req.LeaderCommitIndex
 }
 
 // A follower may apply an entry at once only if no later leader can replace the entry.
@@ -64,7 +74,7 @@ func TestFollowerCommitsOnlyWhatAMajorityHasStored(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer pipe.Close()
+			defer func() { _ = pipe.Close() }()
 			if _, err := pipe.AppendEntries(req, &raft.AppendEntriesResponse{}); err != nil {
 				t.Fatal(err)
 			}
@@ -73,7 +83,7 @@ func TestFollowerCommitsOnlyWhatAMajorityHasStored(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, way := range []string{"pipeline", "single call"} {
-				if got := (<-p.received).Command.(*raft.AppendEntriesRequest).LeaderCommitIndex; got != c.want {
+				if got := receivedCommitIndex(t, p); got != c.want {
 					t.Errorf("%s, %s: got commit index %d, want %d", c.name, way, got, c.want)
 				}
 			}
@@ -99,7 +109,7 @@ func TestEarlyCommitEndsWithEachMessage(t *testing.T) {
 			t.Fatal(err)
 		}
 		for want := uint64(5); want <= 6; want++ {
-			if got := (<-p.received).Command.(*raft.AppendEntriesRequest).LeaderCommitIndex; got != want {
+			if got := receivedCommitIndex(t, p); got != want {
 				t.Errorf("got commit index %d, want %d", got, want)
 			}
 		}

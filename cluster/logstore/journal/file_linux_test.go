@@ -18,10 +18,11 @@ func openTestFile(t *testing.T) *diskFile {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = f.Close() })
-	if f.(*diskFile).direct == nil {
+	file, _ := f.(*diskFile)
+	if file.direct == nil {
 		t.Skip("the file system has no direct writes")
 	}
-	return f.(*diskFile)
+	return file
 }
 
 // Sync does nothing after direct writes. Without O_DSYNC, a power cut would lose entries that are in the disk's cache.
