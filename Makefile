@@ -37,17 +37,13 @@ export GOFLAGS := $(GOFLAGS) -trimpath -tags=grpcnotrace
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / {printf "  %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-# The compiler optimises releases with this profile. Such a build compiles all packages again, for minutes, so other
-# builds don't use it. It isn't named default.pgo, because go build and go test would always use that file.
-PROFILE := cmd/limpet/release.pgo
-
 .PHONY: build
-build: ## build bin/limpet, a static program; PGO=1 optimises it with a profile, like a release
+build: ## build bin/limpet, a static program
 	@echo "building bin/limpet; the first build takes some minutes"
 	total=$$(go list -deps ./cmd/limpet | wc -l)
 	compiled=0
 	# -v prints the name of each compiled package. Count these lines, and print all other messages.
-	CGO_ENABLED=0 go build -v $(if $(filter 1,$(PGO)),-pgo $(PROFILE)) -ldflags "-s -w" -o bin/limpet ./cmd/limpet 2>&1 | while IFS= read -r line; do
+	CGO_ENABLED=0 go build -v -ldflags "-s -w" -o bin/limpet ./cmd/limpet 2>&1 | while IFS= read -r line; do
 		if [[ "$$line" =~ ^[a-z0-9][^\ :]*$$ ]]; then
 			compiled=$$((compiled + 1))
 			if [ $$((compiled % 50)) -eq 0 ]; then echo "  $$compiled of $$total packages"; fi
@@ -205,12 +201,7 @@ deploy-test: ## check the files in deploy with the libraries of the programs tha
 packages: $(TOOLS)/nfpm@$(NFPM) $(TOOLS)/hatchling@$(HATCHLING) ## build archives, wheels, npm packages, Debian and RPM packages, a container image and the Helm chart into dist/; PLATFORMS=linux/amd64 for one platform
 	@scripts/packages
 
-.PHONY: pgo
-pgo: build ## record the profile with which releases are optimised (about 1 min; needs curl)
-	scripts/profile.sh bin/limpet $(PROFILE)
-
 .PHONY: bench
-bench: PGO = 1
 bench: build ## measure three nodes and the limit of this machine into bench/results (about 10 min; BENCH_FULL=1 for large sizes, about 30 min)
 	./scripts/bench.sh
 

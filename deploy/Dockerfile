@@ -9,7 +9,7 @@ WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
-RUN CGO_ENABLED=0 go build -trimpath -tags grpcnotrace -pgo cmd/limpet/release.pgo -ldflags "-s -w" -o /out/limpet ./cmd/limpet \
+RUN CGO_ENABLED=0 go build -trimpath -tags grpcnotrace -ldflags "-s -w" -o /out/limpet ./cmd/limpet \
 	&& install -d -m 0700 /out/state && install -d -m 1777 /out/tmp
 
 FROM scratch
