@@ -105,6 +105,7 @@ func (s *boltStore) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log
 func (s *boltStore) StoreLogs(logs []*raft.Log) error {
 	return s.update(func(tx *bbolt.Tx) error {
 		entries := tx.Bucket([]byte(entriesBucket))
+		entries.FillPercent = 1 // keys are added in order, so pages can be full
 		for _, l := range logs {
 			s.lowestChanged = min(s.lowestChanged, l.Index)
 			value, err := encodeEntry(l)
@@ -157,9 +158,12 @@ func (s *boltStore) DeleteRange(first, last uint64) error {
 	})
 }
 
+// deleteEntries deletes the entries from first to last. It seeks each next entry from the deleted one. Cursor.Next can
+// skip an entry after a deletion, and a search from first would visit all pages that are already empty, because bbolt
+// keeps them until the commit.
 func deleteEntries(entries *bbolt.Bucket, first, last uint64) error {
 	c := entries.Cursor()
-	for key, _ := c.Seek(entryKey(first)); key != nil && binary.BigEndian.Uint64(key) <= last; key, _ = c.Seek(entryKey(first)) {
+	for key, _ := c.Seek(entryKey(first)); key != nil && binary.BigEndian.Uint64(key) <= last; key, _ = c.Seek(key) {
 		if err := c.Delete(); err != nil {
 			return err
 		}
@@ -360,17 +364,24 @@ func (s *boltStore) copyRemaining(to *bbolt.DB) error {
 
 func entryKey(index uint64) []byte { return binary.BigEndian.AppendUint64(nil, index) }
 
+// These handles have the options with which raft-boltdb writes and reads entries. A new handle for each entry would be
+// slow, because a handle caches the fields of the type.
+//
+//nolint:gochecknoglobals // safe for concurrent use
+var (
+	writeFormat = &codec.MsgpackHandle{BasicHandle: codec.BasicHandle{TimeNotBuiltin: true}}
+	readFormat  = &codec.MsgpackHandle{}
+)
+
 func encodeEntry(l *raft.Log) ([]byte, error) {
 	const head = 128
 	b := bytes.NewBuffer(make([]byte, 0, len(l.Data)+head))
-	var handle codec.MsgpackHandle
-	handle.TimeNotBuiltin = true // raft-boltdb encodes times in the same way
-	if err := codec.NewEncoder(b, &handle).Encode(l); err != nil {
+	if err := codec.NewEncoder(b, writeFormat).Encode(l); err != nil {
 		return nil, fmt.Errorf("encode entry %d: %w", l.Index, err)
 	}
 	return b.Bytes(), nil
 }
 
 func decodeEntry(value []byte, l *raft.Log) error {
-	return codec.NewDecoder(bytes.NewReader(value), &codec.MsgpackHandle{}).Decode(l)
+	return codec.NewDecoder(bytes.NewReader(value), readFormat).Decode(l)
 }

@@ -3,6 +3,7 @@ package logstore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -112,5 +113,54 @@ func TestFileWithLittleUnusedSpaceIsNotCompacted(t *testing.T) {
 		if before, _, err := s.compact(t.Context(), slack); before != 0 || err != nil {
 			t.Errorf("with a slack of %d bytes, a file of %d bytes was compacted, %v", slack, before, err)
 		}
+	}
+}
+
+// openFilledLog returns a log with the entries 1 to count, each of size bytes.
+func openFilledLog(tb testing.TB, count, size int) checkedStore {
+	tb.Helper()
+	s, err := openChecked(filepath.Join(tb.TempDir(), "raft.db"), &bbolt.Options{NoFreelistSync: true, NoSync: true, FreelistType: bbolt.FreelistMapType})
+	if err != nil {
+		tb.Fatal(err)
+	}
+	tb.Cleanup(func() { _ = s.Close() })
+	if err := s.StoreLogs(entriesFrom(1, count, size)); err != nil {
+		tb.Fatal(err)
+	}
+	return s
+}
+
+func TestDeleteRangeDeletesExactlyItsEntries(t *testing.T) {
+	const count = 600
+	for _, size := range []int{10, 1000, 5000} { // many entries in a page, a few, and entries that are larger than a page
+		s := openFilledLog(t, count, size)
+		isDeleted := map[uint64]bool{}
+		for _, r := range []indexRange{{200, 250}, {100, 400}, {0, 3}, {450, 450}, {590, 1000}} { // the second range contains a gap
+			if err := s.DeleteRange(r.first, r.last); err != nil {
+				t.Fatal(err)
+			}
+			for index := uint64(1); index <= count; index++ {
+				isDeleted[index] = isDeleted[index] || r.first <= index && index <= r.last
+				if err := s.GetLog(index, new(raft.Log)); errors.Is(err, raft.ErrLogNotFound) != isDeleted[index] {
+					t.Fatalf("entries of %d bytes, after deleting %v: got error %v for entry %d, want it deleted: %t", size, r, err, index, isDeleted[index])
+				}
+			}
+		}
+	}
+}
+
+// BenchmarkDeleteRange deletes the oldest entries, as Raft does after a snapshot. No entry can be written meanwhile.
+func BenchmarkDeleteRange(b *testing.B) {
+	for _, count := range []int{300, 3000, 30_000} {
+		b.Run(fmt.Sprintf("entries=%d", count), func(b *testing.B) {
+			for b.Loop() {
+				b.StopTimer()
+				s := openFilledLog(b, count+1, 4000)
+				b.StartTimer()
+				if err := s.DeleteRange(1, uint64(count)); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
 	}
 }
