@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/limpet-dev/limpet/cluster/logstore/journal"
+	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/seam"
 )
 
@@ -15,8 +16,6 @@ const (
 	ErrNewer = journal.ErrNewer
 	// ErrDirectory means that the data directory belongs to another node, or that another process uses it.
 	ErrDirectory = seam.SentinelError("the data directory is in use")
-
-	errLocked = seam.SentinelError("another process has the lock")
 )
 
 // MarkDamaged wraps an error that was caused by damaged data. It marks the error as [ErrDamaged] and tells the operator
@@ -27,7 +26,7 @@ func MarkDamaged(err error) error {
 
 // explainLockError explains why the data directory could not be locked.
 func explainLockError(dir string, err error) error {
-	if errors.Is(err, errLocked) {
+	if errors.Is(err, files.ErrLocked) {
 		return seam.Mark(fmt.Errorf("data directory %q is in use by another process: stop that process, or give this node its own directory", dir), ErrDirectory)
 	}
 	return fmt.Errorf("lock data directory %q: %w", dir, err)

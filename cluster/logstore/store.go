@@ -186,7 +186,7 @@ func openStores(cfg *Config) (*Store, error) {
 	if len(open) > 0 {
 		cfg.Log.Warn("other users could read the data directory; changed its permissions to owner only", "count", len(open), "first", open[0])
 	}
-	unlock, err := lockDir(filepath.Join(cfg.Dir, lockFile))
+	unlock, err := files.Lock(filepath.Join(cfg.Dir, lockFile)) // on Windows, only bbolt locks its own file
 	if err != nil {
 		return nil, explainLockError(cfg.Dir, err)
 	}

@@ -9,8 +9,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/limpet-dev/limpet/faults/lab"
+	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -94,6 +96,26 @@ func TestLoopback(t *testing.T) {
 	var r lab.Report
 	if err := json.Unmarshal(raw, &r); err != nil || r.HasNamespaces || !slices.Contains(r.LeftOut, "packets lost") || r.Started == 0 {
 		t.Errorf("the report (error: %v) must contain runs, and \"packets lost\" among the faults that were left out: %s", err, raw)
+	}
+}
+
+func TestADirectoryInUseIsRefusedAndKeepsItsFiles(t *testing.T) {
+	dir := t.TempDir()
+	unlock, err := files.Lock(filepath.Join(dir, "lab.lock"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = unlock() }()
+	log := filepath.Join(dir, "node-1.log")
+	if err := os.WriteFile(log, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, err = lab.Run(t.Context(), lab.Config{Dir: dir, Loopback: true, Nodes: 3, Clients: 1, Bin: os.Args[0], Self: os.Args[0], RaftTimeout: time.Second})
+	if err == nil || !strings.Contains(err.Error(), "is in use by another run") {
+		t.Errorf("got error %v, want an error about the directory", err)
+	}
+	if _, err := os.Stat(log); err != nil {
+		t.Errorf("the log of the other run is gone: %v", err)
 	}
 }
 

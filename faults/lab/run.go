@@ -166,6 +166,11 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 			return nil, err
 		}
 	}
+	unlock, err := lockDir(cfg.Dir)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = unlock() }()
 	l := &Lab{cfg: cfg, scenario: scenario}
 	if err := l.prepare(why); err != nil {
 		return nil, err
@@ -209,6 +214,25 @@ func runInNamespaces(ctx context.Context, args []string) error {
 	return nil
 }
 
+// lockDir creates the directory of a run and locks it. A second run would delete the data of the nodes, and the first
+// run would report lost runs.
+func lockDir(dir string) (unlock func() error, err error) {
+	if err := files.CheckOwner(dir); err != nil {
+		return nil, fmt.Errorf("--dir: %w", err)
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("--dir: %w", err)
+	}
+	unlock, err = files.Lock(filepath.Join(dir, "lab.lock"))
+	if errors.Is(err, files.ErrLocked) {
+		return nil, fmt.Errorf("--dir %q is in use by another run of the lab: wait for that run, or choose another directory", dir)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("--dir: %w", err)
+	}
+	return unlock, nil
+}
+
 // prepare creates the directories and the network. If all processes must use 127.0.0.1, useLoopback is the reason.
 // Otherwise, it is nil.
 func (l *Lab) prepare(useLoopback error) error {
@@ -217,9 +241,6 @@ func (l *Lab) prepare(useLoopback error) error {
 		return fmt.Errorf("--dir: %w", err)
 	}
 	l.dir = dir
-	if err := files.CheckOwner(dir); err != nil {
-		return fmt.Errorf("--dir: %w", err)
-	}
 	for _, sub := range []string{"nodes", "journal", "evidence", "agents", "backups", "python-reports"} {
 		if err := os.RemoveAll(filepath.Join(dir, sub)); err != nil {
 			return fmt.Errorf("--dir: %w", err)
