@@ -34,16 +34,13 @@ func (m *Machine) startConditions(t *state.TaskRun) {
 func (m *Machine) checkConditions(t *state.TaskRun) plannedEnd {
 	s := m.st
 	def := s.Task(t)
-	if s.HasOpenCase(t.ID) {
+	hasOpenCase := s.HasOpenCase(t.ID)
+	if !hasOpenCase || s.HasLevel(6) {
+		t.Deadline = nextSleepEnd(s.View, t)
+	}
+	if hasOpenCase {
 		s.SetTaskRun(t) // the leader still evaluates expressions of these conditions; wait for all results, so that their order doesn't matter
 		return plannedEnd{}
-	}
-	t.Deadline = 0
-	for i := range t.Conds {
-		c := &t.Conds[i]
-		if c.At > s.Now() && (t.Deadline == 0 || c.At < t.Deadline) {
-			t.Deadline = c.At
-		}
 	}
 	switch {
 	case combineConditionStates(def, t.Conds, definition.ActionSkip) == state.CondMet:
@@ -63,6 +60,20 @@ func (m *Machine) checkConditions(t *state.TaskRun) plannedEnd {
 		s.SetTaskRun(t)
 	}
 	return plannedEnd{}
+}
+
+// nextSleepEnd returns the earliest end of a task run's open sleeps, or 0. An open sleep can be over already, because
+// one entry fires a limited number of timers, or because an expression was evaluated in the meantime. Before level 6,
+// such a sleep gets no timer.
+func nextSleepEnd(s state.View, t *state.TaskRun) (end state.Instant) {
+	for i := range t.Conds {
+		c := &t.Conds[i]
+		needsTimer := c.At > s.Now() || c.At != 0 && c.State == state.CondOpen && s.HasLevel(6)
+		if needsTimer && (end == 0 || c.At < end) {
+			end = c.At
+		}
+	}
+	return end
 }
 
 // combineConditionStates returns the combined state of a task's conditions for one action, such as skipping the task. The

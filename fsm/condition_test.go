@@ -199,6 +199,39 @@ func TestSleepConditions(t *testing.T) {
 	p.playText("push go\n? r.a => QUEUED attempt=0")
 }
 
+// One entry fires at most MaxTimers timers. An event in that entry must not remove the timers of the other sleeps that
+// are over. Old logs contain such lost sleeps, so they are still lost before level 6.
+func TestSleepThatIsOverSurvivesAnEvent(t *testing.T) {
+	for level, want := range map[int32]int{5: fsm.MaxTimers, 6: fsm.MaxTimers + 10} {
+		b := newTestClusterAt(t, level)
+		b.skipsInvariantChecks = true
+		b.registerWorkflow("w", 0, []taskSpec{{name: "a", opts: map[string]string{"wait": "sleep/5s&event/go"}}})
+		for range fsm.MaxTimers + 10 {
+			b.trigger(&limpetv1.RunSpec{RunId: b.nextID(), Workflow: "w"})
+		}
+		b.now = b.now.Add(5 * time.Second)
+		b.apply(pushEvents(&limpetv1.Event{Id: b.nextID(), Key: "go"}))
+		b.advance(time.Second)
+		if got := b.m.View().Counts().Queued; got != want {
+			t.Errorf("level %d: got %d queued task runs, want %d", level, got, want)
+		}
+	}
+}
+
+// A sleep can end while the leader still evaluates the expression of another condition.
+func TestSleepEndsWhileAnExpressionIsEvaluated(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.registerWorkflow("w", 0, []taskSpec{{name: "a", opts: map[string]string{"wait": "sleep/5s&event/go/input.n > 1"}}})
+	p.playText("trigger r w\nno-scheduler\npush go {\"n\":2}")
+	p.now = p.now.Add(5 * time.Second)
+	p.apply()
+	if at, ok := p.m.View().NextTimer(); ok {
+		t.Errorf("the timer of the sleep is still due at %s, so the leader would propose entries without a pause", time.Duration(at))
+	}
+	p.withoutScheduler = false
+	p.playText("sleep 1s\n? r.a => QUEUED attempt=0")
+}
+
 func TestWrongConditionsAreRefused(t *testing.T) {
 	const parent, sleep, event = limpetv1.ConditionKind_CONDITION_KIND_PARENT, limpetv1.ConditionKind_CONDITION_KIND_SLEEP, limpetv1.ConditionKind_CONDITION_KIND_EVENT
 	for _, c := range []struct {
