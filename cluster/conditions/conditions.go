@@ -19,12 +19,12 @@ import (
 const (
 	// pollInterval is how often Run looks for conditions that wait for an evaluation.
 	pollInterval = 50 * time.Millisecond
-	// maxPerVersion limits how many conditions of one workflow version are evaluated for the first time in a round, so
-	// that conditions of other workflows are evaluated too.
+	// maxPerVersion limits how many conditions of one workflow version get their first attempt in a round while
+	// conditions of other versions would have to wait for them.
 	maxPerVersion = 16
 	// A condition gets up to three attempts, and the last one is expensive. While many conditions wait for their first
 	// attempt, last attempts are made only in every lastAttemptEvery-th round.
-	lastAttemptEvery = 16
+	lastAttemptEvery = 8
 	// maxEvaluation limits the time of a single evaluation, regardless of its steps.
 	maxEvaluation = 10 * time.Second
 	// pauseFactor sets the pause after a round with expensive conditions, as a multiple of the time that they took. The
@@ -104,10 +104,13 @@ func (r *conditionEvaluator) evaluateRound(ctx context.Context) bool {
 	r.laterAttemptsTime = 0
 	all := attemptBudgets()
 	for attempt, t := range all {
+		if attempt > 0 && len(r.attempts) == 0 {
+			break
+		}
 		if attempt == len(all)-1 && evaluated >= all[0].cases/2 && r.roundCount%lastAttemptEvery != 0 {
 			break
 		}
-		for _, q := range view.Questions(t.cases, r.selectCases(view, attempt)) {
+		for _, q := range r.selectQuestions(view, attempt, t.cases) {
 			evaluated++
 			if attempt > 0 {
 				if cpubudget.Acquire(ctx) != nil {
@@ -159,19 +162,34 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// selectCases returns a filter for the conditions to evaluate next, among those that have already had the given number
-// of attempts.
-func (r *conditionEvaluator) selectCases(view state.View, attempts int) func(*state.Case) bool {
-	if attempts == 0 {
-		of := map[state.VersionID]int{}
-		return func(x *state.Case) bool {
-			if r.attempts[caseIDOf(x)] > 0 {
-				return false
-			}
-			v := versionOfCase(view, x)
-			of[v]++
-			return of[v] <= maxPerVersion
+// selectNewQuestions returns up to limit conditions that have had no attempt yet. Each workflow version gets up to
+// maxPerVersion places first. The remaining places are filled with other conditions, because finding the versions means
+// reading all open conditions, which should not be repeated for every few of them.
+func (r *conditionEvaluator) selectNewQuestions(view state.View, limit int) []state.Question {
+	countByVersion := map[state.VersionID]int{}
+	var surplus []*state.Case
+	selected := view.Questions(limit, func(x *state.Case) bool {
+		if r.attempts[caseIDOf(x)] > 0 {
+			return false
 		}
+		v := versionOfCase(view, x)
+		countByVersion[v]++
+		if countByVersion[v] > maxPerVersion && len(surplus) < limit {
+			surplus = append(surplus, x)
+		}
+		return countByVersion[v] <= maxPerVersion
+	})
+	for _, x := range surplus[:min(len(surplus), limit-len(selected))] {
+		selected = append(selected, view.QuestionOf(x))
+	}
+	return selected
+}
+
+// selectQuestions returns up to limit conditions to evaluate next, among those that have already had the given number
+// of attempts.
+func (r *conditionEvaluator) selectQuestions(view state.View, attempts, limit int) []state.Question {
+	if attempts == 0 {
+		return r.selectNewQuestions(view, limit)
 	}
 	var next state.VersionID
 	least := math.MaxInt
@@ -181,7 +199,7 @@ func (r *conditionEvaluator) selectCases(view state.View, attempts int) func(*st
 		}
 		return false
 	})
-	return func(x *state.Case) bool { return r.attempts[caseIDOf(x)] == attempts && versionOfCase(view, x) == next }
+	return view.Questions(limit, func(x *state.Case) bool { return r.attempts[caseIDOf(x)] == attempts && versionOfCase(view, x) == next })
 }
 
 func versionOfCase(view state.View, x *state.Case) state.VersionID {

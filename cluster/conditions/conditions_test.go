@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -430,8 +431,8 @@ func TestRefusedResultsAreRetriedAtNextPoll(t *testing.T) {
 		go conditions.Run(ctx, n)
 		time.Sleep(501 * time.Millisecond)
 		synctest.Wait()
-		if n.proposalCount != 10*16 {
-			t.Errorf("got %d proposals after ten polls, want %d", n.proposalCount, 10*16)
+		if n.proposalCount != 10*100 {
+			t.Errorf("got %d proposals after ten polls, want %d", n.proposalCount, 10*100)
 		}
 		n.mu.Lock()
 		n.refusesProposals = false
@@ -442,4 +443,29 @@ func TestRefusedResultsAreRetriedAtNextPoll(t *testing.T) {
 			t.Errorf("got %d open conditions, want 0", open)
 		}
 	})
+}
+
+// BenchmarkOpenConditions evaluates many cheap conditions of one workflow.
+func BenchmarkOpenConditions(b *testing.B) {
+	for _, count := range []int{100, 1000, 10_000} {
+		b.Run(strconv.Itoa(count), func(b *testing.B) {
+			for b.Loop() {
+				b.StopTimer()
+				n := newNode(b)
+				workflow := n.addWorkflow("output.l[0] == 1.0")
+				for range count / 100 {
+					n.startRunsWithCases(workflow, repeatOutput(100, outputWithList(1))...)
+				}
+				ctx, cancel := context.WithCancel(b.Context())
+				open := count
+				n.onResult = func(string) {
+					if open--; open == 0 {
+						cancel()
+					}
+				}
+				b.StartTimer()
+				conditions.Run(ctx, n)
+			}
+		})
+	}
 }
