@@ -20,13 +20,17 @@ import (
 // answers in any case.
 const statusApplyWait = 150 * time.Millisecond
 
-// ClusterStatus requests the status of every node. For a short time, it retries to get the state hashes of all nodes at
-// the same log position.
-func (n *Node) ClusterStatus(ctx context.Context) (seam.ClusterStatus, error) {
+// ClusterStatus requests the status of every node. With [seam.WithHashes], it retries for a short time to get the hashes
+// of all nodes at the same log position.
+func (n *Node) ClusterStatus(ctx context.Context, detail seam.StatusDetail) (seam.ClusterStatus, error) {
 	if n.ctx.Err() != nil {
 		return seam.ClusterStatus{}, fmt.Errorf("get the status: %w", seam.ErrClosed)
 	}
-	nodes := n.nodes.Status(ctx, n.NodeStatus) // this takes a while, so it comes before the values that should be current
+	ask := n.nodes.QuickStatus
+	if detail == seam.WithHashes {
+		ask = n.nodes.Status
+	}
+	nodes := ask(ctx, n.NodeStatus) // this takes a while, so it comes before the values that should be current
 	view := n.group.View()
 	status := seam.ClusterStatus{ClusterID: view.ClusterID(), Saturated: n.Load().Saturated, Level: view.Level(), Nodes: nodes}
 	_, id := n.group.Raft().LeaderWithID()

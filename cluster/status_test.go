@@ -72,7 +72,7 @@ func TestNodeIsReadyWhenAllChecksPass(t *testing.T) {
 	if ready, why := n.Ready(); !ready || why != "" {
 		t.Errorf("got ready %t, reason %q, want a ready node", ready, why)
 	}
-	status, err := n.ClusterStatus(t.Context())
+	status, err := n.ClusterStatus(t.Context(), seam.WithHashes)
 	if err != nil || status.Leader != "node-1" || status.ClusterID != "cluster-under-test" || len(status.Nodes) != 1 || len(status.Nodes[0].StateHash) != 16 || !status.Nodes[0].Ports.Insecure {
 		t.Errorf("got cluster status %+v, %v", status, err)
 	}
@@ -88,7 +88,7 @@ func TestNodeIsReadyWhenAllChecksPass(t *testing.T) {
 	if got := failedChecks(n); !strings.HasPrefix(got, "process") {
 		t.Errorf("closed node: got failed checks %q, want the check of the process first", got)
 	}
-	if _, err := n.ClusterStatus(t.Context()); !errors.Is(err, seam.ErrClosed) {
+	if _, err := n.ClusterStatus(t.Context(), seam.WithHashes); !errors.Is(err, seam.ErrClosed) {
 		t.Errorf("status of a closed node: got %v, want ErrClosed", err)
 	}
 }

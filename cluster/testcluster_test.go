@@ -198,7 +198,7 @@ func (b *testCluster) follower() *Node {
 func (b *testCluster) status() seam.ClusterStatus {
 	b.t.Helper()
 	for _, n := range b.nodes {
-		s, err := n.ClusterStatus(b.t.Context())
+		s, err := n.ClusterStatus(b.t.Context(), seam.WithHashes)
 		if err != nil {
 			b.t.Fatal(err)
 		}

@@ -50,7 +50,7 @@ type Backend interface {
 	PastRuns(visit func(*state.Archived) bool) error
 
 	// ClusterStatus collects the status of every node.
-	ClusterStatus(ctx context.Context) (seam.ClusterStatus, error)
+	ClusterStatus(ctx context.Context, detail seam.StatusDetail) (seam.ClusterStatus, error)
 	// RemoveNode removes a node from the Raft configuration. It refuses if the remaining nodes would have no live
 	// quorum, and if the node is alive, unless force is true. If there is no node with this name, the error wraps
 	// seam.ErrNoNode.

@@ -22,7 +22,8 @@ const statusTimeout = 500 * time.Millisecond
 type OwnStatus func(context.Context, *limpetv1.NodeStatusRequest) *limpetv1.NodeStatusAnswer
 
 // Status requests the status of every known node. For up to statusTimeout, it retries until the state hashes of all
-// nodes are from the same log position, so that they can be compared.
+// nodes are from the same log position, so that they can be compared. If a node can't compute its hash in time, its
+// status has no hash.
 func (n *Nodes) Status(ctx context.Context, own OwnStatus) []seam.NodeStatus {
 	list := n.knownNodes()
 	end := time.Now().Add(statusTimeout)
@@ -33,6 +34,13 @@ func (n *Nodes) Status(ctx context.Context, own OwnStatus) []seam.NodeStatus {
 		if !equal && time.Now().Before(end) && ctx.Err() == nil {
 			until = newest
 			continue
+		}
+		if slices.ContainsFunc(answers, nodeAnswer.hasTimedOut) {
+			for i, quick := range n.askAllStatuses(ctx, list, &limpetv1.NodeStatusRequest{}, own) {
+				if answers[i].hasTimedOut() {
+					answers[i] = quick
+				}
+			}
 		}
 		return n.fillStatuses(list, answers)
 	}
@@ -93,6 +101,8 @@ type nodeAnswer struct {
 	status *limpetv1.NodeStatusAnswer
 	err    error
 }
+
+func (a nodeAnswer) hasTimedOut() bool { return errors.Is(a.err, context.DeadlineExceeded) }
 
 // askAllStatuses requests the status of all listed nodes at the same time.
 func (n *Nodes) askAllStatuses(ctx context.Context, list []seam.NodeStatus, r *limpetv1.NodeStatusRequest, own OwnStatus) []nodeAnswer {

@@ -71,6 +71,20 @@ func TestStatusReturnsHashesOfSameLogPosition(t *testing.T) {
 	})
 }
 
+func TestNodeThatHashesSlowlyIsNotUnreachable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		defer b.close()
+		nodes := b.startCluster(3, state.NewestLevel)
+		nodes[1].hashesSlowly.Store(true)
+		nodes[2].neverAnswers.Store(true)
+		list := nodes[0].Status(t.Context(), nodes[0].status)
+		if list[0].StateHash == "" || list[1].StateHash != "" || list[1].Error != "" || list[2].State != "unreachable" {
+			t.Errorf("got %+v, want a node with a hash, a node without a hash or an error, and an unreachable node", list)
+		}
+	})
+}
+
 func TestDescribeHealth(t *testing.T) {
 	for _, c := range []struct {
 		health        *limpetv1.ServerHealth

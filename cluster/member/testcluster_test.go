@@ -51,6 +51,7 @@ type testNode struct {
 	lag            atomic.Int64  // how many log positions the node's status is behind, unless the request waits for a later position
 	contact        *Contact
 	transfers      atomic.Int32 // how often the node was asked to transfer the leadership
+	hashesSlowly   atomic.Bool  // whether requests for the hash of the state time out
 	leftRaft       atomic.Bool
 	fatal          atomic.Pointer[error]
 	fixedStatus    atomic.Pointer[limpetv1.NodeStatusAnswer] // a fixed status answer; nil for the real one
@@ -310,7 +311,7 @@ func (p *testNode) Ask(ctx context.Context, name, addr string, question *limpetv
 	switch {
 	case to == nil:
 		return nil, false, errors.New("connection refused")
-	case to.neverAnswers.Load():
+	case to.neverAnswers.Load(), to.hashesSlowly.Load() && question.GetNodeStatusRequest().GetWithHash():
 		<-ctx.Done()
 		return nil, false, ctx.Err()
 	case to.name != name:

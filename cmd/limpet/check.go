@@ -258,6 +258,9 @@ func checkVersions(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 			continue
 		}
 		versions[n.GetVersion()] = append(versions[n.GetVersion()], n.GetName())
+		if n.GetStateHash() == "" { // the state is too large for a hash in time
+			continue
+		}
 		if first, ok := hashes[n.GetSeq()]; ok && first != n.GetStateHash() {
 			out = append(out, finding{gradeCritical, fmt.Sprintf("the state of %s differs from that of other nodes at seq %d; this is a bug in Limpet; keep the data directories, and report it", n.GetName(), n.GetSeq())})
 		}

@@ -67,6 +67,7 @@ func TestClusterGrades(t *testing.T) {
 		{"a certificate has ended", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.CertificateEndsMs = 1 }}, nil, gradeCritical, "the certificate of a expires in 0 days"},
 		{"an upgrade", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Version = "2" }}, nil, gradeWarning, "different versions (b and c 1, a 2)"},
 		{"states differ", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.StateHash = "bb" }}, nil, gradeCritical, "differs from that of other nodes at seq 7"},
+		{"a node has no hash", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.StateHash = "" }}, nil, gradeOK, ""},
 		{"a node is behind", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Seq, n.StateHash = 6, "bb" }}, nil, gradeOK, ""},
 		{"a stranger is down", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { silent(n); n.Voter = false }}, nil, gradeOK, "2 of 2 nodes answer"},
 	} {

@@ -138,7 +138,7 @@ func (c *client) removeNode(ctx context.Context, req *limpetv1.RemoveNodeRequest
 // them answer, and how many form a majority. It ignores the removed node, which may still be in the status. If there is
 // no status, it returns "", because the removal itself has succeeded.
 func describeVoters(ctx context.Context, a limpetv1.AdminClient, removed string) string {
-	st, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
+	st, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
 	if err != nil {
 		return ""
 	}

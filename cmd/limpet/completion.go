@@ -113,7 +113,7 @@ func (c *client) suggestions(ctx context.Context, word string) (out []string) {
 			}
 			return err
 		case "NODE":
-			res, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
+			res, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
 			for _, n := range res.GetNodes() {
 				add(n.GetName(), n.GetState())
 			}

@@ -278,7 +278,7 @@ func (c *client) adminTokenPath() string {
 func (c *client) leaderClient(ctx context.Context) (*client, error) {
 	at := *c
 	err := c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
-		st, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
+		st, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
 		if err != nil {
 			return err
 		}

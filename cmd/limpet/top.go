@@ -43,7 +43,7 @@ func (s *topSource) Look(ctx context.Context) (*top.Cluster, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.c.timeout)
 	defer cancel()
 	const most = 1000
-	status, err := s.a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
+	status, err := s.a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
 	if err != nil {
 		return nil, errorFromStatus(err, nil)
 	}

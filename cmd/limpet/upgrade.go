@@ -13,7 +13,7 @@ import (
 
 func (c *client) printUpgradeStatus(ctx context.Context) error {
 	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
-		st, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
+		st, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
 		if err != nil {
 			return err
 		}

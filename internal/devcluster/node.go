@@ -216,7 +216,7 @@ func (d *Cluster) leaderKnownTo(ctx context.Context, n int, token string) (leade
 		return ""
 	}
 	_ = d.callAdmin(ctx, n, token, func(ctx context.Context, c limpetv1.AdminClient) error {
-		st, err := c.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
+		st, err := c.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
 		leader = st.GetLeader()
 		return err
 	})

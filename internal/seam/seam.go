@@ -46,6 +46,16 @@ func (e *SaturatedError) Error() string {
 // Unwrap returns [ErrOverloaded].
 func (e *SaturatedError) Unwrap() error { return ErrOverloaded }
 
+// StatusDetail determines what the status of the cluster contains.
+type StatusDetail int
+
+const (
+	// WithoutHashes leaves out the hashes of the nodes' states.
+	WithoutHashes StatusDetail = iota
+	// WithHashes includes them. It is expensive, because each node reads its whole state.
+	WithHashes
+)
+
 // ClusterStatus is the status of the cluster and of each of its nodes.
 type ClusterStatus struct {
 	ClusterID string

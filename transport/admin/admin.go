@@ -84,11 +84,15 @@ func (s *Service) view() state.View {
 }
 
 // GetClusterStatus collects the status of every node.
-func (s *Service) GetClusterStatus(ctx context.Context, _ *limpetv1.GetClusterStatusRequest) (*limpetv1.GetClusterStatusResponse, error) {
+func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterStatusRequest) (*limpetv1.GetClusterStatusResponse, error) {
 	if _, err := s.calls.OperatorTenant(ctx); err != nil {
 		return nil, err
 	}
-	st, err := s.calls.ClusterStatus(ctx)
+	detail := seam.WithHashes
+	if r.GetWithoutHashes() {
+		detail = seam.WithoutHashes
+	}
+	st, err := s.calls.ClusterStatus(ctx, detail)
 	if err != nil {
 		return nil, transport.Unavailable("%v", err)
 	}

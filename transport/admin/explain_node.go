@@ -80,7 +80,7 @@ func (s *Service) addLeaderReasons(ctx context.Context, e *limpetv1.Explanation,
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	if st, err := s.calls.ClusterStatus(ctx); err == nil && st.Leader == "" {
+	if st, err := s.calls.ClusterStatus(ctx, seam.WithoutHashes); err == nil && st.Leader == "" {
 		e.Reasons = append([]*limpetv1.ExplainedReason{nodeReason(noQuorumReason(st))}, e.GetReasons()...)
 		e.Primary = e.GetReasons()[0].GetCode()
 	}

@@ -32,7 +32,7 @@ type statusNode struct {
 	err    error
 }
 
-func (a *statusNode) ClusterStatus(context.Context) (seam.ClusterStatus, error) {
+func (a *statusNode) ClusterStatus(context.Context, seam.StatusDetail) (seam.ClusterStatus, error) {
 	return a.status, a.err
 }
 
@@ -65,6 +65,17 @@ func TestClusterStatusHasAllFields(t *testing.T) {
 			DiskFree: 13, DiskSize: 14, DiskFails: true, Healthy: true, Health: "well", Error: "none",
 		}, {Name: "n3"}},
 	})
+}
+
+func TestClusterStatusHasHashesUnlessTheyAreLeftOut(t *testing.T) {
+	b := newTestCluster(t)
+	s := admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: b.cluster.Wall})
+	for _, without := range []bool{false, true, false} {
+		got, err := s.GetClusterStatus(b.ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: without})
+		if err != nil || (got.GetNodes()[0].GetStateHash() == "") != without {
+			t.Errorf("without_hashes %t: got %v, %v", without, got, err)
+		}
+	}
 }
 
 // explainedReason converts a reason to the message in which Explain returns it, with the given evidence.

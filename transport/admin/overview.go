@@ -183,7 +183,7 @@ func (s *Service) nodeStatuses(ctx context.Context) []seam.NodeStatus {
 	defer cancel()
 	if s.cfg.Nodes != nil {
 		list = s.cfg.Nodes(ctx)
-	} else if st, err := s.calls.ClusterStatus(ctx); err == nil {
+	} else if st, err := s.calls.ClusterStatus(ctx, seam.WithoutHashes); err == nil {
 		list = st.Nodes
 	}
 	s.overview.mu.Lock()

@@ -23,7 +23,7 @@ type Cluster struct {
 	// that this node is up to date.
 	LeaderTimeout, ReadTimeout time.Duration
 
-	status statusCache
+	status [2]statusCache // by seam.StatusDetail
 }
 
 // Tenant returns the tenant of the call's token.

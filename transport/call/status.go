@@ -19,10 +19,10 @@ type statusCache struct {
 	lastRequestNumber int64 // number of the request that returned lastStatus
 }
 
-// ClusterStatus asks every node for its status. This is expensive, because each node computes a hash of its whole
-// state. So concurrent callers share an answer, but only if the nodes were asked after the caller's own call began.
-func (d *Cluster) ClusterStatus(ctx context.Context) (out seam.ClusterStatus, err error) {
-	s := &d.status
+// ClusterStatus asks every node for its status. Concurrent callers share an answer, but only if the nodes were asked
+// after the caller's own call began.
+func (d *Cluster) ClusterStatus(ctx context.Context, detail seam.StatusDetail) (out seam.ClusterStatus, err error) {
+	s := &d.status[detail]
 	before := s.requestsStarted.Load()
 	s.once.Do(func() {
 		s.lock = make(chan struct{}, 1)
@@ -41,7 +41,7 @@ func (d *Cluster) ClusterStatus(ctx context.Context) (out seam.ClusterStatus, er
 		defer func() { s.lock <- struct{}{} }()
 		if s.lastRequestNumber <= before {
 			number := s.requestsStarted.Add(1)
-			status, err := d.Backend.ClusterStatus(ctx)
+			status, err := d.Backend.ClusterStatus(ctx, detail)
 			if err != nil {
 				return err
 			}

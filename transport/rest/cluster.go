@@ -62,7 +62,7 @@ func (s *server) getCluster(r *http.Request, _ state.TenantID) (any, error) {
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), statusTimeout)
 	defer cancel()
-	status, err := s.calls.ClusterStatus(ctx)
+	status, err := s.calls.ClusterStatus(ctx, seam.WithHashes)
 	if err != nil {
 		return nil, transport.Unavailable("get the status of the nodes: %v", err)
 	}
@@ -119,7 +119,7 @@ func (c *statusCache) get(ctx context.Context) (seam.ClusterStatus, error) {
 	if !c.updatedAt.IsZero() && time.Since(c.updatedAt) < maxStatusAge {
 		return c.status, nil
 	}
-	status, err := c.backend.ClusterStatus(ctx)
+	status, err := c.backend.ClusterStatus(ctx, seam.WithoutHashes)
 	if err != nil {
 		return status, fmt.Errorf("get the status of the nodes: %w", err)
 	}

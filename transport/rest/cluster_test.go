@@ -18,7 +18,7 @@ type fixedStatusNode struct {
 	status seam.ClusterStatus
 }
 
-func (a *fixedStatusNode) ClusterStatus(context.Context) (seam.ClusterStatus, error) {
+func (a *fixedStatusNode) ClusterStatus(context.Context, seam.StatusDetail) (seam.ClusterStatus, error) {
 	return a.status, nil
 }
 

@@ -257,7 +257,7 @@ func (n *Node) PastRuns(visit func(*state.Archived) bool) error {
 }
 
 // ClusterStatus implements [transport.Backend].
-func (n *Node) ClusterStatus(context.Context) (seam.ClusterStatus, error) {
+func (n *Node) ClusterStatus(_ context.Context, detail seam.StatusDetail) (seam.ClusterStatus, error) {
 	view := n.View()
 	out := seam.ClusterStatus{ClusterID: view.ClusterID(), Leader: n.cluster.Nodes[0].name}
 	for i, node := range n.cluster.Nodes {
@@ -267,8 +267,11 @@ func (n *Node) ClusterStatus(context.Context) (seam.ClusterStatus, error) {
 		}
 		out.Nodes = append(out.Nodes, seam.NodeStatus{
 			Name: node.name, State: state, Voter: true, Gossip: "alive", Version: "test", Term: 1, Seq: view.Seq(),
-			StateHash: fmt.Sprintf("%016x", view.Hash()), Workers: len(node.Hub.Sessions()),
+			Workers: len(node.Hub.Sessions()),
 		})
+		if detail == seam.WithHashes {
+			out.Nodes[i].StateHash = fmt.Sprintf("%016x", view.Hash())
+		}
 	}
 	return out, nil
 }

@@ -25,7 +25,9 @@ const (
 )
 
 type GetClusterStatusRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Leave out the state hashes. Set it for frequent calls, because each node reads its whole state for the hash.
+	WithoutHashes bool `protobuf:"varint,1,opt,name=without_hashes,json=withoutHashes,proto3" json:"without_hashes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -58,6 +60,13 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
 	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *GetClusterStatusRequest) GetWithoutHashes() bool {
+	if x != nil {
+		return x.WithoutHashes
+	}
+	return false
 }
 
 type GetClusterStatusResponse struct {
@@ -8068,8 +8077,9 @@ var File_limpet_v1_admin_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\"\x19\n" +
-	"\x17GetClusterStatusRequest\"\xe0\x02\n" +
+	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\"@\n" +
+	"\x17GetClusterStatusRequest\x12%\n" +
+	"\x0ewithout_hashes\x18\x01 \x01(\bR\rwithoutHashes\"\xe0\x02\n" +
 	"\x18GetClusterStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
