@@ -282,6 +282,7 @@ func damages() []damage {
 		{"lostWorkers", "lost ones"},
 		{"freeWorkers", "free workers"},
 		{"finishedRuns", "finished runs"},
+		{"childRuns", "runs with a parent"},
 		{"idleVersions", "idle versions"},
 		{"eventTriggers", "event triggers"},
 		{"sharedLimits", "shared limits"},

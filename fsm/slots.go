@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -24,7 +25,8 @@ func (m *Machine) releaseTaskSlots(t *state.TaskRun) {
 		}
 		m.addEffect(WorkerChanged, string(w.ID))
 		if s.AnyAffectedByLoss() && w.Lease.State != state.LeaseLost {
-			if r, _ := s.Run(t.Run); !hasActiveTask(s.View, r, t.ID) {
+			_, isPinned := s.Pin(t.Run)
+			if r, _ := s.Run(t.Run); isPinned && s.OnLost(r) != definition.OnLostWait && !hasActiveTask(s.View, r, t.ID) {
 				// Task runs that can't use the pinned worker any more have waited for the run's last active task to
 				// end; see applyOnLostPolicies.
 				for _, id := range r.Tasks {

@@ -2,8 +2,10 @@ package scheduler
 
 import (
 	"container/heap"
+	"slices"
 
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -72,7 +74,8 @@ func decide(draft *fsm.Draft, from state.Cursor, steps int, questions []state.Qu
 		d.remainingSteps = steps
 		d.assignClasses(heads)
 	}
-	for _, id := range d.usedWorkers { // waiting child runs may now be able to use the slots of their parents on these workers
+	slices.Sort(d.usedWorkers)
+	for _, id := range slices.Compact(d.usedWorkers) { // waiting child runs may now be able to use the slots of their parents on these workers
 		d.lendSlots(id)
 	}
 	next.Workers, next.Classes = d.nextPosition(from.Workers, next.Workers, seen[0]), d.nextPosition(from.Classes, next.Classes, seen[1])
@@ -101,6 +104,9 @@ type decider struct {
 	// lastRunCandidates is the entry of candidatesByRequirements that was used last, because the next run often needs
 	// the same one.
 	lastRunCandidates cachedRunCandidates
+	// missingSlots contains, for groups of equal workers, slots that no worker of the group has free. A worker with
+	// several types of slots usually has some free ones, so each search for these slots would visit all workers.
+	missingSlots map[*state.Profile][]definition.Slots
 	// abandonedRuns contains each run with a task run that found no worker in this call of Decide. The other task runs
 	// with the same requirements were skipped then; see abandonClass.
 	abandonedRuns map[state.RunID]bool

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/scheduler"
@@ -145,6 +146,59 @@ func TestParkedTaskRunsAreExaminedInSeveralPasses(t *testing.T) {
 		s.play("lose one\nworker two 90 gpu w")
 		if got := s.decideWithSteps(steps); strings.Join(got, " ") != strings.Join(want, " ") {
 			t.Errorf("passes of %d steps assigned %v, want %v", steps, got, want)
+		}
+	}
+}
+
+// Free slots of another type must neither attract the scheduler nor hide a task run that can use them.
+func TestHardRunsWaitForTheirTypeOfSlot(t *testing.T) {
+	s := newScriptedMachine(t)
+	s.play("flow w HARD a\nworker one 1+2 w g:a\nrun r w on=one\nrun q w on=one\nsettle")
+	if s.machine.View().HasWork() {
+		t.Error("the scheduler examines a run that waits for a default slot, although only other slots are free")
+	}
+	s.registerWorkflow("g", limpetv1.Strategy_STRATEGY_HARD, &limpetv1.TaskDefinition{Name: "a", Slots: []*limpetv1.SlotRequest{{Type: "gpu", Units: 1}}})
+	for _, step := range [][2]string{{"run p g on=one", "p.a on one PINNED"}, {"settle\ndone r.a", "q.a on one PINNED"}} {
+		if s.play(step[0]); s.assignments() != step[1] {
+			t.Errorf("after %q: got %q, want %q", step[0], s.assignments(), step[1])
+		}
+	}
+}
+
+// If no worker of a group has the slots for one task, the group is still searched for a task that needs other slots.
+func TestMissingSlotsDoNotHideOtherSlots(t *testing.T) {
+	checkPlacements(t, "flow big NONE a*2\nflow also NONE a*2\nflow small NONE a\nworker one 3+1 big also small\nworker two 3+1 big also small\n", []placementCase{
+		{"a smaller task", "run a big\nrun b big\nsettle\nrun c big\nrun d also\nrun e small", "e.a on one LEAST_LOADED"},
+	})
+}
+
+// BenchmarkFullWorkers measures one call of Decide while the default slots of all workers are in use, their slots of
+// another type are free, and runs wait: 64 HARD runs for each worker, or unpinned runs of 20 workflows.
+func BenchmarkFullWorkers(b *testing.B) {
+	for _, sticky := range []string{"HARD", "NONE"} {
+		for _, workers := range []int{10, 100, 1000} {
+			b.Run(fmt.Sprintf("sticky=%s/workers=%d", sticky, workers), func(b *testing.B) {
+				s, flows := newScriptedMachine(b), ""
+				for i := range 20 {
+					s.play(fmt.Sprintf("flow w%d %s a", i, sticky))
+					flows += fmt.Sprint(" w", i)
+				}
+				for i := range workers {
+					s.play(fmt.Sprintf("worker n%d 1+1%s", i, flows))
+					for k := range 65 {
+						s.trigger(fmt.Sprint("w", k%20), func(r *limpetv1.RunSpec) {
+							if sticky == "HARD" {
+								r.DesiredWorker = s.idsByName[fmt.Sprint("n", i)]
+							}
+						})
+					}
+				}
+				s.assignAll()
+				v := s.machine.View()
+				for b.Loop() {
+					scheduler.Decide(fsm.Fork(v).Draft(state.Stamp{Instant: v.Now()}), state.Cursor{})
+				}
+			})
 		}
 	}
 }

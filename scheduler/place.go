@@ -152,12 +152,16 @@ func (d *decider) candidatesForTask(t *state.TaskRun) *candidates {
 // may run t. It returns nil if there is none. If a task of the run asks for one particular worker, only a worker that
 // can also run the rest of the run is returned.
 func (d *decider) leastLoadedWorker(p *state.Profile, t *state.TaskRun, need []definition.Slots, open *candidates) *state.Worker {
-	looked := 0
+	if missing, ok := d.missingSlots[p]; ok && slices.Equal(missing, need) {
+		return nil
+	}
+	looked, anyFits := 0, false
 	defer func() { d.spend(looked - 1) }() // searchCost already includes the first worker
 	for _, quiet := range []bool{false, true} {
 		for w := range d.view.FreeWorkers(p, quiet) {
 			looked++
 			fits := w.Fits(need)
+			anyFits = anyFits || fits
 			if fits && fsm.RejectReason(d.view, w, t) == "" && (!open.checkEachWorker || fsm.CanRunAll(d.view, w, t)) {
 				return w
 			}
@@ -165,6 +169,12 @@ func (d *decider) leastLoadedWorker(p *state.Profile, t *state.TaskRun, need []d
 				break
 			}
 		}
+	}
+	if !anyFits && looked > 1 {
+		if d.missingSlots == nil {
+			d.missingSlots = map[*state.Profile][]definition.Slots{}
+		}
+		d.missingSlots[p] = need
 	}
 	return nil
 }

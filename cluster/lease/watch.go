@@ -122,6 +122,9 @@ func (w *Watch) Run(ctx context.Context) error {
 		case <-tick.C:
 		case r := <-w.results:
 			w.checker.recordProbe(r)
+			for range len(w.results) { // one check for all results, because each check visits every worker
+				w.checker.recordProbe(<-w.results)
+			}
 		case <-w.wake:
 			if !w.hasNewSuspect() {
 				continue

@@ -108,7 +108,7 @@ func (s *Spec) addTask(i int, t *limpetv1.TaskDefinition, names map[string]int) 
 		Slots: SlotsFrom(t.GetSlots()), Labels: label.Wishes(t.GetLabels()), UserData: t.GetUserData(), Durable: t.GetDurable(),
 	}
 	if len(task.Slots) == 0 {
-		task.Slots = []Slots{{Type: "default", Units: 1}}
+		task.Slots = []Slots{{Type: DefaultSlotType, Units: 1}}
 	}
 	for _, x := range task.Slots {
 		if x.Units < 1 {

@@ -33,6 +33,9 @@ type Task struct {
 	limited bool // whether the task or the workflow has limits, or the task is a batch task
 }
 
+// DefaultSlotType is the type of the slot that a task needs if its definition names no slots.
+const DefaultSlotType = "default"
+
 // Slots is a number of slots of one type.
 type Slots struct {
 	Type  string

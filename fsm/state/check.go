@@ -55,7 +55,7 @@ func (c *checker) checkTaskRuns() {
 		switch {
 		case t.Status.Held():
 			held++
-			checkTaskIndexed(c, t, "heldTasks", tablesOf(s).heldTasks, heldTaskKey{t.Worker, t.ID})
+			checkTaskIndexed(c, t, "heldTasks", tablesOf(s).heldTasks, heldTaskKeyOf(t))
 			s.checkHolder(t, c.addBreach)
 		case t.Status == Blocked:
 			s.eachEventCondition(t, func(eventConditionKey) { listening++ })
@@ -111,8 +111,8 @@ func (c *checker) checkTaskRuns() {
 }
 
 // checkTaskIndexed checks that an index contains a task run under its current key.
-func checkTaskIndexed[K any](c *checker, t *TaskRun, name string, x table.Index[K], k K) {
-	if _, ok := x.Get(k); !ok {
+func checkTaskIndexed[K comparable](c *checker, t *TaskRun, name string, x table.Index[K], k K) {
+	if stored, ok := x.Get(k); !ok || stored != k {
 		c.addProblem("indexes: task run %s, %s, is not in %q under %+v", t.ID, t.Status, name, k)
 	}
 }
@@ -343,8 +343,14 @@ func (c *checker) checkSchedules(used map[TenantID]Usage) {
 // checkRuns checks that each run is final exactly when all its task runs are.
 func (c *checker) checkRuns() {
 	s := c.v
-	final := 0
+	final, children := 0, 0
 	tablesOf(s).runs.Scan(func(_ RunID, r *Run) bool {
+		if r.ParentTaskRun != "" {
+			children++
+			if _, ok := tablesOf(s).childRuns.Get(childRunKey{r.ParentTaskRun, r.ID}); !ok {
+				c.addProblem("indexes: run %s is not in %q", r.ID, "childRuns")
+			}
+		}
 		s.checkRunStatus(r, c.addBreach)
 		if r.Status.Final() {
 			final++
@@ -353,5 +359,8 @@ func (c *checker) checkRuns() {
 	})
 	if final != tablesOf(s).finishedRuns.Len() {
 		c.addProblem("indexes: finished runs %d/%d (true/indexed)", final, tablesOf(s).finishedRuns.Len())
+	}
+	if children != tablesOf(s).childRuns.Len() {
+		c.addProblem("indexes: runs with a parent %d/%d (true/indexed)", children, tablesOf(s).childRuns.Len())
 	}
 }

@@ -2,6 +2,37 @@ package state
 
 import "strings"
 
+// childRunKey orders child runs by their parent task run.
+type childRunKey struct {
+	parent TaskRunID
+	run    RunID
+}
+
+func lessChildRun(a, b childRunKey) bool {
+	if a.parent != b.parent {
+		return a.parent < b.parent
+	}
+	return a.run < b.run
+}
+
+// indexChildRun adds a run to the children of its parent task run, or removes it. It ignores runs without a parent.
+func (t *tables) indexChildRun(r *Run, add bool) {
+	if r.ParentTaskRun != "" {
+		updateIndex(&t.childRuns, childRunKey{r.ParentTaskRun, r.ID}, add)
+	}
+}
+
+// CountChildRuns returns the number of runs in the state that a task run has started, with or without a dedupe key.
+func (v View) CountChildRuns(parent TaskRunID) (n int) {
+	tablesOf(v).childRuns.Ascend(childRunKey{parent: parent}, func(k childRunKey) bool {
+		if k.parent == parent {
+			n++
+		}
+		return k.parent == parent
+	})
+	return n
+}
+
 // SpawnedTaskRuns returns the task runs of all runs that a task run has spawned.
 func (v View) SpawnedTaskRuns(parent TaskRunID) []*TaskRun {
 	var out []*TaskRun
@@ -37,6 +68,9 @@ func (s *State) deleteChildKey(key string) {
 
 // visitSpawnedRuns visits the runs that a task run has spawned, ordered by dedupe key.
 func (v View) visitSpawnedRuns(parent TaskRunID, visit func(key string, run RunID)) {
+	if tablesOf(v).runsByDedupeKey.Len() == 0 {
+		return
+	}
 	prefix := string(parent) + "/"
 	tablesOf(v).runsByDedupeKey.Ascend(prefix, func(k string, run RunID) bool {
 		if !strings.HasPrefix(k, prefix) {

@@ -8,9 +8,12 @@ import "github.com/limpet-dev/limpet/fsm/table"
 
 // heldTaskKey orders task runs by the worker that holds them.
 type heldTaskKey struct {
-	worker WorkerID
-	task   TaskRunID
+	worker  WorkerID
+	task    TaskRunID
+	attempt int32 // not part of the order; see [View.AssignedAttempts]
 }
+
+func heldTaskKeyOf(t *TaskRun) heldTaskKey { return heldTaskKey{t.Worker, t.ID, t.Attempt} }
 
 func lessHeldTask(a, b heldTaskKey) bool {
 	if a.worker != b.worker {
@@ -106,10 +109,15 @@ func lessParkedTask(a, b parkedTaskKey) bool {
 	return a.before(b.queuePosition)
 }
 
-// parkedTaskCounts contains the number of task runs in each of a worker's queues.
-type parkedTaskCounts [3]int
+// parkedTaskCounts counts the task runs that wait for one worker.
+type parkedTaskCounts struct {
+	byQueue            [3]int
+	needingDefaultSlot int // task runs of all queues that need a slot of the default type
+}
 
-func (p parkedTaskCounts) total() int { return p[parkHard] + p[parkSoft] + p[parkOverflow] }
+func (p parkedTaskCounts) total() int {
+	return p.byQueue[parkHard] + p.byQueue[parkSoft] + p.byQueue[parkOverflow]
+}
 
 // slotBorrowerKey orders the queued task runs of child runs by the worker where their parent task run may lend them its
 // slots.

@@ -19,7 +19,7 @@ func expectOrder[K any](t *testing.T, name string, less func(a, b K) bool, keys 
 }
 
 func TestIndexOrders(t *testing.T) {
-	expectOrder(t, "held", lessHeldTask, heldTaskKey{"a", "9"}, heldTaskKey{"b", "1"}, heldTaskKey{"b", "2"}, heldTaskKey{"c", ""})
+	expectOrder(t, "held", lessHeldTask, heldTaskKey{"a", "9", 0}, heldTaskKey{"b", "1", 1}, heldTaskKey{"b", "2", 0}, heldTaskKey{"c", "", 0})
 	expectOrder(t, "pinned", lessPin, pinKey{"a", "9"}, pinKey{"b", "1"}, pinKey{"b", "2"}, pinKey{"c", ""})
 	expectOrder(t, "borrow", lessSlotBorrower,
 		slotBorrowerKey{"a", "z", 9, "z"}, slotBorrowerKey{"b", "a", 9, "z"}, slotBorrowerKey{"b", "b", 1, "z"},
@@ -72,7 +72,7 @@ func TestQueueOrder(t *testing.T) {
 func TestParkCountTotal(t *testing.T) {
 	for i := range 3 {
 		n := parkedTaskCounts{}
-		n[i] = 1 << i
+		n.byQueue[i] = 1 << i
 		if got := n.total(); got != 1<<i {
 			t.Errorf("%s: total() = %d, want %d", fmt.Sprint(n), got, 1<<i)
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"iter"
+	"slices"
 
 	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -30,7 +31,7 @@ func (s *State) indexTask(t *TaskRun) {
 	s.setTimer(TaskTimer, t.Deadline, string(t.ID))
 	switch {
 	case t.Status.Held():
-		tablesOf(s.View).heldTasks.Set(heldTaskKey{t.Worker, t.ID})
+		tablesOf(s.View).heldTasks.Set(heldTaskKeyOf(t))
 		s.indexBatchMember(t, 1)
 	case t.Status == Blocked:
 		s.indexEventConditions(t)
@@ -64,7 +65,7 @@ func (s *State) enterQueue(t *TaskRun) {
 		if s.isAffectedByWorkerLoss(k, t) {
 			tablesOf(s.View).affectedByLoss.Set(k)
 		}
-		s.changeParkedCount(k, 1)
+		s.changeParkedCount(k, t, 1)
 	} else {
 		s.addToClass(t)
 	}
@@ -92,7 +93,7 @@ func (s *State) leaveQueue(t *TaskRun) {
 			if s.isAffectedByWorkerLoss(k, t) {
 				tablesOf(s.View).affectedByLoss.Delete(k)
 			}
-			s.changeParkedCount(k, -1)
+			s.changeParkedCount(k, t, -1)
 		}
 	} else {
 		s.removeFromClass(t)
@@ -102,7 +103,7 @@ func (s *State) leaveQueue(t *TaskRun) {
 // reindexTask updates the indexes after a change of a task run from old to t. When a worker starts a task, only the
 // timer changes. This case is fast, because every task run passes through it.
 func (s *State) reindexTask(old, t *TaskRun) {
-	if old.Status.Held() && t.Status.Held() && old.Worker == t.Worker {
+	if old.Status.Held() && t.Status.Held() && heldTaskKeyOf(old) == heldTaskKeyOf(t) {
 		s.updateTaskTimer(old, t)
 		return
 	}
@@ -122,7 +123,7 @@ func (s *State) unindexTask(t *TaskRun) {
 	s.stopTimer(TaskTimer, t.Deadline, string(t.ID))
 	switch {
 	case t.Status.Held():
-		tablesOf(s.View).heldTasks.Delete(heldTaskKey{t.Worker, t.ID})
+		tablesOf(s.View).heldTasks.Delete(heldTaskKeyOf(t))
 		s.indexBatchMember(t, -1)
 	case t.Status == Blocked:
 		s.unindexEventConditions(t)
@@ -131,9 +132,12 @@ func (s *State) unindexTask(t *TaskRun) {
 	}
 }
 
-func (s *State) changeParkedCount(k parkedTaskKey, by int) {
+func (s *State) changeParkedCount(k parkedTaskKey, t *TaskRun, by int) {
 	n, _ := tablesOf(s.View).parkedCounts.Get(k.worker)
-	n[k.list] += by
+	n.byQueue[k.list] += by
+	if slices.ContainsFunc(s.Task(t).Slots, func(x definition.Slots) bool { return x.Type == definition.DefaultSlotType && x.Units > 0 }) {
+		n.needingDefaultSlot += by
+	}
 	if n.total() == 0 {
 		tablesOf(s.View).parkedCounts.Delete(k.worker)
 	} else {

@@ -207,6 +207,7 @@ func (s *State) rebuildRuns() {
 	})
 	tablesOf(s.View).runs.Scan(func(id RunID, r *Run) bool {
 		tablesOf(s.View).runOrder.Load(r.Seq, id)
+		tablesOf(s.View).indexChildRun(r, true)
 		s.changeRunCount(r.Version, 1)
 		tablesOf(s.View).payloadBytes += r.runPayloadBytes()
 		s.countNewRun(r)

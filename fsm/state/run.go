@@ -209,6 +209,7 @@ func (s *State) SetRun(r *Run) {
 	if !had {
 		r.class = classOfLabels(r.Labels)
 		tablesOf(s.View).runOrder.Set(r.Seq, r.ID)
+		tablesOf(s.View).indexChildRun(r, true)
 		s.changeRunCount(r.Version, 1)
 		tablesOf(s.View).payloadBytes += r.runPayloadBytes()
 		s.countNewRun(r)
@@ -261,6 +262,7 @@ func (s *State) DeleteRun(r *Run) *Archived {
 	tablesOf(s.View).outputBytesOfRuns.Delete(id)
 	tablesOf(s.View).pins.Delete(id)
 	tablesOf(s.View).runOrder.Delete(r.Seq)
+	tablesOf(s.View).indexChildRun(r, false)
 	tablesOf(s.View).runs.Delete(id)
 	s.changeRunCount(r.Version, -1)
 	return a

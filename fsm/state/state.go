@@ -50,7 +50,8 @@ type tables struct {
 	workflowsByName      table.Map[string, WorkflowID]
 	workflowsBySpelling  table.Map[string, WorkflowID] // workflows that are only found by the exact spelling, because another name differs only in case
 	runOrder             table.Map[Seq, RunID]
-	storedResultsByAge   table.Map[Seq, string] // request IDs, oldest first
+	childRuns            table.Index[childRunKey] // runs by their parent task run
+	storedResultsByAge   table.Map[Seq, string]   // request IDs, oldest first
 	finishedRuns         table.Index[timedObjectKey]
 	lostWorkers          table.Index[timedObjectKey] // lost workers, ordered by the time at which they are deleted
 	expiringRevocations  table.Index[timedObjectKey] // revocations, by the expiry of their tokens

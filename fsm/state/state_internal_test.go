@@ -34,7 +34,7 @@ func TestWorkersThatNeedAttention(t *testing.T) {
 				w := &Worker{ID: "b", Mode: c.mode, Drained: c.drained, Lease: Lease{State: c.lease}, Slots: []definition.Slots{{Units: 1}}, Used: []definition.Slots{{Units: int32(used)}}}
 				if what < 3 {
 					n := parkedTaskCounts{}
-					n[what] = 1
+					n.byQueue[what] = 1
 					tablesOf(s.View).parkedCounts.Set("b", n)
 				} else {
 					tablesOf(s.View).slotBorrowers.Set(slotBorrowerKey{worker: "b"})
@@ -82,5 +82,20 @@ func TestSlotUpdatesDoNotChangeViews(t *testing.T) {
 	}
 	if bad := s.Check(); len(bad) > 1 { // the only expected problem: the worker counts 14 units as used, but holds no task runs
 		t.Errorf("%v", bad)
+	}
+}
+
+func TestCountChildRuns(t *testing.T) {
+	s := New()
+	for i, r := range []*Run{{ID: "1", ParentTaskRun: "a"}, {ID: "2", ParentTaskRun: "b"}, {ID: "3", ParentTaskRun: "a"}, {ID: "4"}, {ID: "5", ParentTaskRun: "a"}} {
+		r.Seq, r.Status = Seq(i), Completed
+		s.SetRun(r)
+	}
+	deleted, _ := s.Run("3")
+	s.DeleteRun(deleted)
+	for parent, want := range map[TaskRunID]int{"a": 2, "b": 1, "c": 0, "": 0} {
+		if got := s.CountChildRuns(parent); got != want {
+			t.Errorf("task run %q: got %d child runs, want %d", parent, got, want)
+		}
 	}
 }

@@ -110,6 +110,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[claimIndexEntry] { return &t.claimEntries }, lessClaimEntry),
 	setTableInfo(func(t *tables) *table.Index[filterKey] { return &t.filtersOfWorkflows }, lessFilter),
 	setTableInfo(func(t *tables) *table.Index[tenantEventKey] { return &t.eventsOfTenants }, lessTenantEvent),
+	setTableInfo(func(t *tables) *table.Index[childRunKey] { return &t.childRuns }, lessChildRun),
 	setTableInfo(func(t *tables) *table.Index[pausedKey] { return &t.pausedTasks }, lessPaused),
 	{make: func(*tables) {}, clone: func(from, to *tables) { to.batches = from.batches.Clone() }},
 }

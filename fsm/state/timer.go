@@ -19,8 +19,6 @@ const (
 	WorkflowTimer
 	// TenantTimer is the next step in deleting the data of a deleted tenant.
 	TenantTimer
-
-	lastTimer = TenantTimer
 )
 
 // Timer is a point in cluster time at which the machine must do something with an object.
@@ -53,10 +51,15 @@ func (s *State) stopTimer(k TimerKind, at Instant, id string) {
 	}
 }
 
+// firstTimerFrom returns the earliest timer of a kind. If there is none, it continues with the following kinds.
+func (v View) firstTimerFrom(k TimerKind) (Timer, bool) {
+	return tablesOf(v).timers.First(Timer{Kind: k})
+}
+
 // NextTimer returns the time of the earliest timer.
 func (v View) NextTimer() (at Instant, ok bool) {
-	for k := TaskTimer; k <= lastTimer; k++ {
-		if t, found := tablesOf(v).timers.First(Timer{Kind: k}); found && t.Kind == k && (!ok || t.At < at) {
+	for t, found := v.firstTimerFrom(TaskTimer); found; t, found = v.firstTimerFrom(t.Kind + 1) {
+		if !ok || t.At < at {
 			at, ok = t.At, true
 		}
 	}
@@ -65,8 +68,8 @@ func (v View) NextTimer() (at Instant, ok bool) {
 
 // Due returns a timer that is due. If there are several, the order is by kind, then by time.
 func (v View) Due() (Timer, bool) {
-	for k := TaskTimer; k <= lastTimer; k++ {
-		if t, ok := tablesOf(v).timers.First(Timer{Kind: k}); ok && t.Kind == k && t.At <= tablesOf(v).stamp.Instant {
+	for t, found := v.firstTimerFrom(TaskTimer); found; t, found = v.firstTimerFrom(t.Kind + 1) {
+		if t.At <= tablesOf(v).stamp.Instant {
 			return t, true
 		}
 	}

@@ -155,6 +155,14 @@ func (v View) eachAssignment(w WorkerID, yield func(*TaskRun) bool) {
 	})
 }
 
+// AssignedAttempts iterates over the IDs and attempt numbers of the task runs that a worker holds, ordered by ID. It is
+// much faster than [View.Assignments], because it doesn't read the task runs.
+func (v View) AssignedAttempts(w WorkerID) iter.Seq2[TaskRunID, int32] {
+	return func(yield func(TaskRunID, int32) bool) {
+		tablesOf(v).heldTasks.Ascend(heldTaskKey{worker: w}, func(k heldTaskKey) bool { return k.worker == w && yield(k.task, k.attempt) })
+	}
+}
+
 // Pin returns the pin of a run. Finished runs keep their pins.
 func (v View) Pin(r RunID) (*Pin, bool) { return tablesOf(v).pins.Get(r) }
 

@@ -465,12 +465,22 @@ func (v View) needsSchedulerAttention(w *Worker) bool {
 	if k, ok := tablesOf(v).slotBorrowers.First(slotBorrowerKey{worker: w.ID}); ok && k.worker == w.ID {
 		lends = w.Lease.State == LeaseLive && w.Mode != ModePaused
 	}
-	switch soft := n[parkSoft] + n[parkOverflow]; {
+	switch soft := n.byQueue[parkSoft] + n.byQueue[parkOverflow]; {
 	case n.total() == 0:
 	case w.Unavailable():
-		look = soft > 0 || (n[parkHard] > 0 && w.Lease.State == LeaseLive && w.Mode == ModeDraining && !w.Drained && w.HasFree())
+		look = soft > 0 || (n.byQueue[parkHard] > 0 && w.Lease.State == LeaseLive && w.Mode == ModeDraining && !w.Drained && w.mayFitParked(n))
 	case w.Lease.State == LeaseLive:
-		look = w.HasFree() || n[parkOverflow] > 0
+		look = w.mayFitParked(n) || n.byQueue[parkOverflow] > 0
 	}
 	return look || lends
+}
+
+// mayFitParked reports whether the free slots of the worker may be enough for one of the task runs that wait for it.
+// A worker whose default slots are all in use often has free slots for durable tasks. These must not make the scheduler
+// try the waiting task runs in each log entry.
+func (w *Worker) mayFitParked(n parkedTaskCounts) bool {
+	if n.needingDefaultSlot < n.total() {
+		return w.HasFree()
+	}
+	return w.Fits([]definition.Slots{{Type: definition.DefaultSlotType, Units: 1}})
 }

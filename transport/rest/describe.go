@@ -60,24 +60,11 @@ type taskSummary struct {
 type describer struct {
 	view             state.View
 	includesPayloads bool // include inputs and outputs
-	childCounts      map[state.TaskRunID]int
 }
 
-// newDescriber returns a describer for the given runs. If payloads is true, its answers contain inputs and outputs. To
-// count the child runs of their tasks, it reads all runs of the view once.
-func newDescriber(view state.View, payloads bool, runs ...*state.Run) *describer {
-	d := &describer{view: view, includesPayloads: payloads, childCounts: map[state.TaskRunID]int{}}
-	for _, run := range runs {
-		for _, id := range run.Tasks {
-			d.childCounts[id] = 0
-		}
-	}
-	for run := range view.Runs(false) {
-		if n, ok := d.childCounts[run.ParentTaskRun]; ok {
-			d.childCounts[run.ParentTaskRun] = n + 1
-		}
-	}
-	return d
+// newDescriber returns a describer. If payloads is true, its answers contain inputs and outputs.
+func newDescriber(view state.View, payloads bool) *describer {
+	return &describer{view: view, includesPayloads: payloads}
 }
 
 func (d *describer) task(run *state.Run, t *state.TaskRun) taskSummary {
@@ -87,7 +74,7 @@ func (d *describer) task(run *state.Run, t *state.TaskRun) taskSummary {
 	out.Action, out.Task, out.DisplayName, out.Kind = def.Action, definitionID(t.Version, def.Name), displayName(def.Name, run), kindTask
 	retry := retryCount(d.view, t.ID, t.Attempt)
 	out.Retry, out.Attempt, out.Durable, out.Evicted = &retry, new(retry+1), def.Durable, t.Status == state.Evicted
-	out.Status, out.Error, out.Spawned = sdkStatusName(t.Status), transport.ErrorText(t), d.childCounts[t.ID]
+	out.Status, out.Error, out.Spawned = sdkStatusName(t.Status), transport.ErrorText(t), d.view.CountChildRuns(t.ID)
 	out.StartedAt, out.FinishedAt, out.Duration = runTimes(t.StartedWall, t.FinishedWall)
 	if d.includesPayloads {
 		out.Input, out.Output = jsonObject(run.Input), jsonObject(taskOutput(t))
@@ -105,7 +92,7 @@ func (d *describer) run(run *state.Run) taskSummary {
 	out.DisplayName, out.Kind = displayName(out.WorkflowName, run), kindDAG
 	out.Status, out.Error = sdkStatusName(run.Status), d.errorText(run)
 	for _, id := range run.Tasks {
-		out.Spawned += d.childCounts[id]
+		out.Spawned += d.view.CountChildRuns(id)
 	}
 	out.StartedAt, out.FinishedAt, out.Duration = runTimes(run.StartedWall, run.FinishedWall)
 	if d.includesPayloads {

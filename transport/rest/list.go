@@ -81,7 +81,7 @@ func (s *server) listRuns(r *http.Request, tenant state.TenantID) (any, error) {
 	if err := checkAnswerSize(size, hint); err != nil {
 		return nil, err
 	}
-	out := runList{Rows: p.describe(newDescriber(view, payloads, p.runs()...))}
+	out := runList{Rows: p.describe(newDescriber(view, payloads))}
 	ahead := historyLookahead{runs: lookaheadRuns, bytes: lookaheadBytes}
 	_, err := s.eachPastRun(ctx, view, f, func(past state.View, a *state.Archived) bool {
 		if len(p.picked) == limit && !ahead.countRun(a) {
@@ -93,7 +93,7 @@ func (s *server) listRuns(r *http.Request, tenant state.TenantID) (any, error) {
 				continue
 			}
 			if size += at.size(past, payloads); size <= maxAnswerSize {
-				out.Rows = append(out.Rows, newDescriber(past, payloads, a.Run).row(at))
+				out.Rows = append(out.Rows, newDescriber(past, payloads).row(at))
 			}
 		}
 		return true
@@ -122,14 +122,6 @@ func (p *rowPicker) add(at row) bool {
 	}
 	p.total++
 	return on
-}
-
-func (p *rowPicker) runs() []*state.Run {
-	var out []*state.Run
-	for _, at := range p.picked {
-		out = append(out, at.run)
-	}
-	return out
 }
 
 func (p *rowPicker) describe(d *describer) []taskSummary {

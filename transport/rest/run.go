@@ -73,7 +73,7 @@ func (s *server) findRun(r *http.Request, tenant state.TenantID) (state.View, *s
 }
 
 func describeRun(view state.View, run *state.Run) runDetails {
-	d := newDescriber(view, true, run)
+	d := newDescriber(view, true)
 	out := runDetails{Run: d.runAnswer(run), Events: []taskEvent{}, Shape: d.graph(run), Tasks: []taskSummary{}}
 	for _, t := range d.visibleTasks(run) {
 		out.Tasks = append(out.Tasks, d.task(run, t))

@@ -30,7 +30,7 @@ func (s *server) getTask(r *http.Request, tenant state.TenantID) (any, error) {
 		}
 	}
 	run, _ := view.Run(t.Run)
-	return newDescriber(view, true, run).task(run, t), nil
+	return newDescriber(view, true).task(run, t), nil
 }
 
 // findTask returns the task run in the path of a request, from the state or from the history. The returned view

@@ -45,6 +45,8 @@ type invocation struct {
 	evicting bool
 	frames   []queuedFrame // the first frame is being processed
 	request  string        // the id that the worker has given this frame, or empty
+	// lastAnswered is the latest value of answered in steps.
+	lastAnswered time.Time
 	// lastFrame is the time of the latest frame of the task.
 	lastFrame time.Time
 	steps     map[stepPosition]*stepDelivery
@@ -135,7 +137,8 @@ func (s *durableStream) forget(i *invocation) {
 func (s *durableStream) markAnswered(i *invocation, branch, node int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i.delivery(stepPosition{branch, node}).answered = time.Now()
+	i.lastAnswered = time.Now()
+	i.delivery(stepPosition{branch, node}).answered = i.lastAnswered
 }
 
 // ownWorker returns the worker with an ID if the stream comes from its process, and otherwise nil.
@@ -191,11 +194,10 @@ func (s *durableStream) handleStatus(m *compatv1.DurableTaskWorkerStatusRequest)
 			d.sent = time.Time{}
 		}
 		s.mu.Unlock()
-		if !slices.Contains(tasks, t.ID) {
-			tasks = append(tasks, t.ID)
-		}
+		tasks = append(tasks, t.ID)
 	}
-	for _, t := range tasks {
+	slices.Sort(tasks)
+	for _, t := range slices.Compact(tasks) {
 		s.sendResults(t)
 	}
 }
@@ -344,7 +346,8 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 func (i *invocation) markAnsweredEarlier(steps []*state.DurableStep) {
 	for _, x := range steps {
 		if d := i.delivery(stepPosition{x.Branch, x.Node}); d.answered.IsZero() && !d.asked {
-			d.answered, d.earlier = time.Now(), true
+			i.lastAnswered = time.Now()
+			d.answered, d.earlier = i.lastAnswered, true
 		}
 	}
 }
@@ -381,17 +384,7 @@ func (s *durableStream) mayLackResult(i *invocation) bool {
 }
 
 // lastStepBefore reports whether the task has taken no step since a time. The frame with which it is evicted doesn't count.
-func (i *invocation) lastStepBefore(at time.Time) bool {
-	return !slices.ContainsFunc(mapValues(i.steps), func(d *stepDelivery) bool { return d.answered.After(at) })
-}
-
-func mapValues[K comparable, V any](m map[K]V) []V {
-	out := make([]V, 0, len(m))
-	for _, v := range m {
-		out = append(out, v)
-	}
-	return out
-}
+func (i *invocation) lastStepBefore(at time.Time) bool { return !i.lastAnswered.After(at) }
 
 // sendCompletion sends the result of a step. If the worker can't receive such a large message, it gets an error instead.
 // Otherwise, its stream would break, with all its durable tasks, and again after each new connection.

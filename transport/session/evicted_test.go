@@ -10,7 +10,7 @@ import (
 // Streams can be open for months, and most evicted tasks never return to them.
 func TestSessionForgetsEvictedTasks(t *testing.T) {
 	s := &session{evictedTasks: map[state.TaskRunID]time.Time{"old": time.Now().Add(-evictedTaskDelay), "new": time.Now().Add(time.Hour)}}
-	if err := s.cancelEndedAttempts(state.View{}, &state.Worker{}); err != nil {
+	if err := s.cancelEndedAttempts(state.View{}, &state.Worker{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	if _, ok := s.evictedTasks["new"]; !ok || len(s.evictedTasks) != 1 {

@@ -225,14 +225,12 @@ func (h *Hub) openSession(st Stream) (*session, *EndSignal, error) {
 		return nil, nil, h.gate.Err()
 	}
 	s := &session{
-		hub:              h,
-		stream:           st,
-		id:               h.nextSessionID(),
-		wake:             make(chan struct{}, 1),
-		superseded:       make(chan struct{}),
-		sentAttempts:     map[state.TaskRunID]sentAttempt{},
-		evictedTasks:     map[state.TaskRunID]time.Time{},
-		assignedAttempts: map[state.TaskRunID]int32{},
+		hub:          h,
+		stream:       st,
+		id:           h.nextSessionID(),
+		wake:         make(chan struct{}, 1),
+		superseded:   make(chan struct{}),
+		evictedTasks: map[state.TaskRunID]time.Time{},
 	}
 	if old := h.sessions[st.Worker]; old != nil {
 		close(old.superseded)

@@ -3,7 +3,6 @@ package session
 import (
 	"context"
 	"maps"
-	"slices"
 	"strings"
 	"time"
 
@@ -15,7 +14,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/fsm/taskevent"
 	"github.com/limpet-dev/limpet/transport"
 )
 
@@ -59,15 +57,10 @@ type session struct {
 	wake       chan struct{}
 	superseded chan struct{} // closed when the worker opens a newer stream at this node
 
-	sentAttempts map[state.TaskRunID]sentAttempt
+	sentAttempts sentAttempts
 	// era is the number of the cluster's era in which this session has sent its attempts. A new era begins when the
 	// cluster is restored from a backup. Then attempt numbers repeat.
 	era int64
-	// assignedAttempts and assignedTasks contain the worker's current attempts while the session compares them with
-	// sentAttempts. They are fields only to reuse their memory, because this happens for every log entry that changes
-	// the worker.
-	assignedAttempts map[state.TaskRunID]int32
-	assignedTasks    []*state.TaskRun
 	// batchedTasks contains task runs that belong to batches and must still be sent. The session sends one message for
 	// each batch.
 	batchedTasks []*state.TaskRun
@@ -83,13 +76,6 @@ type session struct {
 	durableTasksAt time.Time
 	// redeliverAfter is how long the session waits before it sends the attempts in maybeDelivered.
 	redeliverAfter time.Duration
-}
-
-// sentAttempt is an attempt that the session has sent to the worker, or that the worker had already started before.
-type sentAttempt struct {
-	attempt  int32
-	requeues int32
-	batch    string // id of the batch, or empty if the attempt was sent by itself
 }
 
 // Serve sends a worker its tasks until the stream ends. It always returns an error, which is a status error, a refusal
@@ -240,38 +226,28 @@ func (s *session) sendTaskChanges(ctx context.Context) error {
 	case state.LeaseLive:
 	}
 	s.clearAfterRestore(view.Era())
-	clear(s.assignedAttempts)
-	for t := range view.Assignments(w.ID) {
-		s.assignedAttempts[t.ID] = t.Attempt
-		s.assignedTasks = append(s.assignedTasks, t)
-	}
+	unsent, ended := s.sentAttempts.update(view, w.ID)
 	// Cancel old attempts first, because a new attempt of the same task run may follow.
-	if err := s.cancelEndedAttempts(view, w); err != nil {
+	if err := s.cancelEndedAttempts(view, w, ended); err != nil {
 		return err
 	}
-	for _, t := range s.assignedTasks {
+	for _, t := range unsent {
 		if err := s.startAttempt(ctx, view, t); err != nil {
 			return err
 		}
 	}
-	if err := s.startBatches(ctx, view); err != nil {
-		return err
-	}
-	clear(s.assignedTasks) // so that the garbage collector can free the objects that the state deletes
-	s.assignedTasks = s.assignedTasks[:0]
-	return nil
+	return s.startBatches(ctx, view)
 }
 
 // clearAfterRestore makes the session forget which attempts it has sent if the cluster was restored from a backup since then,
 // because attempt numbers repeat after that. The parameter now is the current era.
 func (s *session) clearAfterRestore(now int64) {
 	if s.era != now {
-		s.era, s.maybeDelivered = now, nil
-		clear(s.sentAttempts)
+		s.era, s.maybeDelivered, s.sentAttempts = now, nil, nil
 	}
 }
 
-// startAttempt sends an attempt to the worker, unless this stream has already sent it. Members of a batch are not sent
+// startAttempt sends an attempt that this stream has not sent yet, unless the attempt must wait. Members of a batch are not sent
 // at once, but added to batchedTasks. If the attempt is running, it was delivered on an earlier stream, so startAttempt
 // only records it.
 func (s *session) startAttempt(ctx context.Context, view state.View, t *state.TaskRun) error {
@@ -287,25 +263,16 @@ func (s *session) startAttempt(ctx context.Context, view state.View, t *state.Ta
 	if attempt, doubtful := s.maybeDelivered[t.ID]; doubtful && attempt == t.Attempt && t.Status == state.Assigned {
 		return nil
 	}
-	before, known := s.sentAttempts[t.ID]
-	if !known || before.attempt != t.Attempt {
-		switch {
-		case t.Status != state.Assigned:
-		case t.Batch != nil:
-			s.batchedTasks = append(s.batchedTasks, t)
-		default:
-			if err := s.dispatch(ctx, view, t); err != nil {
-				return err
-			}
+	switch {
+	case t.Status != state.Assigned:
+	case t.Batch != nil:
+		s.batchedTasks = append(s.batchedTasks, t)
+	default:
+		if err := s.dispatch(ctx, view, t); err != nil {
+			return err
 		}
 	}
-	now := sentAttempt{attempt: t.Attempt, requeues: t.Requeues}
-	if t.Batch != nil {
-		now.batch = t.Batch.Batch
-	}
-	if !known || before != now {
-		s.sentAttempts[t.ID] = now
-	}
+	s.sentAttempts.add(t)
 	return nil
 }
 
@@ -357,14 +324,11 @@ func (s *session) failUndeliverable(ctx context.Context, t *state.TaskRun, why s
 }
 
 // cancelEndedAttempts tells the worker to cancel the attempts that it must no longer work on.
-func (s *session) cancelEndedAttempts(view state.View, w *state.Worker) error {
+func (s *session) cancelEndedAttempts(view state.View, w *state.Worker, ended []sentAttempt) error {
 	maps.DeleteFunc(s.evictedTasks, func(_ state.TaskRunID, at time.Time) bool { return time.Since(at) >= evictedTaskDelay })
 	cancelledBatches := map[string]bool{} // by batch id
-	for id, was := range s.sentAttempts {
-		if attempt, held := s.assignedAttempts[id]; held && attempt == was.attempt {
-			continue
-		}
-		delete(s.sentAttempts, id)
+	for _, was := range ended {
+		id := was.task
 		if l, ok := view.DurableLog(id); ok && l.Evictions > 0 {
 			s.evictedTasks[id] = time.Now()
 			time.AfterFunc(evictedTaskDelay, s.notify)
@@ -391,23 +355,6 @@ func (s *session) cancelEndedAttempts(view state.View, w *state.Worker) error {
 	return nil
 }
 
-// endedByOther reports whether the cluster or a caller has ended an attempt, and not the worker itself. Then the worker
-// may still be working on it.
-func (was sentAttempt) endedByOther(t *state.TaskRun) bool {
-	switch {
-	case t.Status == state.Cancelled:
-		return true
-	case t.Status == state.Completed || t.Status == state.Skipped:
-		return false
-	case t.Requeues > was.requeues: // the worker didn't start the attempt in time
-		return true
-	default: // the attempt has failed: by a timeout, or by a report of the worker
-		return slices.ContainsFunc(t.Events(), func(e taskevent.Event) bool {
-			return e.Kind == taskevent.Failed && e.Cause == cause.ExecutionTimeout && e.Attempt == was.attempt
-		})
-	}
-}
-
 // cancelAfterLeave cancels the ended attempts of a worker that has left, because it may still be working on them.
 func (s *session) cancelAfterLeave() error {
 	view := s.hub.cfg.Backend.View()
@@ -415,11 +362,8 @@ func (s *session) cancelAfterLeave() error {
 	if !ok {
 		return nil
 	}
-	clear(s.assignedAttempts)
-	for t := range view.Assignments(w.ID) {
-		s.assignedAttempts[t.ID] = t.Attempt
-	}
-	return s.cancelEndedAttempts(view, w)
+	_, ended := s.sentAttempts.update(view, w.ID)
+	return s.cancelEndedAttempts(view, w, ended)
 }
 
 // waitForClose waits until a worker that has left ends its stream. If the node ended the stream first, the worker might

@@ -2,21 +2,26 @@ package session_test
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/session"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // In an earlier build, a session forgot which tasks it had sent when the cluster wrongly considered its node dead. So
@@ -420,4 +425,70 @@ func TestAllCancelledTasksAreSent(t *testing.T) {
 			t.Errorf("the worker got %q, want %q in any order", got, want)
 		}
 	})
+}
+
+// The session compares its attempts with the state in the order of their ids. Attempts can begin and end at any place
+// of this order.
+func TestAttemptsBeginAndEndInAnyOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestNode(t, session.Config{})
+		s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{}))
+		for _, name := range []string{"3", "1", "5", "2", "4"} {
+			b.startRunWith(name, &limpetv1.RunSpec{RunId: "00000000-0000-7000-8000-00000000000" + name, Workflow: "again"})
+			s.wantMessages("start " + name + " 0")
+		}
+		for _, name := range []string{"1", "3", "5"} {
+			b.reportFailed(b.firstTask(name))
+			s.wantMessages("start " + name + " 1")
+		}
+		for _, end := range [][2]string{{"3", "1"}, {"1", "1"}, {"5", "1"}, {"4", "0"}, {"2", "0"}} {
+			b.cancelRun(end[0])
+			s.wantMessages("cancel " + end[0] + " " + end[1])
+		}
+	})
+}
+
+// BenchmarkBusyWorker sends a short task to a worker that holds many long tasks.
+func BenchmarkBusyWorker(b *testing.B) {
+	for _, held := range []int{10, 1000, 10_000} {
+		b.Run(fmt.Sprint("held=", held), func(b *testing.B) {
+			c := transporttest.New(b, transporttest.Config{Decide: func(v state.View, _ state.Instant) []fsm.Command { return scheduler.Plan(v) }})
+			tenant, worker := string(c.Tenant), uuid.NewString()
+			definition, err := proto.Marshal(&limpetv1.WorkflowDefinition{Name: "w", Tasks: []*limpetv1.TaskDefinition{{Name: "w", Action: "w:w"}}})
+			if err != nil {
+				b.Fatal(err)
+			}
+			c.Propose(b, &limpetv1.Command{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{
+				TenantId: tenant, WorkflowId: uuid.NewString(), VersionId: uuid.NewString(), Definition: definition,
+			}}})
+			c.Propose(b, &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{
+				TenantId: tenant, WorkerId: worker, Name: "worker", Actions: []string{"w:w"}, Slots: []*limpetv1.SlotRequest{{Type: "default", Units: int32(held + 1)}},
+			}}})
+			opened, sent := make(chan struct{}), make(chan *compat.AssignedAction, held+1)
+			go func() {
+				_ = c.Nodes[0].Hub.Serve(b.Context(), session.Stream{
+					Worker: state.WorkerID(worker), Opened: func() { close(opened) },
+					Send: func(a *compat.AssignedAction) error { sent <- a; return nil },
+				})
+			}()
+			<-opened
+			startRuns := func(count int) (lastTask string) {
+				runs := &limpetv1.TriggerRuns{TenantId: tenant}
+				for range count {
+					runs.Runs = append(runs.Runs, &limpetv1.RunSpec{RunId: uuid.NewString(), Workflow: "w"})
+				}
+				c.Propose(b, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: runs}})
+				for range count {
+					lastTask = (<-sent).GetTaskRunExternalId()
+				}
+				return lastTask
+			}
+			for left := held; left > 0; left -= 1000 {
+				startRuns(min(left, 1000))
+			}
+			for b.Loop() {
+				c.Propose(b, &limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: tenant, TaskRunId: startRuns(1)}}})
+			}
+		})
+	}
 }

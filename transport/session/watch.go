@@ -26,6 +26,10 @@ type Watcher struct {
 // watcher drops further ones, and reports this to its caller through MissedChanges.
 const maxPendingChanges = 100_000
 
+// maxReusedChanges limits the size of a map of changed runs that is used again. Maps don't shrink, so after a burst of
+// changes, each later call of Changed would take as long as for the burst.
+const maxReusedChanges = 1024
+
 // Watch returns a watcher that is notified when runs end. Use Add to select the runs.
 func (h *Hub) Watch() *Watcher {
 	return &Watcher{
@@ -109,7 +113,11 @@ func (w *Watcher) changedLocked() []state.RunID {
 	for run := range w.changed {
 		out = append(out, run)
 	}
-	clear(w.changed)
+	if len(out) > maxReusedChanges {
+		w.changed = map[state.RunID]struct{}{}
+	} else {
+		clear(w.changed)
+	}
 	return out
 }
 
