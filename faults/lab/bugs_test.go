@@ -75,12 +75,16 @@ func TestEveryBugIsCaught(t *testing.T) {
 
 // attemptFlags returns the flags of `limpet lab run` for each attempt to find a bug.
 func attemptFlags(bug string) (out [][]string) {
+	nodes := "3"
+	if bug == "commit-with-two-of-five" {
+		nodes = "5"
+	}
 	for _, name := range scenariosByBug[bug] {
 		out = append(out, []string{"--scenario", name})
 	}
 	for i := range *randomRunsPerBug {
 		seed := strconv.FormatUint(*firstSeed+uint64(i), 10)
-		out = append(out, []string{"--seed", seed, "--random", "--duration", runDuration.String()})
+		out = append(out, []string{"--seed", seed, "--random", "--nodes", nodes, "--duration", runDuration.String()})
 	}
 	return out
 }
