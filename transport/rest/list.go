@@ -41,6 +41,8 @@ const (
 	// current page.
 	lookaheadRuns  = 500
 	lookaheadBytes = 4 << 20
+	// lookaheadRows limits in the same way how many rows of the state a list counts after the current page.
+	lookaheadRows = 10_000
 )
 
 // historyLookahead is the number of runs and bytes that may still be read after the current page.
@@ -71,7 +73,9 @@ func (s *server) listRuns(r *http.Request, tenant state.TenantID) (any, error) {
 	}
 	p := rowPicker{limit: limit, offset: offset}
 	for at := range list(ctx, view, f) {
-		p.add(at)
+		if p.add(at); p.total > offset+limit+lookaheadRows {
+			break
+		}
 	}
 	const hint = "request fewer rows, or set include_payloads=false"
 	size := 0

@@ -63,3 +63,13 @@ func TestRunPageReadsLittleHistory(t *testing.T) {
 		})
 	}
 }
+
+func TestRunPageCountsALimitedNumberOfRowsInTheState(t *testing.T) {
+	s := newServerWithRuns(t, lookaheadRows+500, nil)
+	for offset, wantPages := range map[int]int{0: lookaheadRows/100 + 2, 400: lookaheadRows/100 + 5, 1000: lookaheadRows/100 + 5} {
+		got, err := s.listRuns(httptest.NewRequestWithContext(t.Context(), http.MethodGet, fmt.Sprintf("/?limit=100&offset=%d", offset), nil), testTenant)
+		if list, _ := got.(runList); err != nil || len(list.Rows) != 100 || list.Pagination.Pages != wantPages {
+			t.Errorf("offset %d: got %d rows, %+v, %v; want 100 rows and %d pages", offset, len(list.Rows), list.Pagination, err, wantPages)
+		}
+	}
+}
