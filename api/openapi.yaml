@@ -1489,7 +1489,7 @@ components:
           type: integer
           minimum: 1
           description: >-
-            The number of pages. For runs in a long history it is a lower bound, which is greater than `current_page` unless this is the last page.
+            The number of pages. For a long list of runs it is a lower bound, which is greater than `current_page` unless this is the last page.
 
     Cluster:
       type: object
@@ -1530,7 +1530,7 @@ components:
         commit: {type: integer}
         applied: {type: integer}
         seq: {type: integer, description: How many commands the node has applied.}
-        state_hash: {type: string, description: The same at all nodes at the same seq.}
+        state_hash: {type: string, description: The same at all nodes at the same seq. Empty if the node did not compute the hash in time.}
         workers: {type: integer, description: Sessions open at the node; -1 if not known.}
         uptime_seconds: {type: number}
         error: {type: string, description: Why the node could not be asked; empty if it could.}

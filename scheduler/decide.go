@@ -104,8 +104,8 @@ type decider struct {
 	// lastRunCandidates is the entry of candidatesByRequirements that was used last, because the next run often needs
 	// the same one.
 	lastRunCandidates cachedRunCandidates
-	// missingSlots contains, for groups of equal workers, slots that no worker of the group has free. A worker with
-	// several types of slots usually has some free ones, so each search for these slots would visit all workers.
+	// missingSlots records, for each group of equal workers, the latest request for slots that none of its workers had
+	// room for. Workers with several types of slots usually have some free ones, so each search would visit them all.
 	missingSlots map[*state.Profile][]definition.Slots
 	// abandonedRuns contains each run with a task run that found no worker in this call of Decide. The other task runs
 	// with the same requirements were skipped then; see abandonClass.

@@ -162,9 +162,8 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// selectNewQuestions returns up to limit conditions that have had no attempt yet. Each workflow version gets up to
-// maxPerVersion places first. The remaining places are filled with other conditions, because finding the versions means
-// reading all open conditions, which should not be repeated for every few of them.
+// selectNewQuestions returns conditions that have had no attempt yet. It selects up to maxPerVersion conditions of each
+// workflow version first. Then it fills the list up to limit, because each round reads all open conditions.
 func (r *conditionEvaluator) selectNewQuestions(view state.View, limit int) []state.Question {
 	countByVersion := map[state.VersionID]int{}
 	var surplus []*state.Case

@@ -158,9 +158,9 @@ func (s *boltStore) DeleteRange(first, last uint64) error {
 	})
 }
 
-// deleteEntries deletes the entries from first to last. It seeks each next entry from the deleted one. Cursor.Next can
-// skip an entry after a deletion, and a search from first would visit all pages that are already empty, because bbolt
-// keeps them until the commit.
+// deleteEntries deletes the entries from first to last. After each deletion, it seeks to the deleted key. Cursor.Next
+// can skip an entry then. A search from first would visit all pages that are already empty, because bbolt keeps them
+// until the commit.
 func deleteEntries(entries *bbolt.Bucket, first, last uint64) error {
 	c := entries.Cursor()
 	for key, _ := c.Seek(entryKey(first)); key != nil && binary.BigEndian.Uint64(key) <= last; key, _ = c.Seek(key) {

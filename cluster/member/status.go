@@ -22,27 +22,33 @@ const statusTimeout = 500 * time.Millisecond
 type OwnStatus func(context.Context, *limpetv1.NodeStatusRequest) *limpetv1.NodeStatusAnswer
 
 // Status requests the status of every known node. For up to statusTimeout, it retries until the state hashes of all
-// nodes are from the same log position, so that they can be compared. If a node can't compute its hash in time, its
-// status has no hash.
+// nodes are from the same log position, so that they can be compared. If another node doesn't compute its hash in time,
+// its status has no hash. Status always waits for the hash of this node.
 func (n *Nodes) Status(ctx context.Context, own OwnStatus) []seam.NodeStatus {
 	list := n.knownNodes()
+	withoutHashes := make(chan []nodeAnswer, 1)
+	go func() { withoutHashes <- n.askAllStatuses(ctx, list, &limpetv1.NodeStatusRequest{}, own) }()
+	answers := n.askForHashes(ctx, list, own)
+	for i, quick := range <-withoutHashes {
+		if errors.Is(answers[i].err, context.DeadlineExceeded) {
+			answers[i] = quick
+		}
+	}
+	return n.fillStatuses(list, answers)
+}
+
+// askForHashes requests the status of the listed nodes with their hashes, until all answers are from the same log
+// position or statusTimeout has passed.
+func (n *Nodes) askForHashes(ctx context.Context, list []seam.NodeStatus, own OwnStatus) []nodeAnswer {
 	end := time.Now().Add(statusTimeout)
 	var until state.Instant
 	for {
 		answers := n.askAllStatuses(ctx, list, &limpetv1.NodeStatusRequest{WaitInstant: int64(until), WithHash: true}, own)
 		equal, newest := haveSameInstant(answers)
-		if !equal && time.Now().Before(end) && ctx.Err() == nil {
-			until = newest
-			continue
+		if equal || !time.Now().Before(end) || ctx.Err() != nil {
+			return answers
 		}
-		if slices.ContainsFunc(answers, nodeAnswer.hasTimedOut) {
-			for i, quick := range n.askAllStatuses(ctx, list, &limpetv1.NodeStatusRequest{}, own) {
-				if answers[i].hasTimedOut() {
-					answers[i] = quick
-				}
-			}
-		}
-		return n.fillStatuses(list, answers)
+		until = newest
 	}
 }
 
@@ -101,8 +107,6 @@ type nodeAnswer struct {
 	status *limpetv1.NodeStatusAnswer
 	err    error
 }
-
-func (a nodeAnswer) hasTimedOut() bool { return errors.Is(a.err, context.DeadlineExceeded) }
 
 // askAllStatuses requests the status of all listed nodes at the same time.
 func (n *Nodes) askAllStatuses(ctx context.Context, list []seam.NodeStatus, r *limpetv1.NodeStatusRequest, own OwnStatus) []nodeAnswer {

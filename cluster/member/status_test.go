@@ -78,7 +78,11 @@ func TestNodeThatHashesSlowlyIsNotUnreachable(t *testing.T) {
 		nodes := b.startCluster(3, state.NewestLevel)
 		nodes[1].hashesSlowly.Store(true)
 		nodes[2].neverAnswers.Store(true)
+		began := time.Now()
 		list := nodes[0].Status(t.Context(), nodes[0].status)
+		if took := time.Since(began); took != statusTimeout {
+			t.Errorf("got the status after %v, want %v", took, statusTimeout)
+		}
 		if list[0].StateHash == "" || list[1].StateHash != "" || list[1].Error != "" || list[2].State != "unreachable" {
 			t.Errorf("got %+v, want a node with a hash, a node without a hash or an error, and an unreachable node", list)
 		}

@@ -258,7 +258,7 @@ func checkVersions(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 			continue
 		}
 		versions[n.GetVersion()] = append(versions[n.GetVersion()], n.GetName())
-		if n.GetStateHash() == "" { // the state is too large for a hash in time
+		if n.GetStateHash() == "" { // the node did not compute the hash in time
 			continue
 		}
 		if first, ok := hashes[n.GetSeq()]; ok && first != n.GetStateHash() {

@@ -220,7 +220,7 @@ func (l *Lab) leader(ctx context.Context) (*node, error) {
 				continue
 			}
 			one, cancel := context.WithTimeout(l.asAdmin(ctx), time.Second)
-			st, err := n.admin().GetClusterStatus(one, &limpetv1.GetClusterStatusRequest{})
+			st, err := n.admin().GetClusterStatus(one, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
 			cancel()
 			if err == nil {
 				votes[st.GetLeader()]++

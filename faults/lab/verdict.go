@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"bufio"
 	"context"
 	"encoding/json"
@@ -152,7 +153,7 @@ func (l *Lab) awaitEndOfRuns(ctx context.Context) error {
 	err := waitUntil(ctx, runsEndTimeout, "all runs to end", func() bool {
 		one, cancel := context.WithTimeout(l.asAdmin(ctx), 3*time.Second)
 		defer cancel()
-		st, err := l.nodes[0].admin().GetClusterStatus(one, &limpetv1.GetClusterStatusRequest{})
+		st, err := l.nodes[0].admin().GetClusterStatus(one, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
 		if err != nil {
 			return false
 		}
@@ -201,8 +202,8 @@ func (l *Lab) awaitSameState(ctx context.Context) (seq uint64, hashes []string) 
 		l.logf("%v", err)
 	}
 	for _, n := range nodes {
-		if n.GetError() != "" {
-			l.logf("%s does not answer at the end: %s", n.GetName(), n.GetError())
+		if n.GetStateHash() == "" {
+			l.logf("%s does not answer at the end: %s", n.GetName(), cmp.Or(n.GetError(), "its hash came too late"))
 			continue
 		}
 		seq = n.GetSeq()

@@ -144,8 +144,9 @@ func appendDecoded[T any, P codec.Pointer[T]](list []P, body []byte) ([]P, error
 }
 
 // Past returns a copy of the view that contains archived runs instead of its own runs. So code for current runs can
-// also read runs from the history. Workflows, workers and all other objects are the current ones. The copy is only for
-// reading: it has no indexes of the archived runs, so it must not be passed to fsm.Fork.
+// also read runs from the history. Workflows, workers and all other objects are the current ones, and
+// [View.CountChildRuns] counts the children in the current state. The copy is only for reading: it has no indexes of the
+// archived runs, so it must not be passed to fsm.Fork.
 func (v View) Past(list ...*Archived) View {
 	s := *tablesOf(v)
 	s.runs, s.tasks, s.pins = table.NewCachedMap[RunID, *Run](), table.NewCachedMap[TaskRunID, *TaskRun](), table.New[RunID, *Pin]()

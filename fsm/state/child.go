@@ -16,6 +16,8 @@ func lessChildRun(a, b childRunKey) bool {
 }
 
 // indexChildRun adds a run to the children of its parent task run, or removes it. It ignores runs without a parent.
+//
+//go:noinline
 func (t *tables) indexChildRun(r *Run, add bool) {
 	if r.ParentTaskRun != "" {
 		updateIndex(&t.childRuns, childRunKey{r.ParentTaskRun, r.ID}, add)

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"maps"
 	"strings"
 	"testing"
 
@@ -96,6 +97,18 @@ func TestCountChildRuns(t *testing.T) {
 	for parent, want := range map[TaskRunID]int{"a": 2, "b": 1, "c": 0, "": 0} {
 		if got := s.CountChildRuns(parent); got != want {
 			t.Errorf("task run %q: got %d child runs, want %d", parent, got, want)
+		}
+	}
+}
+
+// A restore from a backup skips attempt numbers without changing the status.
+func TestAssignedAttemptsFollowTheTaskRun(t *testing.T) {
+	s := New()
+	s.SetRun(&Run{ID: "r"})
+	for _, attempt := range []int32{0, 100} {
+		s.SetTaskRun(&TaskRun{ID: "t", Run: "r", Worker: "w", Status: Running, Attempt: attempt})
+		if got := maps.Collect(s.AssignedAttempts("w")); len(got) != 1 || got["t"] != attempt {
+			t.Errorf("got the attempts %v, want only attempt %d of t", got, attempt)
 		}
 	}
 }

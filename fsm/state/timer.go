@@ -52,6 +52,8 @@ func (s *State) stopTimer(k TimerKind, at Instant, id string) {
 }
 
 // firstTimerFrom returns the earliest timer of a kind. If there is none, it continues with the following kinds.
+//
+//go:noinline
 func (v View) firstTimerFrom(k TimerKind) (Timer, bool) {
 	return tablesOf(v).timers.First(Timer{Kind: k})
 }

@@ -158,9 +158,12 @@ func (v View) eachAssignment(w WorkerID, yield func(*TaskRun) bool) {
 // AssignedAttempts iterates over the IDs and attempt numbers of the task runs that a worker holds, ordered by ID. It is
 // much faster than [View.Assignments], because it doesn't read the task runs.
 func (v View) AssignedAttempts(w WorkerID) iter.Seq2[TaskRunID, int32] {
-	return func(yield func(TaskRunID, int32) bool) {
-		tablesOf(v).heldTasks.Ascend(heldTaskKey{worker: w}, func(k heldTaskKey) bool { return k.worker == w && yield(k.task, k.attempt) })
-	}
+	return func(yield func(TaskRunID, int32) bool) { v.eachAssignedAttempt(w, yield) }
+}
+
+//go:noinline
+func (v View) eachAssignedAttempt(w WorkerID, yield func(TaskRunID, int32) bool) {
+	tablesOf(v).heldTasks.Ascend(heldTaskKey{worker: w}, func(k heldTaskKey) bool { return k.worker == w && yield(k.task, k.attempt) })
 }
 
 // Pin returns the pin of a run. Finished runs keep their pins.

@@ -52,7 +52,7 @@ type StatusDetail int
 const (
 	// WithoutHashes leaves out the hashes of the nodes' states.
 	WithoutHashes StatusDetail = iota
-	// WithHashes includes them. It is expensive, because each node reads its whole state.
+	// WithHashes includes the hashes. It is expensive, because each node reads its whole state.
 	WithHashes
 )
 

@@ -45,7 +45,7 @@ type invocation struct {
 	evicting bool
 	frames   []queuedFrame // the first frame is being processed
 	request  string        // the id that the worker has given this frame, or empty
-	// lastAnswered is the latest value of answered in steps.
+	// lastAnswered is when the worker last got the answer to a step.
 	lastAnswered time.Time
 	// lastFrame is the time of the latest frame of the task.
 	lastFrame time.Time

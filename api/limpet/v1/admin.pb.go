@@ -228,7 +228,8 @@ type NodeInfo struct {
 	Applied uint64 `protobuf:"varint,7,opt,name=applied,proto3" json:"applied,omitempty"`
 	// Number of commands that the node has applied to its state.
 	Seq uint64 `protobuf:"varint,8,opt,name=seq,proto3" json:"seq,omitempty"`
-	// Checksum of the state at seq. Nodes with the same seq have the same checksum.
+	// Checksum of the state at seq. Nodes with the same seq have the same checksum. Empty if the node did not compute it
+	// in time, or with without_hashes.
 	StateHash     string `protobuf:"bytes,9,opt,name=state_hash,json=stateHash,proto3" json:"state_hash,omitempty"`
 	Grpc          string `protobuf:"bytes,10,opt,name=grpc,proto3" json:"grpc,omitempty"`
 	Http          string `protobuf:"bytes,11,opt,name=http,proto3" json:"http,omitempty"`

@@ -143,6 +143,8 @@ class Cluster:
             nodes = status["nodes"]
             if not status["leader"] or len(nodes) != 3 or len({n["seq"] for n in nodes}) != 1:
                 return None
+            if not all(n["state_hash"] for n in nodes):
+                return None
             return nodes[0]["seq"], [n["state_hash"] for n in nodes]
 
         return until(what, timeout, ask, 0.2)

@@ -124,7 +124,7 @@ function Board() {
 function ofCluster(c?: ClusterStatus): Row[] {
   const n = standing.value;
   const hashes = new Map<string, Set<string>>();
-  for (const m of c?.nodes ?? []) if (!m.error) hashes.set(String(m.seq), (hashes.get(String(m.seq)) ?? new Set()).add(m.stateHash));
+  for (const m of c?.nodes ?? []) if (!m.error && m.stateHash) hashes.set(String(m.seq), (hashes.get(String(m.seq)) ?? new Set()).add(m.stateHash));
   const same = [...hashes.values()].every((s) => s.size === 1);
   return [
     [Boolean(n?.quorum && n.leader), 'The cluster has a leader', n?.leader ? `${n.leader}, term ${n.term}` : 'election in progress'],

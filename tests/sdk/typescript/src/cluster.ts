@@ -151,7 +151,7 @@ export class Cluster {
     return until(what, timeoutMs, async () => {
       const { leader, nodes } = await this.status();
       const seqs = new Set(nodes.map((node) => node.seq));
-      if (leader === '' || nodes.length !== 3 || seqs.size !== 1) return false;
+      if (leader === '' || nodes.length !== 3 || seqs.size !== 1 || nodes.some((node) => !node.state_hash)) return false;
       return { seq: nodes[0]!.seq, hashes: nodes.map((node) => node.state_hash) };
     }, 200);
   }
