@@ -51,7 +51,7 @@ func (s *State) stopTimer(k TimerKind, at Instant, id string) {
 	}
 }
 
-// firstTimerFrom returns the earliest timer of a kind. If there is none, it continues with the following kinds.
+// firstTimerFrom returns the earliest timer of kind k, or of the next kind that has timers.
 //
 //go:noinline
 func (v View) firstTimerFrom(k TimerKind) (Timer, bool) {
