@@ -178,13 +178,13 @@ func BenchmarkFullWorkers(b *testing.B) {
 	for _, sticky := range []string{"HARD", "NONE"} {
 		for _, workers := range []int{10, 100, 1000} {
 			b.Run(fmt.Sprintf("sticky=%s/workers=%d", sticky, workers), func(b *testing.B) {
-				s, flows := newScriptedMachine(b), ""
+				s, flows := newScriptedMachine(b), []string{}
 				for i := range 20 {
 					s.play(fmt.Sprintf("flow w%d %s a", i, sticky))
-					flows += fmt.Sprint(" w", i)
+					flows = append(flows, fmt.Sprint("w", i))
 				}
 				for i := range workers {
-					s.play(fmt.Sprintf("worker n%d 1+1%s", i, flows))
+					s.play(fmt.Sprintf("worker n%d 1+1 %s", i, strings.Join(flows, " ")))
 					for k := range 65 {
 						s.trigger(fmt.Sprint("w", k%20), func(r *limpetv1.RunSpec) {
 							if sticky == "HARD" {

@@ -369,9 +369,15 @@ func entryKey(index uint64) []byte { return binary.BigEndian.AppendUint64(nil, i
 //
 //nolint:gochecknoglobals // safe for concurrent use
 var (
-	writeFormat = &codec.MsgpackHandle{BasicHandle: codec.BasicHandle{TimeNotBuiltin: true}}
+	writeFormat = newWriteFormat()
 	readFormat  = &codec.MsgpackHandle{}
 )
+
+func newWriteFormat() *codec.MsgpackHandle {
+	var handle codec.MsgpackHandle
+	handle.TimeNotBuiltin = true
+	return &handle
+}
 
 func encodeEntry(l *raft.Log) ([]byte, error) {
 	const head = 128
