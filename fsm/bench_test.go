@@ -89,6 +89,24 @@ func BenchmarkALostWorker(b *testing.B) {
 	}
 }
 
+// BenchmarkScheduleTimeouts measures the schedule timeouts of 100 SOFT runs whose worker is paused, beside workers that
+// can't run them. From 1,000 workers on, the time must not grow.
+func BenchmarkScheduleTimeouts(b *testing.B) {
+	for _, workers := range []int{100, 999, 10_000} {
+		b.Run(fmt.Sprintf("workers=%d", workers), func(b *testing.B) {
+			cluster := newTestCluster(b)
+			cluster.queuePinnedSoftRuns(100, workers)
+			stamp := cluster.m.View().Stamp()
+			stamp.Instant = stamp.Instant.Add(5 * time.Minute)
+			for b.Loop() {
+				if ended := cluster.m.Clone().Draft(stamp).View().CountFinished(); ended != 100 {
+					b.Fatalf("%d runs have ended, want 100", ended)
+				}
+			}
+		})
+	}
+}
+
 // BenchmarkLimitedRun measures a run without a concurrency limit, with a limit, and with a limit at which runs with
 // other keys wait.
 func BenchmarkLimitedRun(b *testing.B) {

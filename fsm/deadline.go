@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -87,7 +88,15 @@ func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 	}
 	why := []cause.Reason{cause.Because(cause.NoWorkerFree, itoa(workers))}
 	v, _ := s.Version(t.Version)
-	if _, pinned := s.Pin(t.Run); pinned || t.HeldByLimit || workers <= maxExplainedWorkers && workers*len(v.Tasks) <= 10*maxExplainedWorkers {
+	pin, pinned := s.Pin(t.Run)
+	fewWorkers := workers <= maxExplainedWorkers && workers*len(v.Tasks) <= 10*maxExplainedWorkers
+	switch {
+	case fewWorkers || t.HeldByLimit:
+		why = WaitReasons(s.View, t)
+	case !pinned:
+	case s.HasLevel(6) && pin.Strategy == definition.StrategySoft && (t.Batch == nil || t.Batch.Leads) && canUseAnyWorker(s.View, t, pin):
+		why = append(why, pinReasons(s.View, t, pin)...)
+	default:
 		why = WaitReasons(s.View, t)
 	}
 	most := 1

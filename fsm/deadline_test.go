@@ -241,6 +241,45 @@ func TestTimeoutReasonWithManyWorkers(t *testing.T) {
 	}
 }
 
+// queuePinnedSoftRuns starts SOFT runs with the names r0, r1 and so on. Their first task pins them to one worker, and
+// no worker has the action of the second task.
+func (b *testCluster) queuePinnedSoftRuns(runs, otherWorkers int) {
+	b.skipsInvariantChecks = true
+	b.registerWorkflow("w", limpetv1.Strategy_STRATEGY_SOFT, []taskSpec{{name: "a"}, {name: "b", parents: []string{"a"}}})
+	b.registerNamedWorker("one", 1, nil, "w:a")
+	b.attach("one", "node-1")
+	for i := range runs {
+		run := fmt.Sprint("r", i)
+		b.trigger(&limpetv1.RunSpec{RunId: b.id(run), Workflow: "w"})
+		b.reportTaskRun("completed", run+".a", 0, "{}")
+	}
+	b.changeWorkerMode("one", limpetv1.WorkerMode_WORKER_MODE_PAUSED)
+	b.apply(generate(otherWorkers, func(int) fsm.Command {
+		return &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{TenantId: testTenant, WorkerId: b.nextID(), Actions: []string{"x"}}}}
+	})...)
+}
+
+// A SOFT run whose worker is paused may use any worker, so its explanation has the same limit. It still names the
+// pinned worker.
+func TestTimeoutReasonOfSoftRunWithManyWorkers(t *testing.T) {
+	for _, c := range []struct {
+		level  int32
+		others int
+		want   string
+	}{
+		{6, 999, `...; NO_WORKER_REGISTERED: ...which is paused; ...`},
+		{6, 1000, `...; NO_WORKER_FREE: none of 1001 workers accepted the task...which is paused; ...`},
+		{5, 1000, `...; NO_WORKER_REGISTERED: ...which is paused; ...`},
+	} {
+		b := newTestClusterAt(t, c.level)
+		b.queuePinnedSoftRuns(1, c.others)
+		b.advance(5 * time.Minute)
+		if got := endReasonText(b.task("r0.b")); !matches(got, c.want) {
+			t.Errorf("level %d, %d other workers: the error is %s, want %s", c.level, c.others, got, c.want)
+		}
+	}
+}
+
 // A schedule timeout that would end after the greatest possible cluster time never ends.
 func TestLongestScheduleTimeout(t *testing.T) {
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
