@@ -15,11 +15,12 @@ func lessDueSchedule(a, b dueScheduleKey) bool {
 	return cmp.Or(cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.at, b.at), cmp.Compare(a.id, b.id)) < 0
 }
 
-// workflowScheduleKey orders schedules by workflow and kind. Crons are also ordered by their expression and name.
+// workflowScheduleKey orders schedules by workflow and kind. Crons are also ordered by their name and expression.
 type workflowScheduleKey struct {
 	workflow WorkflowID
 	kind     scheduleKind
-	of       string
+	name     string
+	cron     string
 	id       ScheduleID
 }
 
@@ -32,17 +33,17 @@ const (
 )
 
 func lessWorkflowSchedule(a, b workflowScheduleKey) bool {
-	return cmp.Or(cmp.Compare(a.workflow, b.workflow), cmp.Compare(a.kind, b.kind), cmp.Compare(a.of, b.of), cmp.Compare(a.id, b.id)) < 0
+	return cmp.Or(cmp.Compare(a.workflow, b.workflow), cmp.Compare(a.kind, b.kind), cmp.Compare(a.name, b.name), cmp.Compare(a.cron, b.cron), cmp.Compare(a.id, b.id)) < 0
 }
 
 func scheduleKey(x *Schedule) workflowScheduleKey {
 	switch {
 	case x.Declared:
-		return workflowScheduleKey{x.Workflow, declaredSchedule, x.Cron, x.ID}
+		return workflowScheduleKey{x.Workflow, declaredSchedule, "", x.Cron, x.ID}
 	case x.Cron != "":
-		return workflowScheduleKey{x.Workflow, cronSchedule, x.Cron + "\x00" + x.Name, x.ID}
+		return workflowScheduleKey{x.Workflow, cronSchedule, x.Name, x.Cron, x.ID}
 	}
-	return workflowScheduleKey{x.Workflow, oneTimeSchedule, "", x.ID}
+	return workflowScheduleKey{x.Workflow, oneTimeSchedule, "", "", x.ID}
 }
 
 // firedScheduleKey orders one-time schedules that have fired: by tenant, then oldest first.
@@ -104,10 +105,25 @@ func (v View) HasCron(x *Schedule) (has bool) {
 	from := scheduleKey(x)
 	from.id = ""
 	tablesOf(v).schedulesOfWorkflows.Ascend(from, func(k workflowScheduleKey) bool {
-		has = k.workflow == from.workflow && k.kind == from.kind && k.of == from.of
+		has = k.workflow == from.workflow && k.kind == from.kind && k.name == from.name && k.cron == from.cron
 		return false
 	})
 	return has
+}
+
+// OtherCronWithName returns a cron of a workflow that has a name, but another expression than cron. It ignores the
+// crons in the definition of the workflow, which have no names.
+//
+//go:noinline
+func (v View) OtherCronWithName(w WorkflowID, name, cron string) (other *Schedule, found bool) {
+	tablesOf(v).schedulesOfWorkflows.Ascend(workflowScheduleKey{workflow: w, kind: cronSchedule, name: name}, func(k workflowScheduleKey) bool {
+		sameName := k.workflow == w && k.kind == cronSchedule && k.name == name
+		if sameName && k.cron != cron {
+			other, found = tablesOf(v).schedules.Get(k.id)
+		}
+		return sameName && !found
+	})
+	return other, found
 }
 
 // DueSchedules returns up to limit schedules that are due at the time until. Tenants share the limit equally, so a

@@ -8,6 +8,7 @@ import (
 	"github.com/google/uuid"
 	"google.golang.org/protobuf/proto"
 
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -90,4 +91,30 @@ func fillCluster(b *testing.B, c *transporttest.Cluster) (workers []string) {
 		propose(&limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: string(c.Tenant), Runs: list}}})
 	}
 	return workers
+}
+
+// BenchmarkCreateCron measures the creation of a cron with a name. The time must not depend on the number of other
+// crons.
+func BenchmarkCreateCron(b *testing.B) {
+	for _, others := range []int{1000, 10_000, 100_000} {
+		b.Run(fmt.Sprintf("crons=%d", others), func(b *testing.B) {
+			c := transporttest.New(b, transporttest.Config{})
+			n := c.Nodes[0]
+			n.Client(b).PutWorkflow(b, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "a", Action: "w:a"}}})
+			for range others / 100 {
+				put := &limpetv1.PutSchedules{TenantId: string(c.Tenant)}
+				for range 100 {
+					put.Schedules = append(put.Schedules, &limpetv1.ScheduleSpec{Id: uuid.NewString(), Workflow: "w", Name: uuid.NewString(), Cron: "@daily"})
+				}
+				c.Propose(b, &limpetv1.Command{Kind: &limpetv1.Command_PutSchedules{PutSchedules: put}})
+			}
+			ctx := auth.WithClaims(b.Context(), &auth.Claims{Tenant: c.Tenant, Role: auth.RoleAdmin})
+			s := admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: c.Wall})
+			for b.Loop() {
+				if _, err := s.CreateSchedule(ctx, &limpetv1.CreateScheduleRequest{Workflow: "w", Name: uuid.NewString(), Cron: "@daily"}); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+	}
 }

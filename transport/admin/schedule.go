@@ -108,10 +108,11 @@ func (s *Service) checkCronName(ctx context.Context, tenant state.TenantID, spec
 	}
 	v := s.view()
 	w, ok := v.Workflow(tenant, spec.GetWorkflow())
-	for _, x := range v.Schedules(tenant) {
-		if ok && x.Workflow == w.ID && x.Name == spec.GetName() && x.Cron != "" && x.Cron != spec.GetCron() {
-			return input.Invalid("name", x.Name, "belongs to another cron of this workflow: "+x.Cron, "use another name, or delete that cron first")
-		}
+	if !ok {
+		return nil
+	}
+	if x, taken := v.OtherCronWithName(w.ID, spec.GetName(), spec.GetCron()); taken {
+		return input.Invalid("name", x.Name, "belongs to another cron of this workflow: "+x.Cron, "use another name, or delete that cron first")
 	}
 	return nil
 }
@@ -162,11 +163,12 @@ func (s *Service) findSchedule(ctx context.Context, text string) (state.TenantID
 	if err := s.calls.WaitUpToDate(ctx); err != nil {
 		return "", nil, err
 	}
+	view := s.view()
+	if x, ok := view.Schedule(state.ScheduleID(text)); ok && x.Tenant == tenant {
+		return tenant, x, nil
+	}
 	var found []*state.Schedule
-	for _, x := range s.view().Schedules(tenant) {
-		if string(x.ID) == text {
-			return tenant, x, nil
-		}
+	for _, x := range view.Schedules(tenant) {
 		if strings.HasPrefix(string(x.ID), strings.ToLower(text)) || x.Name == text {
 			found = append(found, x)
 		}

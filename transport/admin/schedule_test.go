@@ -2,6 +2,7 @@ package admin_test
 
 import (
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -62,6 +63,19 @@ func TestScheduleHasAllFields(t *testing.T) {
 	list(&limpetv1.ListSchedulesRequest{Kind: "once"}, later)
 	if daily.GetRun() == "" || later.GetRun() == "" {
 		t.Error("a schedule has not started a run")
+	}
+}
+
+func TestCronNameIsTakenOnlyInItsWorkflow(t *testing.T) {
+	b := newTestCluster(t)
+	b.putStickyWorkflows(t, b.cluster.Tenant)
+	for _, name := range []string{"dail", "daily", "daily2"} {
+		b.createSchedule(t, &limpetv1.CreateScheduleRequest{Workflow: "soft", Name: name, Cron: "0 " + strconv.Itoa(len(name)) + " * * *"})
+	}
+	b.createSchedule(t, &limpetv1.CreateScheduleRequest{Workflow: "hard", Name: "daily", Cron: "0 9 * * *"})
+	for _, cron := range []string{"0 1 * * *", "0 9 * * *"} {
+		_, err := b.admin.CreateSchedule(b.ctx, &limpetv1.CreateScheduleRequest{Workflow: "soft", Name: "daily", Cron: cron})
+		wantRefusal(t, err, fsm.CodeInvalid, "name", "another cron of this workflow: 0 5 * * *")
 	}
 }
 

@@ -54,23 +54,12 @@ func (s *server) createCron(r *http.Request, tenant state.TenantID) (any, error)
 	spec.Name, spec.Cron = in.CronName, in.Cron
 	return s.putSchedule(r, tenant, spec, func(v state.View, x *state.Schedule) any {
 		out := describeCron(v, x)
-		if other := cronWithSameName(v, x); other != nil {
+		if other, ok := v.OtherCronWithName(x.Workflow, x.Name, x.Cron); ok { // like Hatchet, Limpet accepts such crons
 			out.Warning = fmt.Sprintf("the workflow now has several crons with the name %q: each of them starts runs. If the new cron replaces the one with the expression %q, delete cron %s",
 				x.Name, other.Cron, other.ID)
 		}
 		return out
 	})
-}
-
-// cronWithSameName returns another cron of the workflow with the same name, or nil. Like Hatchet, Limpet accepts such crons
-// if their expressions differ.
-func cronWithSameName(v state.View, x *state.Schedule) *state.Schedule {
-	for _, o := range v.Schedules(x.Tenant) {
-		if o.Workflow == x.Workflow && o.Name == x.Name && o.Cron != "" && !o.Declared && o.ID != x.ID {
-			return o
-		}
-	}
-	return nil
 }
 
 func (s *server) listCrons(r *http.Request, tenant state.TenantID) (any, error) {
