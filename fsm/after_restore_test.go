@@ -326,6 +326,7 @@ func stateFeatures() []stateFeature {
 			trigger s w
 			start s.a
 			refresh s.a 15s
+			worker two 1 w
 			trigger t w
 			fail t.a
 			trigger u w
@@ -359,7 +360,11 @@ func stateFeatures() []stateFeature {
 			complete k.c
 			evict r.a
 			wait s.a earlier/e/eu sleep/3h
-			branch s.a 1`), func(p *scenarioPlayer) {
+			branch s.a 1
+			worker two 1 w
+			trigger t w
+			wait t.a event/ended
+			push ended`), func(p *scenarioPlayer) {
 			p.playText("push e scope=eu {\"n\":1}\npush f {\"n\":2}")
 			for t := range p.m.Peek().TaskRuns() {
 				if x, _ := p.m.Peek().DurableStep(t.ID, 1, 1); t.Status.Held() && x != nil && x.Kind == state.StepWait {

@@ -27,6 +27,7 @@ func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 		"worker gone 1 hard", "lose gone", "workflow still NONE a", "trigger n still", "hold still",
 	)
 	p.playLines("workflow steps NONE a:durable", "worker waits 4 steps", "trigger durable steps", "wait durable.a event/e", "spawn durable.a child=still", "wait durable.a sleep/1h")
+	p.playLines("trigger woken steps", "wait woken.a event/up", "push up")
 	p.registerWorkflowForEvent("started", "event")
 	p.apply(pushEvents(&limpetv1.Event{Id: p.nextID(), Key: "nobody listens"}))
 	p.apply(putLogs(), revokeToken(testTenant, p.nextID(), time.Hour), keepToken(p.nextID(), "kept", time.Hour), putSchedules(&limpetv1.ScheduleSpec{Id: p.nextID(), Workflow: "free", Cron: "@daily"}))

@@ -162,15 +162,6 @@ func damageCounter(name string) func(v state.View) {
 	return func(v state.View) { *fsm.TableOf[int](v, name)++ }
 }
 
-// damageHeads damages the index heads by adding all waiting task runs. The index must contain only the first of all
-// task runs with the same requirements.
-func damageHeads(v state.View) {
-	all := fsm.Table(v, "waiting").Addr().MethodByName("Items").Call(nil)[0]
-	for i := range all.Len() {
-		fsm.Table(v, "heads").Addr().MethodByName("Set").Call([]reflect.Value{all.Index(i)})
-	}
-}
-
 // damages returns a list with at least one damage for everything that [state.View.Check] verifies.
 func damages() []damage {
 	out := []damage{
@@ -193,8 +184,6 @@ func damages() []damage {
 				all.Set(p.Run, &n)
 			}
 		}},
-		{"a head that is not the first of its class", "is in heads: true", damageHeads},
-		{"a class without a head", "is in heads: false", func(v state.View) { fsm.Table(v, "heads").Addr().MethodByName("PopMin").Call(nil) }},
 		{"an identity of another worker", "is that of worker nobody", func(v state.View) {
 			all := fsm.TableOf[table.Map[string, state.WorkerID]](v, "workersByIdentity")
 			all.Set(all.Keys()[0], "nobody")
@@ -275,6 +264,8 @@ func damages() []damage {
 		{"affectedByLoss", "affected by losses"},
 		{"waiting", "waiting"},
 		{"servedHeads", "served classes"},
+		{"unservedHeads", "their heads"},
+		{"endedSteps", "ended steps"},
 		{"unservedClasses", "classes without a worker"},
 		{"slotBorrowers", "borrowers"},
 		{"eventConditions", "event conditions"},
@@ -303,7 +294,7 @@ func damages() []damage {
 	} {
 		out = append(out, indexDamages(x[0], x[1])...)
 	}
-	return append(out, damage{"a head of no class", "#heads", indexDamages("heads", "heads")[0].damageState})
+	return out
 }
 
 // uncheckedIndexes are the indexes that Check does not verify.
@@ -312,7 +303,7 @@ var uncheckedIndexes = []string{"profilesByAction", "versionsByDefinition", "pin
 // indexesWithoutDamage returns the names of indexes that no entry of damages changes.
 func indexesWithoutDamage(v state.View) (missing []string) {
 	for _, name := range fsm.TableNames(v, "Index[") {
-		if !slices.Contains(uncheckedIndexes, name) && !slices.ContainsFunc(damages(), func(d damage) bool { return strings.HasPrefix(d.name, name+":") }) && name != "heads" {
+		if !slices.Contains(uncheckedIndexes, name) && !slices.ContainsFunc(damages(), func(d damage) bool { return strings.HasPrefix(d.name, name+":") }) {
 			missing = append(missing, name)
 		}
 	}

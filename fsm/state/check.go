@@ -91,18 +91,9 @@ func (c *checker) checkTaskRuns() {
 		}
 		return true
 	})
-	heads, class := 0, ""
-	tablesOf(s).waiting.Scan(func(k classQueueKey) bool {
-		if _, ok := tablesOf(s).heads.Get(k); ok != (k.class != class) {
-			c.addProblem("indexes: %+v is in heads: %t", k, ok)
-		} else if ok {
-			heads, class = heads+1, k.class
-		}
-		return true
-	})
-	if heads != tablesOf(s).heads.Len() || waiting != tablesOf(s).waiting.Len() || parked != tablesOf(s).parked.Len() || held != tablesOf(s).heldTasks.Len() {
-		c.addProblem("indexes: heads %d/%d, waiting %d/%d, parked %d/%d, held %d/%d (true/indexed)",
-			heads, tablesOf(s).heads.Len(), waiting, tablesOf(s).waiting.Len(), parked, tablesOf(s).parked.Len(), held, tablesOf(s).heldTasks.Len())
+	if waiting != tablesOf(s).waiting.Len() || parked != tablesOf(s).parked.Len() || held != tablesOf(s).heldTasks.Len() {
+		c.addProblem("indexes: waiting %d/%d, parked %d/%d, held %d/%d (true/indexed)",
+			waiting, tablesOf(s).waiting.Len(), parked, tablesOf(s).parked.Len(), held, tablesOf(s).heldTasks.Len())
 	}
 	if listening != tablesOf(s).eventConditions.Len() || borrowing != tablesOf(s).slotBorrowers.Len() || restless != tablesOf(s).affectedByLoss.Len() {
 		c.addProblem("indexes: event conditions %d/%d, borrowers %d/%d, affected by losses %d/%d (true/indexed)",

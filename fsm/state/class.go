@@ -41,35 +41,51 @@ func (s *State) addToClass(t *TaskRun) {
 	switch {
 	case exists && head.before(k.queuePosition):
 	case exists:
-		tablesOf(s.View).heads.Delete(head)
 		s.replaceHead(head, k)
 	case s.isServed(t):
-		tablesOf(s.View).heads.Set(k)
 		tablesOf(s.View).servedHeads.Set(k)
 	default:
-		tablesOf(s.View).heads.Set(k)
+		tablesOf(s.View).unservedHeads.Set(k)
 		tablesOf(s.View).unservedClasses.Set(s.actionClassKeyOf(t, k.class))
 	}
 }
 
 func (s *State) removeFromClass(t *TaskRun) {
 	k := s.classQueueKeyOf(t)
-	tablesOf(s.View).waiting.Delete(k)
-	if _, wasHead := tablesOf(s.View).heads.Delete(k); !wasHead {
+	if _, was := tablesOf(s.View).waiting.Delete(k); !was {
 		return
 	}
-	if next, ok := s.firstOfClass(k.class); ok {
-		s.replaceHead(k, next)
-	} else if _, served := tablesOf(s.View).servedHeads.Delete(k); !served {
-		tablesOf(s.View).unservedClasses.Delete(s.actionClassKeyOf(t, k.class))
+	head, exists := s.firstOfClass(k.class)
+	switch {
+	case exists && head.before(k.queuePosition):
+	case exists:
+		s.replaceHead(k, head)
+	default:
+		if _, served := tablesOf(s.View).servedHeads.Delete(k); !served {
+			tablesOf(s.View).unservedHeads.Delete(k)
+			tablesOf(s.View).unservedClasses.Delete(s.actionClassKeyOf(t, k.class))
+		}
 	}
 }
 
-// replaceHead makes next the first task run of its class. The caller has already deleted old from the index heads.
+// replaceHead makes next the first task run of its class, instead of old.
 func (s *State) replaceHead(old, next classQueueKey) {
-	tablesOf(s.View).heads.Set(next)
-	if _, served := tablesOf(s.View).servedHeads.Delete(old); served {
-		tablesOf(s.View).servedHeads.Set(next)
+	heads := &tablesOf(s.View).servedHeads
+	if _, served := heads.Get(old); !served {
+		heads = &tablesOf(s.View).unservedHeads
+	}
+	// Adding comes first, because an index that becomes empty frees its memory. Task runs of the same run are equal as
+	// heads, so next may have replaced old already.
+	if _, replaced := heads.Set(next); !replaced {
+		heads.Delete(old)
+	}
+}
+
+// eachHead visits the first task run of each class in the scheduler's order, until visit returns false.
+func (v View) eachHead(visit func(QueueHead) bool) {
+	head, ok := v.NextClass(QueueHead{})
+	for ok && visit(head) {
+		head, ok = v.NextClass(head)
 	}
 }
 
@@ -137,6 +153,7 @@ func (s *State) markServedClasses(p *Profile) {
 		for _, k := range found {
 			head, _ := s.firstOfClass(k.class)
 			tablesOf(s.View).unservedClasses.Delete(k)
+			tablesOf(s.View).unservedHeads.Delete(head)
 			tablesOf(s.View).servedHeads.Set(head)
 		}
 	}
@@ -159,6 +176,7 @@ func (s *State) markUnservedClasses(p *Profile) {
 		}
 		if _, affected := slices.BinarySearch(actions, s.Task(t).Action); affected && !s.isServed(t) {
 			tablesOf(s.View).servedHeads.Delete(head)
+			tablesOf(s.View).unservedHeads.Set(head)
 			tablesOf(s.View).unservedClasses.Set(s.actionClassKeyOf(t, head.class))
 		}
 	}
@@ -166,21 +184,24 @@ func (s *State) markUnservedClasses(p *Profile) {
 
 // checkClasses checks the indexes of served and unserved classes.
 func (c *checker) checkClasses() {
-	s, served, unserved := c.v, 0, 0
-	tablesOf(s).heads.Scan(func(head classQueueKey) bool {
-		switch t, ok := s.TaskRun(head.task); {
-		case !ok: // checkTaskRuns reports this
+	s, served, unserved, class := c.v, 0, 0, ""
+	tablesOf(s).waiting.Scan(func(k classQueueKey) bool {
+		isHead := k.class != class
+		class = k.class
+		switch t, ok := s.TaskRun(k.task); {
+		case !isHead || !ok: // checkTaskRuns reports a missing task run
 		case s.isServed(t):
 			served++
-			checkTaskIndexed(c, t, "servedHeads", tablesOf(s).servedHeads, head)
+			checkTaskIndexed(c, t, "servedHeads", tablesOf(s).servedHeads, k)
 		default:
 			unserved++
-			checkTaskIndexed(c, t, "unservedClasses", tablesOf(s).unservedClasses, s.actionClassKeyOf(t, head.class))
+			checkTaskIndexed(c, t, "unservedHeads", tablesOf(s).unservedHeads, k)
+			checkTaskIndexed(c, t, "unservedClasses", tablesOf(s).unservedClasses, s.actionClassKeyOf(t, k.class))
 		}
 		return true
 	})
-	if served != tablesOf(s).servedHeads.Len() || unserved != tablesOf(s).unservedClasses.Len() {
-		c.addProblem("indexes: served classes %d/%d, classes without a worker %d/%d (true/indexed)",
-			served, tablesOf(s).servedHeads.Len(), unserved, tablesOf(s).unservedClasses.Len())
+	if t := tablesOf(s); served != t.servedHeads.Len() || unserved != t.unservedClasses.Len() || unserved != t.unservedHeads.Len() {
+		c.addProblem("indexes: served classes %d/%d, classes without a worker %d/%d, their heads %d/%d (true/indexed)",
+			served, t.servedHeads.Len(), unserved, t.unservedClasses.Len(), unserved, t.unservedHeads.Len())
 	}
 }

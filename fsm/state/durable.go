@@ -347,6 +347,40 @@ func (v View) eachDurableStep(t TaskRunID, yield func(*DurableStep) bool) {
 	})
 }
 
+// endedStepKey orders the waits and child runs of a durable task by [DurableStep.Order].
+type endedStepKey struct {
+	task         TaskRunID
+	order        int64
+	branch, node int64
+}
+
+func lessEndedStep(a, b endedStepKey) bool {
+	if a.task != b.task {
+		return a.task < b.task
+	}
+	return a.order < b.order
+}
+
+func endedStepKeyOf(x *DurableStep) endedStepKey {
+	return endedStepKey{x.Task, x.Order, x.Branch, x.Node}
+}
+
+// EndedSteps iterates over the waits and child runs of a durable task in the order in which they ended, except for the
+// first skip of them. The state must not change during the iteration.
+func (v View) EndedSteps(t TaskRunID, skip int64) iter.Seq[*DurableStep] {
+	return func(yield func(*DurableStep) bool) { v.eachEndedStep(t, skip, yield) }
+}
+
+func (v View) eachEndedStep(t TaskRunID, skip int64, yield func(*DurableStep) bool) {
+	tablesOf(v).endedSteps.Ascend(endedStepKey{task: t, order: skip + 1}, func(k endedStepKey) bool {
+		if k.task != t {
+			return false
+		}
+		x, ok := v.DurableStep(t, k.branch, k.node)
+		return !ok || yield(x)
+	})
+}
+
 // StepsOfChild returns the keys of the steps that wait for the end of a run.
 func (v View) StepsOfChild(r RunID) (steps []string) {
 	tablesOf(v).stepsOfChildren.Ascend(childStepKey{run: r}, func(k childStepKey) bool {
@@ -431,8 +465,11 @@ func (s *State) countDurableBytes(id TaskRunID, more int) {
 	}
 }
 
-// indexStep adds an open step to the indexes if add is true, and otherwise removes it.
+// indexStep adds a step to the indexes if add is true, and otherwise removes it.
 func (s *State) indexStep(x *DurableStep, add bool) {
+	if x.Order != 0 {
+		updateIndex(&tablesOf(s.View).endedSteps, endedStepKeyOf(x), add)
+	}
 	if x.State != StepOpen {
 		return
 	}
@@ -518,6 +555,9 @@ func (c *checker) checkDurable(used map[TenantID]Usage) (payload int) {
 		if x.Order != 0 {
 			sum.Ended++
 			orders[fmt.Sprint(x.Task, x.Order)] = true
+			if k, _ := s.endedSteps.Get(endedStepKeyOf(x)); k != endedStepKeyOf(x) {
+				c.addProblem("indexes: step %s is not in \"endedSteps\"", key)
+			}
 		}
 		c.checkStepPosition(x, last)
 		last = x
@@ -577,9 +617,9 @@ func (c *checker) checkDurable(used map[TenantID]Usage) (payload int) {
 		}
 		return true
 	})
-	if len(found) > 0 || events != s.stepEvents.Len() || children != s.stepsOfChildren.Len() {
-		c.addProblem("indexes: steps without a log %d, events of steps %d/%d, steps of child runs %d/%d (true/indexed)",
-			len(found), events, s.stepEvents.Len(), children, s.stepsOfChildren.Len())
+	if len(found) > 0 || events != s.stepEvents.Len() || children != s.stepsOfChildren.Len() || len(orders) != s.endedSteps.Len() {
+		c.addProblem("indexes: steps without a log %d, events of steps %d/%d, steps of child runs %d/%d, ended steps %d/%d (true/indexed)",
+			len(found), events, s.stepEvents.Len(), children, s.stepsOfChildren.Len(), len(orders), s.endedSteps.Len())
 	}
 	return payload
 }

@@ -17,7 +17,7 @@ func (v View) OldestWait() (since Instant, waits bool) {
 		looked++
 		return looked < maxOldestWaitQueues
 	}
-	tablesOf(v).heads.Scan(func(k classQueueKey) bool { return look(k.task) })
+	v.eachHead(func(head QueueHead) bool { return look(head.Task) })
 	looked = 0
 	tablesOf(v).parkedCounts.Scan(func(w WorkerID, _ parkedTaskCounts) bool {
 		on := true

@@ -30,7 +30,7 @@ func (v View) QueueSummaries(maxFirst int) iter.Seq[QueueSummary] {
 //
 //go:noinline
 func (v View) MaxQueueSummaries() int {
-	return tablesOf(v).heads.Len() + 2*tablesOf(v).parkedCounts.Len()
+	return tablesOf(v).servedHeads.Len() + tablesOf(v).unservedHeads.Len() + 2*tablesOf(v).parkedCounts.Len()
 }
 
 func (v View) eachQueueSummary(maxFirst int, yield func(QueueSummary) bool) {

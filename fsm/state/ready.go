@@ -120,7 +120,11 @@ func (v View) Class(class string) (QueueHead, bool) {
 // NextClass returns the first task run of the class that follows the given one in the scheduler's order. For the
 // zero QueueHead, it returns the first task run of the first class.
 func (v View) NextClass(after QueueHead) (QueueHead, bool) {
-	return nextHead(&tablesOf(v).heads, after)
+	served, anyServed := v.NextServedClass(after)
+	if other, ok := nextHead(&tablesOf(v).unservedHeads, after); ok && (!anyServed || other.Before(served)) {
+		return other, true
+	}
+	return served, anyServed
 }
 
 // NextServedClass is like [View.NextClass], but skips classes whose action or required labels no connected and active

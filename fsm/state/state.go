@@ -64,9 +64,9 @@ type tables struct {
 	heldTasks            table.Index[heldTaskKey]
 	pinnedRuns           table.Index[pinKey]
 	waiting              table.Index[classQueueKey]
-	heads                table.Index[classQueueKey]  // first of the task runs with the same requirements, for each class of such task runs
-	servedHeads          table.Index[classQueueKey]  // the heads of the classes that a connected worker may be able to run
-	unservedClasses      table.Index[actionClassKey] // all other classes
+	servedHeads          table.Index[classQueueKey]  // the first task run of each class that a connected worker may be able to run
+	unservedHeads        table.Index[classQueueKey]  // the first task run of each other class
+	unservedClasses      table.Index[actionClassKey] // these other classes, by action
 	parked               table.Index[parkedTaskKey]
 	affectedByLoss       table.Index[parkedTaskKey] // task runs of HARD runs that fail or lose their pin if the pinned worker is lost
 	parkedCounts         table.Map[WorkerID, parkedTaskCounts]
@@ -78,6 +78,7 @@ type tables struct {
 	eventConditions      table.Index[eventConditionKey]
 	stepEvents           table.Index[stepEventKey] // events that durable tasks wait for
 	stepsOfChildren      table.Index[childStepKey] // steps of durable tasks that wait for the end of a run
+	endedSteps           table.Index[endedStepKey] // waits and child runs of durable tasks, in the order in which they ended
 	eventAge             table.Map[Seq, string]
 	eventsOfTenants      table.Index[tenantEventKey] // events by tenant
 	outputBytesOfRuns    table.Map[RunID, int]       // total size of a run's log lines and streamed output

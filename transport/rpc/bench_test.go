@@ -1,9 +1,11 @@
 package rpc_test
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -16,5 +18,28 @@ func BenchmarkCall(b *testing.B) {
 		if _, err := client.Dispatcher.GetVersion(ctx, &compat.GetVersionRequest{}); err != nil {
 			b.Fatal(err)
 		}
+	}
+}
+
+// BenchmarkStepAfterManySteps measures a step of a durable task and its result. The time must not depend on the number
+// of earlier steps. Run it with -benchtime 500x, because a task can take only 10,000 steps.
+func BenchmarkStepAfterManySteps(b *testing.B) {
+	for _, earlier := range []int{90, 900, 9000} {
+		b.Run(fmt.Sprintf("steps=%d", earlier), func(b *testing.B) {
+			w := newDurableWorker(b, compat.SDKS_GO)
+			w.client.Trigger(b, triggerRequest("agent", `{}`))
+			a := w.tasks.Next(b)
+			for range earlier {
+				w.cluster.Propose(b, &limpetv1.Command{Kind: &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{
+					TenantId: string(w.cluster.Tenant), TaskRunId: a.GetTaskRunExternalId(), Conditions: []*limpetv1.StepCondition{transporttest.Sleep(0, "g")},
+				}}})
+			}
+			w.connect()
+			w.framesUntilNow()
+			for b.Loop() {
+				w.sleep(a, "0s")
+				w.next()
+			}
+		})
 	}
 }

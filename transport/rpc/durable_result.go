@@ -2,9 +2,7 @@ package rpc
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -54,9 +52,9 @@ type invocation struct {
 	// endedAt is when the stream saw that the task was cancelled or had failed while it waited, or zero. The mutex
 	// delivering protects this field.
 	endedAt time.Time
-	// settled is the log of the task when no result had to be sent any more. As long as the task has this log, its steps
-	// need no check.
-	settled *state.DurableLog
+	// handled is the number of ended steps that need no further check, in the order in which they ended. Their results
+	// were sent, or the worker doesn't need them. The number is valid while the task follows the branch in branch.
+	handled, branch int64
 }
 
 type queuedFrame struct {
@@ -72,6 +70,7 @@ type stepDelivery struct {
 	asked    bool      // the worker has asked for the result
 	sent     time.Time // when the result was sent last, or zero
 	count    int       // how often the result was sent
+	order    int64     // the position of the step in the order of ends, or 0 if dueResults has not seen it
 }
 
 // ref returns the reference to a step that SDKs expect in answers.
@@ -126,12 +125,10 @@ func (s *durableStream) forget(i *invocation) {
 	if s.tasks[i.task] == i {
 		delete(s.tasks, i.task)
 	}
-	for _, other := range s.tasks {
-		if other.run == i.run {
-			return
-		}
+	watchesRun := func(id state.TaskRunID) bool { return s.tasks[id] != nil && s.tasks[id].run == i.run }
+	if r, ok := s.cfg.Backend.View().Run(i.run); !ok || !slices.ContainsFunc(r.Tasks, watchesRun) {
+		s.changes.Remove(i.run)
 	}
-	s.changes.Remove(i.run)
 }
 
 func (s *durableStream) markAnswered(i *invocation, branch, node int64) {
@@ -189,9 +186,9 @@ func (s *durableStream) handleStatus(m *compatv1.DurableTaskWorkerStatusRequest)
 		s.asksForResults = true
 		d := i.delivery(stepPosition{e.GetBranchId(), e.GetNodeId()})
 		d.asked = true
-		i.settled, i.lastAsked = nil, max(i.lastAsked, e.GetNodeId())
+		i.lastAsked = max(i.lastAsked, e.GetNodeId())
 		if time.Since(d.sent) > askDelay { // it asks again, so it has not received the result
-			d.sent = time.Time{}
+			i.sendAgain(d)
 		}
 		s.mu.Unlock()
 		tasks = append(tasks, t.ID)
@@ -220,7 +217,7 @@ func (s *durableStream) sendDelayedResults() {
 				break
 			}
 			if d.count > 0 && d.count <= len(resendAfter) && i.lastFrame.Before(d.sent) && time.Since(d.sent) > resendAfter[d.count-1] {
-				d.sent, i.settled = time.Time{}, nil
+				i.sendAgain(d)
 			}
 		}
 		tasks = append(tasks, id)
@@ -295,56 +292,72 @@ func (s *durableStream) stopWaitingFunction(view state.View, i *invocation) (don
 func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invocation, w *state.Worker) (due []*state.DurableStep) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if i.settled == l {
-		return nil
+	if i.branch != l.Branch {
+		i.branch, i.handled = l.Branch, 0
 	}
-	var ended []*state.DurableStep   // steps of this attempt whose results the worker doesn't have
-	holdFrom := int64(math.MaxInt64) // results from this position in the order of ends must wait
-	takesSteps := time.Since(i.lastFrame) < orderDelay
-	for x := range view.DurableSteps(l.Task) {
+	for x := range view.EndedSteps(l.Task, i.handled) {
 		switch {
-		case x.Order == 0 || !l.Contains(x):
-		case x.Attempt == i.attempt:
-			if d := i.steps[stepPosition{x.Branch, x.Node}]; d == nil || d.sent.IsZero() {
-				ended = append(ended, x)
-			}
-		case x.Node > l.Node && takesSteps: // the task will probably take this step soon, and then its result must come first
-			holdFrom = min(holdFrom, x.Order)
-		}
-	}
-	slices.SortFunc(ended, func(a, b *state.DurableStep) int { return cmp.Compare(a.Order, b.Order) })
-	if len(i.frames) == 0 {
-		i.markAnsweredEarlier(ended)
-	}
-	for _, x := range ended {
-		if x.Order > holdFrom {
-			return due
-		}
-		d := i.delivery(stepPosition{x.Branch, x.Node})
-		if d.answered.IsZero() && !d.asked {
-			return due // the answer to the step must come first
-		}
-		switch {
-		case (x.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked:
-			if x.Node > i.lastAsked && time.Since(d.answered) < askDelay { // SDKs ask in the order of the steps
+		case !l.Contains(x):
+		case x.Attempt != i.attempt:
+			if x.Node > l.Node && time.Since(i.lastFrame) < orderDelay { // the task will probably take this step soon, and then its result must come first
 				return due
 			}
+			continue // the task may take it later
 		default:
-			d.sent = time.Now()
-			d.count++
-			due = append(due, x)
+			send, wait := i.checkResult(view, l, x, w)
+			if wait {
+				return due
+			}
+			if send {
+				due = append(due, x)
+			}
 		}
-	}
-	if holdFrom == math.MaxInt64 {
-		i.settled = l
+		if i.handled == x.Order-1 {
+			i.handled++
+		}
 	}
 	return due
 }
 
-// markAnsweredEarlier records which of the steps the worker has taken on another stream. It marks all of them at once, so
-// that their times of askDelay don't add up. The caller must hold the stream's lock.
-func (i *invocation) markAnsweredEarlier(steps []*state.DurableStep) {
-	for _, x := range steps {
+// checkResult decides whether the result of a step of this attempt is sent now, and records it. If wait is true, this
+// result and all later ones must wait. If both are false, the worker has the result or doesn't need it. The caller must
+// hold the stream's lock.
+func (i *invocation) checkResult(view state.View, l *state.DurableLog, x *state.DurableStep, w *state.Worker) (send, wait bool) {
+	d := i.delivery(stepPosition{x.Branch, x.Node})
+	d.order = x.Order
+	if !d.sent.IsZero() {
+		return false, false
+	}
+	if d.answered.IsZero() && !d.asked {
+		if len(i.frames) > 0 {
+			return false, true // the answer to the step must come first
+		}
+		i.markAnsweredEarlier(view, l)
+	}
+	if (x.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked {
+		return false, x.Node > i.lastAsked && time.Since(d.answered) < askDelay // SDKs ask in the order of the steps
+	}
+	d.sent = time.Now()
+	d.count++
+	return true, false
+}
+
+// sendAgain makes dueResults check the result of a step again, as if it had not been sent. The caller must hold the
+// stream's lock.
+func (i *invocation) sendAgain(d *stepDelivery) {
+	d.sent = time.Time{}
+	if d.order > 0 {
+		i.handled = min(i.handled, d.order-1)
+	}
+}
+
+// markAnsweredEarlier records which of the ended steps the worker has taken on another stream. It marks all of them at
+// once, so that their times of askDelay don't add up. The caller must hold the stream's lock.
+func (i *invocation) markAnsweredEarlier(view state.View, l *state.DurableLog) {
+	for x := range view.EndedSteps(l.Task, i.handled) {
+		if x.Attempt != i.attempt || !l.Contains(x) {
+			continue
+		}
 		if d := i.delivery(stepPosition{x.Branch, x.Node}); d.answered.IsZero() && !d.asked {
 			i.lastAnswered = time.Now()
 			d.answered, d.earlier = i.lastAnswered, true

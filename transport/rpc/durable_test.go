@@ -20,7 +20,7 @@ import (
 
 // durableWorker is a worker with a durable task, as an SDK runs it.
 type durableWorker struct {
-	t       *testing.T
+	t       testing.TB
 	cluster *transporttest.Cluster
 	client  *transporttest.Client
 	id      state.WorkerID
@@ -28,7 +28,7 @@ type durableWorker struct {
 	steps   compatv1.V1Dispatcher_DurableTaskClient
 }
 
-func newDurableWorker(t *testing.T, sdk compat.SDKS) *durableWorker {
+func newDurableWorker(t testing.TB, sdk compat.SDKS) *durableWorker {
 	t.Helper()
 	cluster := transporttest.New(t, transporttest.Config{})
 	client := cluster.Nodes[0].Client(t)
@@ -229,6 +229,27 @@ func TestChildThatIsNotAwaitedDelaysNoResult(t *testing.T) {
 	w.cluster.Advance(time.Minute)
 	if got := w.framesUntilNow(); len(got) != 1 || got[0].GetEntryCompleted().GetRef().GetNodeId() != 2 {
 		t.Errorf("the worker receives %v, want only the result of the sleep", got)
+	}
+}
+
+// A task can await a child run long after it has ended, and after the results of later steps.
+func TestChildThatIsAwaitedLate(t *testing.T) {
+	w := newDurableWorker(t, compat.SDKS_PYTHON)
+	w.client.Trigger(t, triggerRequest("agent", `{}`))
+	a := w.tasks.Next(t)
+	w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
+		InvocationCount: 1, DurableTaskExternalId: a.GetTaskRunExternalId(), TriggerOpts: []*compatv1.TriggerWorkflowRequest{{Name: "child", Input: `{}`}},
+	}}})
+	w.next()
+	w.tasks.Completed(t, w.tasks.Next(t), `{}`)
+	ref := w.sleep(a, "1m")
+	w.askForResult(ref)
+	w.cluster.Advance(time.Minute)
+	w.next() // the result of the sleep
+	ref.NodeId = 1
+	w.askForResult(ref)
+	if got := w.framesUntilNow(); len(got) != 1 || got[0].GetEntryCompleted().GetRef().GetNodeId() != 1 {
+		t.Errorf("the worker receives %v, want only the result of the child run", got)
 	}
 }
 
