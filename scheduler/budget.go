@@ -36,6 +36,10 @@ func (b *budget) isExhausted() bool {
 // run.
 func (d *decider) searchCost(t *state.TaskRun, willPin bool) int {
 	each := 1 + len(d.view.Wishes(t))
+	if d.hasRanking(t) { // the search counts its own steps
+		run, _ := d.view.Run(t.Run)
+		return taskRunCost + each + len(run.Tasks)
+	}
 	open := d.candidatesForTask(t)
 	cost := taskRunCost + each*len(open.profiles)
 	if v, ok := d.view.Version(t.Version); ok && willPin && v.Sticky != definition.StrategyNone && len(open.profiles) > 0 {

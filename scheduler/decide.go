@@ -104,6 +104,8 @@ type decider struct {
 	// lastRunCandidates is the entry of candidatesByRequirements that was used last, because the next run often needs
 	// the same one.
 	lastRunCandidates cachedRunCandidates
+	// rankings contains the rankings of groups of equal workers, by the class of the task runs that they are for.
+	rankings map[string][]*ranking
 	// missingSlots records, for each group of equal workers, the latest request for slots that none of its workers had
 	// room for. Workers with several types of slots usually have some free ones, so each search would visit them all.
 	missingSlots map[*state.Profile][]definition.Slots

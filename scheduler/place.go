@@ -92,9 +92,23 @@ func (d *decider) slotsOfQueuedTasks(t *state.TaskRun) []definition.Slots {
 // worker with the highest label score, or the least loaded of several. It returns nil if no worker is eligible.
 // candidateWorkers contains groups of workers with the same actions and labels, so one score for each group is enough.
 func (d *decider) bestWorker(t *state.TaskRun, candidateWorkers *candidates, need []definition.Slots) (*state.Worker, string) {
-	wishes := d.view.Wishes(t)
 	var found *state.Worker
 	var score int64
+	if d.usesRanking(t, candidateWorkers) {
+		found, score = d.firstOfRanking(d.rankingFor(t, candidateWorkers, need), t)
+	} else {
+		found, score = d.compareAllProfiles(t, candidateWorkers, need)
+	}
+	if score > 0 {
+		return found, ReasonLabels
+	}
+	return found, ReasonLeastLoaded
+}
+
+// compareAllProfiles returns the worker for [decider.bestWorker] and its label score, by looking at each group of equal
+// workers.
+func (d *decider) compareAllProfiles(t *state.TaskRun, candidateWorkers *candidates, need []definition.Slots) (found *state.Worker, score int64) {
+	wishes := d.view.Wishes(t)
 	for _, p := range candidateWorkers.profiles {
 		s, ok := labelScore(wishes, p.Labels)
 		if !ok || (found != nil && s < score) {
@@ -106,10 +120,7 @@ func (d *decider) bestWorker(t *state.TaskRun, candidateWorkers *candidates, nee
 		}
 		found, score = w, s
 	}
-	if score > 0 {
-		return found, ReasonLabels
-	}
-	return found, ReasonLeastLoaded
+	return found, score
 }
 
 // candidates contains the workers that may run a task run, grouped into profiles. All workers of a profile have the
@@ -209,13 +220,4 @@ func identifiesWorker(w state.LabelWish) bool {
 	return strings.HasPrefix(w.Label.Key, state.IdentityPrefix)
 }
 
-func lessLoaded(a, b *state.Worker) bool {
-	la, lb := a.Load(), b.Load()
-	if la != lb {
-		return la < lb
-	}
-	if a.LastAssigned != b.LastAssigned {
-		return a.LastAssigned < b.LastAssigned
-	}
-	return a.ID < b.ID
-}
+func lessLoaded(a, b *state.Worker) bool { return loadRankOf(a).before(loadRankOf(b)) }
