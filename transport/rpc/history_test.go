@@ -52,6 +52,18 @@ func TestResultOfRunInHistory(t *testing.T) {
 	}
 }
 
+// If each result waited for unknownRunInterval, the stream of this test would time out.
+func TestResultsFromHistoryDoNotWait(t *testing.T) {
+	_, client, run := newRunInHistory(t)
+	results := subscribe(t, client)
+	for range 100 {
+		results.sendRunID(run)
+		if got := resultsByTask(results.next())["w"]; got != `{"text":"hello"}` {
+			t.Fatalf("got the result %q", got)
+		}
+	}
+}
+
 func TestEventsOfRunInHistory(t *testing.T) {
 	_, client, run := newRunInHistory(t)
 	stream, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{

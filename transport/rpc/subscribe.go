@@ -22,10 +22,12 @@ import (
 )
 
 const (
-	// unknownRunInterval is how often a stream checks again for runs that this node doesn't know.
+	// unknownRunInterval is how long a stream waits before it searches for runs that this node doesn't know. A search
+	// delays the other results, and most of these runs are new and arrive by themselves. The first search of a stream
+	// begins after firstSearchDelay, and there is no wait as long as the searches find runs in the history.
 	unknownRunInterval = 500 * time.Millisecond
-	// maxHistoryLookups limits how many runs a stream looks up in the history each time it checks for runs that this
-	// node doesn't know.
+	firstSearchDelay   = 10 * time.Millisecond
+	// maxHistoryLookups limits the runs of one search.
 	maxHistoryLookups = 256
 	// maxStreamRuns limits the runs that one stream waits for.
 	maxStreamRuns = 100_000
@@ -51,15 +53,17 @@ func (d *dispatcherService) SubscribeToWorkflowRuns(stream runStream) error {
 	defer leave()
 	s := &resultSubscription{
 		Services: d.Services, tenant: t, ctx: ctx, stream: stream, watcher: d.cfg.Hub.Watch(), waiter: holder,
-		awaitedRuns: map[state.RunID]struct{}{}, unknownRuns: map[state.RunID]struct{}{},
+		awaitedRuns: map[state.RunID]struct{}{}, unknownRuns: map[state.RunID]struct{}{}, searchDelay: firstSearchDelay,
 	}
 	defer s.watcher.Close()
 	asked, ended := make(chan string), make(chan error, 1)
 	// This goroutine ends with the stream, whose context is cancelled when the method returns.
 	go func() { ended <- receiveRunIDs(stream, asked) }()
-	ticker := time.NewTicker(unknownRunInterval)
-	defer ticker.Stop()
+	var searchDue <-chan time.Time
 	for {
+		if searchDue == nil && len(s.unknownRuns) > 0 {
+			searchDue = time.After(s.searchDelay)
+		}
 		select {
 		case <-ctx.Done():
 			return gate.Reason(context.Cause(ctx))
@@ -67,8 +71,8 @@ func (d *dispatcherService) SubscribeToWorkflowRuns(stream runStream) error {
 			err = s.addRunID(id)
 		case <-s.watcher.C():
 			err = s.sendResults(s.watcher.Changed()...)
-		case <-ticker.C:
-			err = s.findUnknownRuns()
+		case <-searchDue:
+			searchDue, err = nil, s.findUnknownRuns()
 		case err = <-ended:
 			if errors.Is(err, io.EOF) { // the client has sent its last id, but still waits for answers
 				ended, s.inputClosed, err = nil, true, nil
@@ -108,6 +112,7 @@ type resultSubscription struct {
 	waiter      *waiter                  // counts the awaited runs
 	awaitedRuns map[state.RunID]struct{} // runs for which the client has received no answer
 	unknownRuns map[state.RunID]struct{} // awaited runs that are not in this node's state
+	searchDelay time.Duration            // how long unknown runs wait for the next search
 	inputClosed bool                     // the client will send no more ids
 }
 
@@ -191,27 +196,36 @@ func (s *resultSubscription) findUnknownRuns() error {
 	if len(s.unknownRuns) == 0 {
 		return nil
 	}
+	s.searchDelay = unknownRunInterval
 	if err := s.cluster.WaitUpToDate(s.ctx); err != nil {
 		s.cfg.Logger.Debug("failed to look up unknown runs, retrying", "runs", len(s.unknownRuns), "error", err)
 		return nil // the stream tries again after unknownRunInterval
 	}
-	before := make([]state.RunID, 0, len(s.unknownRuns))
+	runs := make([]state.RunID, 0, min(len(s.unknownRuns), maxHistoryLookups))
 	for id := range s.unknownRuns {
-		before = append(before, id)
+		if runs = append(runs, id); len(runs) == maxHistoryLookups {
+			break
+		}
 	}
-	if err := s.sendResults(before...); err != nil {
+	unknown := len(s.unknownRuns)
+	if err := s.sendResults(runs...); err != nil {
 		return err
 	}
-	for _, id := range before[:min(len(before), maxHistoryLookups)] {
+	if unknown > len(runs) && len(s.unknownRuns) < unknown { // the state may contain the other runs too
+		s.searchDelay = 0
+	}
+	for _, id := range runs {
 		if _, still := s.unknownRuns[id]; !still {
 			continue
 		}
 		view, a, err := transport.Past(s.ctx, s.cfg.Backend, s.tenant, string(id))
 		if err != nil {
 			s.cfg.Logger.Debug("failed to look up unknown runs, retrying", "runs", len(s.unknownRuns), "error", err)
-			return nil // the stream tries again after unknownRunInterval
+			s.searchDelay = unknownRunInterval
+			return nil
 		}
 		if a != nil && a.Run.ID == id {
+			s.searchDelay = 0
 			if err := s.stream.Send(s.resultEvent(view, a.Run)); err != nil {
 				return err
 			}
