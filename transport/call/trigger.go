@@ -40,8 +40,9 @@ func (d *Cluster) trigger(ctx context.Context, t state.TenantID, bulk bool, spec
 		return res.IDs, nil
 	}
 	e := &transport.CollisionError{Workflow: specs[res.Taken[0]].GetWorkflow(), IsBulkCall: bulk}
+	taken := slices.Sorted(slices.Values(res.Taken))
 	for i, id := range res.IDs {
-		if slices.Contains(res.Taken, i) {
+		if _, collides := slices.BinarySearch(taken, i); collides {
 			e.Collisions = append(e.Collisions, transport.Collision{RefusedRunID: specs[i].GetRunId(), HolderRunID: id}) //nolint:gosec // the code above has checked that res.IDs is as long as specs
 		} else {
 			e.Started = append(e.Started, id)

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -55,6 +56,10 @@ type invocation struct {
 	// handled is the number of ended steps that need no further check, in the order in which they ended. Their results
 	// were sent, or the worker doesn't need them. The number is valid while the task follows the branch in branch.
 	handled, branch int64
+	// again contains the positions of handled steps whose results must be sent after all.
+	again map[stepPosition]struct{}
+	// unconfirmed contains the steps whose results may have to be repeated, because the task has shown no reaction.
+	unconfirmed []stepPosition
 }
 
 type queuedFrame struct {
@@ -70,7 +75,6 @@ type stepDelivery struct {
 	asked    bool      // the worker has asked for the result
 	sent     time.Time // when the result was sent last, or zero
 	count    int       // how often the result was sent
-	order    int64     // the position of the step in the order of ends, or 0 if dueResults has not seen it
 }
 
 // ref returns the reference to a step that SDKs expect in answers.
@@ -184,11 +188,12 @@ func (s *durableStream) handleStatus(m *compatv1.DurableTaskWorkerStatusRequest)
 		i := s.invocationOf(t.ID, e.GetInvocationCount()-1)
 		s.mu.Lock()
 		s.asksForResults = true
-		d := i.delivery(stepPosition{e.GetBranchId(), e.GetNodeId()})
+		at := stepPosition{e.GetBranchId(), e.GetNodeId()}
+		d := i.delivery(at)
 		d.asked = true
 		i.lastAsked = max(i.lastAsked, e.GetNodeId())
 		if time.Since(d.sent) > askDelay { // it asks again, so it has not received the result
-			i.sendAgain(d)
+			i.sendAgain(at)
 		}
 		s.mu.Unlock()
 		tasks = append(tasks, t.ID)
@@ -212,14 +217,10 @@ func (s *durableStream) sendDelayedResults() {
 	s.mu.Lock()
 	tasks := make([]state.TaskRunID, 0, len(s.tasks))
 	for id, i := range s.tasks {
-		for _, d := range i.steps {
-			if s.asksForResults {
-				break
-			}
-			if d.count > 0 && d.count <= len(resendAfter) && i.lastFrame.Before(d.sent) && time.Since(d.sent) > resendAfter[d.count-1] {
-				i.sendAgain(d)
-			}
+		if s.asksForResults {
+			i.unconfirmed = nil
 		}
+		i.repeatUnconfirmed()
 		tasks = append(tasks, id)
 	}
 	s.mu.Unlock()
@@ -295,6 +296,7 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 	if i.branch != l.Branch {
 		i.branch, i.handled = l.Branch, 0
 	}
+	due = i.repeatedResults(view, l)
 	for x := range view.EndedSteps(l.Task, i.handled) {
 		switch {
 		case !l.Contains(x):
@@ -323,8 +325,8 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 // result and all later ones must wait. If both are false, the worker has the result or doesn't need it. The caller must
 // hold the stream's lock.
 func (i *invocation) checkResult(view state.View, l *state.DurableLog, x *state.DurableStep, w *state.Worker) (send, wait bool) {
-	d := i.delivery(stepPosition{x.Branch, x.Node})
-	d.order = x.Order
+	at := stepPosition{x.Branch, x.Node}
+	d := i.delivery(at)
 	if !d.sent.IsZero() {
 		return false, false
 	}
@@ -337,18 +339,57 @@ func (i *invocation) checkResult(view state.View, l *state.DurableLog, x *state.
 	if (x.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked {
 		return false, x.Node > i.lastAsked && time.Since(d.answered) < askDelay // SDKs ask in the order of the steps
 	}
-	d.sent = time.Now()
-	d.count++
+	i.markSent(at)
 	return true, false
 }
 
 // sendAgain makes dueResults check the result of a step again, as if it had not been sent. The caller must hold the
 // stream's lock.
-func (i *invocation) sendAgain(d *stepDelivery) {
-	d.sent = time.Time{}
-	if d.order > 0 {
-		i.handled = min(i.handled, d.order-1)
+func (i *invocation) sendAgain(at stepPosition) {
+	i.delivery(at).sent = time.Time{}
+	if i.again == nil {
+		i.again = map[stepPosition]struct{}{}
 	}
+	i.again[at] = struct{}{}
+}
+
+// repeatUnconfirmed marks results to be sent again if the task has not reacted to them in time. The caller must hold the
+// stream's lock.
+func (i *invocation) repeatUnconfirmed() {
+	i.unconfirmed = slices.DeleteFunc(i.unconfirmed, func(at stepPosition) bool {
+		d := i.delivery(at)
+		if d.count > len(resendAfter) || !i.lastFrame.Before(d.sent) {
+			return true
+		}
+		overdue := time.Since(d.sent) > resendAfter[d.count-1]
+		if overdue {
+			i.sendAgain(at)
+		}
+		return overdue
+	})
+}
+
+// repeatedResults returns the handled steps whose results must be sent now, in the order in which they ended. The caller
+// must hold the stream's lock.
+func (i *invocation) repeatedResults(view state.View, l *state.DurableLog) (due []*state.DurableStep) {
+	for at := range i.again {
+		x, ok := view.DurableStep(l.Task, at.branch, at.node)
+		if ok && x.Order != 0 && x.Order <= i.handled && x.Attempt == i.attempt && l.Contains(x) && i.delivery(at).sent.IsZero() {
+			i.markSent(at)
+			due = append(due, x)
+		}
+	}
+	i.again = nil
+	slices.SortFunc(due, func(a, b *state.DurableStep) int { return cmp.Compare(a.Order, b.Order) })
+	return due
+}
+
+// markSent records that the result of a step is sent. The caller must hold the stream's lock.
+func (i *invocation) markSent(at stepPosition) {
+	d := i.delivery(at)
+	d.sent = time.Now()
+	d.count++
+	i.unconfirmed = append(i.unconfirmed, at)
 }
 
 // markAnsweredEarlier records which of the ended steps the worker has taken on another stream. It marks all of them at

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -168,19 +169,24 @@ func shrinkRunDetails(d *compatv1.GetRunDetailsResponse, limit int) {
 	if proto.Size(d) > limit {
 		d.Input = []byte("{}")
 	}
-	for proto.Size(d) > limit {
-		var big *compatv1.TaskRunDetail
-		for _, name := range slices.Sorted(maps.Keys(d.GetTaskRuns())) {
-			if t := d.GetTaskRuns()[name]; big == nil || len(t.GetOutput()) > len(big.GetOutput()) {
-				big = t
-			}
+	size := proto.Size(d)
+	if size <= limit {
+		return
+	}
+	tasks := slices.SortedFunc(maps.Values(d.GetTaskRuns()), func(a, b *compatv1.TaskRunDetail) int {
+		return cmp.Or(cmp.Compare(len(b.GetOutput()), len(a.GetOutput())), cmp.Compare(a.GetReadableId(), b.GetReadableId()))
+	})
+	for _, t := range tasks {
+		text := omittedOutputText(t.GetReadableId(), len(t.GetOutput()), limit)
+		if size <= limit || len(t.GetOutput()) <= len(text) { // replacing short outputs would not make the answer smaller
+			return
 		}
-		text := omittedOutputText(big.GetReadableId(), len(big.GetOutput()), limit)
-		if len(big.GetOutput()) <= len(text) {
-			return // replacing more outputs would not make the answer smaller
+		size -= len(t.GetOutput())
+		if t.Output, t.Error = nil, new(text); d.GetDone() {
+			t.Status, d.Status = compatv1.RunStatus_FAILED, compatv1.RunStatus_FAILED
 		}
-		if big.Output, big.Error = nil, new(text); d.GetDone() {
-			big.Status, d.Status = compatv1.RunStatus_FAILED, compatv1.RunStatus_FAILED
+		if size <= limit { // size is too small, because it lacks the new errors
+			size = proto.Size(d)
 		}
 	}
 }
