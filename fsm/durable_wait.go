@@ -119,11 +119,14 @@ func (m *Machine) offerEvent(x *state.DurableStep, cond int, e *state.Event) {
 func (m *Machine) offerEarlierEvent(x *state.DurableStep, cond int, before *state.Event) {
 	c := &x.Conds[cond]
 	t, _ := m.st.TaskRun(x.Task)
-	for _, e := range m.st.Events(t.Tenant) {
-		if e.Key == c.EventKey && e.Scope == c.Scope && e.Wall >= c.Since && e.Seq < x.Seq && (before == nil || e.Seq < before.Seq) {
-			m.offerEvent(x, cond, e)
-			return
-		}
+	end := x.Seq
+	if before != nil {
+		end = min(end, before.Seq)
+	}
+	if e, ok := m.st.NewestEventBefore(t.Tenant, end, func(e *state.Event) bool {
+		return e.Key == c.EventKey && e.Scope == c.Scope && e.Wall >= c.Since
+	}); ok {
+		m.offerEvent(x, cond, e)
 	}
 }
 

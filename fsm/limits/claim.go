@@ -228,10 +228,10 @@ func (l *Limiter) makeIdle(c *admission.Claim) *admission.Claim {
 }
 
 // withdrawRunClaim ends the wait of a run for places if none of its task runs is queued for a worker. A wait at a limit
-// that cancels queued runs continues.
-func (l *Limiter) withdrawRunClaim(id state.RunID) {
+// that cancels queued runs continues. The search for a queued task run begins at the index from.
+func (l *Limiter) withdrawRunClaim(id state.RunID, from int) {
 	c, ok := l.st.Claim(admission.RunClaim(id))
-	if ok && c.Stage > admission.Idle && c.Stage != admission.Holding && !l.hasQueuedTask(c) && !isAtCancellingLimit(c) {
+	if ok && c.Stage > admission.Idle && c.Stage != admission.Holding && !l.hasQueuedTaskFrom(c, from) && !isAtCancellingLimit(c) {
 		l.setStage(*c, admission.Idle)
 	}
 }
@@ -296,11 +296,18 @@ func (l *Limiter) updateHeldByLimit(c *admission.Claim) {
 }
 
 // hasQueuedTask reports whether any task run of a claim is queued for a worker.
-func (l *Limiter) hasQueuedTask(c *admission.Claim) bool {
-	return slices.ContainsFunc(l.taskRunIDs(c), func(id state.TaskRunID) bool {
+func (l *Limiter) hasQueuedTask(c *admission.Claim) bool { return l.hasQueuedTaskFrom(c, 0) }
+
+// hasQueuedTaskFrom is like hasQueuedTask, but looks at the task runs from an index on first. A cancellation ends the
+// task runs in their order, so a search from the beginning would visit all ended ones again for each of them.
+func (l *Limiter) hasQueuedTaskFrom(c *admission.Claim, from int) bool {
+	isQueued := func(id state.TaskRunID) bool {
 		t, ok := l.st.TaskRun(id)
 		return ok && t.WantsWorker()
-	})
+	}
+	ids := l.taskRunIDs(c)
+	from = min(from, len(ids))
+	return slices.ContainsFunc(ids[from:], isQueued) || slices.ContainsFunc(ids[:from], isQueued)
 }
 
 // taskRunIDs returns the task run of a claim, or all task runs of the run if the claim belongs to a run.

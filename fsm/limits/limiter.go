@@ -162,7 +162,7 @@ func (l *Limiter) TaskPaused(t *state.TaskRun) {
 }
 
 // RunPaused ends the wait of a run for places. Call it after [Limiter.TaskPaused] for the queued task runs.
-func (l *Limiter) RunPaused(id state.RunID) { l.withdrawRunClaim(id) }
+func (l *Limiter) RunPaused(id state.RunID) { l.withdrawRunClaim(id, 0) }
 
 // TaskEnded releases the places of a task run that has ended, or that a replay has reset. If the worker never started
 // the attempt, the task run also returns its units.
@@ -173,7 +173,7 @@ func (l *Limiter) TaskEnded(t *state.TaskRun, started bool) {
 			l.returnUnits(c)
 		}
 	}
-	l.withdrawRunClaim(t.Run)
+	l.withdrawRunClaim(t.Run, t.Index)
 }
 
 // RunEnded releases the places of a run after its last task run has ended.

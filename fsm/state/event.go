@@ -132,6 +132,19 @@ func (v View) Events(t TenantID) (out []*Event) {
 	return out
 }
 
+// NewestEventBefore returns the newest stored event of a tenant that matches, and whose sequence number is less than end.
+//
+//go:noinline
+func (v View) NewestEventBefore(t TenantID, end Seq, matches func(*Event) bool) (newest *Event, found bool) {
+	tablesOf(v).eventsOfTenants.Descend(tenantEventKey{tenant: t, at: end}, func(k tenantEventKey) bool {
+		if e, ok := v.Event(k.id); ok && k.tenant == t && k.at < end && matches(e) {
+			newest, found = e, true
+		}
+		return k.tenant == t && !found
+	})
+	return newest, found
+}
+
 // checkEvents checks the indexes and the total size of events.
 func (c *checker) checkEvents(used map[TenantID]Usage) {
 	s, bytes := tablesOf(c.v), 0
