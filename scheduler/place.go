@@ -50,8 +50,11 @@ func (d *decider) chooseWorker(t *state.TaskRun) (*state.Worker, string) {
 // canFitWhenIdle reports whether a connected and active worker could run the task run and has the slots in need,
 // ignoring other task runs that use them now.
 func (d *decider) canFitWhenIdle(t *state.TaskRun, need []definition.Slots) bool {
-	wishes := d.view.Wishes(t)
+	wishes, ranked := d.view.Wishes(t), d.hasRanking(t)
 	for p := range d.view.Profiles(t.Tenant, d.view.Task(t).Action) {
+		if ranked { // otherwise, searchCost includes this loop
+			d.spend(1 + len(wishes))
+		}
 		if p.Serving == 0 || !p.Worker().CouldFit(need) {
 			continue
 		}
@@ -109,6 +112,9 @@ func (d *decider) bestWorker(t *state.TaskRun, candidateWorkers *candidates, nee
 // workers.
 func (d *decider) compareAllProfiles(t *state.TaskRun, candidateWorkers *candidates, need []definition.Slots) (found *state.Worker, score int64) {
 	wishes := d.view.Wishes(t)
+	if d.hasRanking(t) { // otherwise, searchCost includes this loop
+		d.spend((2 + len(wishes)) * len(candidateWorkers.profiles))
+	}
 	for _, p := range candidateWorkers.profiles {
 		s, ok := labelScore(wishes, p.Labels)
 		if !ok || (found != nil && s < score) {
@@ -167,7 +173,7 @@ func (d *decider) leastLoadedWorker(p *state.Profile, t *state.TaskRun, need []d
 		return nil
 	}
 	looked, anyFits := 0, false
-	defer func() { d.spend(looked - 1) }() // searchCost already includes the first worker
+	defer func() { d.spend(looked - 1) }() // the step for the first worker is counted elsewhere
 	for _, quiet := range []bool{false, true} {
 		for w := range d.view.FreeWorkers(p, quiet) {
 			looked++

@@ -35,6 +35,22 @@ func TestUnusedLabelsChangeNoAssignment(t *testing.T) {
 	}
 }
 
+// No worker has room for both tasks of these runs, so each run looks at all workers, although they are ranked.
+func TestSearchesBesideRankingUseSteps(t *testing.T) {
+	const workers, steps = 200, 2000
+	s := newScriptedMachine(t)
+	s.play("flow pair SOFT a b")
+	for i := range workers {
+		s.play(fmt.Sprintf("worker n%d 1 pair host=h%d\nrun r%d pair", i, i, i))
+	}
+	v := s.machine.View()
+	draft := fsm.Fork(v).Draft(state.Stamp{Instant: v.Now()})
+	scheduler.DecideWithin(draft, state.Cursor{}, steps)
+	if n := draft.Len(); n == 0 || n > steps/workers {
+		t.Errorf("%d steps were enough for %d assignments, want 1 to %d", steps, n, steps/workers)
+	}
+}
+
 // BenchmarkWorkersWithOwnLabels measures the assignment of 256 runs if each worker has a label of its own.
 func BenchmarkWorkersWithOwnLabels(b *testing.B) {
 	for _, workers := range []int{100, 1000, 10_000} {
