@@ -54,9 +54,9 @@ type invocation struct {
 	// delivering protects this field.
 	endedAt time.Time
 	// handled is the number of ended steps that need no further check, in the order in which they ended. Their results
-	// were sent, or the worker doesn't need them. The number is valid while the task follows the branch in branch.
+	// were sent, or the worker doesn't need them. handled is reset when the task changes to another branch.
 	handled, branch int64
-	// again contains the positions of handled steps whose results must be sent after all.
+	// again contains the steps whose results must be checked again, even if they are handled.
 	again map[stepPosition]struct{}
 	// unconfirmed contains the steps whose results may have to be repeated, because the task has shown no reaction.
 	unconfirmed []stepPosition

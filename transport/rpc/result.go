@@ -185,7 +185,7 @@ func shrinkRunDetails(d *compatv1.GetRunDetailsResponse, limit int) {
 		if t.Output, t.Error = nil, new(text); d.GetDone() {
 			t.Status, d.Status = compatv1.RunStatus_FAILED, compatv1.RunStatus_FAILED
 		}
-		if size <= limit { // size is too small, because it lacks the new errors
+		if size <= limit { // size omits the new error texts, so measure again
 			size = proto.Size(d)
 		}
 	}

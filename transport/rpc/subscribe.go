@@ -22,11 +22,11 @@ import (
 )
 
 const (
-	// unknownRunInterval is how long a stream waits before it searches for runs that this node doesn't know. A search
-	// delays the other results, and most of these runs are new and arrive by themselves. The first search of a stream
-	// begins after firstSearchDelay, and there is no wait as long as the searches find runs in the history.
+	// unknownRunInterval is the time between two searches of a stream for runs that this node doesn't know. A search
+	// delays the other results, and most of these runs are new and arrive by themselves. So a run gets at least
+	// minSearchDelay to arrive. Neither time applies directly after a search that has found runs in the history.
 	unknownRunInterval = 500 * time.Millisecond
-	firstSearchDelay   = 10 * time.Millisecond
+	minSearchDelay     = 10 * time.Millisecond
 	// maxHistoryLookups limits the runs of one search.
 	maxHistoryLookups = 256
 	// maxStreamRuns limits the runs that one stream waits for.
@@ -53,7 +53,7 @@ func (d *dispatcherService) SubscribeToWorkflowRuns(stream runStream) error {
 	defer leave()
 	s := &resultSubscription{
 		Services: d.Services, tenant: t, ctx: ctx, stream: stream, watcher: d.cfg.Hub.Watch(), waiter: holder,
-		awaitedRuns: map[state.RunID]struct{}{}, unknownRuns: map[state.RunID]struct{}{}, searchDelay: firstSearchDelay,
+		awaitedRuns: map[state.RunID]struct{}{}, unknownRuns: map[state.RunID]struct{}{},
 	}
 	defer s.watcher.Close()
 	asked, ended := make(chan string), make(chan error, 1)
@@ -62,7 +62,7 @@ func (d *dispatcherService) SubscribeToWorkflowRuns(stream runStream) error {
 	var searchDue <-chan time.Time
 	for {
 		if searchDue == nil && len(s.unknownRuns) > 0 {
-			searchDue = time.After(s.searchDelay)
+			searchDue = time.After(s.timeUntilSearch())
 		}
 		select {
 		case <-ctx.Done():
@@ -105,15 +105,16 @@ func receiveRunIDs(stream runStream, asked chan<- string) error {
 // resultSubscription is the state of one stream for SubscribeToWorkflowRuns. Only the goroutine of the stream uses it.
 type resultSubscription struct {
 	*Services
-	tenant      state.TenantID
-	ctx         context.Context //nolint:containedctx // cancelled when the stream must end
-	stream      runStream
-	watcher     *session.Watcher
-	waiter      *waiter                  // counts the awaited runs
-	awaitedRuns map[state.RunID]struct{} // runs for which the client has received no answer
-	unknownRuns map[state.RunID]struct{} // awaited runs that are not in this node's state
-	searchDelay time.Duration            // how long unknown runs wait for the next search
-	inputClosed bool                     // the client will send no more ids
+	tenant       state.TenantID
+	ctx          context.Context //nolint:containedctx // cancelled when the stream must end
+	stream       runStream
+	watcher      *session.Watcher
+	waiter       *waiter                  // counts the awaited runs
+	awaitedRuns  map[state.RunID]struct{} // runs for which the client has received no answer
+	unknownRuns  map[state.RunID]struct{} // awaited runs that are not in this node's state
+	lastSearch   time.Time                // when the stream last searched for unknown runs
+	searchHelped bool                     // whether this search has shown that another one should follow at once
+	inputClosed  bool                     // the client will send no more ids
 }
 
 func (s *resultSubscription) addRunID(text string) error {
@@ -189,6 +190,15 @@ func (s *resultSubscription) removeRun(id state.RunID) {
 	s.waiter.Return(1)
 }
 
+// timeUntilSearch returns how long unknown runs wait for the next call of findUnknownRuns.
+func (s *resultSubscription) timeUntilSearch() time.Duration {
+	since := time.Since(s.lastSearch)
+	if s.searchHelped && since < unknownRunInterval {
+		return 0
+	}
+	return max(minSearchDelay, unknownRunInterval-since)
+}
+
 // findUnknownRuns checks again the runs that this node didn't know. The client may have started them through a node
 // that is ahead of this one. If a run is still unknown when this node is up to date, it is in the history, or doesn't
 // exist. The client gets an answer in both cases, because otherwise it would wait forever.
@@ -196,7 +206,8 @@ func (s *resultSubscription) findUnknownRuns() error {
 	if len(s.unknownRuns) == 0 {
 		return nil
 	}
-	s.searchDelay = unknownRunInterval
+	s.searchHelped = false
+	defer func() { s.lastSearch = time.Now() }()
 	if err := s.cluster.WaitUpToDate(s.ctx); err != nil {
 		s.cfg.Logger.Debug("failed to look up unknown runs, retrying", "runs", len(s.unknownRuns), "error", err)
 		return nil // the stream tries again after unknownRunInterval
@@ -212,7 +223,7 @@ func (s *resultSubscription) findUnknownRuns() error {
 		return err
 	}
 	if unknown > len(runs) && len(s.unknownRuns) < unknown { // the state may contain the other runs too
-		s.searchDelay = 0
+		s.searchHelped = true
 	}
 	for _, id := range runs {
 		if _, still := s.unknownRuns[id]; !still {
@@ -221,11 +232,11 @@ func (s *resultSubscription) findUnknownRuns() error {
 		view, a, err := transport.Past(s.ctx, s.cfg.Backend, s.tenant, string(id))
 		if err != nil {
 			s.cfg.Logger.Debug("failed to look up unknown runs, retrying", "runs", len(s.unknownRuns), "error", err)
-			s.searchDelay = unknownRunInterval
+			s.searchHelped = false
 			return nil
 		}
 		if a != nil && a.Run.ID == id {
-			s.searchDelay = 0
+			s.searchHelped = true
 			if err := s.stream.Send(s.resultEvent(view, a.Run)); err != nil {
 				return err
 			}
