@@ -26,8 +26,9 @@ const (
 	// Since level 6 the state remembers the deliveries to webhooks for days. Workflows can be paused, and deleted while
 	// they have runs. Their names may differ only in case. Events list the runs that were waiting for them. Runs can
 	// start again if their worker is lost. Cleanup runs free the state of ended runs. A sleep condition keeps its timer
-	// while other conditions are checked. The leader raises the level only when all nodes have the same state, so
-	// differences that release 3a6ab9f3 left between the nodes of an upgraded cluster end there.
+	// while other conditions are checked. With many workers, the schedule timeout of a pinned SOFT run gets a shorter
+	// explanation. The leader raises the level only when all nodes have the same state, so differences that release
+	// 3a6ab9f3 left between the nodes of an upgraded cluster end there.
 	NewestLevel = 6
 )
 
