@@ -28,19 +28,19 @@ type durableWorker struct {
 	steps   compatv1.V1Dispatcher_DurableTaskClient
 }
 
-func newDurableWorker(t testing.TB, sdk compat.SDKS) *durableWorker {
-	t.Helper()
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
+func newDurableWorker(tb testing.TB, sdk compat.SDKS) *durableWorker {
+	tb.Helper()
+	cluster := transporttest.New(tb, transporttest.Config{})
+	client := cluster.Nodes[0].Client(tb)
 	r := oneTaskWorkflow("agent")
 	r.Tasks[0].IsDurable, r.Tasks[0].Timeout = true, "24h"
-	client.PutWorkflow(t, r)
-	client.PutWorkflow(t, oneTaskWorkflow("child"))
+	client.PutWorkflow(tb, r)
+	client.PutWorkflow(tb, oneTaskWorkflow("child"))
 	in := workerRequest("agent:agent", "child:child")
 	in.SlotConfig["durable"] = 10
 	in.RuntimeInfo = &compat.RuntimeInfo{Language: new(sdk)}
-	w := &durableWorker{t: t, cluster: cluster, client: client, id: client.Register(t, in)}
-	w.tasks = client.Listen(t, w.id)
+	w := &durableWorker{t: tb, cluster: cluster, client: client, id: client.Register(tb, in)}
+	w.tasks = client.Listen(tb, w.id)
 	w.connect()
 	return w
 }
