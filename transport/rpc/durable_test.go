@@ -253,6 +253,19 @@ func TestChildThatIsAwaitedLate(t *testing.T) {
 	}
 }
 
+// A worker that never asks for results can't tell the node that one is missing.
+func TestResultIsRepeatedIfTaskDoesNotReact(t *testing.T) {
+	w := newDurableWorker(t, compat.SDKS_GO)
+	w.client.Trigger(t, triggerRequest("agent", `{}`))
+	w.sleep(w.tasks.Next(t), "1m")
+	w.cluster.Advance(time.Minute)
+	for _, which := range []string{"first", "second"} {
+		if got := w.next(); got.GetEntryCompleted().GetRef().GetNodeId() != 1 {
+			t.Fatalf("the %s frame is %v, want the result of step 1", which, got)
+		}
+	}
+}
+
 func TestResultsAfterReconnect(t *testing.T) {
 	w := newDurableWorker(t, compat.SDKS_GO)
 	w.client.Trigger(t, triggerRequest("agent", `{}`))
