@@ -173,7 +173,7 @@ drill: build ## save a cluster under load, destroy it with all its disks, and re
 	bin/limpet lab run --scenario restore --dir $(CACHE)/drill $(ARGS)
 
 # The latest release whose nodes don't support the newest level of the rules.
-UPGRADE_FROM ?= 3a6ab9f3
+UPGRADE_FROM ?= 711d40b3
 
 .PHONY: upgrade-from
 upgrade-from:

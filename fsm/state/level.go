@@ -9,7 +9,7 @@ import (
 // A level is a version of the state machine's rules. The state contains the level of the cluster, so all nodes apply
 // the same rules, even if their builds differ. The leader raises the level when all nodes know the next one.
 //
-// Clusters are at level 2, 5 or 6. No release knew level 3 or 4.
+// Clusters are at level 2, 5, 6 or 7. No release knew level 3 or 4.
 const (
 	// FirstLevel is the level of a cluster whose level was never raised. Release 236f2ee supports no later level.
 	//
@@ -28,8 +28,8 @@ const (
 	// start again if their worker is lost. Cleanup runs free the state of ended runs. A sleep condition keeps its timer
 	// while other conditions are checked. With many workers, the schedule timeout of a pinned SOFT run gets a shorter
 	// explanation. The leader raises the level only when all nodes have the same state, so differences that release
-	// 3a6ab9f3 left between the nodes of an upgraded cluster end there.
-	NewestLevel = 6
+	// 3a6ab9f3 left between the nodes of an upgraded cluster end there. Release 711d40b3 supports no later level.
+	NewestLevel = 7
 )
 
 // Level returns the level of the rules by which commands are applied.
