@@ -164,3 +164,39 @@ func BenchmarkDeleteRange(b *testing.B) {
 		})
 	}
 }
+
+// BenchmarkWrite appends entries, and deletes the oldest ones as Raft does after snapshots. "log" writes one entry at a
+// time through the journal, as a node does. "file" writes 1 MiB at a time, as the journal does in the background.
+func BenchmarkWrite(b *testing.B) {
+	const kept = 8192
+	for _, target := range []string{"log", "file"} {
+		for _, size := range []int{300, 4000, 100_000} {
+			b.Run(fmt.Sprintf("%s/bytes=%d", target, size), func(b *testing.B) {
+				s, err := openLog(filepath.Join(b.TempDir(), logFile))
+				if err != nil {
+					b.Fatal(err)
+				}
+				defer func() { _ = s.Close() }()
+				store, batch := s.Logs, entriesFrom(1, 1, size)
+				if target == "file" {
+					store, batch = s.disk, entriesFrom(1, 1<<20/size, size)
+				}
+				var last, deleted uint64
+				for b.Loop() {
+					for _, l := range batch {
+						last++
+						l.Index = last
+					}
+					err := store.StoreLogs(batch)
+					if err == nil && last > deleted+2*kept {
+						err, deleted = store.DeleteRange(deleted+1, last-kept), last-kept
+					}
+					if err != nil {
+						b.Fatal(err)
+					}
+				}
+				b.ReportMetric(float64(b.Elapsed())/float64(last), "ns/entry")
+			})
+		}
+	}
+}

@@ -101,7 +101,7 @@ func (s checkedStore) GetLog(index uint64, l *raft.Log) error {
 	if errors.Is(err, raft.ErrLogNotFound) {
 		return err
 	}
-	if err = boltfile.Explain(s.store.path, err); files.HasErrno(err) {
+	if err = boltfile.Explain(s.store.path, err); files.HasErrno(err) || errors.Is(err, errNotOpen) {
 		return fmt.Errorf("read entry %d of the log: %w", index, err)
 	}
 	sum := l.Extensions
@@ -116,21 +116,23 @@ func (s checkedStore) GetLog(index uint64, l *raft.Log) error {
 var errWrongChecksum = errors.New("its checksum is wrong")
 
 // FirstIndex implements raft.LogStore.
-func (s checkedStore) FirstIndex() (at uint64, err error) {
-	err = s.explainError(boltfile.Guard(func() (err error) {
-		at, err = s.store.FirstIndex()
-		return err
-	}))
-	return at, err
+func (s checkedStore) FirstIndex() (uint64, error) {
+	stored, err := s.indexes()
+	return stored.first, err
 }
 
 // LastIndex implements raft.LogStore.
-func (s checkedStore) LastIndex() (at uint64, err error) {
+func (s checkedStore) LastIndex() (uint64, error) {
+	stored, err := s.indexes()
+	return stored.last, err
+}
+
+func (s checkedStore) indexes() (stored indexRange, err error) {
 	err = s.explainError(boltfile.Guard(func() (err error) {
-		at, err = s.store.LastIndex()
+		stored, err = s.store.indexes()
 		return err
 	}))
-	return at, err
+	return stored, err
 }
 
 // DeleteRange implements raft.LogStore.

@@ -1,18 +1,23 @@
 package logstore
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"log"
-	"math"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 
 	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
+
+	"github.com/limpet-dev/limpet/internal/files"
 )
 
 // copyHook calls onCopy while a compaction writes entries to the new file. It uses the debug messages of bbolt, which
@@ -30,7 +35,7 @@ func (h *copyHook) Debugf(_ string, args ...any) {
 		return
 	}
 	key, ok := args[0].([]byte)
-	if !ok || len(key) != len(entryKey(0)) || !h.store.writeLock.TryLock() { // the store is locked while the last entries are copied
+	if !ok || len(key) != binary.Size(uint64(0)) || !h.store.writeLock.TryLock() { // the store is locked while the last entries are copied
 		return
 	}
 	h.store.writeLock.Unlock()
@@ -109,7 +114,7 @@ func (m *modelLog) saveVote() error {
 	return m.SetUint64([]byte("LastVoteTerm"), m.votes)
 }
 
-// makeRandomChange makes a random makeRandomChange to the log.
+// makeRandomChange makes a random change to the log.
 func (m *modelLog) makeRandomChange(r *rand.Rand) error {
 	held := m.nextIndex - m.firstIndex
 	switch n := r.IntN(8); {
@@ -188,20 +193,194 @@ func TestCompactionKeepsChangesDuringTheCopy(t *testing.T) {
 
 func TestCompactionDetectsTruncationDuringARead(t *testing.T) {
 	m, _ := openModelLog(t, 60)
-	m.store.lowestChanged = math.MaxUint64 // as at the start of a compaction
-	from, err := m.store.beginRead()
+	to, err := raftboltdb.NewBoltStore(m.store.path + compactSuffix)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(m.truncate(3), m.appendEntries(1)); err != nil {
+	defer func() { _ = to.Close() }()
+	c := &compaction{from: m.store, to: to}
+	stored, err := c.beginReadBetweenWrites()
+	if err := errors.Join(err, m.truncate(3), c.copyChunk(stored), m.appendEntries(1)); err != nil || c.lastCopied < 3 {
+		t.Fatalf("read up to entry %d, want 3 or more; error %v", c.lastCopied, err)
+	}
+	if _, err := c.finish(); !errors.Is(err, errTruncated) {
+		t.Errorf("got error %v, want errTruncated", err)
+	}
+}
+
+// Other releases and other parts of the node store keys that this package doesn't know.
+func TestCompactionKeepsAllValues(t *testing.T) {
+	m, reopen := openModelLog(t, 20)
+	want := map[string]string{}
+	set := func(key, value string) error {
+		want[key] = value
+		return m.Set([]byte(key), []byte(value))
+	}
+	if err := errors.Join(set("before the start", "a"), set("\x00\xff", "b"), set("empty", ""), set("changed", "c")); err != nil {
 		t.Fatal(err)
 	}
-	if list, _, err := m.store.readEntries(from); err != nil || len(list) < 3 {
-		t.Fatalf("got %d entries, want 3 or more; error %v", len(list), err)
+	reopen()
+	if err := set("after the start", "d"); err != nil {
+		t.Fatal(err)
 	}
-	if err := m.store.copyRemaining(nil); !errors.Is(err, errTruncated) {
-		t.Errorf("got error %v, want errRewritten", err)
+	if err := m.Set(make([]byte, bbolt.MaxKeySize+1), nil); err == nil {
+		t.Fatal("a key that is too long was stored")
 	}
+	for round := range 2 {
+		err := m.store.compact(contextWithHook{t.Context(), func() error {
+			return errors.Join(set(fmt.Sprint("during compaction ", round), "e"), set("changed", fmt.Sprint(round)))
+		}})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	reopen()
+	for key, value := range want {
+		if got, err := m.Get([]byte(key)); err != nil || string(got) != value {
+			t.Errorf("key %q: got %q, %v; want %q", key, got, err, value)
+		}
+	}
+}
+
+func TestCompactionKeepsGapsAndEmptyLogs(t *testing.T) {
+	m, reopen := openModelLog(t, 10)
+	m.nextIndex += 500 // as after a snapshot from another node
+	if err := errors.Join(m.appendEntries(10), m.store.compact(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	m.compare(t, "with a gap")
+	if err := errors.Join(m.truncate(1), m.store.compact(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	reopen()
+	m.compare(t, "without entries")
+}
+
+// The copy keeps the checksums, so that damage from before a compaction is still found after it.
+func TestCompactionDoesNotHideDamage(t *testing.T) {
+	m, _ := openModelLog(t, 10)
+	damaged := &raft.Log{Index: 11, Data: []byte("changed"), Extensions: entryChecksum(&raft.Log{Index: 11, Data: []byte("written")})}
+	if err := errors.Join(m.store.StoreLogs([]*raft.Log{damaged}), m.store.compact(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	if err := m.GetLog(11, new(raft.Log)); !errors.Is(err, ErrDamaged) {
+		t.Errorf("got error %v, want ErrDamaged", err)
+	}
+}
+
+// The test copies the directory at each step of a compaction, and starts from each copy.
+func TestCrashDuringACompactionLosesNothing(t *testing.T) {
+	m, _ := openModelLog(t, 12)
+	crashes := 0
+	crash := func() {
+		crashes++
+		dir := t.TempDir()
+		if err := os.CopyFS(dir, os.DirFS(filepath.Dir(m.store.path))); err != nil {
+			t.Fatal(err)
+		}
+		restarted := *m
+		var err error
+		if restarted.checkedStore, err = openChecked(filepath.Join(dir, logFile), &bbolt.Options{NoFreelistSync: true, NoSync: true}); err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = restarted.Close() }()
+		restarted.compare(t, fmt.Sprint("after crash ", crashes))
+		if left, err := os.ReadDir(dir); err != nil || len(left) != 1 {
+			t.Errorf("after crash %d: got the files %v, %v; want only the log", crashes, left, err)
+		}
+	}
+	m.setOnCopy(func(uint64) { crash() })
+	m.store.move = func(from, to string) error {
+		crash()
+		defer crash()
+		return files.Move(from, to)
+	}
+	err := m.store.compact(contextWithHook{t.Context(), func() error { return errors.Join(m.appendEntries(1), m.saveVote()) }})
+	if err != nil || crashes < 12 {
+		t.Fatalf("got error %v after %d crashes, want 12 or more", err, crashes)
+	}
+	crash()
+}
+
+// Windows refuses to rename or replace a file that is open.
+func TestCompactionRenamesOnlyClosedFiles(t *testing.T) {
+	m, reopen := openModelLog(t, 12)
+	var opened []*os.File
+	m.store.options.OpenFile = func(name string, flag int, mode os.FileMode) (*os.File, error) {
+		f, err := os.OpenFile(name, flag, mode)
+		opened = append(opened, f)
+		return f, err
+	}
+	reopen()
+	checked := 0
+	m.store.move = func(from, to string) error {
+		for _, f := range opened {
+			checked++
+			if _, err := f.Stat(); err == nil {
+				t.Errorf("%s is open", f.Name())
+			}
+		}
+		return files.Move(from, to)
+	}
+	if err := m.store.compact(t.Context()); err != nil || checked < 2 {
+		t.Errorf("got error %v after checking %d files, want the log and its copy", err, checked)
+	}
+}
+
+func TestFailedSwitchToTheCopyLosesNothing(t *testing.T) {
+	for _, c := range []struct {
+		name     string
+		isMoved  bool
+		moveErr  error
+		openErr  error
+		recovers bool
+	}{
+		{"the rename is refused", false, syscall.EACCES, nil, true},
+		{"the directory can't be synced", true, syscall.ENOSPC, nil, true},
+		{"the copy can't be opened", true, nil, syscall.EMFILE, true},
+		{"no file can be renamed or opened", false, syscall.ENOSPC, syscall.ENOSPC, true},
+		{"another process has locked the copy", true, nil, errors.New("timeout"), true},
+		{"the disk fails during the rename", true, syscall.EIO, nil, false},
+		{"the disk fails while the copy is opened", true, nil, syscall.EIO, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			m, reopen := openModelLog(t, 12)
+			m.store.move = func(from, to string) error {
+				if c.openErr != nil {
+					m.store.options.OpenFile = func(string, int, os.FileMode) (*os.File, error) { return nil, c.openErr }
+				}
+				if c.isMoved {
+					return errors.Join(files.Move(from, to), c.moveErr)
+				}
+				return c.moveErr
+			}
+			if err := m.store.compact(t.Context()); !errors.Is(err, cmp.Or(c.moveErr, c.openErr)) {
+				t.Errorf("the compaction returned %v", err)
+			}
+			if err := m.GetLog(1, new(raft.Log)); errors.Is(err, ErrDamaged) || c.openErr != nil && !errors.Is(err, c.openErr) {
+				t.Errorf("got error %v for a read, want %v", err, c.openErr)
+			}
+			m.store.options.OpenFile = nil
+			if c.recovers {
+				if err := errors.Join(m.appendEntries(1), m.saveVote()); err != nil {
+					t.Fatal(err)
+				}
+			} else if err := m.Set([]byte("key"), nil); !errors.Is(err, syscall.EIO) {
+				t.Errorf("got error %v for a write, want EIO", err)
+			}
+			reopen()
+			m.compare(t, "after a restart")
+		})
+	}
+}
+
+func TestCompactionDoesNotOpenAClosedLog(t *testing.T) {
+	m, reopen := openModelLog(t, 12)
+	if err := m.store.compact(contextWithHook{t.Context(), m.Close}); !errors.Is(err, errNotOpen) {
+		t.Errorf("got error %v, want errNotOpen", err)
+	}
+	reopen()
+	m.compare(t, "after a restart")
 }
 
 func TestCompactionsKeepRandomChanges(t *testing.T) {

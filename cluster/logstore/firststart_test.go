@@ -120,7 +120,7 @@ func TestIncompleteFileOfAnEarlierReleaseIsReplaced(t *testing.T) {
 				t.Fatal(err)
 			}
 			if c.used {
-				err = db.Update(createBuckets)
+				err = db.Update(func(*bbolt.Tx) error { return nil })
 			}
 			if err := errors.Join(err, db.Close(), os.Truncate(path, int64(c.size))); err != nil {
 				t.Fatal(err)

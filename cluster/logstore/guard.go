@@ -155,7 +155,7 @@ func (g *writeGuard) GetLog(index uint64, l *raft.Log) error {
 	case errors.Is(err, ErrDamaged):
 		g.stop(err)
 		runtime.Goexit()
-	case files.HasErrno(err):
+	case files.HasErrno(err), errors.Is(err, errNotOpen):
 		g.stopAfterFailures(err)
 		runtime.Goexit()
 	}

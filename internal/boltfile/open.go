@@ -24,19 +24,24 @@ const temporarySuffix = ".new"
 //
 // If another process has the file open, Open waits up to options.Timeout. Then it returns an error
 // that wraps the ErrTimeout of bbolt.
-func Open(path string, options *bbolt.Options) (*bbolt.DB, error) {
-	if err := createDatabase(path, options); err != nil {
-		return nil, fmt.Errorf("create %q: %w", path, files.RestoreErrno(err))
-	}
-	var db *bbolt.DB
-	err := Guard(func() (err error) {
+func Open(path string, options *bbolt.Options) (db *bbolt.DB, err error) {
+	err = OpenWith(path, options, func() (err error) {
 		db, err = bbolt.Open(path, ownerOnlyMode, options)
 		return err
 	})
-	if errors.Is(err, bbolterrors.ErrTimeout) {
-		return nil, fmt.Errorf("another process has the file open; stop that process: %w", err)
+	return db, err
+}
+
+// OpenWith is like [Open], but calls open when the database exists. It is for libraries that open the file themselves.
+func OpenWith(path string, options *bbolt.Options, open func() error) error {
+	if err := createDatabase(path, options); err != nil {
+		return fmt.Errorf("create %q: %w", path, files.RestoreErrno(err))
 	}
-	return db, files.RestoreErrno(err)
+	err := Guard(open)
+	if errors.Is(err, bbolterrors.ErrTimeout) {
+		return fmt.Errorf("another process has the file open; stop that process: %w", err)
+	}
+	return files.RestoreErrno(err)
 }
 
 // ownerOnlyMode is the file mode of a new database. Only the owner can access it.

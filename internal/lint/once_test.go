@@ -36,7 +36,7 @@ var restrictedCalls = []struct {
 	{"WriteFile", "internal/devcluster", nil, unsafeWriteReason},
 	{"WriteFile", "internal/tlsfiles", nil, unsafeWriteReason},
 	{"Rename", "client", nil, unsafeWriteReason},
-	{"Rename", "cluster", []string{"cluster/logstore/bolt.go"}, unsafeWriteReason},
+	{"Rename", "cluster", nil, unsafeWriteReason},
 	{"Rename", "cmd", nil, unsafeWriteReason},
 	{"Rename", "internal/devcluster", nil, unsafeWriteReason},
 	{"Rename", "internal/tlsfiles", nil, unsafeWriteReason},
