@@ -98,7 +98,7 @@ func TestDurationOfSlotLoans(t *testing.T) {
 		b.apply(triggerCommand(&limpetv1.RunSpec{RunId: b.nextID(), Workflow: "c", ParentTaskRunId: parent, ChildKey: b.nextID()}))
 	}
 	var got []string
-	for p := range b.m.View().Lenders(state.WorkerID(b.id("x"))) {
+	for p := range b.m.View().Lenders(state.WorkerID(b.id("x")), "") {
 		got = append(got, string(p.ID))
 	}
 	if len(got) != 2 || got[0] != runs[3] || got[1] != runs[7] {

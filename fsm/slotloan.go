@@ -28,29 +28,36 @@ func findSlotLender(s state.View, t *state.TaskRun, w *state.Worker) *state.Task
 	return p
 }
 
-// maxExaminedBorrowers limits how many queued children of a task run are checked for one that can use its slots.
+// maxExaminedBorrowers limits how many groups of queued children one call of FindBorrower checks.
 const maxExaminedBorrowers = 16
 
-// FindBorrower returns the first queued task run of a child run that can take over the slots of parent. It skips task
-// runs for which the worker has free slots, because they can be assigned as usual. If there is none, ok is false.
-func FindBorrower(v state.View, parent *state.TaskRun) (found *state.TaskRun, ok bool) {
-	s, looked := v, 0
-	w, known := s.Worker(parent.Worker)
+// FindBorrower returns a queued task run of a child run that can take over the slots of parent, or nil. It skips task
+// runs for which the worker has free slots, because they can be assigned as usual.
+//
+// Children with the same requirements form a group. FindBorrower checks the oldest child of a few groups, beginning
+// with the group that follows after, and returns the oldest suitable one. If none is suitable and more groups may
+// follow, next is the argument for the next call. Otherwise, it is the zero value.
+func FindBorrower(v state.View, parent *state.TaskRun, after state.Requirements) (found *state.TaskRun, next state.Requirements) {
+	w, known := v.Worker(parent.Worker)
 	if !known || !parent.TakesSlots() {
-		return nil, false
+		return nil, state.Requirements{}
 	}
-	room := w.WithSlots(s.Task(parent).Slots, -1)
-	for child := range s.Borrowers(parent) {
-		if looked++; looked > maxExaminedBorrowers {
+	room := w.WithSlots(v.Task(parent).Slots, -1)
+	for range maxExaminedBorrowers {
+		var child *state.TaskRun
+		if child, after = v.NextBorrower(parent, after); child == nil {
 			break
 		}
-		found = child
-		if findSlotLender(s, found, w) == nil || RejectReason(v, room, found) != "" || RejectReason(v, w, found) == "" {
+		isOlder := found == nil || child.QueueSeq < found.QueueSeq
+		if !isOlder || findSlotLender(v, child, w) == nil || RejectReason(v, room, child) != "" || RejectReason(v, w, child) == "" {
 			continue
 		}
-		if _, _, refusal := pinAfterAssignment(s, w, found, false); refusal == nil { // check the pin last, because this may check all tasks of a workflow
-			return found, true
+		if _, _, refusal := pinAfterAssignment(v, w, child, false); refusal == nil { // check the pin last, because this may check all tasks of a workflow
+			found = child
 		}
 	}
-	return found, false
+	if found != nil {
+		return found, state.Requirements{}
+	}
+	return nil, after
 }

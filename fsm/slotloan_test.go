@@ -138,7 +138,7 @@ func TestBorrowersAndLenders(t *testing.T) {
 	p.playLines("no-scheduler", "worker two 1 p c", "trigger k1 c parent=r.a key=1 priority=1", "trigger k2 c parent=r.a key=2 priority=3", "trigger q p", "assign q.a two")
 	v := p.m.View()
 	lenders := func(worker string) (out []string) {
-		for l := range v.Lenders(state.WorkerID(p.id(worker))) {
+		for l := range v.Lenders(state.WorkerID(p.id(worker)), "") {
 			out = append(out, p.nameOf(string(l.Run)))
 		}
 		return out
@@ -146,23 +146,22 @@ func TestBorrowersAndLenders(t *testing.T) {
 	if got := lenders("one"); !slices.Equal(got, []string{"r"}) || len(lenders("two")) != 0 {
 		t.Errorf("the lenders are %v and %v, want r and none", got, lenders("two"))
 	}
-	if k, ok := fsm.FindBorrower(v, p.task("r.a")); !ok || p.nameOf(string(k.Run)) != "k1" {
+	if k, _ := fsm.FindBorrower(v, p.task("r.a"), state.Requirements{}); k == nil || p.nameOf(string(k.Run)) != "k1" {
 		t.Errorf("the first to borrow is %+v, want the older child", k)
 	}
-	if k, ok := fsm.FindBorrower(v, p.task("q.a")); ok {
+	if k, _ := fsm.FindBorrower(v, p.task("q.a"), state.Requirements{}); k != nil {
 		t.Errorf("%+v borrows from a task run without children", k)
 	}
 	p.playText("assign k1.x one borrow\n? refusal => none")
-	if k, ok := fsm.FindBorrower(p.m.View(), p.task("r.a")); ok {
+	if k, _ := fsm.FindBorrower(p.m.View(), p.task("r.a"), state.Requirements{}); k != nil {
 		t.Errorf("%+v borrows slots that are already lent", k)
 	}
 	p.playText("assign k2.x one borrow\n? refusal => STALE borrow...")
 }
 
-// The scheduler checks only the first few children of each parent. If none of these can borrow the parent's slots, a
-// later child that could must wait, but only until the first ones have ended.
-func TestCheckedBorrowersAreLimited(t *testing.T) {
-	for before, want := range map[int]bool{0: true, 15: true, 16: false} {
+// Children that can't use the slots of their parent don't hide a later child that can.
+func TestBorrowerIsFoundBehindOtherChildren(t *testing.T) {
+	for _, before := range []int{0, 15, 16, 40} {
 		p := &scenarioPlayer{testCluster: newTestCluster(t)}
 		p.playText(lendingWorkflowsScript)
 		p.playLines("no-scheduler", "worker wide 2 big")
@@ -170,8 +169,8 @@ func TestCheckedBorrowersAreLimited(t *testing.T) {
 			p.trigger(&limpetv1.RunSpec{RunId: p.nextID(), Workflow: "big", ParentRunId: p.id("r"), ParentTaskRunId: string(p.task("r.a").ID), ChildKey: p.nextID()})
 		}
 		p.playLines("trigger k c parent=r.a key=last")
-		if k, ok := fsm.FindBorrower(p.m.View(), p.task("r.a")); ok != want || ok && p.nameOf(string(k.Run)) != "k" {
-			t.Errorf("behind %d other children the borrower is found: %t, want %t", before, ok, want)
+		if k, _ := fsm.FindBorrower(p.m.View(), p.task("r.a"), state.Requirements{}); k == nil || p.nameOf(string(k.Run)) != "k" {
+			t.Errorf("behind %d other children the borrower is %+v, want k", before, k)
 		}
 	}
 }

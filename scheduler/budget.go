@@ -5,8 +5,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// maxDecideSteps limits the steps of each of the three parts of a call of Decide: assigning task runs that wait for
-// their pinned worker, choosing which other task runs to examine, and assigning those. Each part takes a few
+// maxDecideSteps limits the steps of each of the four parts of a call of Decide: assigning task runs that wait for their
+// pinned worker, choosing which other task runs to examine, assigning those, and lending slots. Each part takes a few
 // milliseconds at most. Without the limit, clients could delay every log entry with many labels, because the next entry
 // has to wait for Decide.
 const maxDecideSteps = 100_000

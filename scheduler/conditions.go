@@ -1,8 +1,6 @@
 package scheduler
 
 import (
-	"slices"
-
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/expression"
@@ -62,34 +60,6 @@ func (d *decider) evaluateConditions(questions []state.Question) {
 				}))
 				d.addedCommands++
 			}
-		}
-	}
-}
-
-// lendSlots assigns task runs of child runs to a worker that has no free slots for them. They use the slots of their
-// parent task runs, which wait for them on the same worker.
-func (d *decider) lendSlots(id state.WorkerID) {
-	var held []*state.TaskRun
-	for t := range d.view.Lenders(id) {
-		if held = append(held, t); len(held) == MaxAssignments {
-			break
-		}
-	}
-	for _, p := range held {
-		t, ok := fsm.FindBorrower(d.view, p)
-		if !ok || d.reachedMaxAssignments() {
-			continue
-		}
-		w, _ := d.view.Worker(id)
-		reason := ReasonParent
-		if _, pinned := d.view.Pin(t.Run); pinned {
-			reason = ReasonPinned
-		}
-		if d.tryCommand(fsm.NewBorrow(t, w, reason)) {
-			if !slices.Equal(d.view.Task(t).Slots, d.view.Task(p).Slots) {
-				d.incomplete = true // other task runs can use the slots that the child leaves free
-			}
-			d.assignSiblings(t)
 		}
 	}
 }

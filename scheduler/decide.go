@@ -75,8 +75,11 @@ func decide(draft *fsm.Draft, from state.Cursor, steps int, questions []state.Qu
 		d.assignClasses(heads)
 	}
 	slices.Sort(d.usedWorkers)
+	d.remainingSteps = steps
 	for _, id := range slices.Compact(d.usedWorkers) { // waiting child runs may now be able to use the slots of their parents on these workers
-		d.lendSlots(id)
+		if _, all := d.lendSlots(id, state.VisitPosition{}); !all && d.addedCommands > 0 {
+			d.incomplete = true
+		}
 	}
 	next.Workers, next.Classes = d.nextPosition(from.Workers, next.Workers, seen[0]), d.nextPosition(from.Classes, next.Classes, seen[1])
 	if next.Workers.Done && next.Classes.Done {

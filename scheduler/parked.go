@@ -1,35 +1,152 @@
 package scheduler
 
 import (
+	"slices"
+
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// maxScannedParked limits how many task runs that wait for one pinned worker are examined if none of them can be
-// assigned.
-const maxScannedParked = 64
+// The scheduler visits each worker for which pinned task runs wait. It tries the front of the worker's queue in order.
+// If these task runs can't start and the queue is long, it tries the first task run of each group with the same
+// requirements. A visit that runs out of steps continues in the next call of Decide, so no task run is overlooked.
+
+// Stages of a visit to a worker, in their order; see [state.VisitPosition].
+const (
+	stageHardGroups = iota
+	stageSoftFront
+	stageSoftGroups
+	stageLenders
+)
 
 // assignPinned assigns the task runs of pinned runs, worker by worker. It begins at the position at, where the previous
 // call of Decide ended, and returns the position for the next call. end is true if it has reached the last worker.
 func (d *decider) assignPinned(at state.CursorPosition) (next state.CursorPosition, end bool) {
-	next = state.CursorPosition{Worker: at.Worker, Skip: at.Skip}
+	next = state.CursorPosition{Worker: at.Worker, Visit: at.Visit}
 	for !d.reachedMaxAssignments() {
 		w, ok := d.view.NextWorkerToVisit(next.Worker)
 		if !ok {
 			return state.CursorPosition{}, true
 		}
-		d.assignParked(w.ID, true, 0)
-		if next.Skip, ok = d.assignParked(w.ID, false, next.Skip); !ok {
+		if next.Visit, ok = d.visitWorker(w.ID, next.Visit); !ok {
 			return next, false
 		}
-		d.lendSlots(w.ID)
 		next = state.CursorPosition{Worker: w.ID}
 		if d.remainingSteps <= 0 {
 			return next, false
 		}
 	}
 	return next, false
+}
+
+// visitWorker assigns the task runs that wait for one worker, beginning at the position at. If it has to stop early,
+// all is false, and next is the position for the next call.
+func (d *decider) visitWorker(id state.WorkerID, at state.VisitPosition) (next state.VisitPosition, all bool) {
+	d.assignParked(id, true, 0)
+	for ; at.Stage <= stageLenders; at = (state.VisitPosition{Stage: at.Stage + 1}) {
+		switch at.Stage {
+		case stageHardGroups, stageSoftGroups:
+			at.After, all = d.assignGroups(id, at.Stage == stageHardGroups, at.After)
+		case stageSoftFront:
+			at.Skip, all = d.assignParked(id, false, at.Skip)
+		case stageLenders:
+			at, all = d.lendSlots(id, at)
+		}
+		if !all {
+			return at, false
+		}
+	}
+	return state.VisitPosition{}, true
+}
+
+// assignGroups assigns task runs from a long queue of a worker, however far back they are. It reads the groups that
+// follow after, as many as its steps allow, and serves them in the order of the queue. If groups are left, all is
+// false, and last is the argument for the next call.
+func (d *decider) assignGroups(id state.WorkerID, hard bool, after state.Requirements) (last state.Requirements, all bool) {
+	if d.view.CountParked(id) <= state.LongQueue || hard && d.isFull(id) {
+		return state.Requirements{}, true
+	}
+	var heads []state.ParkedHead
+	last, all = after, true
+	for h := range d.view.ParkedHeads(id, hard, after) {
+		if len(heads) > 0 && d.remainingSteps <= 0 {
+			all = false
+			break
+		}
+		t, _ := d.view.TaskRun(h.Task())
+		if d.spend(taskRunCost + len(d.view.Wishes(t))); !hard {
+			d.spend(d.searchCost(t, true))
+		}
+		heads, last = append(heads, h), h.Requirements()
+	}
+	slices.SortFunc(heads, state.ParkedHead.Compare)
+	for len(heads) > 0 {
+		if d.reachedMaxAssignments() {
+			return after, false
+		}
+		h, ok := d.view.CurrentHead(heads[0]) // an assignment can remove other task runs from the queue too
+		heads = heads[1:]
+		if !ok {
+			continue
+		}
+		if t, _ := d.view.TaskRun(h.Task()); !d.assignParkedTask(t, id, hard) {
+			continue
+		}
+		if d.isExhausted() {
+			return last, false
+		}
+		if h, ok = d.view.CurrentHead(h); ok {
+			i, _ := slices.BinarySearchFunc(heads, h, state.ParkedHead.Compare)
+			heads = slices.Insert(heads, i, h)
+		}
+	}
+	return last, all
+}
+
+// isFull reports whether a worker certainly has no room for any task run that waits for it.
+func (d *decider) isFull(id state.WorkerID) bool {
+	w, ok := d.view.Worker(id)
+	return !ok || !d.view.MayFitParked(w)
+}
+
+// lendSlots assigns task runs of child runs to a worker that has no free slots for them. They use the slots of their
+// parent task runs, which wait for them on the same worker. It begins at the position at. If it has to stop early, all
+// is false, and next is the position for the next call.
+func (d *decider) lendSlots(id state.WorkerID, at state.VisitPosition) (next state.VisitPosition, all bool) {
+	hasSearched := false // each call searches at least once, so that the position advances
+	for parent := range d.view.Lenders(id, at.Lender) {
+		if parent.ID != at.Lender {
+			at.Lender, at.After = parent.ID, state.Requirements{}
+		}
+		for isLast := false; !isLast; isLast = at.After == (state.Requirements{}) {
+			if d.reachedMaxAssignments() || hasSearched && d.remainingSteps <= 0 {
+				return at, false
+			}
+			var child *state.TaskRun
+			if child, at.After = fsm.FindBorrower(d.view, parent, at.After); child != nil {
+				d.borrowSlots(child, parent)
+			}
+			d.spend(taskRunCost)
+			hasSearched = true
+		}
+	}
+	return at, true
+}
+
+func (d *decider) borrowSlots(child, parent *state.TaskRun) {
+	w, _ := d.view.Worker(parent.Worker)
+	reason := ReasonParent
+	if _, pinned := d.view.Pin(child.Run); pinned {
+		reason = ReasonPinned
+	}
+	if !d.tryCommand(fsm.NewBorrow(child, w, reason)) {
+		return
+	}
+	if !slices.Equal(d.view.Task(child).Slots, d.view.Task(parent).Slots) {
+		d.incomplete = true // other task runs can use the slots that the child leaves free
+	}
+	d.assignSiblings(child)
 }
 
 // assignSiblings is called after the first assignment of a run has pinned the run. It assigns the other queued task
@@ -39,11 +156,14 @@ func (d *decider) assignSiblings(t *state.TaskRun) {
 		if _, all := d.assignParked(p.Worker, p.Strategy == definition.StrategyHard, 0); !all {
 			d.incomplete = true
 		}
+		if d.view.CountParked(p.Worker) > state.LongQueue && !d.isFull(p.Worker) {
+			d.incomplete = true // they may be behind the front of the queue, where only a visit finds them
+		}
 	}
 }
 
-// assignParked assigns the queued task runs whose runs are pinned to a worker: HARD if hard is true, and otherwise
-// SOFT. They go to the worker itself if it has room. SOFT task runs may go to another worker under the rules of their
+// assignParked assigns task runs from the front of a worker's queue: of HARD runs if hard is true, and otherwise of SOFT
+// runs. They go to the worker itself if it has room. SOFT task runs may go to another worker under the rules of their
 // strategy. The first skip task runs are left out, because the previous call of Decide could not assign them. If the
 // steps run out, or MaxAssignments is reached, all is false, and failed is the number of task runs that the next call
 // can leave out.
@@ -56,7 +176,7 @@ func (d *decider) assignParked(id state.WorkerID, hard bool, skip int) (failed i
 			if looked++; looked <= failed {
 				continue
 			}
-			if looked > maxScannedParked {
+			if looked > state.LongQueue {
 				return 0, true
 			}
 			if !hard && d.remainingSteps <= 0 { // HARD task runs are cheap, because only their own worker is considered
@@ -72,6 +192,9 @@ func (d *decider) assignParked(id state.WorkerID, hard bool, skip int) (failed i
 					failed = 0
 				}
 				break
+			}
+			if hard && failed == 0 && d.isFull(id) {
+				return 0, true
 			}
 			failed = looked
 		}

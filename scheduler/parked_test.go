@@ -2,6 +2,7 @@ package scheduler_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -70,17 +71,64 @@ func TestPlacementOfMovedRuns(t *testing.T) {
 	})
 }
 
-// The scheduler skips up to 64 task runs that it can't assign, and assigns later ones that wait for the same worker.
-func TestScanLimitOfParkedTaskRuns(t *testing.T) {
-	for _, c := range []struct {
-		before int
-		want   string
-	}{{0, "r.a on one PINNED"}, {63, "r.a on one PINNED"}, {64, ""}} {
-		s := newScriptedMachine(t)
-		s.play("flow large HARD a*2\nflow w HARD a\nworker one 2 large w\nrun p w\nsettle\n" + strings.Repeat("run q large on=one\n", c.before) + "run r w on=one")
-		if got := s.assignments(); got != c.want {
-			t.Errorf("behind %d task runs without room: got %q, want %q", c.before, got, c.want)
+// Task runs that can't start don't hide a later one that waits for the same worker, however many they are, and even if
+// each has requirements of its own.
+func TestTaskRunStartsBehindAnyNumberOfBlockedOnes(t *testing.T) {
+	for _, sticky := range []string{"HARD", "SOFT"} {
+		for _, before := range []int{0, 63, 64, 65, 300} {
+			for _, areEqual := range []bool{true, false} {
+				s := newScriptedMachine(t)
+				s.play("flow large " + sticky + " a*2\nflow w " + sticky + " a\nworker one 2 large w\nrun p w\nsettle")
+				for i := range before {
+					s.play("run q large on=one" + map[bool]string{false: fmt.Sprintf(" like=zone:%d:1", i)}[areEqual])
+				}
+				s.play("run r w on=one")
+				if got, want := s.assignments(), "r.a on one PINNED"; got != want {
+					t.Errorf("%s, behind %d task runs (equal: %t): got %q, want %q", sticky, before, areEqual, got, want)
+				}
+				if got := s.decideWithSteps(200); !slices.Equal(got, []string{"r"}) {
+					t.Errorf("%s, behind %d task runs (equal: %t): short passes assigned %v, want r", sticky, before, areEqual, got)
+				}
+				if bad := s.machine.View().Check(); len(bad) > 0 {
+					t.Error(bad)
+				}
+			}
 		}
+	}
+}
+
+// Behind the blocked task runs, the order of the queue still applies.
+func TestOrderBehindBlockedTaskRuns(t *testing.T) {
+	s := newScriptedMachine(t)
+	s.play("flow large HARD a*4\nflow v HARD a\nflow w HARD a\nworker one 4 large v w\nrun p w\nsettle\n" + strings.Repeat("run q large on=one\n", 70) +
+		"run first w on=one\nrun second v on=one\nrun third w on=one\nrun fourth v on=one")
+	if got, want := s.decideWithSteps(1e6), []string{"first", "second", "third"}; !slices.Equal(got, want) {
+		t.Errorf("assigned %v, want %v", got, want)
+	}
+}
+
+// A SOFT task run leaves its lost worker although no worker can run the task runs before it.
+func TestSoftTaskRunMovesFromBehindBlockedOnes(t *testing.T) {
+	s := newScriptedMachine(t)
+	s.play("flow rare SOFT a\nflow w SOFT a\nworker one 1 rare w\n" + strings.Repeat("run q rare on=one\n", 70) + "run r w on=one\nlose one\nworker two 1 w")
+	if got, want := s.assignments(), "r.a on two PIN_MOVED"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// A child gets the slots of its parent although many older children, each with other requirements, can't use them.
+func TestSlotsAreLentBehindManyUnsuitableChildren(t *testing.T) {
+	s := newScriptedMachine(t)
+	s.play("flow p NONE a\nflow elsewhere SOFT a\nflow c SOFT a\nworker one 1 p c\nrun p p\nsettle")
+	for i := range 100 {
+		s.play(fmt.Sprintf("run q elsewhere child=p.a like=zone:%d:1", i))
+	}
+	s.play("run r c child=p.a")
+	if got := s.assignments(); !strings.HasPrefix(got, "r.a on one") {
+		t.Errorf("got %q, want r.a on one", got)
+	}
+	if got := s.decideWithSteps(1); !slices.Equal(got, []string{"r"}) {
+		t.Errorf("short passes assigned %v, want r", got)
 	}
 }
 

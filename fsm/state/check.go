@@ -43,7 +43,7 @@ func (c *checker) addBreach(invariant, format string, args ...any) {
 
 func (c *checker) checkTaskRuns() {
 	s := c.v
-	waiting, parked, held, listening, borrowing, restless := 0, 0, 0, 0, 0, 0
+	waiting, parked, held, listening, borrowing, restless, grouped := 0, 0, 0, 0, 0, 0, 0
 	tablesOf(s).tasks.Scan(func(_ TaskRunID, t *TaskRun) bool {
 		if bad := t.Events().OrderError(); bad != "" {
 			c.addProblem("events of task run %s: %s", t.ID, bad)
@@ -74,6 +74,10 @@ func (c *checker) checkTaskRuns() {
 				parked++
 				k, _ := s.parkedTaskKeyOf(t)
 				checkTaskIndexed(c, t, "parked", tablesOf(s).parked, k)
+				if n, _ := tablesOf(s).parkedCounts.Get(k.worker); n.isGrouped || n.total() > LongQueue {
+					grouped++
+					checkTaskIndexed(c, t, "parkedGroups", tablesOf(s).parkedGroups, s.parkedGroupKeyOf(k, t))
+				}
 				if s.isAffectedByWorkerLoss(k, t) {
 					restless++
 					checkTaskIndexed(c, t, "affectedByLoss", tablesOf(s).affectedByLoss, k)
@@ -94,6 +98,9 @@ func (c *checker) checkTaskRuns() {
 	if waiting != tablesOf(s).waiting.Len() || parked != tablesOf(s).parked.Len() || held != tablesOf(s).heldTasks.Len() {
 		c.addProblem("indexes: waiting %d/%d, parked %d/%d, held %d/%d (true/indexed)",
 			waiting, tablesOf(s).waiting.Len(), parked, tablesOf(s).parked.Len(), held, tablesOf(s).heldTasks.Len())
+	}
+	if grouped != tablesOf(s).parkedGroups.Len() {
+		c.addProblem("indexes: grouped %d/%d (true/indexed)", grouped, tablesOf(s).parkedGroups.Len())
 	}
 	if listening != tablesOf(s).eventConditions.Len() || borrowing != tablesOf(s).slotBorrowers.Len() || restless != tablesOf(s).affectedByLoss.Len() {
 		c.addProblem("indexes: event conditions %d/%d, borrowers %d/%d, affected by losses %d/%d (true/indexed)",

@@ -112,7 +112,8 @@ func lessParkedTask(a, b parkedTaskKey) bool {
 // parkedTaskCounts counts the task runs that wait for one worker.
 type parkedTaskCounts struct {
 	byQueue            [3]int
-	needingDefaultSlot int // task runs of all queues that need a slot of the default type
+	needingDefaultSlot int  // task runs of all queues that need a slot of the default type
+	isGrouped          bool // whether the index parkedGroups contains the task runs
 }
 
 func (p parkedTaskCounts) total() int {
@@ -124,6 +125,7 @@ func (p parkedTaskCounts) total() int {
 type slotBorrowerKey struct {
 	worker WorkerID
 	parent TaskRunID
+	needs  Requirements
 	seq    Seq
 	task   TaskRunID
 }
@@ -134,6 +136,9 @@ func lessSlotBorrower(a, b slotBorrowerKey) bool {
 	}
 	if a.parent != b.parent {
 		return a.parent < b.parent
+	}
+	if a.needs != b.needs {
+		return a.needs.compare(b.needs) < 0
 	}
 	if a.seq != b.seq {
 		return a.seq < b.seq

@@ -21,9 +21,10 @@ func expectOrder[K any](t *testing.T, name string, less func(a, b K) bool, keys 
 func TestIndexOrders(t *testing.T) {
 	expectOrder(t, "held", lessHeldTask, heldTaskKey{"a", "9", 0}, heldTaskKey{"b", "1", 1}, heldTaskKey{"b", "2", 0}, heldTaskKey{"c", "", 0})
 	expectOrder(t, "pinned", lessPin, pinKey{"a", "9"}, pinKey{"b", "1"}, pinKey{"b", "2"}, pinKey{"c", ""})
+	a, z := Requirements{task: "a"}, Requirements{task: "z"}
 	expectOrder(t, "borrow", lessSlotBorrower,
-		slotBorrowerKey{"a", "z", 9, "z"}, slotBorrowerKey{"b", "a", 9, "z"}, slotBorrowerKey{"b", "b", 1, "z"},
-		slotBorrowerKey{"b", "b", 2, "a"}, slotBorrowerKey{"b", "b", 2, "b"}, slotBorrowerKey{"c", "", 0, ""})
+		slotBorrowerKey{"a", "z", z, 9, "z"}, slotBorrowerKey{"b", "a", z, 9, "z"}, slotBorrowerKey{"b", "b", a, 9, "z"}, slotBorrowerKey{"b", "b", z, 1, "z"},
+		slotBorrowerKey{"b", "b", z, 2, "a"}, slotBorrowerKey{"b", "b", z, 2, "b"}, slotBorrowerKey{"c", "", a, 0, ""})
 	expectOrder(t, "listening", lessEventCondition,
 		eventConditionKey{"a", "z", "z", 9}, eventConditionKey{"b", "a", "z", 9}, eventConditionKey{"b", "b", "a", 9},
 		eventConditionKey{"b", "b", "b", 1}, eventConditionKey{"b", "b", "b", 2}, eventConditionKey{"c", "", "", 0})

@@ -20,10 +20,14 @@ func (v View) slotBorrowerKeyOf(t *TaskRun) (slotBorrowerKey, bool) {
 		return slotBorrowerKey{}, false
 	}
 	at := r.PreferredWorker
-	if p, ok := v.Pin(t.Run); ok {
+	p, isPinned := v.Pin(t.Run)
+	if isPinned {
 		at = p.Worker
 	}
-	return slotBorrowerKey{at, r.ParentTaskRun, t.QueueSeq, t.ID}, at != ""
+	if at == "" {
+		return slotBorrowerKey{}, false
+	}
+	return slotBorrowerKey{at, r.ParentTaskRun, v.requirementsOf(t, isPinned), t.QueueSeq, t.ID}, true
 }
 
 // indexTask sets the timer of a task run, and adds the task run to the indexes for its status.
@@ -138,6 +142,7 @@ func (s *State) changeParkedCount(k parkedTaskKey, t *TaskRun, by int) {
 	if slices.ContainsFunc(s.Task(t).Slots, func(x definition.Slots) bool { return x.Type == definition.DefaultSlotType && x.Units > 0 }) {
 		n.needingDefaultSlot += by
 	}
+	s.updateParkedGroups(&n, k, t, by)
 	if n.total() == 0 {
 		tablesOf(s.View).parkedCounts.Delete(k.worker)
 	} else {
@@ -320,18 +325,13 @@ func (v View) SlotLender(t *TaskRun) (WorkerID, TaskRunID) {
 	return k.worker, k.parent
 }
 
-// Borrowers iterates over the queued task runs that may use the slots of parent on its worker, oldest first. The state
-// must not change during the iteration.
-func (v View) Borrowers(parent *TaskRun) iter.Seq[*TaskRun] {
-	return func(yield func(*TaskRun) bool) { v.eachBorrower(parent, yield) }
-}
-
-func (v View) eachBorrower(parent *TaskRun, yield func(*TaskRun) bool) {
-	tablesOf(v).slotBorrowers.Ascend(slotBorrowerKey{worker: parent.Worker, parent: parent.ID}, func(k slotBorrowerKey) bool {
-		if k.worker != parent.Worker || k.parent != parent.ID {
-			return false
-		}
-		t, ok := v.TaskRun(k.task)
-		return !ok || yield(t)
-	})
+// NextBorrower returns a queued task run that may use the slots of parent on its worker, and its requirements. It is
+// the oldest task run with the next requirements after the given ones. The task run is nil if there are no more.
+func (v View) NextBorrower(parent *TaskRun, after Requirements) (*TaskRun, Requirements) {
+	k, ok := tablesOf(v).slotBorrowers.First(slotBorrowerKey{worker: parent.Worker, parent: parent.ID, needs: after.successor()})
+	if !ok || k.worker != parent.Worker || k.parent != parent.ID {
+		return nil, Requirements{}
+	}
+	t, _ := v.TaskRun(k.task)
+	return t, k.needs
 }

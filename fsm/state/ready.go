@@ -18,10 +18,10 @@ type Cursor struct{ Workers, Classes CursorPosition }
 
 // CursorPosition is the position in one of the two lists of a [Cursor].
 type CursorPosition struct {
-	// Worker is the last worker for which the scheduler has tried all pinned task runs. Skip is how many task runs it
-	// has already tried for the next worker.
+	// Worker is the last worker for which the scheduler has tried all pinned task runs. Visit is how far it has got
+	// with the next worker.
 	Worker WorkerID
-	Skip   int
+	Visit  VisitPosition
 	// Head is the first task run of the last class that the scheduler has visited. A class contains the task runs with
 	// the same requirements.
 	Head QueueHead
@@ -31,8 +31,22 @@ type CursorPosition struct {
 	Done            bool
 }
 
+// VisitPosition is the position in the task runs that wait for one worker. The zero value is the start.
+type VisitPosition struct {
+	// Stage identifies the kind of task runs that the scheduler was examining.
+	Stage uint8
+	// Skip is how many task runs at the front of the queue the scheduler has tried.
+	Skip int
+	// Lender is the parent task run among whose children the scheduler was searching.
+	Lender TaskRunID
+	// After identifies the last group of task runs that the scheduler has tried.
+	After Requirements
+}
+
 // AtStart reports whether the position is the start of the list.
-func (t CursorPosition) AtStart() bool { return t.Worker == "" && t.Skip == 0 && t.Head == QueueHead{} }
+func (t CursorPosition) AtStart() bool {
+	return t.Worker == "" && t.Visit == VisitPosition{} && t.Head == QueueHead{}
+}
 
 // AfterChange returns the cursor to use after a change of the state. The entries that the scheduler has already visited
 // must be visited again.
@@ -201,13 +215,14 @@ func (v View) Wishes(t *TaskRun) []LabelWish {
 }
 
 // Lenders iterates over the task runs that a worker holds and whose child runs may use their slots, ordered by ID. It
-// does not visit the other task runs of the worker, because these may be far more.
-func (v View) Lenders(w WorkerID) iter.Seq[*TaskRun] {
-	return func(yield func(*TaskRun) bool) { v.eachLender(w, yield) }
+// begins at the ID from, and does not visit the other task runs of the worker, because these may be far more. The state
+// may change during the iteration.
+func (v View) Lenders(w WorkerID, from TaskRunID) iter.Seq[*TaskRun] {
+	return func(yield func(*TaskRun) bool) { v.eachLender(w, from, yield) }
 }
 
-func (v View) eachLender(w WorkerID, yield func(*TaskRun) bool) {
-	for at := (slotBorrowerKey{worker: w}); ; at.parent += "\x00" {
+func (v View) eachLender(w WorkerID, from TaskRunID, yield func(*TaskRun) bool) {
+	for at := (slotBorrowerKey{worker: w, parent: from}); ; at.parent += "\x00" {
 		k, ok := tablesOf(v).slotBorrowers.First(at)
 		if !ok || k.worker != w {
 			return

@@ -68,7 +68,8 @@ type tables struct {
 	unservedHeads        table.Index[classQueueKey]  // the first task run of each other class
 	unservedClasses      table.Index[actionClassKey] // these other classes, by action
 	parked               table.Index[parkedTaskKey]
-	affectedByLoss       table.Index[parkedTaskKey] // task runs of HARD runs that fail or lose their pin if the pinned worker is lost
+	parkedGroups         table.Index[parkedGroupKey] // only for workers with a long queue
+	affectedByLoss       table.Index[parkedTaskKey]  // task runs of HARD runs that fail or lose their pin if the pinned worker is lost
 	parkedCounts         table.Map[WorkerID, parkedTaskCounts]
 	workersToVisit       table.Map[WorkerID, struct{}]
 	profiles             table.Map[profileKey, *Profile]

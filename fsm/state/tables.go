@@ -92,6 +92,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[classQueueKey] { return &t.servedHeads }, lessClassHead),
 	setTableInfo(func(t *tables) *table.Index[actionClassKey] { return &t.unservedClasses }, lessActionClass),
 	setTableInfo(func(t *tables) *table.Index[parkedTaskKey] { return &t.parked }, lessParkedTask),
+	setTableInfo(func(t *tables) *table.Index[parkedGroupKey] { return &t.parkedGroups }, lessParkedGroup),
 	setTableInfo(func(t *tables) *table.Index[parkedTaskKey] { return &t.affectedByLoss }, lessParkedTask),
 	setTableInfo(func(t *tables) *table.Index[profileActionKey] { return &t.profilesByAction }, lessProfileAction),
 	setTableInfo(func(t *tables) *table.Index[freeWorkerKey] { return &t.freeWorkers }, lessFreeWorker),
