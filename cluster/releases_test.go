@@ -23,17 +23,31 @@ type savedCluster struct {
 	Runs map[string]struct {
 		Status, Input string
 		PinnedTo      string `json:"pinned_to"`
-		Tasks         []struct{ ID, Status, Output, Error string }
+		Tasks         []struct {
+			ID, Status, Output, Error string
+			Steps                     int64 // number of steps of a durable task
+		}
 	}
 	Logs map[string][]string
+	// The other fields are empty for releases before 711d40b3.
+	Workflows  map[string]savedWorkflow
+	Webhooks   []string
+	RateLimits map[string]int64 `json:"rate_limits"`
+}
+
+// savedWorkflow contains the settings that operators have chosen for a workflow.
+type savedWorkflow struct {
+	Paused  bool
+	Cleanup string
+	OnLost  string `json:"on_lost"`
 }
 
 // Each archive contains the data directories of a cluster with three nodes, as the release left them. Two nodes have a
 // snapshot. The third node was killed earlier, so the nodes replay the log from different points. The cluster in the
-// last archive was upgraded once, so its nodes have different states.
+// archive with two releases in its name was upgraded once, so its nodes have different states.
 func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{"236f2ee", "3a6ab9f3", "236f2ee-then-3a6ab9f3"} {
+	for _, release := range []string{"236f2ee", "3a6ab9f3", "236f2ee-then-3a6ab9f3", "711d40b3"} {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
@@ -56,6 +70,7 @@ func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
 			b.awaitReady()
 			for _, name := range b.names {
 				compareRuns(t, b.nodes[name], saved, !strings.Contains(release, "then"))
+				compareObjects(t, b.nodes[name], saved)
 			}
 			b.await(3*time.Minute, func() error {
 				if s := b.status(); s.Level != state.NewestLevel {
@@ -108,6 +123,9 @@ func compareRuns(t *testing.T, n *Node, want savedCluster, isComplete bool) {
 			if !ok || got.Status.String() != task.Status || string(got.Output) != task.Output {
 				t.Errorf("%s: task run %s of run %s: got %+v, want %s with output %s", n.Name(), task.ID, id, got, task.Status, task.Output)
 			}
+			if log, ok := view.DurableLog(state.TaskRunID(task.ID)); task.Steps > 0 && (!ok || int64(log.Steps) != task.Steps) {
+				t.Errorf("%s: task run %s: got the steps %+v, want %d", n.Name(), task.ID, log, task.Steps)
+			}
 			var lines []string
 			for l := range view.Logs(state.TaskRunID(task.ID)) {
 				lines = append(lines, l.Message)
@@ -115,6 +133,28 @@ func compareRuns(t *testing.T, n *Node, want savedCluster, isComplete bool) {
 			if logs, ok := want.Logs[task.ID]; ok && !slices.Equal(lines, logs) {
 				t.Errorf("%s: task run %s: got log %q, want %q", n.Name(), task.ID, lines, logs)
 			}
+		}
+	}
+}
+
+// compareObjects checks that a node has the workflows, webhooks and rate limits of the earlier release.
+func compareObjects(t *testing.T, n *Node, want savedCluster) {
+	t.Helper()
+	view := n.View()
+	tenant, _ := view.FirstTenant()
+	for name, saved := range want.Workflows {
+		if w, ok := view.Workflow(tenant.ID, name); !ok || (savedWorkflow{w.Pause != nil, w.Cleanup, w.Policy().String()}) != saved {
+			t.Errorf("%s: workflow %s: got %+v, want %+v", n.Name(), name, w, saved)
+		}
+	}
+	for _, name := range want.Webhooks {
+		if _, ok := tenant.Webhooks.Find(name); !ok {
+			t.Errorf("%s: webhook %s is missing", n.Name(), name)
+		}
+	}
+	for key, limit := range want.RateLimits {
+		if x, ok := view.RateLimit(tenant.ID, key); !ok || x.Limit != limit {
+			t.Errorf("%s: rate limit %s: got %+v, want %d units", n.Name(), key, x, limit)
 		}
 	}
 }

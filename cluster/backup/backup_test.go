@@ -54,6 +54,21 @@ func readBackup(path string) (*state.State, error) {
 	return b.State(state.Stamp{}, 0)
 }
 
+// The release saved this backup from a cluster with paused, pinned and durable runs. The hash is the one that its nodes
+// reported.
+func TestBackupOfEarlierReleaseIsRead(t *testing.T) {
+	s, err := readBackup("testdata/711d40b3.backup")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, want := s.Hash(), uint64(0x0856953e7b9c49fd); got != want || s.Level() != 6 {
+		t.Errorf("got the hash %x at level %d, want %x at level 6", got, s.Level(), want)
+	}
+	if bad := s.Check(); len(bad) > 0 {
+		t.Errorf("invariants do not hold: %q", bad)
+	}
+}
+
 func TestBackupContainsTheState(t *testing.T) {
 	view := testState(t)
 	path, info := saveBackup(t, view)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"go.yaml.in/yaml/v3"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
@@ -29,7 +30,7 @@ import (
 
 // The tests in this file compare the program with records of earlier releases. A record lists what a release offered to
 // its users, such as its commands and flags. The directory testdata/released contains a directory for each release,
-// with a file for each record. The files of a release leave out lines that a later release has too. Never rewrite them:
+// with a file for each record. The files of a release can leave out lines that a later release has too. Never rewrite them:
 // removing a line means that the program breaks for people who use that release.
 
 // readReleased returns the lines of a record, such as commands.txt, for each release that has this record.
@@ -403,6 +404,25 @@ func addJSONPaths(v any, at string, out map[string]bool) {
 	default:
 		out[at] = true
 	}
+}
+
+// Each line of routes.txt is `METHOD PATH`. The tests of package rest check that a node serves all routes of the contract.
+func TestRoutesOfEarlierReleasesAreKept(t *testing.T) {
+	raw, err := os.ReadFile("../../api/openapi.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var contract struct{ Paths map[string]map[string]any }
+	if err := yaml.Unmarshal(raw, &contract); err != nil {
+		t.Fatal(err)
+	}
+	var now []string
+	for path, methods := range contract.Paths {
+		for method := range methods {
+			now = append(now, strings.ToUpper(method)+" "+path)
+		}
+	}
+	requireRecordedLines(t, "routes.txt", now)
 }
 
 // TestANodeServesEarlierReleases asks one node for the metrics and the HTTP requests that earlier releases served.
