@@ -53,6 +53,9 @@ func (m *Machine) pushEvents(c *limpetv1.PushEvents) (Result, *Refusal) {
 			ID: e.GetId(), Tenant: tenant, Key: e.GetKey(), Payload: e.GetPayload(), Metadata: e.GetMetadata(),
 			Scope: e.GetScope(), Wall: e.GetWall(), Webhook: c.GetWebhook(),
 		}
+		if s.HasLevel(7) {
+			x.Priority = e.GetPriority()
+		}
 		x.Starts = m.planEventStarts(x, e.GetVerdicts(), withheld)
 		s.AddEvent(x)
 		if e.GetDelivery() && s.HasLevel(6) {

@@ -257,6 +257,9 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 		in = v.CronInput
 	}
 	p := runPlan{version: v, spec: &limpetv1.RunSpec{RunId: string(id), Workflow: v.Name, Input: in, Metadata: c.GetMetadata(), Priority: x.Priority, Verdict: c.GetVerdict()}}
+	if s.HasLevel(7) && supportsOnLost(s.View, c.GetOnLost()) {
+		p.spec.OnLost = c.GetOnLost()
+	}
 	if _, there := s.Run(id); there {
 		return id, cause.Started, nil
 	}

@@ -168,7 +168,7 @@ func tickNanos(tick time.Time) int64 {
 // next is when the schedule is due again, or 0 if it doesn't fire again. missed is added to the schedule's number of
 // missed runs. All times are in Unix nanoseconds.
 func newTickCommand(x *state.Schedule, tick, next, missed int64) fsm.Command {
-	c := &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: tick, Next: next, Missed: missed}
+	c := &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: tick, Next: next, Missed: missed, OnLost: cronexpr.OnLost(x.Metadata)}
 	switch {
 	case tick == 0:
 	case x.Cron == "":

@@ -352,6 +352,24 @@ func TestScheduleDeletedWhileFiringDoesNotDelayOthers(t *testing.T) {
 	})
 }
 
+func TestRunsGetThePolicyOfTheirSchedule(t *testing.T) {
+	runScript(t, func(n *node) {
+		metadata := []byte(`{"limpet.on_lost":"repin"}`)
+		n.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutSchedules{PutSchedules: &limpetv1.PutSchedules{TenantId: tenant, Schedules: []*limpetv1.ScheduleSpec{
+			{Id: cronID, Workflow: "w", Name: "x", Cron: "* * * * *", Metadata: metadata},
+			{Id: scheduleID(100), Workflow: "w", Due: time.Now().Add(time.Second).UnixNano(), Metadata: metadata},
+		}}}})
+		time.Sleep(90 * time.Second)
+		var got []string
+		for r := range n.View().Runs(true) {
+			got = append(got, r.OnLost.String())
+		}
+		if want := []string{"repin", "repin"}; !slices.Equal(got, want) {
+			t.Errorf("got runs with the policies %q, want %q", got, want)
+		}
+	})
+}
+
 // A leader that loses its leadership still starts the runs of the current batch of schedules. The next leader starts
 // the remaining runs.
 func TestFormerLeaderStopsAfterCurrentRound(t *testing.T) {

@@ -29,6 +29,9 @@ const (
 	// while other conditions are checked. With many workers, the schedule timeout of a pinned SOFT run gets a shorter
 	// explanation. The leader raises the level only when all nodes have the same state, so differences that release
 	// 3a6ab9f3 left between the nodes of an upgraded cluster end there. Release 711d40b3 supports no later level.
+	//
+	// Since level 7 the runs of a schedule get the policy for lost workers from its metadata. Stored events have their
+	// priority, so that a replay keeps it.
 	NewestLevel = 7
 )
 

@@ -26,6 +26,8 @@ type Event struct {
 	Woke []ids.Run
 	// Webhook is the name of the webhook that received the event. It is empty for other events.
 	Webhook string
+	// Priority is the priority of the runs that the event starts, or 0 for the default of each workflow. Since level 7.
+	Priority int32
 }
 
 // Start is the result of an event for one workflow that it triggers: a new run, or the reason why no run started.
@@ -71,6 +73,7 @@ func (e *Event) Fields(c *codec.Codec) {
 	codec.Subs(c, 9, &e.Starts)
 	codec.Name(c, 10, &e.Webhook)
 	codec.Strs(c, 11, &e.Woke)
+	codec.Num(c, 12, &e.Priority)
 }
 
 // Cost returns the approximate size of the event in bytes.

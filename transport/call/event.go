@@ -269,6 +269,9 @@ func RepeatedEventRequest(old *state.Event) *compat.PushEventRequest {
 	if len(old.Metadata) > 0 {
 		r.AdditionalMetadata = new(string(old.Metadata))
 	}
+	if old.Priority != 0 {
+		r.Priority = new(old.Priority)
+	}
 	if old.Scope != "" {
 		r.Scope = &old.Scope
 	}

@@ -50,13 +50,14 @@ func (s *server) startScheduledRunNow(r *http.Request, tenant state.TenantID) (a
 		}
 		if id, err = s.calls.Trigger(r.Context(), tenant, &limpetv1.RunSpec{
 			RunId: id, Workflow: w.Name, Input: in, Priority: x.Priority, Metadata: cronexpr.Metadata(x.Metadata, x.Cron, x.Name, time.Now()),
+			OnLost: cronexpr.OnLost(x.Metadata),
 		}); err != nil {
 			return nil, err
 		}
 		return startedRunAnswer{id}, nil
 	}
 	res, err := s.calls.Propose(r.Context(), "start a scheduled run now", &limpetv1.Command{Kind: &limpetv1.Command_FireSchedule{
-		FireSchedule: &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: x.Due, Metadata: x.Metadata},
+		FireSchedule: &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: x.Due, Metadata: x.Metadata, OnLost: cronexpr.OnLost(x.Metadata)},
 	}})
 	if err != nil {
 		return nil, err

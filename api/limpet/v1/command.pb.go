@@ -6502,7 +6502,9 @@ type FireSchedule struct {
 	// Number of ticks since the last command that started no run.
 	Missed int64 `protobuf:"varint,5,opt,name=missed,proto3" json:"missed,omitempty"`
 	// Metadata of the run: the metadata of the schedule, and the time of the tick.
-	Metadata      []byte   `protobuf:"bytes,6,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	Metadata []byte `protobuf:"bytes,6,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	// Policy from the metadata, for the loss of the run's worker. Since level 7.
+	OnLost        OnLost   `protobuf:"varint,7,opt,name=on_lost,json=onLost,proto3,enum=limpet.v1.OnLost" json:"on_lost,omitempty"`
 	Verdict       *Verdict `protobuf:"bytes,50,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6578,6 +6580,13 @@ func (x *FireSchedule) GetMetadata() []byte {
 		return x.Metadata
 	}
 	return nil
+}
+
+func (x *FireSchedule) GetOnLost() OnLost {
+	if x != nil {
+		return x.OnLost
+	}
+	return OnLost_ON_LOST_UNSET
 }
 
 func (x *FireSchedule) GetVerdict() *Verdict {
@@ -9093,7 +9102,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x0fDeleteSchedules\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x14\n" +
-	"\x05actor\x18\x03 \x01(\tR\x05actor\"\xcb\x01\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\"\xf7\x01\n" +
 	"\fFireSchedule\x12\x1f\n" +
 	"\vschedule_id\x18\x01 \x01(\tR\n" +
 	"scheduleId\x12\x10\n" +
@@ -9101,7 +9110,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x04tick\x18\x03 \x01(\x03R\x04tick\x12\x12\n" +
 	"\x04next\x18\x04 \x01(\x03R\x04next\x12\x16\n" +
 	"\x06missed\x18\x05 \x01(\x03R\x06missed\x12\x1a\n" +
-	"\bmetadata\x18\x06 \x01(\fR\bmetadata\x12,\n" +
+	"\bmetadata\x18\x06 \x01(\fR\bmetadata\x12*\n" +
+	"\aon_lost\x18\a \x01(\x0e2\x11.limpet.v1.OnLostR\x06onLost\x12,\n" +
 	"\averdict\x182 \x01(\v2\x12.limpet.v1.VerdictR\averdict\"\x81\x01\n" +
 	"\fPutRateLimit\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
@@ -9552,16 +9562,17 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	12,  // 101: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
 	65,  // 102: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
 	67,  // 103: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	58,  // 104: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	82,  // 105: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	84,  // 106: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	87,  // 107: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	57,  // 108: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	109, // [109:109] is the sub-list for method output_type
-	109, // [109:109] is the sub-list for method input_type
-	109, // [109:109] is the sub-list for extension type_name
-	109, // [109:109] is the sub-list for extension extendee
-	0,   // [0:109] is the sub-list for field type_name
+	3,   // 104: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	58,  // 105: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	82,  // 106: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	84,  // 107: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	87,  // 108: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	57,  // 109: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	110, // [110:110] is the sub-list for method output_type
+	110, // [110:110] is the sub-list for method input_type
+	110, // [110:110] is the sub-list for extension type_name
+	110, // [110:110] is the sub-list for extension extendee
+	0,   // [0:110] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
