@@ -12,8 +12,10 @@ info:
     asked; it says 404 only after it has made sure that its state is current.
     Writes are answered once they are committed. A node without a leader says
     503 after a wait, with Retry-After. A call that is repeated with the same
-    header limpet-request-id, a UUID, is done once. Members that a schema of a request does
-    not name are let pass.
+    header limpet-request-id, a UUID, is done once. If a request has a member or a
+    parameter without effect, and the call doesn't refuse it, the answer has the
+    header limpet-warning. An answer with fixed members then also has the member
+    "warnings", a list of the same texts.
   license:
     name: See the file LICENSE
     url: https://github.com/limpet-dev/limpet
@@ -2016,6 +2018,7 @@ components:
         input: {$ref: "#/components/schemas/Object"}
         additionalMetadata: {$ref: "#/components/schemas/Object"}
         priority: {type: integer, minimum: 1, maximum: 3, description: 1 is low; the workflow's default if left out.}
+        desiredWorkerId: {$ref: "#/components/schemas/ID", description: The worker to pin the run to. The workflow must have a sticky strategy.}
     RunDetails:
       type: object
       required: [run, taskEvents, shape, tasks]

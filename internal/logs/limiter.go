@@ -27,6 +27,8 @@ const (
 	// EventWithoutRun is the message that an event has started no run of a workflow that it
 	// triggers. Each workflow has its own limit.
 	EventWithoutRun = "an event started no run of a workflow that it triggers"
+	// IgnoredInRequest is the message about a part of a request that has no effect. Each warning has its own limit.
+	IgnoredInRequest = "a request has a part without effect"
 	// UnknownWorker is the message about a worker of another cluster. `limpet dev` looks for it in the logs of its
 	// nodes.
 	UnknownWorker = "a worker that is not registered tries to connect; restart its program"
@@ -135,6 +137,9 @@ func isFrequent(msg string) (separateBy string, ok bool) {
 	// Any number of events can trigger a workflow that has no worker.
 	case msg == EventWithoutRun:
 		return "workflow", true
+	// A program repeats its mistake in each call.
+	case msg == IgnoredInRequest:
+		return "warning", true
 	default:
 		return "", false
 	}

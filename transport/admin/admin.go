@@ -7,6 +7,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -48,6 +50,8 @@ type Config struct {
 	Keys    *secret.Keys
 	Version string
 	Now     func() time.Time
+	// Logger receives the warnings about requests. It can be nil.
+	Logger hclog.Logger
 }
 
 // Service implements limpet.v1.Admin.
@@ -67,7 +71,7 @@ func New(cfg Config) *Service {
 	if cfg.Timeline == nil {
 		cfg.Timeline = timeline.New(cfg.Now)
 	}
-	return &Service{cfg: cfg, calls: &call.Cluster{Backend: cfg.Backend, LeaderTimeout: callTimeout, ReadTimeout: callTimeout}}
+	return &Service{cfg: cfg, calls: &call.Cluster{Backend: cfg.Backend, LeaderTimeout: callTimeout, ReadTimeout: callTimeout, Logger: cfg.Logger}}
 }
 
 // callTimeout limits how long a call waits for the leader or for other nodes.

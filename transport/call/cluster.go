@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -22,6 +23,8 @@ type Cluster struct {
 	// LeaderTimeout is how long a change waits for a leader, and ReadTimeout how long a read waits for the confirmation
 	// that this node is up to date.
 	LeaderTimeout, ReadTimeout time.Duration
+	// Logger receives the warnings about requests. It can be nil.
+	Logger hclog.Logger
 
 	status [2]statusCache // by seam.StatusDetail
 }
@@ -67,6 +70,7 @@ func (d *Cluster) ProposeFor(ctx context.Context, what string, timeout time.Dura
 	if res.Refusal != nil {
 		return res, res.Refusal
 	}
+	d.warnAboutKeys(ctx, cmd)
 	return res, nil
 }
 

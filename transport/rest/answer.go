@@ -102,42 +102,21 @@ func (s *server) writeText(w http.ResponseWriter, status int, text string) {
 // decodeStrict decodes the JSON object in a request's body and rejects unknown members. If a misspelt condition were
 // ignored, a filter would match far more than the caller meant.
 func (s *server) decodeStrict(r *http.Request, into any) error {
-	name, err := s.decodeLenient(r, into)
-	if err == nil && name != "" {
+	body, err := s.readBody(r, maxBodySize)
+	if err != nil {
+		return err
+	}
+	if err := decode(body, into); err != nil {
+		return err
+	}
+	if name, found := findUnknownMember(body, into); found {
 		return unknownMemberError(name)
 	}
-	return err
+	return nil
 }
 
 func unknownMemberError(name string) error {
 	return input.Invalid("body", name, "unknown field", "check the spelling; api/openapi.yaml lists the fields of this request")
-}
-
-// decodeLoggingUnknown decodes the JSON object in a request that release 236f2ee served too. That release ignored unknown
-// members, so this function only logs them. Most of them are misspelt.
-func (s *server) decodeLoggingUnknown(r *http.Request, into any) error {
-	name, err := s.decodeLenient(r, into)
-	if err == nil && name != "" {
-		s.logUnknownMember(r, name)
-	}
-	return err
-}
-
-func (s *server) logUnknownMember(r *http.Request, member string) {
-	s.Logger.Warn("ignoring unknown field in request", "method", r.Method, "path", r.URL.Path, "member", member)
-}
-
-// decodeLenient decodes the JSON object in a request's body, and returns the name of its first unknown member, if any.
-func (s *server) decodeLenient(r *http.Request, into any) (unknown string, err error) {
-	body, err := s.readBody(r, maxBodySize)
-	if err != nil {
-		return "", err
-	}
-	if err := decode(body, into); err != nil {
-		return "", err
-	}
-	unknown, _ = findUnknownMember(body, into)
-	return unknown, nil
 }
 
 // findUnknownMember returns the name of a member in a valid JSON object for which the struct into has no field. It also
@@ -156,14 +135,21 @@ func findUnknownMember(body []byte, into any) (name string, found bool) {
 	return name, true
 }
 
-// decodeUpTo decodes a JSON object from a body of up to limit bytes. It ignores unknown members, because newer SDKs may
-// send more.
+// decodeUpTo decodes a JSON object from a body of up to limit bytes. It only warns about unknown members, because
+// newer SDKs may send more, and earlier releases accepted them.
 func (s *server) decodeUpTo(r *http.Request, limit int64, into any) error {
 	body, err := s.readBody(r, limit)
 	if err != nil {
 		return err
 	}
-	return decode(body, into)
+	if decodesExactly(body, into) {
+		return checkUTF8(body)
+	}
+	if err := decode(body, into); err != nil {
+		return err
+	}
+	s.warnOfUnknownMembers(r, body, into)
+	return nil
 }
 
 func (s *server) readBody(r *http.Request, limit int64) ([]byte, error) {

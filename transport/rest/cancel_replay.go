@@ -64,7 +64,7 @@ func (s *server) decodeCancelOrReplay(r *http.Request) (*cancelOrReplayRequest, 
 	case in.Filter != nil:
 		return nil, unknownConditionError(body, name)
 	default:
-		s.logUnknownMember(r, name)
+		s.warnOfUnknownMembers(r, body, in)
 	}
 	return in, nil
 }
@@ -72,7 +72,7 @@ func (s *server) decodeCancelOrReplay(r *http.Request) (*cancelOrReplayRequest, 
 // unknownConditionError returns the error for an unknown member of a request with a filter. The error lists the allowed
 // members.
 func unknownConditionError(body []byte, name string) error {
-	conditions, members := memberNames[runFilterRequest](), memberNames[cancelOrReplayRequest]()
+	conditions, members := memberNamesOf(reflect.TypeFor[runFilterRequest]()), memberNamesOf(reflect.TypeFor[cancelOrReplayRequest]())
 	var top map[string]json.RawMessage
 	_ = json.Unmarshal(body, &top) // decode has already parsed it
 	isKnown := func(member string) bool { return strings.EqualFold(member, name) }
@@ -91,11 +91,12 @@ func unknownConditionError(body []byte, name string) error {
 	return input.Invalid(field, name, "unknown field; must be one of "+strings.Join(allowed, ", "), hint)
 }
 
-// memberNames lists the JSON names of a struct's fields.
-func memberNames[T any]() []string {
+// memberNamesOf lists the JSON names of a struct's fields.
+func memberNamesOf(t reflect.Type) []string {
 	var names []string
-	for f := range reflect.TypeFor[T]().Fields() {
-		names = append(names, f.Tag.Get("json"))
+	for f := range t.Fields() {
+		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+		names = append(names, name)
 	}
 	return names
 }

@@ -183,6 +183,9 @@ func (c *apiContract) objectMismatches(at string, want *schema, got map[string]a
 			out = append(out, c.schemaMismatches(inner, s, got[name])...)
 			continue
 		}
+		if name == "warnings" { // the description of the contract allows this member in every answer
+			continue
+		}
 		if want.Additional.Kind == yaml.ScalarNode { // the contract has "additionalProperties: true"
 			continue
 		}

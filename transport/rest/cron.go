@@ -51,6 +51,9 @@ func (s *server) createCron(r *http.Request, tenant state.TenantID) (any, error)
 	if err := call.CheckCron("cronExpression", in.Cron); err != nil {
 		return nil, err
 	}
+	if in.TriggerAt != "" {
+		s.warn(r, "triggerAt has no effect for a cron")
+	}
 	spec.Name, spec.Cron = in.CronName, in.Cron
 	return s.putSchedule(r, tenant, spec, func(v state.View, x *state.Schedule) any {
 		out := describeCron(v, x)

@@ -18,7 +18,7 @@ func (s *server) explain(r *http.Request, _ state.TenantID) (any, error) {
 	if s.Explain == nil {
 		return nil, &fsm.Refusal{Code: fsm.CodeUnsupported, Field: "explain", Got: r.PathValue("id"), Want: "this node does not support explanations"}
 	}
-	e, err := s.Explain(r.Context(), &limpetv1.ExplainRequest{Id: r.PathValue("id"), Kind: r.URL.Query().Get("kind")})
+	e, err := s.Explain(r.Context(), &limpetv1.ExplainRequest{Id: r.PathValue("id"), Kind: newQuery(r).text("kind")})
 	if err != nil {
 		return nil, err
 	}

@@ -44,6 +44,9 @@ func (q *query) readRunFilter(tenant state.TenantID) *runfilter.Filter {
 	// Release 236f2ee ignored this parameter, so an unknown operator must not fail the request.
 	operator := q.text("additional_metadata_operator")
 	f.Search.AnyOf = operator == "" || strings.EqualFold(operator, "OR")
+	if !f.Search.AnyOf && !strings.EqualFold(operator, "AND") {
+		q.warnings = append(q.warnings, "additional_metadata_operator must be AND or OR; the request is served as with AND")
+	}
 	if only := q.oneOf("running_filter", "ALL", string(runfilter.OnWorker), string(runfilter.Evicted)); only != "ALL" {
 		f.Running = runfilter.RunningFilter(only)
 	}

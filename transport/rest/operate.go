@@ -90,7 +90,7 @@ func operatorName(r *http.Request) string {
 // drainWorker stops the assignment of new runs to a worker. The worker finishes the runs that it already has.
 func (s *server) drainWorker(r *http.Request, tenant state.TenantID) (any, error) {
 	var in drainRequest
-	if err := s.decodeLoggingUnknown(r, &in); err != nil {
+	if err := s.decodeUpTo(r, maxBodySize, &in); err != nil {
 		return nil, err
 	}
 	deadline, err := input.Duration("deadline", in.Deadline)
@@ -110,7 +110,7 @@ func (s *server) resumeWorker(r *http.Request, tenant state.TenantID) (any, erro
 	var in struct {
 		Reason string `json:"reason"`
 	}
-	if err := s.decodeLoggingUnknown(r, &in); err != nil {
+	if err := s.decodeUpTo(r, maxBodySize, &in); err != nil {
 		return nil, err
 	}
 	return s.setWorkerMode(r, tenant, &limpetv1.SetWorkerMode{Mode: limpetv1.WorkerMode_WORKER_MODE_ACTIVE, Reason: transport.CleanReason(in.Reason), Actor: callerName(r)})
@@ -214,7 +214,7 @@ func (s *server) movePin(r *http.Request, tenant state.TenantID) (any, error) {
 }
 
 func (s *server) readPinRequest(r *http.Request, tenant state.TenantID) (in pinRequest, run *state.Run, err error) {
-	if err = s.decodeLoggingUnknown(r, &in); err != nil {
+	if err = s.decodeUpTo(r, maxBodySize, &in); err != nil {
 		return in, nil, err
 	}
 	in.actor = callerName(r)
@@ -228,12 +228,13 @@ func (s *server) readPinRequest(r *http.Request, tenant state.TenantID) (in pinR
 // listAuditLog returns the tenant's audit log, newest first.
 func (s *server) listAuditLog(r *http.Request, tenant state.TenantID) (any, error) {
 	q := newQuery(r)
-	limit, _ := q.limitAndOffset(defaultRows)
+	limit, offset := q.limitAndOffset(defaultRows)
 	if q.err != nil {
 		return nil, q.err
 	}
 	out := auditList{Rows: []auditItem{}}
-	for _, a := range call.AuditLog(s.Backend.View(), tenant, limit) {
+	all := call.AuditLog(s.Backend.View(), tenant, offset+limit)
+	for _, a := range all[min(offset, len(all)):] {
 		out.Rows = append(out.Rows, auditItem{
 			Number: uint64(a.Seq), At: time.Unix(0, a.Wall).UTC(), Actor: a.Actor, Action: a.Action, Target: a.Target, From: a.From, To: a.To, Reason: a.Reason,
 		})

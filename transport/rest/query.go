@@ -23,17 +23,29 @@ const (
 type query struct {
 	values url.Values
 	err    error
+	// isList contains the names of the parameters that the handler has asked for, and whether it reads all their values.
+	isList map[string]bool
+	// warnings describe values that the handler has read, but that have no effect.
+	warnings []string
 }
 
+// newQuery returns the parameters of a request.
 func newQuery(r *http.Request) *query {
+	if q, ok := r.Context().Value(queryKey{}).(*query); ok {
+		return q
+	}
+	return parseQuery(r)
+}
+
+func parseQuery(r *http.Request) *query {
 	values, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return &query{err: input.Invalid("query", r.URL.RawQuery, "must be a valid query: "+err.Error(), "")}
+		return &query{err: input.Invalid("query", r.URL.RawQuery, "must be a valid query: "+err.Error(), ""), isList: map[string]bool{}}
 	}
 	if strings.HasSuffix(r.UserAgent(), "/ruby") {
 		extendUntil(values)
 	}
-	return &query{values: values}
+	return &query{values: values, isList: map[string]bool{}}
 }
 
 // extendUntil moves the parameter until to the end of its second, if it has no fraction. The Ruby SDK sends the current
@@ -50,10 +62,14 @@ func (q *query) addError(err error) {
 	}
 }
 
-func (q *query) text(name string) string { return q.values.Get(name) }
+func (q *query) text(name string) string {
+	q.isList[name] = false
+	return q.values.Get(name)
+}
 
 // list returns the values of a parameter that can be repeated, without empty ones.
 func (q *query) list(name string) []string {
+	q.isList[name] = true
 	return slices.DeleteFunc(slices.Clone(q.values[name]), func(s string) bool { return s == "" })
 }
 

@@ -122,7 +122,7 @@ func New(cfg Config) http.Handler {
 	if cfg.Logger == nil {
 		cfg.Logger = hclog.NewNullLogger()
 	}
-	s := &server{Config: cfg, calls: &call.Cluster{Backend: cfg.Backend, LeaderTimeout: leaderTimeout, ReadTimeout: readTimeout}, clusterStatus: newStatusCache(cfg.Backend), webhookLimits: inbound.NewRateLimiter(), webhookLookups: rate.NewLimiter(maxWebhookLookups, maxWebhookLookups), unverifiedBodies: semaphore.NewWeighted(maxUnverifiedBytes)}
+	s := &server{Config: cfg, calls: &call.Cluster{Backend: cfg.Backend, LeaderTimeout: leaderTimeout, ReadTimeout: readTimeout, Logger: cfg.Logger}, clusterStatus: newStatusCache(cfg.Backend), webhookLimits: inbound.NewRateLimiter(), webhookLookups: rate.NewLimiter(maxWebhookLookups, maxWebhookLookups), unverifiedBodies: semaphore.NewWeighted(maxUnverifiedBytes)}
 	mux := http.NewServeMux()
 	patterns := s.registerRoutes(mux.HandleFunc)
 	mux.HandleFunc("/", s.notFound)
@@ -263,7 +263,7 @@ func (s *server) authenticate(h handler) http.HandlerFunc {
 				err = cpubudget.Acquire(ctx)
 			}
 			if err == nil {
-				out, err = h(r.WithContext(auth.WithClaims(ctx, claims)), claims.Tenant)
+				out, err = s.callHandler(auth.WithClaims(ctx, claims), w, r, h, claims.Tenant)
 			}
 		}
 		if err != nil {
@@ -279,8 +279,24 @@ func (s *server) authenticate(h handler) http.HandlerFunc {
 			s.writeText(w, http.StatusOK, string(text))
 			return
 		}
-		s.writeJSON(w, http.StatusOK, out)
+		s.writeJSON(w, http.StatusOK, addWarnings(out, w.Header()))
 	}
+}
+
+// callHandler calls h with the context ctx, and adds a warning to the headers of w for each part of the request that
+// has no effect.
+func (s *server) callHandler(ctx context.Context, w http.ResponseWriter, r *http.Request, h handler, tenant state.TenantID) (any, error) {
+	ctx = transport.WithHTTPWarnings(ctx, w.Header())
+	if r.URL.RawQuery == "" {
+		return h(r.WithContext(ctx), tenant)
+	}
+	q := parseQuery(r)
+	r = r.WithContext(context.WithValue(ctx, queryKey{}, q))
+	out, err := h(r, tenant)
+	if err == nil {
+		s.warnOfIgnoredParameters(r, q)
+	}
+	return out, err
 }
 
 // textAnswer is an answer in plain text instead of JSON.

@@ -124,6 +124,9 @@ func (s *server) createOneTimeSchedule(r *http.Request, tenant state.TenantID) (
 	if spec.Due, err = parseDueTime("triggerAt", in.TriggerAt); err != nil {
 		return nil, err
 	}
+	if in.Cron != "" || in.CronName != "" {
+		s.warn(r, "cronExpression and cronName have no effect for a single run")
+	}
 	return s.putSchedule(r, tenant, spec, func(v state.View, x *state.Schedule) any { return s.describeOneTimeSchedule(v, x) })
 }
 

@@ -16,6 +16,9 @@ type triggerRequest struct {
 	Input    json.RawMessage `json:"input"`
 	Extra    json.RawMessage `json:"additionalMetadata"`
 	Priority *int32          `json:"priority"`
+	Worker   string          `json:"desiredWorkerId"`
+	// OnlyID allows a shorter answer. The full answer contains the ID too.
+	OnlyID json.RawMessage `json:"return_only_id"`
 }
 
 // trigger starts a run without a parent, and describes it.
@@ -41,10 +44,16 @@ func (s *server) trigger(r *http.Request, tenant state.TenantID) (any, error) {
 	if spec.Priority, err = input.Priority("priority", in.Priority); err != nil {
 		return nil, err
 	}
+	if spec.DesiredWorker, err = input.OptionalID("desiredWorkerId", in.Worker); err != nil {
+		return nil, err
+	}
 	if spec.RunId, err = call.NewID(); err != nil {
 		return nil, err
 	}
 	id, err := s.calls.Trigger(r.Context(), tenant, spec)
+	if no, ok := transport.RefusalOf(err); ok && no.Field == "desired_worker_id" {
+		return nil, renameErrorFields(err, no.Field, "desiredWorkerId")
+	}
 	if err != nil {
 		return nil, err
 	}

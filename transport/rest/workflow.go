@@ -185,10 +185,17 @@ func (p *pausePatch) command() (c *limpetv1.PauseWorkflow, err error) {
 // both.
 func (s *server) patchWorkflow(r *http.Request, tenant state.TenantID) (any, error) {
 	var patch workflowPatch
-	unknown, err := s.decodeLenient(r, &patch)
+	body, err := s.readBody(r, maxBodySize)
 	if err != nil {
 		return nil, err
 	}
+	if err := decode(body, &patch); err != nil {
+		return nil, err
+	}
+	if unknown, found := findUnknownMember(body, &patch); found && patch == (workflowPatch{}) {
+		return nil, unknownMemberError(unknown)
+	}
+	s.warnOfUnknownMembers(r, body, &patch)
 	pause, err := patch.pause()
 	if err != nil {
 		return nil, err
@@ -196,8 +203,6 @@ func (s *server) patchWorkflow(r *http.Request, tenant state.TenantID) (any, err
 	switch {
 	case patch.OnLost == nil && pause != nil:
 		return s.pauseWorkflow(r, tenant, pause)
-	case patch.OnLost == nil && unknown != "":
-		return nil, unknownMemberError(unknown)
 	case patch.OnLost == nil:
 		return nil, input.Invalid("onLost", "", "is required without pause", `send {"onLost":"wait"}, {"onLost":"fail"}, {"onLost":"repin"}, {"onLost":"restart"} or {"pause":{"action":"unpause"}}`)
 	}

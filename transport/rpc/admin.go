@@ -23,7 +23,7 @@ type adminService struct {
 // PutWorkflow registers a workflow in the current registration format.
 func (a *adminService) PutWorkflow(ctx context.Context, r *compatv1.CreateWorkflowVersionRequest) (*compatv1.CreateWorkflowVersionResponse, error) {
 	d, err := convertDefinition(r)
-	version, workflow, err := a.putWorkflow(ctx, d, err, func() *limpetv1.WorkflowDefinition { return outlineDefinition(r, r.GetTasks()) })
+	version, workflow, err := a.putWorkflow(ctx, r, d, err, func() *limpetv1.WorkflowDefinition { return outlineDefinition(r, r.GetTasks()) })
 	if err != nil {
 		return nil, err
 	}
@@ -121,6 +121,9 @@ func readSelection(ctx context.Context, named []string, in *compatv1.TasksFilter
 }
 
 func newFilter(t state.TenantID, in *compatv1.TasksFilter) (*runfilter.Filter, error) {
+	if unknown := transport.UnknownFields(in); len(unknown) > 0 { // without the condition, the filter would select more runs than meant
+		return nil, input.Invalid("filter", unknown[0], "this version doesn't know the condition", "omit it, or select the runs by their IDs")
+	}
 	f := runfilter.New(t)
 	if in.GetSince() != nil {
 		f.Since = input.Nanos(in.GetSince().AsTime())

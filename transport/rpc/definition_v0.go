@@ -68,6 +68,9 @@ func convertDefinitionV0(o *compat.CreateWorkflowVersionOpts) (*limpetv1.Workflo
 			limit.MaxRuns = c.GetMaxRuns()
 		}
 		d.Concurrency = append(d.Concurrency, limit)
+		if c.GetExpression() == "" {
+			d.Tasks[0].Unserved = append(d.Tasks[0].Unserved, "concurrency keys without an expression")
+		}
 	}
 	return d, nil
 }

@@ -136,5 +136,8 @@ func (d *dispatcherService) UpsertWorkerLabels(ctx context.Context, r *compat.Up
 	if err != nil {
 		return nil, err
 	}
+	if w, ok := d.cfg.Backend.View().Worker(state.WorkerID(id)); ok {
+		d.cluster.Warn(ctx, ignoredIdentityLabels(w, labels)...)
+	}
 	return &compat.UpsertWorkerLabelsResponse{TenantId: string(t), WorkerId: id}, nil
 }

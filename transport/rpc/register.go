@@ -100,7 +100,7 @@ const maxIdentitySize = 256
 func setIdentityFromLabels(cmd *limpetv1.RegisterWorker) error {
 	for _, l := range cmd.GetLabels() {
 		field := "labels[" + l.GetKey() + "]"
-		text := (&state.Label{IsNumber: l.GetIsNumber(), Text: l.GetText(), Number: l.GetNumber()}).Value()
+		text := labelText(l)
 		switch l.GetKey() {
 		case limpetv1.LabelIdentity:
 			if strings.TrimSpace(text) == "" {

@@ -58,6 +58,9 @@ func (w *workflowService) ScheduleWorkflow(ctx context.Context, r *compat.Schedu
 	if err != nil {
 		return nil, err
 	}
+	if r.GetChildKey() != "" {
+		w.cluster.Warn(ctx, "child_key has no effect for scheduled runs; if the task runs again, it schedules them again")
+	}
 	return w.workflowVersionWithSchedules(made), nil
 }
 

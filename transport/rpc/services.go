@@ -85,6 +85,8 @@ type Services struct {
 	cluster     *call.Cluster
 	attempts    *auth.AttemptProver
 	waitLimiter *waitLimiter
+
+	deferredCleanups deferredCleanups
 }
 
 // New returns the services. Call [Services.Register] to add them to a server.
@@ -102,7 +104,7 @@ func New(cfg Config) *Services {
 		cfg.RegisterTimeout = DefaultRegisterTimeout
 	}
 	return &Services{
-		cfg: cfg, cluster: &call.Cluster{Backend: cfg.Backend, LeaderTimeout: cfg.LeaderTimeout, ReadTimeout: cfg.ReadTimeout},
+		cfg: cfg, cluster: &call.Cluster{Backend: cfg.Backend, LeaderTimeout: cfg.LeaderTimeout, ReadTimeout: cfg.ReadTimeout, Logger: cfg.Logger},
 		attempts: auth.NewAttemptProver(cfg.Backend.View, cfg.Keys), waitLimiter: newWaitLimiter(cfg.MaxAwaitedRuns),
 	}
 }

@@ -27,7 +27,7 @@ type workflowService struct {
 // PutWorkflow registers a workflow in the first registration format.
 func (w *workflowService) PutWorkflow(ctx context.Context, r *compat.PutWorkflowRequest) (*compat.WorkflowVersion, error) {
 	d, err := convertDefinitionV0(r.GetOpts())
-	version, workflow, err := w.putWorkflow(ctx, d, err, func() *limpetv1.WorkflowDefinition {
+	version, workflow, err := w.putWorkflow(ctx, r, d, err, func() *limpetv1.WorkflowDefinition {
 		var steps []*compat.CreateWorkflowStepOpts
 		for _, job := range r.GetOpts().GetJobs() {
 			steps = append(steps, job.GetSteps()...)
@@ -85,37 +85,23 @@ func (w *workflowService) BulkTriggerWorkflow(ctx context.Context, r *compat.Bul
 	return &compat.BulkTriggerWorkflowResponse{WorkflowRunIds: ids}, nil
 }
 
-// putWorkflow registers the workflow d. err is the error from the conversion of the SDK's registration to d, or nil. If
+// putWorkflow registers the workflow d. err is the error from the conversion of the SDK's request to d, or nil. If
 // Limpet can't run the workflow but must not refuse it, putWorkflow registers the result of outline instead.
-func (s *Services) putWorkflow(ctx context.Context, d *limpetv1.WorkflowDefinition, err error, outline func() *limpetv1.WorkflowDefinition) (state.VersionID, state.WorkflowID, error) {
+func (s *Services) putWorkflow(
+	ctx context.Context, request proto.Message, d *limpetv1.WorkflowDefinition, err error, outline func() *limpetv1.WorkflowDefinition,
+) (version state.VersionID, workflow state.WorkflowID, _ error) {
 	if err == nil {
-		var version state.VersionID
-		var workflow state.WorkflowID
-		if version, workflow, err = s.putDefinition(ctx, d); err == nil {
-			return version, workflow, nil
-		}
+		markUnknownOptions(d, request)
+		version, workflow, err = s.putDefinition(ctx, d)
 	}
-	if mustRefuseRegistration(err) {
-		return "", "", err
+	if err != nil && !mustRefuseRegistration(err) {
+		d = withRefusalReason(outline(), err)
+		version, workflow, err = s.putDefinition(ctx, d)
 	}
-	return s.putDefinition(ctx, withRefusalReason(outline(), err))
-}
-
-// setCleanupWorkflow sets the workflow that frees the state of a workflow's runs. Limpet's Go SDK sends its name with the
-// registration. If the name is empty, the setting doesn't change, because an operator may have set it.
-func (s *Services) setCleanupWorkflow(ctx context.Context, id state.WorkflowID, name string) error {
-	v := s.cfg.Backend.View()
-	w, ok := v.WorkflowByID(id)
-	if name == "" || !ok || w.Cleanup == name || !v.HasLevel(6) {
-		return nil
+	if err == nil {
+		s.cluster.Warn(ctx, workflowWarnings(s.cfg.Backend.View(), d, version, request)...)
 	}
-	if err := input.Name("header "+limpetv1.HeaderCleanup, name); err != nil {
-		return err
-	}
-	_, err := s.cluster.Propose(ctx, "set the cleanup workflow of "+w.Name, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{
-		SetWorkflow: &limpetv1.SetWorkflow{TenantId: string(w.Tenant), Workflow: w.Name, Cleanup: &name, Actor: "worker"},
-	}})
-	return err
+	return version, workflow, err
 }
 
 func (s *Services) putDefinition(ctx context.Context, d *limpetv1.WorkflowDefinition) (state.VersionID, state.WorkflowID, error) {

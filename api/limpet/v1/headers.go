@@ -20,7 +20,7 @@ const (
 	// answers in a different form.
 	HeaderUserAgent = "limpet-user-agent"
 	// HeaderCleanup is sent with the registration of a workflow. It contains the name of the workflow that frees the state of
-	// its runs, as in `limpet workflow set W cleanup=NAME`. Clusters below level 6 ignore it.
+	// its runs, as in `limpet workflow set W cleanup=NAME`. Below level 6, it applies when the level rises.
 	HeaderCleanup = "limpet-cleanup-bin"
 	// HeaderNoRun is sent with the response to an event, once for each workflow with a matching trigger that the event did
 	// not start. It contains the ids of the event and the workflow, and the reason.
@@ -31,6 +31,9 @@ const (
 	// HeaderEventListener contains an [EventListener] as a protobuf message, once for each task run that was waiting for the key
 	// of an event. It is only sent if the request contained NoRunAll.
 	HeaderEventListener = "limpet-event-listener-bin"
+	// HeaderWarning is sent with a response over gRPC or HTTP, once for each part of the request that had no effect. It
+	// contains a sentence for people.
+	HeaderWarning = "limpet-warning"
 	// NoRunAll is a value of HeaderNoRun in a request that pushes an event. The response then also lists workflows that did
 	// not start because of their filters.
 	NoRunAll = "all"
