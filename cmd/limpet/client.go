@@ -32,6 +32,7 @@ import (
 // the nodes, and print results.
 type client struct {
 	io            stdio
+	commandLine   []string // all words after the name of the program
 	addr          string
 	token         string
 	tokenFile     string
@@ -135,7 +136,7 @@ func (c *client) call(ctx context.Context, timeout time.Duration, call func(cont
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
-	err = call(ctx, nodes)
+	err = call(ctx, &warningConn{ClientConnInterface: nodes, warn: c.warn})
 	if c.addrFromToken && !slices.Contains(addrs, c.localAddr) && failedToConnect(err) {
 		err = callLocalNode(ctx, c.localAddr, secure, err, call)
 	}

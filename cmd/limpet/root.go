@@ -37,8 +37,13 @@ func newCommandTree(io stdio) (*cobra.Command, *client) {
 	root.SetErr(io.err)
 	root.Flags().BoolP("version", "v", false, "print the version")
 	root.SetFlagErrorFunc(flagError)
-	root.PersistentPreRunE = checkInput
 	c := &client{io: io, localAddr: localNode}
+	root.PersistentPreRunE = func(cmd *cobra.Command, args []string) error {
+		if err := checkInput(cmd, args); err != nil {
+			return err
+		}
+		return c.checkIgnoredFlags(cmd, args)
+	}
 	c.bindFlags(root)
 	root.AddGroup(&cobra.Group{ID: "node", Title: "Nodes:"}, &cobra.Group{ID: "work", Title: "Work:"}, &cobra.Group{ID: "tools", Title: "Cluster:"},
 		&cobra.Group{ID: "access", Title: "Access:"}, &cobra.Group{ID: "local", Title: "Tools:"})
@@ -71,6 +76,7 @@ func run(ctx context.Context, args []string, io stdio) int {
 		c.addCompletions(root)
 	}
 	root.SetArgs(args)
+	c.commandLine = args
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
 		return exitOK

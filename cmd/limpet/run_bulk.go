@@ -25,9 +25,13 @@ type bulkAction struct {
 	apply          func(ctx context.Context, a limpetv1.AdminClient, id string) error
 }
 
+// bulkAnnotation marks the commands that change all runs that match a filter.
+const bulkAnnotation = "bulk action"
+
 // bind adds the flags of the filter. The command accepts either a filter or the ID of a run.
 func (b *bulkAction) bind(cmd *cobra.Command) {
 	b.runFilter.bind(cmd)
+	cmd.Annotations[bulkAnnotation] = "yes"
 	cmd.Flags().Int32Var(&b.limit, "limit", 0, "maximum number of runs that a filter selects (default: all)")
 	cmd.Flags().BoolVarP(&b.yes, "yes", "y", false, "do not ask for confirmation; scripts that use a filter need this flag")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
@@ -42,7 +46,7 @@ func (b *bulkAction) bind(cmd *cobra.Command) {
 }
 
 func (b *bulkAction) hasFilter(cmd *cobra.Command) bool {
-	return slices.ContainsFunc([]string{"status", "workflow", "worker", "since", "label"}, cmd.Flags().Changed)
+	return slices.ContainsFunc(runFilterFlags(), cmd.Flags().Changed)
 }
 
 // selectRuns returns up to b.limit runs that match the filter, and whether there are more. It omits runs that can't be

@@ -18,6 +18,11 @@ type runFilter struct {
 	limit                                      int32
 }
 
+// runFilterFlags returns the names of the flags that [runFilter.bind] defines.
+func runFilterFlags() []string {
+	return []string{"status", "workflow", "worker", "label", "parent", "since"}
+}
+
 func (f *runFilter) bind(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	if cmd.Annotations == nil {

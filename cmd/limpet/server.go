@@ -55,11 +55,8 @@ func newServer(io stdio) *cobra.Command {
 		Long: "Run one node of a cluster.\n\nEach setting is read from its flag, an environment variable, the YAML file given with --config, or its default, in this order.\nFor example, the setting data-dir is --data-dir, LIMPET_DATA_DIR, or the line `data-dir: VALUE`.\n\n" + settingNotes,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := s.rejectClientFlags(cmd); err != nil {
+			if err := s.read(cmd, file); err != nil {
 				return err
-			}
-			if err := s.load(cmd.Flags(), file, os.LookupEnv); err != nil {
-				return &exitError{code: exitUsage, err: err}
 			}
 			if err := s.check(); err != nil {
 				return s.withWarnings(err)
@@ -235,14 +232,14 @@ func (p *program) createServers() {
 	}).Register(p.grpc)
 	operators := admin.New(admin.Config{
 		Backend: b, Hub: p.hub, Leaver: p.node, Snapshots: p.node, GRPCAddress: p.settings.Broadcast, ServerURL: p.settings.ServerURL, Version: version(), Now: p.wallClock, Keys: p.keys,
-		Explainer: scheduler.Explainer{}, LeaderSettles: p.node.Settles, Timeline: p.timeline, Nodes: p.node.QuickStatus,
+		Explainer: scheduler.Explainer{}, LeaderSettles: p.node.Settles, Timeline: p.timeline, Nodes: p.node.QuickStatus, Logger: p.log.Named("admin"),
 	})
 	limpetv1.RegisterAdminServer(p.grpc, operators)
 	p.grpc.RegisterHealth(p.node.Ready)
 	p.ui = p.newDashboard(verifier)
 	p.http = netlimit.NewHTTP(rest.New(rest.Config{
 		Budget: p.budget, Dashboard: p.ui, Explain: operators.Explain, Keys: p.keys,
-		Hosts: p.settings.HTTPHosts, MetricsNames: metrics.VisibleNames(p.settings.MetricsNames), LastLines: p.logTail.Lines, Settings: p.settings.formatSettings,
+		Hosts: p.settings.HTTPHosts, MetricsNames: metrics.VisibleNames(p.settings.MetricsNames), LastLines: p.logTail.Lines, Settings: func() []byte { return p.settings.formatSettings(true) },
 		Backend: b, Verifier: verifier, Metrics: p.metrics, Ready: p.node.Ready, Checks: p.node.Checks, Outside: p.node.Outside, CaughtUp: p.node.CaughtUp, Version: version(), Logger: p.log.Named("http"),
 	}), p.log.Named("http"))
 	p.http.RegisterOnShutdown(p.ui.Stop) // otherwise, its open streams delay the shutdown

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/limpet-dev/limpet/cluster"
+	"github.com/limpet-dev/limpet/cluster/backup/bucket"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/metrics"
@@ -82,6 +83,7 @@ type settings struct {
 
 	configuredDataDir string   // data-dir as configured; DataDir can be a subdirectory of it, see [logstore.Home]
 	warnings          []string // problems with which the node starts nevertheless
+	mistakes          int      // number of the warnings for which `limpet config validate` fails
 	passedChecks      []string // checks that these settings pass and that release 236f2ee did not have; see enforceUnlessUpgraded
 }
 
@@ -217,16 +219,17 @@ func (s *settings) load(f *pflag.FlagSet, file string, env func(string) (string,
 		if !known[fl.Name] || fl.Changed {
 			return
 		}
-		name := "LIMPET_" + strings.ToUpper(strings.ReplaceAll(fl.Name, "-", "_"))
+		name := variableName(fl.Name)
 		if v, ok := env(name); ok {
 			set(fl.Name, strings.TrimSpace(v), "environment variable "+name) // shells keep the CR of a file with CRLF line ends
 		}
 	})
 	if file != "" {
-		if err := loadSettingsFile(f, known, file, set, func(text string) { s.warnings = append(s.warnings, text) }); err != nil {
+		if err := loadSettingsFile(f, known, file, set, s.addMistake); err != nil {
 			errs = append(errs, err)
 		}
 	}
+	s.LogLevel, s.LogFormat, s.MetricsNames = strings.ToLower(s.LogLevel), strings.ToLower(s.LogFormat), strings.ToLower(s.MetricsNames)
 	return errors.Join(errs...)
 }
 
@@ -247,18 +250,21 @@ func knownSettings() map[string]bool {
 	return known
 }
 
-// formatSettings returns all settings in the format of a settings file, but hides the cluster key. A comment shows the
-// source of each value that is not the default.
-func (s *settings) formatSettings() []byte {
+// formatSettings returns the settings in the format of a settings file, but hides the cluster key. A comment shows the
+// source of each value that is not the default. Settings without a source are left out, unless withDefaults is true.
+func (s *settings) formatSettings(withDefaults bool) []byte {
 	var out strings.Builder
 	known := knownSettings()
 	s.flags.VisitAll(func(fl *pflag.Flag) {
-		if !known[fl.Name] {
+		if !known[fl.Name] || !withDefaults && s.valueSources[fl.Name] == "" {
 			return
 		}
 		value := fl.Value.String()
 		if fl.Name == "cluster-key" && value != "" {
 			value = "(secret)"
+		}
+		if fl.Name == "backup-dir" && strings.HasPrefix(value, bucket.Scheme) {
+			value = bucket.Redact(value)
 		}
 		fmt.Fprintf(&out, "%s: %s", fl.Name, strconv.Quote(value))
 		if from := s.valueSources[fl.Name]; from != "" {

@@ -39,7 +39,7 @@ func (s *settings) check() error {
 	if s.DataDir != "" {
 		s.configuredDataDir, s.DataDir = s.DataDir, logstore.Home(s.DataDir)
 	}
-	for _, check := range []func() error{s.checkAddresses, s.checkLimits, s.checkOtherSettings, s.checkTLS, s.checkBackups} {
+	for _, check := range []func() error{s.checkAddresses, s.checkLimits, s.checkOtherSettings, s.checkTLS, s.checkBackups, s.checkDependentSettings} {
 		if err := check(); err != nil {
 			return err
 		}

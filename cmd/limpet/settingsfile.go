@@ -42,7 +42,11 @@ func loadSettingsFile(f *pflag.FlagSet, known map[string]bool, file string, set 
 		}
 		return fmt.Errorf("settings file %s: %w", file, err)
 	}
-	if err := in.Decode(&second); err == nil {
+	err = in.Decode(&second)
+	for err == nil && second.Content[0].Tag == "!!null" { // templates often end with `---`
+		err = in.Decode(&second)
+	}
+	if err == nil {
 		warn(fmt.Sprintf("%s:%d: a second document begins here and is ignored; remove the line `---`", file, second.Line))
 	} else if !errors.Is(err, io.EOF) {
 		warn(fmt.Sprintf("settings file %s: what follows the first document is ignored: %v", file, err))
@@ -134,9 +138,10 @@ func settingValue(fl *pflag.Flag, n *yaml.Node, warn func(text string)) (value s
 	list := strings.HasSuffix(fl.Value.Type(), "Slice")
 	switch {
 	case n.Tag == "!!null":
+		warn("has no value, so its default applies; write a value, or remove the line")
 		return "", false
 	case n.Kind == yaml.MappingNode:
-		warn("has no value; the indented `name: value` lines below it are ignored; remove the indentation")
+		warn("has no value; the `name: value` pairs in it are ignored; remove their indentation, or put the value in quotes")
 		return "", true
 	case n.Kind == yaml.ScalarNode:
 		text := strings.TrimSpace(n.Value) // a YAML text in several lines ends with a line break

@@ -17,6 +17,7 @@ func (p *program) supervise(ctx context.Context) {
 	tick := time.NewTicker(superviseInterval)
 	defer tick.Stop()
 	said, beat, key := "", time.Now(), keyMismatch{}
+	hasComparedSettings := false
 	for {
 		select {
 		case <-ctx.Done():
@@ -30,6 +31,11 @@ func (p *program) supervise(ctx context.Context) {
 		status := "serves"
 		if ok, why := p.node.Ready(); !ok {
 			status = "waits: " + why
+		} else if !hasComparedSettings {
+			hasComparedSettings = true
+			for _, text := range p.settings.ignoredInitialValues(new(p.node.View().Settings())) {
+				p.log.Warn(text)
+			}
 		}
 		var news []string
 		if status != said {

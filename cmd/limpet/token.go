@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -253,42 +252,6 @@ func newKeygen(io stdio) *cobra.Command {
 			return err
 		},
 	}
-}
-
-func newConfig(io stdio) *cobra.Command {
-	cmd := &cobra.Command{Use: "config", Short: "Check the settings of a node"}
-	s := defaultSettings()
-	var file string
-	validate := &cobra.Command{
-		Use: "validate", Short: "Check settings without starting the node",
-		Long: "Check settings without starting the node. The command reads flags, environment variables and the file as `limpet server` does.", Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := s.rejectClientFlags(cmd); err != nil {
-				return err
-			}
-			if err := s.load(cmd.Flags(), file, os.LookupEnv); err != nil {
-				return &exitError{code: exitUsage, err: err}
-			}
-			if err := s.check(); err != nil {
-				return s.withWarnings(err)
-			}
-			if _, err := s.clusterConfig(); err != nil {
-				return s.withWarnings(err)
-			}
-			if _, err := s.loadCertificate(hclog.NewNullLogger()); err != nil {
-				return &exitError{code: exitUsage, err: err}
-			}
-			for _, text := range s.warnings {
-				_, _ = fmt.Fprintln(io.err, "limpet: warning: "+text)
-			}
-			_, err := fmt.Fprintln(io.out, "the settings are valid")
-			return err
-		},
-	}
-	validate.Flags().StringVar(&file, "config", "", "YAML file with settings")
-	s.bind(validate.Flags())
-	cmd.AddCommand(validate)
-	return cmd
 }
 
 func newTokenRetireKeys(c *client) *cobra.Command {
