@@ -19,7 +19,7 @@ func TestChangedCursorStartsAgain(t *testing.T) {
 	if got := (state.Cursor{Workers: fresh, Classes: deep}).AfterChange(); got.Classes.RemainingRounds != 2 || got.Workers != (state.CursorPosition{}) {
 		t.Errorf("with workers and classes swapped, the cursor is %+v, want two remaining rounds for the classes, and a zero position for the workers", got)
 	}
-	for turn, want := range map[state.CursorPosition]bool{{}: true, {RemainingRounds: 2, Done: true}: true, {Worker: "w"}: false, {Skip: 1}: false, {Head: state.QueueHead{Seq: 1}}: false} {
+	for turn, want := range map[state.CursorPosition]bool{{}: true, {RemainingRounds: 2, Done: true}: true, {Worker: "w"}: false, {Visit: state.VisitPosition{Skip: 1}}: false, {Head: state.QueueHead{Seq: 1}}: false} {
 		if turn.AtStart() != want {
 			t.Errorf("%+v is fresh: %t, want the opposite", turn, turn.AtStart())
 		}
