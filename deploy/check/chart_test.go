@@ -11,11 +11,16 @@ import (
 	"helm.sh/helm/v3/pkg/chart/loader"
 	"helm.sh/helm/v3/pkg/chartutil"
 	"helm.sh/helm/v3/pkg/engine"
+	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	policyv1 "k8s.io/api/policy/v1"
+	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/util/intstr"
+	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/dynamic/fake"
+	"k8s.io/client-go/kubernetes/scheme"
 	"sigs.k8s.io/yaml"
 )
 
@@ -47,16 +52,36 @@ func load(t *testing.T) *chart.Chart {
 // render renders the chart like `helm template`, and returns its objects and notes. values is a YAML document.
 func render(t *testing.T, values string) (objects, string, error) {
 	t.Helper()
-	c := load(t)
+	return kubernetes{version: "v1.34.0"}.render(t, load(t), values)
+}
+
+// kubernetes is the cluster for which a chart is rendered.
+type kubernetes struct {
+	version  string
+	existing []runtime.Object
+}
+
+// GetClientFor implements engine.ClientProvider for the chart's only lookup, which reads its StatefulSet.
+func (k kubernetes) GetClientFor(string, string) (dynamic.NamespaceableResourceInterface, bool, error) {
+	return fake.NewSimpleDynamicClient(scheme.Scheme, k.existing...).Resource(appsv1.SchemeGroupVersion.WithResource("statefulsets")), true, nil
+}
+
+func (k kubernetes) render(t *testing.T, c *chart.Chart, values string) (objects, string, error) {
+	t.Helper()
+	capabilities := chartutil.DefaultCapabilities.Copy()
+	capabilities.KubeVersion.Version = k.version
 	given, err := chartutil.ReadValues([]byte(values))
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, err := chartutil.ToRenderValues(c, given, chartutil.ReleaseOptions{Name: "limpet", Namespace: "work", IsInstall: true}, chartutil.DefaultCapabilities)
+	all, err := chartutil.ToRenderValues(c, given, chartutil.ReleaseOptions{Name: "limpet", Namespace: "work", IsInstall: true}, capabilities)
 	if err != nil {
 		return nil, "", fmt.Errorf("values: %w", err)
 	}
-	files, err := engine.Engine{Strict: true}.Render(c, all)
+	if _, err := (engine.Engine{Strict: true}).Render(c, all); err != nil { // a strict engine can't look up objects
+		return nil, "", fmt.Errorf("templates: %w", err)
+	}
+	files, err := engine.RenderWithClientProvider(c, all, k)
 	if err != nil {
 		return nil, "", fmt.Errorf("templates: %w", err)
 	}
@@ -88,6 +113,8 @@ func (o objects) add(document string) error {
 	kinds := map[string]any{
 		"v1 ConfigMap": &corev1.ConfigMap{}, "v1 Service": &corev1.Service{}, "apps/v1 StatefulSet": &appsv1.StatefulSet{},
 		"policy/v1 PodDisruptionBudget": &policyv1.PodDisruptionBudget{}, "networking.k8s.io/v1 NetworkPolicy": &networkingv1.NetworkPolicy{},
+		"admissionregistration.k8s.io/v1 ValidatingAdmissionPolicy":        &admissionv1.ValidatingAdmissionPolicy{},
+		"admissionregistration.k8s.io/v1 ValidatingAdmissionPolicyBinding": &admissionv1.ValidatingAdmissionPolicyBinding{},
 	}
 	if head.Kind == "" {
 		return nil // the document contains only comments
@@ -123,6 +150,7 @@ topologySpreadConstraints: [{maxSkew: 1, topologyKey: zone, whenUnsatisfiable: D
 podAnnotations: {a: b}
 podLabels: {c: d}
 priorityClassName: high
+upgradeGuard: check
 networkPolicy: false`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -211,6 +239,7 @@ func TestInvalidValuesAreRefused(t *testing.T) {
 		"storage: {size: 10}":                 "size",
 		"settings: {join: [x]}":               "join",
 		"settings: {tls_cert: x}":             "tls_cert",
+		"upgradeGuard: false":                 "upgradeGuard",
 		"antiAffinity: none":                  "antiAffinity",
 		"image: {repository: r, digest: abc}": "digest",
 	} {

@@ -50,6 +50,13 @@ podAnnotations: {}
 podLabels: {}
 priorityClassName: ""
 
+# How the chart keeps an upgrade from stopping a node while another one is down.
+# policy: an admission policy pauses the upgrade. Helm needs the right to create it, which applies to the whole Kubernetes cluster.
+# Before Kubernetes 1.30, this is the same as check.
+# check: `helm upgrade` fails if a pod is down when it begins. It doesn't notice pods that fail later.
+# none: the upgrade doesn't wait for other pods.
+upgradeGuard: policy
+
 # Whether to create a network policy. It allows connections to port 7078, which only nodes use, only from other pods of this release. The
 # other ports are open to everyone. This includes the gossip port 7946, because workers' agents use it too.
 networkPolicy: true

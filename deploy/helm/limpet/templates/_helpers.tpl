@@ -14,3 +14,9 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
+
+{{/* The value upgradeGuard, or "check" if Kubernetes has no admission policies. With --reuse-values, the value can be missing. */}}
+{{- define "limpet.upgradeGuard" -}}
+{{- $guard := get .Values "upgradeGuard" | default "policy" }}
+{{- if and (eq $guard "policy") (semverCompare "<1.30.0-0" .Capabilities.KubeVersion.Version) }}check{{ else }}{{ $guard }}{{ end -}}
+{{- end }}

@@ -5,10 +5,12 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "limpet.labels" . | nindent 4 }}
+  annotations:
+    limpet.dev/upgrade-guard: {{ include "limpet.upgradeGuard" . }}
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-nodes
-  # A new cluster needs all nodes, so start them at the same time.
+  # A new cluster needs all nodes, so start them at the same time. upgradeguard.yaml makes upgrades safe with this policy.
   podManagementPolicy: Parallel
   # The cluster enables new features when all nodes have run the new version for 10 s. Until then, each node can go back to the old one.
   minReadySeconds: 15
