@@ -143,7 +143,7 @@ func (c *commitCluster) stop() {
 	time.Sleep(time.Minute) // unanswered calls end with their timeouts
 }
 
-// Apply implements raft.FSM. It compares the command with the one that other nodes applied at the same position.
+// Apply implements raft.FSM. It fails the test if another node applied a different command at this position.
 func (n *commitNode) Apply(l *raft.Log) any {
 	c := n.cluster
 	c.mu.Lock()
