@@ -1,13 +1,19 @@
 package transport
 
 import (
+	"cmp"
+	"context"
 	"unicode/utf8"
 
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/auth"
 )
 
 // decodedRequest wraps a request message that gRPC is to decode. If decoding fails, the codec stores the error in err
@@ -16,25 +22,54 @@ import (
 type decodedRequest struct {
 	proto.Message
 	err error
-	// beforeDecodingLarge is called before a message of [cpubudget.LargePayload] bytes or more is decoded, unless it is nil. If
-	// it returns an error, the codec stores this error in err, and does not decode the message.
-	beforeDecodingLarge func() error
+
+	ctx         context.Context //nolint:containedctx // the context of the call, which gRPC doesn't pass to the codec
+	interceptor *interceptor
+	maxSize     int // size limit of the message, in bytes
 }
 
-// decodeRequest decodes a request into msg. read is the function with which gRPC decodes the next message of the call. If
-// the message can't be decoded, the error names the wrong field. If large is not nil, decodeRequest calls it before it
-// decodes a large message, and returns its error.
-func decodeRequest(msg any, read func(any) error, large func() error) error {
+// decodeRequest decodes a request of up to maxSize bytes into msg. read is the function with which gRPC decodes the next
+// message of the call. If the message can't be decoded, the error names the wrong field.
+func (i *interceptor) decodeRequest(ctx context.Context, msg any, read func(any) error, maxSize int) error {
 	m, ok := msg.(proto.Message)
 	if !ok {
 		return read(msg)
 	}
-	r := &decodedRequest{Message: m, beforeDecodingLarge: large}
+	r := &decodedRequest{Message: m, ctx: ctx, interceptor: i, maxSize: maxSize}
 	err := read(r)
 	if r.err != nil {
 		return r.err
 	}
 	return err
+}
+
+// checkSize returns an error if the message is too large. size is in bytes.
+func (r *decodedRequest) checkSize(size int) error {
+	if size <= r.maxSize {
+		return nil
+	}
+	r.interceptor.metrics.Oversized.Inc()
+	return input.Size("request", size, r.maxSize)
+}
+
+// decode decodes the message with the codec of gRPC. A large message needs a permit. If the call has work in the budget,
+// it keeps the permit for its handler. Otherwise, the permit is only for decoding.
+func (r *decodedRequest) decode(with encoding.CodecV2, data mem.BufferSlice) error {
+	size := data.Len()
+	if err := r.checkSize(size); err != nil {
+		return err
+	}
+	if size >= cpubudget.LargePayload {
+		ctx, end, err := r.interceptor.withBudget(r.ctx, auth.Expensive, true)
+		defer end()
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return err
+		}
+	}
+	if err := with.Unmarshal(data, r.Message); err != nil {
+		return decodeError(r.Message, data.Materialize(), err)
+	}
+	return nil
 }
 
 // decodeError returns an error for a message that can't be decoded. It names the field if a string is not valid UTF-8.

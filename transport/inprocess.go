@@ -37,7 +37,10 @@ func (s *Server) Call(ctx context.Context, c *auth.Claims, method string, read f
 	}
 	out, err := m.handle(m.impl, context.WithValue(ctx, claimsKey{}, c), func(into any) error {
 		if r, ok := into.(*decodedRequest); ok {
-			return read(r.Message)
+			if err := read(r.Message); err != nil {
+				return err
+			}
+			return r.checkSize(proto.Size(r.Message))
 		}
 		return unsupportedMethodError(method)
 	}, nil)

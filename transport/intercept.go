@@ -16,7 +16,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
@@ -36,8 +35,8 @@ const reportMethod = "/Dispatcher/SendStepActionEvent"
 var errConnClosed = status.Error(codes.Unavailable, "the node has closed the connection")
 
 // interceptor does the work that all calls have in common. In this order, it recovers from panics, checks that the node
-// is part of the cluster, verifies the token, waits for a permit if the call is expensive, reads the message and checks
-// its size, calls the handler, converts the error, and updates metrics and the log.
+// is part of the cluster, verifies the token, waits for a permit if the call is expensive, checks the size of the
+// message and decodes it, calls the handler, converts the error, and updates metrics and the log.
 //
 // The interceptor wraps the handlers, because gRPC runs its own interceptors only after it has read the message of a
 // unary call, which may be large. A tap ([grpc.InTapHandle]) also runs before the message is read. But if a tap refuses
@@ -67,9 +66,15 @@ func (i *interceptor) wrapService(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 	for k := range own.Streams {
 		m := &own.Streams[k]
 		method, handler := "/"+desc.ServiceName+"/"+m.StreamName, m.Handler
-		counted, need := i.metrics.Method(method, true), auth.RequiredPermissions(method)
+		rules := streamRules{
+			metrics: i.metrics.Method(method, true), need: auth.RequiredPermissions(method), cost: auth.CostOf(method),
+			maxMessageSize: maxStreamRequestSize, bidirectional: m.ClientStreams && m.ServerStreams,
+		}
+		if acceptsLargeMessages(desc.ServiceName, m.StreamName) {
+			rules.maxMessageSize = readLimitFactor * i.maxMessage
+		}
 		m.Handler = func(srv any, stream grpc.ServerStream) error {
-			return i.serveStream(srv, stream, method, counted, need, handler)
+			return i.serveStream(srv, stream, method, rules, handler)
 		}
 	}
 	return &own
@@ -77,6 +82,10 @@ func (i *interceptor) wrapService(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 
 func (i *interceptor) wrapUnary(methodMetrics *metrics.Method, need auth.Permissions, handler grpc.MethodHandler) grpc.MethodHandler {
 	method, cost := methodMetrics.Name, auth.CostOf(methodMetrics.Name)
+	essential, maxSize := essentialCalls[method], i.maxMessage
+	if method == reportMethod {
+		maxSize *= readLimitFactor
+	}
 	return func(srv any, ctx context.Context, read func(any) error, _ grpc.UnaryServerInterceptor) (resp any, err error) {
 		growStack()
 		start := time.Now()
@@ -103,25 +112,12 @@ func (i *interceptor) wrapUnary(methodMetrics *metrics.Method, need auth.Permiss
 		conn := disableCompression(ctx)
 		ctx, end := i.contextForUnaryCall(ctx, need)
 		defer end()
-		ctx, acquire, ended := i.withBudget(ctx, method, cost)
+		ctx, ended, err := i.withBudget(ctx, cost, essential)
 		defer ended()
-		if cost == auth.Expensive {
-			if err = acquire(); err != nil {
-				return nil, err
-			}
+		if err != nil {
+			return nil, err
 		}
-		resp, err = handler(srv, ctx, func(req any) error {
-			if err := decodeRequest(req, read, acquire); err != nil {
-				return err
-			}
-			if m, ok := req.(proto.Message); ok {
-				if n := proto.Size(m); n > i.maxMessage && method != reportMethod {
-					i.metrics.Oversized.Inc()
-					return input.Size("request", n, i.maxMessage)
-				}
-			}
-			return nil
-		}, nil)
+		resp, err = handler(srv, ctx, func(req any) error { return i.decodeRequest(ctx, req, read, maxSize) }, nil)
 		if err == nil {
 			err = ctx.Err() // don't encode a large response that nobody waits for
 		}
@@ -161,11 +157,18 @@ func (i *interceptor) checkTokenStillValid(ctx context.Context, need auth.Permis
 	return err
 }
 
-// serveStream serves one call of a streaming method. methodMetrics counts the call. All unknown methods share one
-// methodMetrics, so its name can differ from method.
-func (i *interceptor) serveStream(
-	srv any, stream grpc.ServerStream, method string, methodMetrics *metrics.Method, need auth.Permissions, handler grpc.StreamHandler,
-) (err error) {
+// streamRules contains the rules for the calls of a streaming method.
+type streamRules struct {
+	metrics        *metrics.Method // all unknown methods share one value
+	need           auth.Permissions
+	cost           auth.Cost
+	maxMessageSize int // size limit of each received message, in bytes
+	bidirectional  bool
+}
+
+// serveStream serves one call of a streaming method. A busy node never refuses a stream or its messages, because SDKs don't
+// repeat them. They wait for their permits, and the flow control of the stream stops the client meanwhile.
+func (i *interceptor) serveStream(srv any, stream grpc.ServerStream, method string, rules streamRules, handler grpc.StreamHandler) (err error) {
 	start := time.Now()
 	defer func() {
 		if p := recover(); p != nil {
@@ -173,7 +176,7 @@ func (i *interceptor) serveStream(
 		}
 		why := i.countRefusal(stream.Context(), method, err)
 		err = StreamStatus(why)
-		i.recordCall(methodMetrics, start, err, why)
+		i.recordCall(rules.metrics, start, err, why)
 	}()
 	ctx := stream.Context()
 	if err = ctx.Err(); err != nil {
@@ -185,7 +188,7 @@ func (i *interceptor) serveStream(
 	if !open {
 		return errConnClosed
 	}
-	if ctx, err = i.authenticate(ctx, method, need); err != nil {
+	if ctx, err = i.authenticate(ctx, method, rules.need); err != nil {
 		return err
 	}
 	if claims, ok := auth.FromContext(ctx); ok {
@@ -193,20 +196,14 @@ func (i *interceptor) serveStream(
 		ctx, end = i.streams.begin(ctx, claims)
 		defer end()
 	}
-	if cost := auth.CostOf(method); cost == auth.Expensive && methodMetrics != i.unknownMethodCalls {
-		var acquire func() error
-		var end func()
-		ctx, acquire, end = i.withBudget(ctx, method, cost)
-		defer end()
-		if err = acquire(); err != nil {
-			return err
-		}
+	withWork, end, err := i.withBudget(ctx, rules.cost, true)
+	defer end()
+	if err == nil {
+		err = handler(srv, &streamWithContext{
+			ServerStream: stream, interceptor: i, rules: rules, ctx: withWork, ctxWithoutWork: ctx, conn: disableCompression(ctx),
+			releasePermit: func() { cpubudget.Release(withWork) },
+		})
 	}
-	asked := maxStreamRequestSize
-	if method == limpetv1.Admin_UploadSnapshot_FullMethodName || method == compatv1.V1Dispatcher_DurableTask_FullMethodName {
-		asked = readLimitFactor * i.maxMessage
-	}
-	err = handler(srv, &streamWithContext{stream, ctx, disableCompression(ctx), asked})
 	if over, ok := errors.AsType[*auth.Error](context.Cause(ctx)); ok {
 		return over
 	}
@@ -220,29 +217,45 @@ func (i *interceptor) serveUnknownMethod(srv any, stream grpc.ServerStream) erro
 	if len(method) > longest {
 		method = method[:longest] + "..."
 	}
-	return i.serveStream(srv, stream, method, i.unknownMethodCalls, auth.AnyToken, func(any, grpc.ServerStream) error { return unsupportedMethodError(method) })
+	rules := streamRules{metrics: i.unknownMethodCalls, need: auth.AnyToken, cost: auth.Cheap}
+	return i.serveStream(srv, stream, method, rules, func(any, grpc.ServerStream) error { return unsupportedMethodError(method) })
 }
 
-// streamWithContext is a stream whose context contains the claims of the caller.
+// streamWithContext is a stream whose context contains the claims of the caller, and the work of the stream in the budget
+// for processor time. The handler uses this work to build its responses. The stream returns the permit whenever it waits
+// for the client.
 type streamWithContext struct {
 	grpc.ServerStream
+	interceptor    *interceptor
+	rules          streamRules
 	ctx            context.Context //nolint:containedctx // the method Context must return it
+	ctxWithoutWork context.Context //nolint:containedctx // decoding gets a permit of its own
 	conn           responseReceiver
-	maxMessageSize int // size limit of each received message, in bytes
+	releasePermit  func()
 }
 
-// SendMsg sends a message. The message counts as unread until the client has read it.
+// SendMsg sends a message. The message counts as unread until the client has read it. If the stream has a permit, SendMsg
+// returns the permit after it has encoded the message.
 func (s *streamWithContext) SendMsg(m any) error {
-	return cpubudget.Wait(s.ctx, func() error { return s.ServerStream.SendMsg(withReceiver(s.conn, m)) })
+	defer s.releasePermit()
+	m = withReceiver(s.conn, m)
+	if r, ok := m.(*response); ok {
+		r.encoded = s.releasePermit
+	} else {
+		s.releasePermit()
+	}
+	return s.ServerStream.SendMsg(m)
 }
 
 // RecvMsg receives a message, and returns an error if the message is larger than the limit.
 func (s *streamWithContext) RecvMsg(m any) error {
-	err := cpubudget.Wait(s.ctx, func() error { return decodeRequest(m, s.ServerStream.RecvMsg, nil) })
-	if asked, ok := m.(proto.Message); ok && err == nil && proto.Size(asked) > s.maxMessageSize {
-		return input.Size("request", proto.Size(asked), s.maxMessageSize)
+	receive := func() error {
+		return s.interceptor.decodeRequest(s.ctxWithoutWork, m, s.ServerStream.RecvMsg, s.rules.maxMessageSize)
 	}
-	return err
+	if s.rules.bidirectional { // the permit of the stream belongs to the goroutine that sends
+		return receive()
+	}
+	return cpubudget.Wait(s.ctx, receive)
 }
 
 // Context returns the context with the claims.

@@ -4,12 +4,14 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -84,5 +86,24 @@ func TestRolesDocumentMatchesPolicy(t *testing.T) {
 		if !strings.Contains(string(raw), fmt.Sprintf("\n| `%s` |", role)) {
 			t.Errorf("%s doesn't describe the role %s", file, role)
 		}
+	}
+}
+
+// A client can send any number of messages in one stream, so the cost of the call says nothing about them.
+func TestEveryStreamMessageHasCost(t *testing.T) {
+	var kinds []string
+	for _, m := range allMethods() {
+		if !m.IsStreamingClient() {
+			continue
+		}
+		for _, kind := range transport.MessageKinds(m.Input()) {
+			kinds = append(kinds, kind)
+			if auth.CostOfMessage(kind) != auth.Cheap && auth.CostOf(methodName(m)) == auth.Cheap {
+				t.Errorf("%s is cheap, so it has no part in the budget, but its message %s needs one", methodName(m), kind)
+			}
+		}
+	}
+	if slices.Sort(kinds); !slices.Equal(kinds, auth.MessageKinds()) {
+		t.Errorf("messageCosts in transport/auth/policy.go has rows for\n%q, but the streams have\n%q", auth.MessageKinds(), kinds)
 	}
 }

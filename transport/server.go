@@ -54,8 +54,8 @@ const (
 	maxStreams = 10_000
 
 	// maxStreamRequestSize limits the size of the messages that a client sends in a stream, in bytes. They stay in
-	// memory as long as the stream. Only UploadSnapshot and DurableTask accept larger messages, because these contain backups
-	// and the data of durable tasks.
+	// memory as long as the stream. A stream accepts larger messages only if the policy gives them a cost: see
+	// acceptsLargeMessages.
 	maxStreamRequestSize = 64 << 10
 
 	// streamWindow and connWindow limit how many bytes a client can send on a stream and on a connection before the

@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/fairshare"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 )
@@ -52,6 +51,8 @@ func newUnreadLimiter(limit int) *unreadLimiter {
 type response struct {
 	proto.Message
 	conn responseReceiver
+	// encoded is called when the message is encoded, before gRPC waits for the client. It can be nil.
+	encoded func()
 }
 
 // disableCompression disables the compression of a call's responses, and returns the connection of the call, or nil if
@@ -68,7 +69,7 @@ func disableCompression(ctx context.Context) responseReceiver {
 // connection.
 func withReceiver(conn responseReceiver, msg any) any {
 	if m, ok := msg.(proto.Message); ok && conn != nil {
-		return &response{m, conn}
+		return &response{Message: m, conn: conn}
 	}
 	return msg
 }
@@ -87,14 +88,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ok {
 		return c.CodecV2.Unmarshal(data, v)
 	}
-	if r.beforeDecodingLarge != nil && data.Len() >= cpubudget.LargePayload {
-		if r.err = r.beforeDecodingLarge(); r.err != nil {
-			return nil //nolint:nilerr // decodeRequest returns r.err
-		}
-	}
-	if err := c.CodecV2.Unmarshal(data, r.Message); err != nil {
-		r.err = decodeError(r.Message, data.Materialize(), err)
-	}
+	r.err = r.decode(c.CodecV2, data)
 	return nil
 }
 
@@ -102,13 +96,16 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 // which would end the stream or fail the whole list. Older releases accepted such texts, and the Raft log may still
 // contain them.
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
+	if r, ok := v.(*response); ok && r.encoded != nil {
+		defer r.encoded()
+	}
 	out, err := c.encode(v)
 	if err == nil {
 		return out, nil
 	}
 	switch m := v.(type) {
 	case *response:
-		return c.encode(&response{replaceInvalidUTF8(m.Message), m.conn})
+		return c.encode(&response{Message: replaceInvalidUTF8(m.Message), conn: m.conn})
 	case proto.Message:
 		return c.encode(replaceInvalidUTF8(m))
 	}

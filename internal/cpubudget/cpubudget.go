@@ -12,6 +12,9 @@
 // The work of a call is part of its context. [Budget.Begin] adds it, and [Acquire] waits for a
 // permit. Long work calls [Yield] from time to time, so that others get a permit. [Release] returns
 // the permit while the call waits for something other than a processor.
+//
+// A busy node refuses work that has waited for too long. Work that nobody would repeat begins with
+// [Budget.BeginPatient] instead, and waits until its context ends.
 package cpubudget
 
 import (
@@ -86,6 +89,7 @@ type Budget struct {
 	debt          time.Duration // processor time used beyond rate, at the time debtUpdatedAt
 	debtUpdatedAt time.Time
 	waiting       []*waiter
+	patient       map[Caller]*patientQueue
 	wakeTimer     *time.Timer // calls grantPermits when the debt is small enough; nil if no call waits for that
 	usageByCaller map[Caller]usage
 	stats         Stats
@@ -118,9 +122,10 @@ func (u usage) decayed(now time.Time) float64 {
 
 // waiter is work that waits for a permit.
 type waiter struct {
-	caller Caller
-	since  time.Time  // start of the call; of several calls of one caller, the oldest goes first, so that it can finish
-	result chan error // gets nil with the permit, or an error; has a buffer of 1
+	caller  Caller
+	patient bool       // the work is never refused
+	since   time.Time  // start of the call; of several calls of one caller, the oldest goes first, so that it can finish
+	result  chan error // gets nil with the permit, or an error; has a buffer of 1
 }
 
 // New returns a budget that no work has used yet.
@@ -134,7 +139,7 @@ func New(cfg Config) *Budget {
 	if cfg.MaxWait <= 0 {
 		cfg.MaxWait = defaultMaxWait
 	}
-	return &Budget{cfg: cfg, permitCount: max(1, cfg.Processors/2), rate: float64(cfg.Processors) / averageUseDivisor, usageByCaller: map[Caller]usage{}}
+	return &Budget{cfg: cfg, permitCount: max(1, cfg.Processors/2), rate: float64(cfg.Processors) / averageUseDivisor, usageByCaller: map[Caller]usage{}, patient: map[Caller]*patientQueue{}}
 }
 
 // Stats returns the current statistics.
@@ -143,6 +148,9 @@ func (b *Budget) Stats() Stats {
 	defer b.mu.Unlock()
 	out := b.stats
 	out.Running, out.Waiting = b.running, len(b.waiting)
+	for _, q := range b.patient {
+		out.Waiting += q.length - len(q.first)
+	}
 	return out
 }
 
@@ -152,9 +160,7 @@ func (b *Budget) acquire(ctx context.Context, c Caller, since time.Time) error {
 	b.mu.Lock()
 	b.waiting = append(b.waiting, w)
 	b.grantPermits(now)
-	if len(b.waiting) > b.cfg.MaxWaiting {
-		b.refuseLastWaiting(now)
-	}
+	b.refuseSurplus(now)
 	b.mu.Unlock()
 	select { // most calls get a permit at once, and need no timer
 	case err := <-w.result:
@@ -174,6 +180,51 @@ func (b *Budget) acquire(ctx context.Context, c Caller, since time.Time) error {
 	}
 	b.stopWaiting(w, err)
 	return err
+}
+
+// patientQueue contains the patient work of one caller that waits for a permit. Only the first work is in
+// Budget.waiting. So the choice of the next work stays fast, however many messages the streams of a caller contain.
+type patientQueue struct {
+	length int           // guarded by the mutex of the budget
+	first  chan struct{} // contains a value while work of the queue is in Budget.waiting
+}
+
+// acquirePatiently waits for a permit until ctx ends. The patient work of one caller takes turns, so a short piece of
+// work doesn't wait for the end of a long one.
+func (b *Budget) acquirePatiently(ctx context.Context, c Caller) error {
+	b.mu.Lock()
+	q := b.patient[c]
+	if q == nil {
+		q = &patientQueue{first: make(chan struct{}, 1)}
+		b.patient[c] = q
+	}
+	q.length++
+	b.mu.Unlock()
+	defer func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if q.length--; q.length == 0 {
+			delete(b.patient, c)
+		}
+	}()
+	select {
+	case q.first <- struct{}{}:
+		defer func() { <-q.first }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	w := &waiter{caller: c, patient: true, since: time.Now(), result: make(chan error, 1)}
+	b.mu.Lock()
+	b.waiting = append(b.waiting, w)
+	b.grantPermits(w.since)
+	b.mu.Unlock()
+	select {
+	case err := <-w.result:
+		return err
+	case <-ctx.Done():
+		b.stopWaiting(w, ctx.Err())
+		return ctx.Err()
+	}
 }
 
 // stopWaiting removes w from the queue after it has stopped waiting. The parameter why is the error that the caller
@@ -306,14 +357,23 @@ func (b *Budget) goesBefore(a, c *waiter, now time.Time) bool {
 	return a.since.Before(c.since)
 }
 
-// refuseLastWaiting returns a [BusyError] to the waiting call that would get a permit last. The mutex must be
-// locked.
-func (b *Budget) refuseLastWaiting(now time.Time) {
-	last := 0
-	for i := range b.waiting {
-		if !b.goesBefore(b.waiting[i], b.waiting[last], now) {
+// refuseSurplus returns a [BusyError] to the waiting call that would get a permit last, if more than MaxWaiting calls
+// wait. Patient work doesn't count. The mutex must be locked.
+func (b *Budget) refuseSurplus(now time.Time) {
+	if len(b.waiting) <= b.cfg.MaxWaiting {
+		return
+	}
+	last, calls := 0, 0
+	for i, w := range b.waiting {
+		if w.patient {
+			continue
+		}
+		if calls++; calls == 1 || !b.goesBefore(w, b.waiting[last], now) {
 			last = i
 		}
+	}
+	if calls <= b.cfg.MaxWaiting {
+		return
 	}
 	w := b.waiting[last]
 	b.waiting = append(b.waiting[:last], b.waiting[last+1:]...)

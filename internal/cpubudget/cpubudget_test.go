@@ -277,3 +277,36 @@ func TestCallerWithOnlyATenantIsChargedOnce(t *testing.T) {
 		<-order
 	})
 }
+
+func TestPatientWorkIsNeverRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := cpubudget.New(cpubudget.Config{Processors: 2, MaxWaiting: 1, MaxWait: time.Second})
+		stream, end := b.BeginPatient(t.Context(), cpubudget.Caller{Tenant: "worker"})
+		defer end()
+		message := func(length time.Duration) {
+			ctx, end := cpubudget.Fork(stream)
+			defer end()
+			if err := simulateWork(ctx, b, cpubudget.Caller{}, length); err != nil {
+				t.Error(err)
+			}
+		}
+		var all sync.WaitGroup
+		for range 64 {
+			all.Go(func() { message(time.Second) })
+		}
+		time.Sleep(10 * time.Second)
+		began := time.Now()
+		for _, c := range []cpubudget.Caller{{Tenant: "worker"}, {Tenant: "other"}} {
+			if err := simulateWork(t.Context(), b, c, time.Millisecond); err != nil {
+				t.Errorf("a call of %v is refused because of patient work: %v", c, err)
+			}
+		}
+		if message(time.Millisecond); time.Since(began) > 2*time.Second {
+			t.Errorf("short work took %v, want it to take turns with the long work", time.Since(began))
+		}
+		all.Wait()
+		if s := b.Stats(); s.MostRunning != 1 || s.Used < 64*time.Second || s.Waiting != 0 || s.Refused != 0 {
+			t.Errorf("got %+v, want all work done, one piece at a time", s)
+		}
+	})
+}

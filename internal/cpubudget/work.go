@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-// Work is the expensive work of one call. All goroutines of the call share one permit.
+// Work is the expensive work of one call, or of one message of a stream. All goroutines of the call share one permit.
 type Work struct {
-	budget *Budget
-	caller Caller
-	began  time.Time
+	budget  *Budget
+	caller  Caller
+	began   time.Time
+	patient bool // the work is never refused
 
 	mu        sync.Mutex
 	hasPermit bool
@@ -27,7 +28,31 @@ func (b *Budget) Begin(ctx context.Context, c Caller) (within context.Context, e
 	if b == nil || workOf(ctx) != nil {
 		return ctx, func() {}
 	}
-	w := &Work{budget: b, caller: c, began: time.Now()}
+	return b.newWork(ctx, c, false)
+}
+
+// BeginPatient is like [Budget.Begin], but the work never gets a [*BusyError]: it waits for its permits until its
+// context ends. The caller must limit the memory that waiting work uses.
+func (b *Budget) BeginPatient(ctx context.Context, c Caller) (within context.Context, end func()) {
+	if b == nil || workOf(ctx) != nil {
+		return ctx, func() {}
+	}
+	return b.newWork(ctx, c, true)
+}
+
+// Fork returns a context with new work that has the same caller and the same patience as the work in ctx, but a permit
+// of its own. Use it for parts of a call that run at the same time. The caller must call end. If ctx contains no work,
+// nothing is limited.
+func Fork(ctx context.Context) (within context.Context, end func()) {
+	w := workOf(ctx)
+	if w == nil {
+		return ctx, func() {}
+	}
+	return w.budget.newWork(ctx, w.caller, w.patient)
+}
+
+func (b *Budget) newWork(ctx context.Context, c Caller, patient bool) (within context.Context, end func()) {
+	w := &Work{budget: b, caller: c, began: time.Now(), patient: patient}
 	return context.WithValue(ctx, workKey{}, w), w.end
 }
 
@@ -38,7 +63,7 @@ func workOf(ctx context.Context) *Work {
 }
 
 // SetCaller changes the caller that is charged for the work in the context. Use it for calls whose
-// work begins before their token is checked.
+// work begins before their token is checked. It must not be called at the same time as [Fork].
 func SetCaller(ctx context.Context, c Caller) {
 	if w := workOf(ctx); w != nil {
 		w.mu.Lock()
@@ -65,11 +90,25 @@ func (w *Work) acquire(ctx context.Context) error {
 	if w.hasPermit || w.ended {
 		return nil
 	}
-	if err := w.budget.acquire(ctx, w.caller, w.began); err != nil {
+	var err error
+	if w.patient {
+		err = w.budget.acquirePatiently(ctx, w.caller)
+	} else {
+		err = w.budget.acquire(ctx, w.caller, w.began)
+	}
+	if err != nil {
 		return err
 	}
 	w.hasPermit, w.since = true, time.Now()
 	return nil
+}
+
+// YieldIfLarge is like [Yield] if size, in bytes, is at least [LargePayload]. For less data, it returns nil at once.
+func YieldIfLarge(ctx context.Context, size int) error {
+	if size < LargePayload {
+		return nil
+	}
+	return Yield(ctx)
 }
 
 // Yield must be called frequently by long work. If the work has had its permit for some

@@ -55,7 +55,7 @@ func (s *Service) CreateFilter(ctx context.Context, r *limpetv1.CreateFilterRequ
 		return nil, err
 	}
 	c := &limpetv1.PutFilter{Workflow: r.GetWorkflow(), Scope: &r.Scope, Expression: &r.Expression, Actor: callerActor(ctx)}
-	if c.Payload, err = call.CheckFilter("", r.GetScope(), r.GetExpression(), []byte(r.GetPayload())); err != nil {
+	if c.Payload, err = call.CheckFilter(ctx, "", r.GetScope(), r.GetExpression(), []byte(r.GetPayload())); err != nil {
 		return nil, err
 	}
 	made, err := s.calls.PutFilter(ctx, tenant, c)

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,7 +49,10 @@ func (s *Service) SaveSnapshot(_ *limpetv1.SaveSnapshotRequest, stream grpc.Serv
 	if err := s.addToAudit(ctx, tenant, "snapshot save", "", ""); err != nil { // record this before the backup is sent, because a client that aborts may already have most of it
 		return err
 	}
-	out := &messageWriter{send: func(piece []byte) error { return stream.Send(&limpetv1.SaveSnapshotResponse{Piece: piece}) }}
+	out := &messageWriter{
+		send:  func(piece []byte) error { return stream.Send(&limpetv1.SaveSnapshotResponse{Piece: piece}) },
+		yield: func() error { return cpubudget.Yield(ctx) },
+	}
 	info, err := s.cfg.Snapshots.SaveSnapshot(ctx, out)
 	if err == nil {
 		err = out.flush()
@@ -76,10 +80,16 @@ func (s *Service) UploadSnapshot(stream grpc.ClientStreamingServer[limpetv1.Uplo
 	if s.cfg.Snapshots == nil {
 		return errNoSnapshots()
 	}
-	// From here on, the upload waits for the network and the disk, so it gives back its permit for expensive work. If
-	// each piece needed a permit, a busy node could abort the upload half-way.
+	// From here on, the upload waits for the network and the disk, so it gives back its permit for expensive work.
+	// It needs a permit again for the checksum, when all data has arrived.
 	cpubudget.Release(stream.Context())
-	in := &uploadReader{next: stream.Recv}
+	in := &uploadReader{next: func() (*limpetv1.UploadSnapshotRequest, error) {
+		m, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil, cmp.Or(cpubudget.Acquire(stream.Context()), err)
+		}
+		return m, err
+	}}
 	info, err := s.cfg.Snapshots.ReceiveSnapshot(in)
 	switch {
 	case in.err != nil:
@@ -141,6 +151,7 @@ func (s *Service) RestoreSnapshot(ctx context.Context, r *limpetv1.RestoreSnapsh
 // messageWriter is a writer that sends its data in messages of maxSnapshotPieceSize bytes.
 type messageWriter struct {
 	send   func([]byte) error
+	yield  func() error // waits for the processor time with which the next data is made
 	buffer []byte
 }
 
@@ -155,7 +166,7 @@ func (p *messageWriter) Write(data []byte) (int, error) {
 			}
 		}
 	}
-	return len(data), nil
+	return len(data), p.yield()
 }
 
 // flush sends the remaining data. It allocates a new buffer, because gRPC may still use the old one after send has

@@ -134,8 +134,8 @@ type busySnapshots struct {
 
 func (s *busySnapshots) ReceiveSnapshot(from io.Reader) (seam.Snapshot, error) {
 	ctx, end := s.budget.Begin(context.Background(), cpubudget.Caller{Tenant: "other"})
-	defer end()
-	if err := cpubudget.Acquire(ctx); err != nil {
+	err := cpubudget.Acquire(ctx)
+	if end(); err != nil {
 		return seam.Snapshot{}, fmt.Errorf("the upload still holds its permit: %w", err)
 	}
 	return s.fakeSnapshots.ReceiveSnapshot(from)

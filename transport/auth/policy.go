@@ -66,8 +66,8 @@ var permissionRoles = []struct { //nolint:gochecknoglobals // a table that is ne
 type Cost uint8
 
 const (
-	// Cheap calls always take little processor time, even with large input or a large state. They never wait for a
-	// permit.
+	// Cheap calls always take little processor time, even with a large state. They wait for a permit only while a
+	// request of [cpubudget.LargePayload] bytes or more is decoded, and are never refused.
 	Cheap Cost = iota + 1
 	// Sized calls take time in proportion to the size of the request, or to the cost of the expressions that are
 	// evaluated for it. They wait for a permit only if the request has [cpubudget.LargePayload] bytes or more, or an
@@ -87,9 +87,9 @@ type callRule struct {
 // policy has a row for each gRPC method and each HTTP route. It is the only table that determines which permissions a
 // call needs. Tests compare it with the served calls and with docs/roles.md.
 var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is never changed
-	// Calls of workers. Their streams only forward events, so they are cheap. Reports are Sized, but a busy node
-	// doesn't refuse them. The two subscriptions at the end are for programs that wait for runs, so they need the
-	// permission inspect.
+	// Calls of workers. Their streams of tasks only forward assignments, so they are cheap. Reports are Sized, but a busy
+	// node doesn't refuse them. The two subscriptions at the end are for programs that wait for runs, so they need the
+	// permission inspect. They are Sized, because a short request can ask for large results again and again.
 	"/Dispatcher/GetVersion":                {AnyToken, Cheap},
 	"/Dispatcher/Register":                  {work, Cheap},
 	"/Dispatcher/Listen":                    {work, Cheap},
@@ -104,10 +104,10 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/Dispatcher/ReleaseSlot":               {work, Cheap},
 	"/Dispatcher/RestoreEvictedTask":        {work, Cheap},
 	"/Dispatcher/UpsertWorkerLabels":        {work, Cheap},
-	"/Dispatcher/SubscribeToWorkflowEvents": {inspect, Cheap},
-	"/Dispatcher/SubscribeToWorkflowRuns":   {inspect, Cheap},
+	"/Dispatcher/SubscribeToWorkflowEvents": {inspect, Sized},
+	"/Dispatcher/SubscribeToWorkflowRuns":   {inspect, Sized},
 
-	"/v1.V1Dispatcher/DurableTask":           {work, Cheap},
+	"/v1.V1Dispatcher/DurableTask":           {work, Sized},
 	"/v1.V1Dispatcher/RegisterDurableEvent":  {work, Cheap},
 	"/v1.V1Dispatcher/ListenForDurableEvent": {work, Cheap},
 
@@ -344,6 +344,33 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"POST /api/v1/stable/tenants/{tenant}/tasks/replay":         {run, Expensive}, // searches all runs for those that match a filter
 	"GET /api/v1/stable/tenants/{tenant}/task-metrics":          {inspect, Expensive},
 }
+
+// messageCosts has a row for each kind of message that clients can send again and again in a gRPC stream. A kind is the
+// name of a message, or the name of a field if the message is a choice between fields. The row of the stream in policy
+// applies to its start and to its responses. A test compares this table with the streams.
+var messageCosts = map[string]Cost{ //nolint:gochecknoglobals // a table that is never changed
+	"v1.DurableTaskRequest.register_worker":  Cheap,
+	"v1.DurableTaskRequest.worker_status":    Sized,
+	"v1.DurableTaskRequest.wait_for":         Sized, // compiles the expressions of the conditions
+	"v1.DurableTaskRequest.trigger_runs":     Sized,
+	"v1.DurableTaskRequest.memo":             Sized,
+	"v1.DurableTaskRequest.complete_memo":    Sized,
+	"v1.DurableTaskRequest.evict_invocation": Sized,
+	"v1.ListenForDurableEventRequest":        Cheap,
+	"SubscribeToWorkflowRunsRequest":         Cheap,
+	"limpet.v1.UploadSnapshotRequest":        Sized,
+}
+
+// CostOfMessage returns the cost class of a kind of message in a stream. Kinds without a row are expensive.
+func CostOfMessage(kind string) Cost {
+	if c, ok := messageCosts[kind]; ok {
+		return c
+	}
+	return Expensive
+}
+
+// MessageKinds returns the sorted kinds of messages that have a cost class.
+func MessageKinds() []string { return slices.Sorted(maps.Keys(messageCosts)) }
 
 // RequiredPermissions returns the permissions that a call requires. The call is a gRPC method, written /service/method, or an HTTP
 // route, written as its pattern. For a call without a row in the policy, the result allows no role.

@@ -10,15 +10,20 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
 // CheckExpression checks that text is a valid expression. The scope determines which variables the expression can use.
-// If the expression is invalid, the error shows the example as a hint.
-func CheckExpression(field, text string, scope expression.Scope, example string) error {
+// If the expression is invalid, the error shows the example as a hint. Compiling is expensive work, so the error can also
+// come from [cpubudget.Yield].
+func CheckExpression(ctx context.Context, field, text string, scope expression.Scope, example string) error {
 	if text == "" {
 		return input.Invalid(field, "", "must not be empty", example)
+	}
+	if err := cpubudget.Yield(ctx); err != nil {
+		return err
 	}
 	e, err := expression.NewFor(scope)
 	if err != nil {
@@ -32,11 +37,11 @@ func CheckExpression(field, text string, scope expression.Scope, example string)
 
 // CheckNumberExpression checks that text is a valid expression whose result is a number. Its errors quote the text as
 // the caller wrote it.
-func CheckNumberExpression(field, text, example string) error {
-	if err := CheckExpression(field, text, expression.Keys, example); errors.Is(err, expression.ErrSyntax) || errors.Is(err, expression.ErrUnsupported) {
+func CheckNumberExpression(ctx context.Context, field, text, example string) error {
+	if err := CheckExpression(ctx, field, text, expression.Keys, example); errors.Is(err, expression.ErrSyntax) || errors.Is(err, expression.ErrUnsupported) {
 		return err
 	}
-	err := CheckExpression(field, definition.NumberText(text), expression.Keys, example)
+	err := CheckExpression(ctx, field, definition.NumberText(text), expression.Keys, example)
 	if wrong, ok := errors.AsType[*input.Error](err); ok {
 		return input.InvalidBecause(field, text, wrong.Cause, wrong.Hint)
 	}
@@ -45,11 +50,11 @@ func CheckNumberExpression(field, text, example string) error {
 
 // CheckFilter checks the fields of an event filter, and returns its payload as a JSON object. Errors contain prefix
 // before the names of fields.
-func CheckFilter(prefix, scope, text string, payload []byte) ([]byte, error) {
+func CheckFilter(ctx context.Context, prefix, scope, text string, payload []byte) ([]byte, error) {
 	if err := input.Name(prefix+"scope", scope); err != nil {
 		return nil, err
 	}
-	if err := CheckExpression(prefix+"expression", text, expression.Filters, "for example input.amount > 100; use true to accept all events of the scope"); err != nil {
+	if err := CheckExpression(ctx, prefix+"expression", text, expression.Filters, "for example input.amount > 100; use true to accept all events of the scope"); err != nil {
 		return nil, err
 	}
 	return input.Object(prefix+"payload", payload)

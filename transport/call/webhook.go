@@ -109,12 +109,12 @@ func setAuth(r *limpetv1.CreateWebhookRequest, c *limpetv1.PutWebhook) (string, 
 func (d *Cluster) PutWebhook(ctx context.Context, t state.TenantID, c *limpetv1.PutWebhook) (*trigger.Webhook, error) {
 	const example = "for example 'github:' + input.action, or 'paid' for a fixed event key"
 	if c.EventKey != nil {
-		if err := CheckExpression("event_key", c.GetEventKey(), expression.Webhooks, example); err != nil {
+		if err := CheckExpression(ctx, "event_key", c.GetEventKey(), expression.Webhooks, example); err != nil {
 			return nil, err
 		}
 	}
 	if c.GetScope() != "" {
-		if err := CheckExpression("scope", c.GetScope(), expression.Webhooks, example); err != nil {
+		if err := CheckExpression(ctx, "scope", c.GetScope(), expression.Webhooks, example); err != nil {
 			return nil, err
 		}
 	}

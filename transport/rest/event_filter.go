@@ -84,7 +84,7 @@ func (s *server) storeFilter(r *http.Request, tenant state.TenantID, old *state.
 	if in.Payload != nil {
 		payload = in.Payload
 	}
-	payload, err := call.CheckFilter("", scope, text, payload)
+	payload, err := call.CheckFilter(r.Context(), "", scope, text, payload)
 	if err != nil {
 		return nil, err
 	}

@@ -73,7 +73,7 @@ func (s *server) debugExpression(r *http.Request, _ state.TenantID) (any, error)
 // wrong describes the mistake. err is an error of the call itself.
 func evaluateExpression(ctx context.Context, text string, scope expression.Scope, about *expression.Event) (got expression.Result, wrong string, err error) {
 	const most, steps = time.Second, 100_000
-	if err := call.CheckExpression("expression", text, scope, ""); err != nil {
+	if err := call.CheckExpression(ctx, "expression", text, scope, ""); err != nil {
 		return got, err.Error(), nil //nolint:nilerr // the answer to the call describes the mistake
 	}
 	eval, err := expression.NewFor(scope)

@@ -22,7 +22,7 @@ type adminService struct {
 
 // PutWorkflow registers a workflow in the current registration format.
 func (a *adminService) PutWorkflow(ctx context.Context, r *compatv1.CreateWorkflowVersionRequest) (*compatv1.CreateWorkflowVersionResponse, error) {
-	d, err := convertDefinition(r)
+	d, err := convertDefinition(ctx, r)
 	version, workflow, err := a.putWorkflow(ctx, r, d, err, func() *limpetv1.WorkflowDefinition { return outlineDefinition(r, r.GetTasks()) })
 	if err != nil {
 		return nil, err

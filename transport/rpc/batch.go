@@ -1,10 +1,12 @@
 package rpc
 
 import (
+	"context"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // Limits of a batch task: the size of a batch, the time in milliseconds that it waits for more members, and the number
@@ -16,7 +18,7 @@ const (
 )
 
 // convertBatchConfig converts the batch settings of a task. It returns nil for a task without them.
-func convertBatchConfig(field string, b *compatv1.TaskBatchConfig) (*limpetv1.Batch, error) {
+func convertBatchConfig(ctx context.Context, field string, b *compatv1.TaskBatchConfig) (*limpetv1.Batch, error) {
 	if b == nil {
 		return nil, nil
 	}
@@ -34,12 +36,8 @@ func convertBatchConfig(field string, b *compatv1.TaskBatchConfig) (*limpetv1.Ba
 	if out.MaxInterval, err = millisToNanos(field+".batch_max_interval_ms", int64(b.GetBatchMaxIntervalMs())); err != nil || out.GetGroupKey() == "" {
 		return out, err
 	}
-	check, err := expression.NewFor(expression.Keys)
-	if err == nil {
-		err = check.Check(out.GetGroupKey())
-	}
-	if err != nil {
-		return nil, input.InvalidBecause(field+".batch_group_key", out.GetGroupKey(), err, "for example input.user_id")
+	if err := call.CheckExpression(ctx, field+".batch_group_key", out.GetGroupKey(), expression.Keys, "for example input.user_id"); err != nil {
+		return nil, err
 	}
 	return out, nil
 }

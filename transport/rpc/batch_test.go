@@ -15,12 +15,12 @@ func TestConvertBatchConfig(t *testing.T) {
 		"tasks[0].batch.batch_group_max_r": {BatchMaxSize: 3, BatchGroupMaxRuns: new(int32(20_000))},
 		"tasks[0].batch.batch_group_key":   {BatchMaxSize: 3, BatchGroupKey: new("input.user +")},
 	} {
-		got, err := convertBatchConfig("tasks[0].batch", b)
+		got, err := convertBatchConfig(t.Context(), "tasks[0].batch", b)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%v was converted to %v, %v; want an error with %q", b, got, err, want)
 		}
 	}
-	if got, err := convertBatchConfig("tasks[0].batch", nil); got != nil || err != nil {
+	if got, err := convertBatchConfig(t.Context(), "tasks[0].batch", nil); got != nil || err != nil {
 		t.Errorf("a task without batch settings was converted to %v, %v", got, err)
 	}
 }

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -10,6 +11,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // convertConditions converts the conditions that a task waits for in addition to its parents. It compiles their
@@ -19,25 +21,21 @@ import (
 // An expression can use a feature that Limpet doesn't support. If Limpet refused the registration, the worker's other
 // workflows would stop too. So convertConditions returns a description of each such expression in unsupported, and only
 // the runs of this workflow are refused.
-func convertConditions(at string, c *compatv1.TaskConditions) (out []*limpetv1.Condition, unsupported []string, err error) {
+func convertConditions(ctx context.Context, at string, c *compatv1.TaskConditions) (out []*limpetv1.Condition, unsupported []string, err error) {
 	if len(c.GetParentOverrideConditions())+len(c.GetSleepConditions())+len(c.GetUserEventConditions()) == 0 {
 		return nil, nil, nil
 	}
-	e, err := expression.New()
-	if err != nil {
-		return nil, nil, err
-	}
-	x := &conditionConverter{evaluator: e}
+	x := &conditionConverter{}
 	for i, p := range c.GetParentOverrideConditions() {
 		field := fmt.Sprintf("%s.conditions.parent_override_conditions[%d]", at, i)
-		if d := x.convertBase(field, p.GetBase(), limpetv1.ConditionKind_CONDITION_KIND_PARENT); d != nil {
+		if d := x.convertBase(ctx, field, p.GetBase(), limpetv1.ConditionKind_CONDITION_KIND_PARENT); d != nil {
 			d.Parent = p.GetParentReadableId()
 			x.err = input.OptionalName(field+".parent_readable_id", d.GetParent())
 		}
 	}
 	for i, p := range c.GetSleepConditions() {
 		field := fmt.Sprintf("%s.conditions.sleep_conditions[%d]", at, i)
-		if d := x.convertBase(field, p.GetBase(), limpetv1.ConditionKind_CONDITION_KIND_SLEEP); d != nil {
+		if d := x.convertBase(ctx, field, p.GetBase(), limpetv1.ConditionKind_CONDITION_KIND_SLEEP); d != nil {
 			d.Expression = "" // a sleep ignores its expression
 			if length, err := time.ParseDuration(p.GetSleepFor()); err == nil && length <= 0 {
 				d.Sleep = 1 // the sleep ends at once; 0 would mean that it has no duration
@@ -48,7 +46,7 @@ func convertConditions(at string, c *compatv1.TaskConditions) (out []*limpetv1.C
 	}
 	for i, p := range c.GetUserEventConditions() {
 		field := fmt.Sprintf("%s.conditions.user_event_conditions[%d]", at, i)
-		if d := x.convertBase(field, p.GetBase(), limpetv1.ConditionKind_CONDITION_KIND_EVENT); d != nil {
+		if d := x.convertBase(ctx, field, p.GetBase(), limpetv1.ConditionKind_CONDITION_KIND_EVENT); d != nil {
 			d.EventKey, d.EventScope = p.GetUserEventKey(), p.GetEventScope()
 			x.err = cmp.Or(input.OptionalName(field+".user_event_key", d.GetEventKey()), input.OptionalName(field+".event_scope", d.GetEventScope()))
 			if p.GetConsiderEventsSince() != nil {
@@ -62,14 +60,16 @@ func convertConditions(at string, c *compatv1.TaskConditions) (out []*limpetv1.C
 
 // conditionConverter collects the converted conditions. After the first error it converts no more.
 type conditionConverter struct {
-	evaluator   *expression.Evaluator
 	out         []*limpetv1.Condition
 	unsupported []string
 	err         error
 }
 
-func (x *conditionConverter) convertBase(field string, b *compatv1.BaseMatchCondition, kind limpetv1.ConditionKind) *limpetv1.Condition {
+func (x *conditionConverter) convertBase(ctx context.Context, field string, b *compatv1.BaseMatchCondition, kind limpetv1.ConditionKind) *limpetv1.Condition {
 	if x.err != nil || b == nil { // Hatchet ignores a condition without a base too
+		return nil
+	}
+	if x.err = checkConditionNames(field, b); x.err != nil {
 		return nil
 	}
 	d := &limpetv1.Condition{Kind: kind, Group: b.GetOrGroupId(), Key: b.GetReadableDataKey(), Expression: b.GetExpression()}
@@ -85,14 +85,27 @@ func (x *conditionConverter) convertBase(field string, b *compatv1.BaseMatchCond
 		return nil
 	}
 	if d.GetExpression() != "" && kind != limpetv1.ConditionKind_CONDITION_KIND_SLEEP {
-		if err := x.evaluator.Check(d.GetExpression()); errors.Is(err, expression.ErrUnsupported) {
+		err := call.CheckExpression(ctx, field+".base.expression", d.GetExpression(), expression.Conditions, "")
+		if wrong, ok := errors.AsType[*input.Error](err); ok && errors.Is(err, expression.ErrUnsupported) {
 			const longest = 200
-			x.unsupported = append(x.unsupported, fmt.Sprintf("the expression %q (%s)", input.Cut(d.GetExpression(), longest), input.Cut(expression.Reason(err), longest)))
+			x.unsupported = append(x.unsupported, fmt.Sprintf("the expression %q (%s)", input.Cut(d.GetExpression(), longest), input.Cut(expression.Reason(wrong.Cause), longest)))
 		} else if err != nil {
-			x.err = input.InvalidBecause(field+".base.expression", d.GetExpression(), err, "")
+			x.err = err
 			return nil
 		}
 	}
 	x.out = append(x.out, d)
 	return d
+}
+
+// maxConditionKey limits the key under which a task receives the data of a condition, in bytes. SDKs form the key from
+// the name of an event or a task, and add some bytes to it.
+const maxConditionKey = 2 * input.MaxName
+
+// checkConditionNames checks the key and the group of a condition.
+func checkConditionNames(field string, b *compatv1.BaseMatchCondition) error {
+	return cmp.Or(
+		input.Text(field+".base.readable_data_key", b.GetReadableDataKey(), maxConditionKey),
+		input.OptionalName(field+".base.or_group_id", b.GetOrGroupId()),
+	)
 }

@@ -58,7 +58,7 @@ func TestConvertConditions(t *testing.T) {
 		}, `the expression "input.frobnicate()"`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			got, unserved, err := convertConditions("tasks[0]", c.in)
+			got, unserved, err := convertConditions(t.Context(), "tasks[0]", c.in)
 			if diff := cmp.Diff(c.want, got, protocmp.Transform()); err != nil || diff != "" {
 				t.Errorf("%v %s", err, diff)
 			}
@@ -86,7 +86,7 @@ func TestInvalidConditionError(t *testing.T) {
 		`user_event_conditions[0].base.action "9": must be CREATE, QUEUE, CANCEL or SKIP`: newEventCondition("e", nil, &compatv1.BaseMatchCondition{Action: 9}),
 		`parent_override_conditions[0].base.expression "output.": `:                       newParentCondition("a", &compatv1.BaseMatchCondition{Action: compatv1.Action_QUEUE, Expression: "output."}),
 	} {
-		if _, _, err := convertConditions("tasks[0]", c); err == nil || !strings.Contains(err.Error(), "tasks[0].conditions."+want) {
+		if _, _, err := convertConditions(t.Context(), "tasks[0]", c); err == nil || !strings.Contains(err.Error(), "tasks[0].conditions."+want) {
 			text := "nothing"
 			if err != nil {
 				text = err.Error()

@@ -19,7 +19,7 @@ import (
 
 func TestConvertDefinition(t *testing.T) {
 	sticky := compatv1.StickyStrategy_SOFT
-	got, err := convertDefinition(&compatv1.CreateWorkflowVersionRequest{
+	got, err := convertDefinition(t.Context(), &compatv1.CreateWorkflowVersionRequest{
 		Name: "Sticky", Description: "d", Version: "v", EventTriggers: []string{"e"}, CronTriggers: []string{"* * * * *"},
 		CronInput: new("{}"), Sticky: &sticky, DefaultPriority: proto.Int32(2),
 		Concurrency: &compatv1.Concurrency{Expression: "input.a"},
@@ -94,7 +94,7 @@ func TestConvertSticky(t *testing.T) {
 		in   *compatv1.StickyStrategy
 		want limpetv1.Strategy
 	}{{nil, limpetv1.Strategy_STRATEGY_NONE}, {&soft, limpetv1.Strategy_STRATEGY_SOFT}, {&hard, limpetv1.Strategy_STRATEGY_HARD}} {
-		d, err := convertDefinition(&compatv1.CreateWorkflowVersionRequest{
+		d, err := convertDefinition(t.Context(), &compatv1.CreateWorkflowVersionRequest{
 			Name: "w", Sticky: c.in, Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "t", Action: "w:t"}},
 		})
 		if err != nil || d.GetSticky() != c.want {
@@ -105,7 +105,7 @@ func TestConvertSticky(t *testing.T) {
 
 func TestConvertDefinitionV0(t *testing.T) {
 	hard := compat.StickyStrategy_HARD
-	got, err := convertDefinitionV0(&compat.CreateWorkflowVersionOpts{
+	got, err := convertDefinitionV0(t.Context(), &compat.CreateWorkflowVersionOpts{
 		Name: "w", Description: "d", Version: "v", EventTriggers: []string{"e"}, CronTriggers: []string{"* * * * *"}, CronInput: new("{}"),
 		Kind: compat.WorkflowKind_DURABLE.Enum(), DefaultPriority: proto.Int32(2), Sticky: &hard, ScheduleTimeout: new("10s"),
 		ScheduledTriggers: []*timestamppb.Timestamp{{Seconds: 1}},
@@ -170,7 +170,7 @@ func TestInvalidDefinitionError(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			r := &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "t", Action: "w:t"}}}
 			c.change(r)
-			_, err := convertDefinition(r)
+			_, err := convertDefinition(t.Context(), r)
 			refusal, ok := transport.RefusalOf(err)
 			if !ok || refusal.Code != fsm.CodeInvalid || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("got error %v, want %q", err, c.want)

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"math"
 	"slices"
@@ -32,7 +33,7 @@ const (
 // convertDefinition converts a registration in the current format. It keeps settings that Limpet doesn't support yet,
 // because an error would stop a worker with many workflows. The state machine refuses to run workflows with such
 // settings.
-func convertDefinition(r *compatv1.CreateWorkflowVersionRequest) (*limpetv1.WorkflowDefinition, error) {
+func convertDefinition(ctx context.Context, r *compatv1.CreateWorkflowVersionRequest) (*limpetv1.WorkflowDefinition, error) {
 	if err := checkWorkflow("", r); err != nil {
 		return nil, err
 	}
@@ -54,14 +55,14 @@ func convertDefinition(r *compatv1.CreateWorkflowVersionRequest) (*limpetv1.Work
 		}
 	}
 	for i, t := range r.GetTasks() {
-		task, err := convertTask(fmt.Sprintf("tasks[%d]", i), t)
+		task, err := convertTask(ctx, fmt.Sprintf("tasks[%d]", i), t)
 		if err != nil {
 			return nil, err
 		}
 		d.Tasks = append(d.Tasks, task)
 	}
 	if r.OnFailureTask != nil {
-		if d.OnFailure, err = convertTask("on_failure_task", r.GetOnFailureTask()); err != nil {
+		if d.OnFailure, err = convertTask(ctx, "on_failure_task", r.GetOnFailureTask()); err != nil {
 			return nil, err
 		}
 		name := d.GetOnFailure().GetName()
@@ -69,12 +70,12 @@ func convertDefinition(r *compatv1.CreateWorkflowVersionRequest) (*limpetv1.Work
 			return nil, input.Invalid("on_failure_task.readable_id", name, "is the name of another task of the workflow", "choose another name")
 		}
 	}
-	if d.Concurrency, err = convertLimits("concurrency", concurrencyLimitsOf(r)); err != nil {
+	if d.Concurrency, err = convertLimits(ctx, "concurrency", concurrencyLimitsOf(r)); err != nil {
 		return nil, err
 	}
 	for i, f := range r.GetDefaultFilters() {
 		x := &limpetv1.DefaultFilter{Expression: f.GetExpression(), Scope: f.GetScope()}
-		if x.Payload, err = call.CheckFilter(fmt.Sprintf("default_filters[%d].", i), x.GetScope(), x.GetExpression(), f.GetPayload()); err != nil {
+		if x.Payload, err = call.CheckFilter(ctx, fmt.Sprintf("default_filters[%d].", i), x.GetScope(), x.GetExpression(), f.GetPayload()); err != nil {
 			return nil, err
 		}
 		d.DefaultFilters = append(d.DefaultFilters, x)
@@ -84,7 +85,7 @@ func convertDefinition(r *compatv1.CreateWorkflowVersionRequest) (*limpetv1.Work
 		if d.Idempotency.Ttl, err = millisToNanos("idempotency.ttl_ms", min(c.GetTtlMs(), input.MaxDuration.Milliseconds())); err != nil {
 			return nil, err
 		}
-		if err = call.CheckExpression("idempotency.expression", c.GetExpression(), expression.Keys, "for example 'order:' + input.order_id"); err != nil {
+		if err = call.CheckExpression(ctx, "idempotency.expression", c.GetExpression(), expression.Keys, "for example 'order:' + input.order_id"); err != nil {
 			return nil, err
 		}
 	}
@@ -118,7 +119,7 @@ func convertStrategy(v int32) (limpetv1.Strategy, error) {
 	return 0, input.Invalid("sticky", itoa(v), "must be SOFT (0) or HARD (1)", "")
 }
 
-func convertTask(at string, t *compatv1.CreateTaskOpts) (*limpetv1.TaskDefinition, error) {
+func convertTask(ctx context.Context, at string, t *compatv1.CreateTaskOpts) (*limpetv1.TaskDefinition, error) {
 	d := &limpetv1.TaskDefinition{
 		Name: t.GetReadableId(), Action: naming.Fold(t.GetAction()), Inputs: t.GetInputs(),
 		Parents: t.GetParents(), Retries: t.GetRetries(), Durable: t.GetIsDurable(),
@@ -142,16 +143,16 @@ func convertTask(at string, t *compatv1.CreateTaskOpts) (*limpetv1.TaskDefinitio
 	if d.Labels, err = convertDesiredLabels(at+".worker_labels", t.GetWorkerLabels()); err != nil {
 		return nil, err
 	}
-	if d.RateLimits, err = convertRateLimits(at+".rate_limits", t.GetRateLimits()); err != nil {
+	if d.RateLimits, err = convertRateLimits(ctx, at+".rate_limits", t.GetRateLimits()); err != nil {
 		return nil, err
 	}
-	if d.Concurrency, err = convertLimits(at+".concurrency", t.GetConcurrency()); err != nil {
+	if d.Concurrency, err = convertLimits(ctx, at+".concurrency", t.GetConcurrency()); err != nil {
 		return nil, err
 	}
-	if d.Conditions, d.Unserved, err = convertConditions(at, t.GetConditions()); err != nil {
+	if d.Conditions, d.Unserved, err = convertConditions(ctx, at, t.GetConditions()); err != nil {
 		return nil, err
 	}
-	if d.Batch, err = convertBatchConfig(at+".batch", t.GetBatch()); err != nil {
+	if d.Batch, err = convertBatchConfig(ctx, at+".batch", t.GetBatch()); err != nil {
 		return nil, err
 	}
 	return d, nil

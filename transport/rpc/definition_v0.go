@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"context"
 	"fmt"
 	"time"
 
@@ -11,7 +12,7 @@ import (
 )
 
 // convertDefinitionV0 converts a registration in the first format. The steps of all its jobs become one list of tasks.
-func convertDefinitionV0(o *compat.CreateWorkflowVersionOpts) (*limpetv1.WorkflowDefinition, error) {
+func convertDefinitionV0(ctx context.Context, o *compat.CreateWorkflowVersionOpts) (*limpetv1.WorkflowDefinition, error) {
 	if err := checkWorkflow("opts.", o); err != nil {
 		return nil, err
 	}
@@ -42,7 +43,7 @@ func convertDefinitionV0(o *compat.CreateWorkflowVersionOpts) (*limpetv1.Workflo
 	}
 	for i, job := range o.GetJobs() {
 		for k, step := range job.GetSteps() {
-			task, err := convertTaskV0(fmt.Sprintf("opts.jobs[%d].steps[%d]", i, k), step, wait)
+			task, err := convertTaskV0(ctx, fmt.Sprintf("opts.jobs[%d].steps[%d]", i, k), step, wait)
 			if err != nil {
 				return nil, err
 			}
@@ -56,7 +57,7 @@ func convertDefinitionV0(o *compat.CreateWorkflowVersionOpts) (*limpetv1.Workflo
 		if n := len(job.GetSteps()); n != 1 {
 			return nil, input.Invalid("opts.on_failure_job.steps", itoa(n), "must have exactly one step", "")
 		}
-		if d.OnFailure, err = convertTaskV0("opts.on_failure_job.steps[0]", job.GetSteps()[0], wait); err != nil {
+		if d.OnFailure, err = convertTaskV0(ctx, "opts.on_failure_job.steps[0]", job.GetSteps()[0], wait); err != nil {
 			return nil, err
 		}
 	}
@@ -75,7 +76,7 @@ func convertDefinitionV0(o *compat.CreateWorkflowVersionOpts) (*limpetv1.Workflo
 	return d, nil
 }
 
-func convertTaskV0(at string, s *compat.CreateWorkflowStepOpts, wait time.Duration) (*limpetv1.TaskDefinition, error) {
+func convertTaskV0(ctx context.Context, at string, s *compat.CreateWorkflowStepOpts, wait time.Duration) (*limpetv1.TaskDefinition, error) {
 	d := &limpetv1.TaskDefinition{
 		Name: s.GetReadableId(), Action: naming.Fold(s.GetAction()), Inputs: s.GetInputs(), Parents: s.GetParents(),
 		Retries: s.GetRetries(), UserData: s.GetUserData(), ScheduleTimeout: int64(wait),
@@ -94,6 +95,6 @@ func convertTaskV0(at string, s *compat.CreateWorkflowStepOpts, wait time.Durati
 	if d.Labels, err = convertDesiredLabels(at+".worker_labels", s.GetWorkerLabels()); err != nil {
 		return nil, err
 	}
-	d.RateLimits, err = convertRateLimits(at+".rate_limits", convertRateLimitsV0(s.GetRateLimits()))
+	d.RateLimits, err = convertRateLimits(ctx, at+".rate_limits", convertRateLimitsV0(s.GetRateLimits()))
 	return d, err
 }

@@ -11,6 +11,7 @@ import (
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/session"
 )
@@ -38,16 +39,26 @@ const isolationPatience = 15 * time.Second
 //
 // SDKs match an answer to a step by the task and its invocation. So the steps of a task are processed one after the other,
 // and every step gets an answer. The steps of different tasks don't wait for each other.
+//
+// A step passes through these stages:
+//
+//  1. checkSender makes sure that the task exists and belongs to the worker.
+//  2. prepare checks the values and builds the command. Large steps and expressions wait here for a permit of the budget for
+//     processor time, as long as the stream is open, because SDKs don't repeat a step.
+//  3. propose sends the command to the leader, and the worker gets its answer.
+//
+// The mutexes are locked in this order: handling, delivering, sending, mu. A goroutine that has a permit locks only mu,
+// because the holders of the others can wait for a worker that doesn't read.
 type durableStream struct {
 	*durableService
 	ctx     context.Context //nolint:containedctx // the context of the call, which the goroutines of the stream need
 	tenant  state.TenantID
 	changes *session.Watcher
 
-	sending sync.Mutex
+	sending longLock
 	stream  grpc.BidiStreamingServer[compatv1.DurableTaskRequest, compatv1.DurableTaskResponse]
 
-	delivering sync.Mutex // held while the results of a task are chosen and sent
+	delivering longLock // held while the results of a task are chosen and sent
 
 	slots    chan struct{} // contains one value for each slot that queued frames use
 	working  sync.WaitGroup
@@ -60,6 +71,13 @@ type durableStream struct {
 	// unasked.
 	asksForResults bool
 }
+
+// longLock is a mutex whose holder can wait for the worker or for a permit. It is a channel with a capacity of 1, because
+// virtual time stands still while a goroutine waits for a sync.Mutex.
+type longLock chan struct{}
+
+func (l longLock) lock()   { l <- struct{}{} }
+func (l longLock) unlock() { <-l }
 
 // DurableTask serves the steps of a worker's durable tasks.
 func (d *durableService) DurableTask(stream grpc.BidiStreamingServer[compatv1.DurableTaskRequest, compatv1.DurableTaskResponse]) error {
@@ -74,6 +92,7 @@ func (d *durableService) DurableTask(stream grpc.BidiStreamingServer[compatv1.Du
 	ctx, cancel := context.WithCancel(stream.Context())
 	s := &durableStream{
 		durableService: d, ctx: ctx, tenant: t, changes: d.cfg.Hub.WatchChanges(), stream: stream,
+		sending: make(longLock, 1), delivering: make(longLock, 1),
 		slots: make(chan struct{}, maxQueuedFrames), tasks: map[state.TaskRunID]*invocation{},
 	}
 	defer func() {
@@ -133,18 +152,29 @@ func (s *durableStream) receive() error {
 			return err
 		}
 		s.handling.Lock()
-		if s.ctx.Err() == nil {
-			s.handle(r)
+		if err = s.ctx.Err(); err == nil {
+			err = s.handle(r)
 		}
 		s.handling.Unlock()
+		if err != nil {
+			return err
+		}
 	}
 }
 
 // send sends a frame to the worker. It needs no result: if it fails, the stream has ended.
 func (s *durableStream) send(r *compatv1.DurableTaskResponse) {
-	s.sending.Lock()
-	defer s.sending.Unlock()
-	_ = s.stream.Send(r)
+	s.sendBuilt(0, func() *compatv1.DurableTaskResponse { return r })
+}
+
+// sendBuilt sends the frame that build returns. size is the number of bytes of data in the frame. A large frame is built and
+// encoded with the permit of the stream.
+func (s *durableStream) sendBuilt(size int, build func() *compatv1.DurableTaskResponse) {
+	s.sending.lock()
+	defer s.sending.unlock()
+	if cpubudget.YieldIfLarge(s.ctx, size) == nil {
+		_ = s.stream.Send(build())
+	}
 }
 
 // ListenForDurableEvent belongs to the first version of durable tasks. SDKs that use DurableTask still open this stream for

@@ -24,7 +24,7 @@ func (s *recordedStream) Send(r *compatv1.DurableTaskResponse) error {
 // A message that is too large for a worker would end its stream, and again after each new connection.
 func TestResultTooLargeForWorker(t *testing.T) {
 	stream := &recordedStream{}
-	s := &durableStream{durableService: &durableService{Services: &Services{cfg: Config{MaxMessage: 1000}}}, stream: stream}
+	s := &durableStream{durableService: &durableService{Services: &Services{cfg: Config{MaxMessage: 1000}}}, stream: stream, sending: make(longLock, 1)}
 	s.sendCompletion(&compatv1.DurableTaskEventLogEntryCompletedResponse{Payload: []byte(`{"text":"` + strings.Repeat("x", 989) + `"}`)})
 	if got := stream.last.GetEntryCompleted(); !got.GetIsFailure() || len(got.GetPayload()) != 0 || !strings.Contains(got.GetErrorMessage(), "at most 1000") {
 		t.Errorf("a result of 1000 bytes is sent as %v, want an error that names the limit", got)

@@ -3,7 +3,9 @@ package rpc
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/transport"
 )
 
@@ -43,7 +46,7 @@ type invocation struct {
 	// evicting is true while the cluster processes the worker's request to evict the task.
 	evicting bool
 	frames   []queuedFrame // the first frame is being processed
-	request  string        // the id that the worker has given this frame, or empty
+	unsent   int           // number of results that are due, but still wait for a permit or for earlier results
 	// lastAnswered is when the worker last got the answer to a step.
 	lastAnswered time.Time
 	// lastFrame is the time of the latest frame of the task.
@@ -63,9 +66,9 @@ type invocation struct {
 }
 
 type queuedFrame struct {
-	process func(*invocation)
-	request string // the id that the worker has given the frame, or empty
-	slots   int    // number of the stream's slots that the frame uses
+	request *compatv1.DurableTaskRequest
+	process func(*invocation, *compatv1.DurableTaskRequest)
+	slots   int // number of the stream's slots that the frame uses
 }
 
 // stepDelivery describes what the worker has received about a step.
@@ -170,38 +173,61 @@ func (s *durableStream) findTasks() {
 }
 
 // handleStatus handles the list of results that the worker waits for.
-func (s *durableStream) handleStatus(m *compatv1.DurableTaskWorkerStatusRequest) {
-	view := s.cfg.Backend.View()
-	var tasks []state.TaskRunID
-	for _, e := range m.GetWaitingEntries() {
-		t, ok := view.TaskRun(state.TaskRunID(e.GetDurableTaskExternalId()))
-		if !ok || t.Tenant != s.tenant {
-			continue
+func (s *durableStream) handleStatus(r *compatv1.DurableTaskRequest) error {
+	awaited, replaced := map[state.TaskRunID]bool{}, map[replacedAttempt]bool{}
+	err := transport.HandleMessage(s.ctx, r, func(ctx context.Context) error {
+		view, size := s.cfg.Backend.View(), proto.Size(r)
+		for _, e := range r.GetWorkerStatus().GetWaitingEntries() {
+			if err := cpubudget.YieldIfLarge(ctx, size); err != nil {
+				return err
+			}
+			t, ok := view.TaskRun(state.TaskRunID(e.GetDurableTaskExternalId()))
+			switch {
+			case !ok || t.Tenant != s.tenant || e.GetInvocationCount() < 1:
+			case t.Attempt >= e.GetInvocationCount():
+				replaced[replacedAttempt{t.ID, e.GetInvocationCount() - 1}] = true
+			case s.markAsked(view, t, e):
+				awaited[t.ID] = true
+			}
 		}
-		if t.Attempt >= e.GetInvocationCount() {
-			s.sendStop(&invocation{task: t.ID, attempt: e.GetInvocationCount() - 1}, "a later attempt of the task has replaced this one")
-			continue
-		}
-		if _, ok := view.DurableStep(t.ID, e.GetBranchId(), e.GetNodeId()); !ok || s.ownWorker(view, t.Worker) == nil {
-			continue // this node may not have applied the assignment or the step yet, and the worker will ask again
-		}
-		i := s.invocationOf(t.ID, e.GetInvocationCount()-1)
-		s.mu.Lock()
-		s.asksForResults = true
-		at := stepPosition{e.GetBranchId(), e.GetNodeId()}
-		d := i.delivery(at)
-		d.asked = true
-		i.lastAsked = max(i.lastAsked, e.GetNodeId())
-		if time.Since(d.sent) > askDelay { // it asks again, so it has not received the result
-			i.sendAgain(at)
-		}
-		s.mu.Unlock()
-		tasks = append(tasks, t.ID)
+		return nil
+	})
+	if err != nil {
+		return err
 	}
-	slices.Sort(tasks)
-	for _, t := range slices.Compact(tasks) {
+	for old := range replaced {
+		s.sendStop(&invocation{task: old.task, attempt: old.attempt}, "a later attempt of the task has replaced this one")
+	}
+	for _, t := range slices.Sorted(maps.Keys(awaited)) {
 		s.sendResults(t)
 	}
+	return nil
+}
+
+// replacedAttempt is an attempt of a task that a later one has replaced.
+type replacedAttempt struct {
+	task    state.TaskRunID
+	attempt int32
+}
+
+// markAsked records that the worker waits for the result of a step. It returns false if this node has not applied the
+// assignment or the step yet. The worker will then ask again.
+func (s *durableStream) markAsked(view state.View, t *state.TaskRun, e *compatv1.DurableTaskAwaitedCompletedEntry) bool {
+	if _, ok := view.DurableStep(t.ID, e.GetBranchId(), e.GetNodeId()); !ok || s.ownWorker(view, t.Worker) == nil {
+		return false
+	}
+	i := s.invocationOf(t.ID, e.GetInvocationCount()-1)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.asksForResults = true
+	at := stepPosition{e.GetBranchId(), e.GetNodeId()}
+	d := i.delivery(at)
+	d.asked = true
+	i.lastAsked = max(i.lastAsked, e.GetNodeId())
+	if time.Since(d.sent) > askDelay { // it asks again, so it has not received the result
+		i.sendAgain(at)
+	}
+	return true
 }
 
 func (s *durableStream) sendResultsOfRun(id state.RunID) {
@@ -232,8 +258,8 @@ func (s *durableStream) sendDelayedResults() {
 // sendResults sends the results of ended steps that a task waits for, in the order in which the steps ended. So the task
 // continues in the same order in each attempt.
 func (s *durableStream) sendResults(id state.TaskRunID) {
-	s.delivering.Lock() // otherwise, two calls could change the order of the results
-	defer s.delivering.Unlock()
+	s.delivering.lock() // otherwise, two calls could change the order of the results
+	defer s.delivering.unlock()
 	s.mu.Lock()
 	i := s.tasks[id]
 	evicting, busy := i != nil && i.evicting, i != nil && len(i.frames) > 0
@@ -268,8 +294,23 @@ func (s *durableStream) sendResults(id state.TaskRunID) {
 		return
 	}
 	for _, x := range s.dueResults(view, l, i, w) {
-		s.sendCompletion(completionOf(i, x, w))
+		s.sendResult(i, x, w)
 	}
+}
+
+// sendResult sends the result of a step that dueResults has returned.
+func (s *durableStream) sendResult(i *invocation, x *state.DurableStep, w *state.Worker) {
+	size := x.ResultSize()
+	for _, r := range x.Results {
+		size += len(r.Data)
+	}
+	s.sendBuilt(size, func() *compatv1.DurableTaskResponse {
+		s.mu.Lock()
+		i.unsent--
+		i.delivery(stepPosition{x.Branch, x.Node}).sent = time.Now() // the wait for a permit may have been long
+		s.mu.Unlock()
+		return s.completionFrame(completionOf(i, x, w))
+	})
 }
 
 // stopWaitingFunction stops the function of a task that was cancelled or has failed while a step was open. Without this, the
@@ -293,6 +334,7 @@ func (s *durableStream) stopWaitingFunction(view state.View, i *invocation) (don
 func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invocation, w *state.Worker) (due []*state.DurableStep) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	defer func() { i.unsent += len(due) }()
 	if i.branch != l.Branch {
 		i.branch, i.handled = l.Branch, 0
 	}
@@ -423,6 +465,9 @@ func (s *durableStream) mayLackResult(i *invocation) bool {
 	w, _ := view.Worker(t.Worker)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if i.unsent > 0 {
+		return true
+	}
 	for x := range view.DurableSteps(i.task) {
 		if x.Order == 0 || x.Attempt != i.attempt || !l.Contains(x) {
 			continue
@@ -440,15 +485,20 @@ func (s *durableStream) mayLackResult(i *invocation) bool {
 // lastStepBefore reports whether the task has taken no step since a time. The frame with which it is evicted doesn't count.
 func (i *invocation) lastStepBefore(at time.Time) bool { return !i.lastAnswered.After(at) }
 
-// sendCompletion sends the result of a step. If the worker can't receive such a large message, it gets an error instead.
-// Otherwise, its stream would break, with all its durable tasks, and again after each new connection.
+// sendCompletion tells the worker that a step has ended.
 func (s *durableStream) sendCompletion(r *compatv1.DurableTaskEventLogEntryCompletedResponse) {
+	s.send(s.completionFrame(r))
+}
+
+// completionFrame returns the frame for the result of a step. If the worker can't receive such a large message, it gets an
+// error instead. Otherwise, its stream would break, with all its durable tasks, and again after each new connection.
+func (s *durableStream) completionFrame(r *compatv1.DurableTaskEventLogEntryCompletedResponse) *compatv1.DurableTaskResponse {
 	frame := &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_EntryCompleted{EntryCompleted: r}}
 	if n := proto.Size(frame); n > s.cfg.MaxMessage {
 		text := "the result of the step has " + itoa(n) + " bytes, but workers can receive at most " + itoa(s.cfg.MaxMessage) + "; store large data elsewhere and return a reference to it"
 		r.Payload, r.IsFailure, r.ErrorMessage = nil, true, &text
 	}
-	s.send(frame)
+	return frame
 }
 
 // completionOf returns the frame with the result of a step. The payload is empty or a JSON object: anything else would

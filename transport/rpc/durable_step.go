@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
@@ -15,61 +16,85 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 const (
 	// stepTimeout limits how long a step waits for a leader. One SDK gives up after 60 seconds.
 	stepTimeout = 50 * time.Second
+	// catchUpPause is the time between two attempts to catch up with the leader.
+	catchUpPause = 100 * time.Millisecond
 	// maxStepConditions limits the conditions of one wait, and maxChildren the child runs of one step.
 	maxStepConditions = 1000
 	maxChildren       = 4096
 	stepRequestIDSize = 16
 	// memoAnswerSize is the space for the other fields of a message that contains the value of a memo, in bytes.
 	memoAnswerSize = 1024
+	// maxMemoKey limits the key of a memo, in bytes, as the state machine does.
+	maxMemoKey = 1024
 )
 
-// handle processes one frame. Steps are queued behind earlier steps of the same task.
-func (s *durableStream) handle(r *compatv1.DurableTaskRequest) {
+// handle processes one frame. Steps are queued behind earlier steps of the same task. An error ends the stream.
+func (s *durableStream) handle(r *compatv1.DurableTaskRequest) error {
 	switch m := r.GetMessage().(type) {
 	case *compatv1.DurableTaskRequest_RegisterWorker:
-		id := m.RegisterWorker.GetWorkerId()
-		s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_RegisterWorker{
-			RegisterWorker: &compatv1.DurableTaskResponseRegisterWorker{WorkerId: id},
-		}})
-		s.mu.Lock()
-		s.worker = state.WorkerID(id)
-		s.mu.Unlock()
-		s.findTasks()
-		s.sendDelayedResults()
+		return s.registerWorker(m.RegisterWorker.GetWorkerId())
 	case *compatv1.DurableTaskRequest_WorkerStatus:
-		s.handleStatus(m.WorkerStatus)
+		return s.handleStatus(r)
 	case *compatv1.DurableTaskRequest_Memo:
-		s.enqueue(r, m.Memo.GetDurableTaskExternalId(), m.Memo.GetInvocationCount(), func(i *invocation) { s.addMemo(i, m.Memo) })
+		s.enqueue(r, m.Memo, s.addMemo)
 	case *compatv1.DurableTaskRequest_TriggerRuns:
-		s.enqueue(r, m.TriggerRuns.GetDurableTaskExternalId(), m.TriggerRuns.GetInvocationCount(), func(i *invocation) { s.addChildren(i, m.TriggerRuns) })
+		s.enqueue(r, m.TriggerRuns, s.addChildren)
 	case *compatv1.DurableTaskRequest_WaitFor:
-		s.enqueue(r, m.WaitFor.GetDurableTaskExternalId(), m.WaitFor.GetInvocationCount(), func(i *invocation) { s.addWait(i, m.WaitFor) })
+		s.enqueue(r, m.WaitFor, s.addWait)
 	case *compatv1.DurableTaskRequest_EvictInvocation:
-		s.enqueue(r, m.EvictInvocation.GetDurableTaskExternalId(), m.EvictInvocation.GetInvocationCount(), func(i *invocation) { s.evict(i, m.EvictInvocation) })
+		s.enqueue(r, m.EvictInvocation, s.evict)
 	case *compatv1.DurableTaskRequest_CompleteMemo:
-		ref := m.CompleteMemo.GetRef()
-		s.enqueue(r, ref.GetDurableTaskExternalId(), ref.GetInvocationCount(), func(i *invocation) { s.setMemo(i, m.CompleteMemo) })
+		s.enqueue(r, m.CompleteMemo.GetRef(), s.setMemo)
 	}
+	return nil
+}
+
+func (s *durableStream) registerWorker(id string) error {
+	if err := input.OptionalName("register_worker.worker_id", id); err != nil {
+		return err
+	}
+	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_RegisterWorker{
+		RegisterWorker: &compatv1.DurableTaskResponseRegisterWorker{WorkerId: id},
+	}})
+	s.mu.Lock()
+	s.worker = state.WorkerID(id)
+	s.mu.Unlock()
+	s.findTasks()
+	s.sendDelayedResults()
+	return nil
+}
+
+// invocationFields are the fields with which a frame names its task and attempt.
+type invocationFields interface {
+	GetDurableTaskExternalId() string
+	GetInvocationCount() int32
 }
 
 // enqueue processes a frame of a task after all earlier frames of this task. It blocks while the stream has too many
 // queued frames.
-func (s *durableStream) enqueue(r *compatv1.DurableTaskRequest, task string, count int32, process func(*invocation)) {
+func (s *durableStream) enqueue(r *compatv1.DurableTaskRequest, of invocationFields, process func(*invocation, *compatv1.DurableTaskRequest)) {
+	task, count := of.GetDurableTaskExternalId(), of.GetInvocationCount()
 	id, err := input.ID("durable_task_external_id", task)
 	if err == nil && count < 1 {
 		err = input.Invalid("invocation_count", itoa(count), "must be at least 1", "")
 	}
+	if err == nil {
+		err = input.OptionalName("request_id", r.GetRequestId())
+	}
 	if err != nil {
-		s.sendError(&compatv1.DurableEventLogEntryRef{DurableTaskExternalId: task, InvocationCount: count}, err)
+		s.sendError(&compatv1.DurableEventLogEntryRef{DurableTaskExternalId: refusal.Clip(task, refusal.MaxGot), InvocationCount: count}, err)
 		return
 	}
 	slots := min(1+proto.Size(r)/bytesPerSlot, maxQueuedFrames)
@@ -84,7 +109,7 @@ func (s *durableStream) enqueue(r *compatv1.DurableTaskRequest, task string, cou
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	i.lastFrame = time.Now()
-	if i.frames = append(i.frames, queuedFrame{process, r.GetRequestId(), slots}); len(i.frames) == 1 {
+	if i.frames = append(i.frames, queuedFrame{r, process, slots}); len(i.frames) == 1 {
 		s.working.Go(func() { s.processFrames(i) })
 	}
 }
@@ -96,13 +121,13 @@ func (s *durableStream) processFrames(i *invocation) {
 		next := i.frames[0]
 		s.mu.Unlock()
 		if s.ctx.Err() == nil {
-			i.request = next.request
-			next.process(i)
+			next.process(i, next.request)
 		}
 		for range next.slots {
 			<-s.slots
 		}
 		s.mu.Lock()
+		i.frames[0] = queuedFrame{} // the frame can be large
 		i.frames = i.frames[1:]
 		done := len(i.frames) == 0
 		s.mu.Unlock()
@@ -112,15 +137,23 @@ func (s *durableStream) processFrames(i *invocation) {
 	}
 }
 
-// propose proposes the command for a step, and waits through elections. If the step was refused, it sends the worker an
-// answer that says so, and returns false. After a broken connection between nodes, the command is sent again, and its id
-// prevents that it is applied twice.
-func (s *durableStream) propose(i *invocation, what string, cmd *limpetv1.Command) (fsm.Result, bool) {
-	err := s.checkParentOwner(s.ctx, s.tenant, i.task)
-	var res fsm.Result
+// propose checks a frame, builds its command with prepare, and proposes the command. It waits through elections. If the step
+// was refused, it sends the worker an answer that says so, and returns false. After a broken connection between nodes, the
+// command is sent again, and its id prevents that it is applied twice.
+func (s *durableStream) propose(
+	i *invocation, r *compatv1.DurableTaskRequest, what string, prepare func(context.Context) (*limpetv1.Command, error),
+) (res fsm.Result, ok bool) {
+	err := s.checkSender(i, r)
 	if err == nil {
-		cmd.RequestId = stepRequestID(s.tenant, i)
-		res, err = s.cluster.ProposeFor(s.ctx, what, stepTimeout, cmd)
+		err = transport.HandleMessage(s.ctx, r, func(ctx context.Context) error {
+			cmd, err := prepare(ctx)
+			if err != nil {
+				return err
+			}
+			cmd.RequestId = stepRequestID(s.tenant, i, r.GetRequestId())
+			res, err = s.cluster.ProposeFor(ctx, what+" durable task "+string(i.task), stepTimeout, cmd)
+			return err
+		})
 	}
 	if err == nil {
 		return res, true
@@ -128,28 +161,74 @@ func (s *durableStream) propose(i *invocation, what string, cmd *limpetv1.Comman
 	if s.ctx.Err() != nil {
 		return res, false // the stream has ended, so the worker knows that it gets no answer
 	}
-	var refusal *fsm.Refusal
-	if errors.As(err, &refusal) && (refusal.Code == fsm.CodeStale || refusal.Code == fsm.CodeDenied) {
-		s.sendStop(i, refusal.Error())
+	if no, ok := errors.AsType[*fsm.Refusal](err); ok && (no.Code == fsm.CodeStale || no.Code == fsm.CodeDenied) {
+		s.sendStop(i, no.Error())
 		return res, false
 	}
 	ref := i.ref(0, 0)
-	if len(res.IDs) == 2 {
+	if memo := r.GetCompleteMemo().GetRef(); memo != nil {
+		ref = i.ref(memo.GetBranchId(), memo.GetNodeId())
+	} else if len(res.IDs) == 2 {
 		ref = i.ref(parseStepNumber(res.IDs[0]), parseStepNumber(res.IDs[1]))
 	}
 	s.sendError(ref, err)
 	return res, false
 }
 
-// stepRequestID returns the id of the command for the current frame. If the worker sends the frame again with the same id of
-// its own, the command gets the same id too, and isn't applied again.
-func stepRequestID(tenant state.TenantID, i *invocation) []byte {
-	if i.request == "" {
+// checkSender returns a refusal if the sender of a frame may not take the step. This node may not have applied the assignment
+// yet, so it refuses only after it has caught up with the leader, for which it waits through elections.
+func (s *durableStream) checkSender(i *invocation, r *compatv1.DurableTaskRequest) error {
+	if s.refuseSender(i, r) == nil {
+		return nil
+	}
+	ctx, end := cpubudget.Fork(s.ctx) // otherwise, the wait would return the permit of a result that is being sent
+	defer end()
+	giveUp := time.Now().Add(stepTimeout)
+	for {
+		err := s.cluster.WaitUpToDate(ctx)
+		if err == nil {
+			return s.refuseSender(i, r)
+		}
+		if time.Now().After(giveUp) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(catchUpPause):
+		}
+	}
+}
+
+// refuseSender returns a refusal if, in the present state of this node, the task doesn't exist or belongs to another worker.
+// Waits and child runs can be expensive, so their attempt must still be running. Other frames can arrive after its end.
+func (s *durableStream) refuseSender(i *invocation, r *compatv1.DurableTaskRequest) error {
+	const field = "durable_task_external_id"
+	view := s.cfg.Backend.View()
+	t, ok := view.TaskRun(i.task)
+	switch {
+	case !ok || t.Tenant != s.tenant:
+		return refusal.New(fsm.CodeNotFound, field, string(i.task), cause.Because(cause.TaskRunUnknown))
+	case s.ownWorker(view, t.Worker) == nil:
+		return &fsm.Refusal{
+			Code: fsm.CodeDenied, Field: field, Got: string(i.task), Want: "the task run is not assigned to the worker that makes this call",
+			Hint: "only the worker that executes a task run can take its steps",
+		}
+	case (r.GetWaitFor() != nil || r.GetTriggerRuns() != nil) && (!t.Status.Held() || t.Attempt != i.attempt):
+		return refusal.New(fsm.CodeStale, "invocation_count", itoa(i.attempt+1), cause.Because(cause.AttemptOver, itoa(t.Attempt)))
+	}
+	return nil
+}
+
+// stepRequestID returns the id of the command for a frame. request is the id that the worker has given the frame, or empty.
+// If the worker sends the frame again with the same id, the command gets the same id too, and isn't applied again.
+func stepRequestID(tenant state.TenantID, i *invocation, request string) []byte {
+	if request == "" {
 		id := make([]byte, stepRequestIDSize)
 		_, _ = rand.Read(id) // it never returns an error
 		return id
 	}
-	sum := sha256.Sum256([]byte(string(tenant) + "/" + string(i.task) + "/" + itoa(i.attempt) + "/" + i.request))
+	sum := sha256.Sum256([]byte(string(tenant) + "/" + string(i.task) + "/" + itoa(i.attempt) + "/" + request))
 	return sum[:stepRequestIDSize]
 }
 
@@ -161,8 +240,7 @@ func parseStepNumber(text string) int64 {
 // sendError tells the worker why a step can't be done. SDKs have their own error for changed steps.
 func (s *durableStream) sendError(ref *compatv1.DurableEventLogEntryRef, err error) {
 	kind := compatv1.DurableTaskErrorType_DURABLE_TASK_ERROR_TYPE_UNSPECIFIED
-	var refusal *fsm.Refusal
-	if errors.As(err, &refusal) && (refusal.Why.Code == cause.StepDiffers || refusal.Why.Code == cause.ChildIndexTaken) {
+	if no, ok := errors.AsType[*fsm.Refusal](err); ok && (no.Why.Code == cause.StepDiffers || no.Why.Code == cause.ChildIndexTaken) {
 		kind = compatv1.DurableTaskErrorType_DURABLE_TASK_ERROR_TYPE_NONDETERMINISM
 	}
 	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_Error{
@@ -177,15 +255,14 @@ func (s *durableStream) sendStop(i *invocation, why string) {
 	}})
 }
 
-func (s *durableStream) addWait(i *invocation, m *compatv1.DurableTaskWaitForRequest) {
-	conditions, err := convertStepConditions(m.GetWaitForConditions())
-	if err != nil {
-		s.sendError(i.ref(0, 0), err)
-		return
-	}
-	res, ok := s.propose(i, "wait in durable task "+string(i.task), &limpetv1.Command{Kind: &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{
-		TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Conditions: conditions, Label: input.Cut(input.Clean(m.GetLabel()), input.MaxName),
-	}}})
+func (s *durableStream) addWait(i *invocation, r *compatv1.DurableTaskRequest) {
+	res, ok := s.propose(i, r, "wait in", func(ctx context.Context) (*limpetv1.Command, error) {
+		m := r.GetWaitFor()
+		conditions, err := convertStepConditions(ctx, m.GetWaitForConditions())
+		return &limpetv1.Command{Kind: &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{
+			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Conditions: conditions, Label: input.Clean(input.Cut(m.GetLabel(), input.MaxName)),
+		}}}, err
+	})
 	if !ok {
 		return
 	}
@@ -197,29 +274,35 @@ func (s *durableStream) addWait(i *invocation, m *compatv1.DurableTaskWaitForReq
 	s.sendResults(i.task)
 }
 
-// convertStepConditions converts the sleeps and events that a durable task waits for.
-func convertStepConditions(c *compatv1.DurableEventListenerConditions) ([]*limpetv1.StepCondition, error) {
+// convertStepConditions converts the sleeps and events that a durable task waits for. It compiles the expressions last,
+// because that is expensive work.
+func convertStepConditions(ctx context.Context, c *compatv1.DurableEventListenerConditions) ([]*limpetv1.StepCondition, error) {
 	const at = "wait_for_conditions."
 	if n := len(c.GetSleepConditions()) + len(c.GetUserEventConditions()); n > maxStepConditions {
 		return nil, input.Invalid("wait_for_conditions", itoa(n), "must have at most "+itoa(maxStepConditions)+" conditions", "")
 	}
 	var out []*limpetv1.StepCondition
 	for i, p := range c.GetSleepConditions() {
-		field := fmt.Sprintf("%ssleep_conditions[%d].sleep_for", at, i)
+		field := fmt.Sprintf("%ssleep_conditions[%d]", at, i)
+		if err := cmp.Or(checkConditionNames(field, p.GetBase()), input.OptionalName(field+".sleep_for", p.GetSleepFor())); err != nil {
+			return nil, err
+		}
 		d := &limpetv1.StepCondition{Key: p.GetBase().GetReadableDataKey(), Group: p.GetBase().GetOrGroupId(), SleepText: p.GetSleepFor()}
 		if length, err := time.ParseDuration(p.GetSleepFor()); err != nil || length > 0 {
-			if d.Sleep, err = parseTimeout(field, p.GetSleepFor()); err != nil {
+			if d.Sleep, err = parseTimeout(field+".sleep_for", p.GetSleepFor()); err != nil {
 				return nil, err
 			}
 		}
 		out = append(out, d)
 	}
 	for i, p := range c.GetUserEventConditions() {
-		field := fmt.Sprintf("%suser_event_conditions[%d].", at, i)
+		field := fmt.Sprintf("%suser_event_conditions[%d]", at, i)
 		d := &limpetv1.StepCondition{
 			Key: p.GetBase().GetReadableDataKey(), Group: p.GetBase().GetOrGroupId(), EventKey: p.GetUserEventKey(), EventScope: p.GetEventScope(),
 		}
-		if err := cmp.Or(input.Name(field+"user_event_key", d.GetEventKey()), input.OptionalName(field+"event_scope", d.GetEventScope())); err != nil {
+		if err := cmp.Or(
+			checkConditionNames(field, p.GetBase()), input.Name(field+".user_event_key", d.GetEventKey()), input.OptionalName(field+".event_scope", d.GetEventScope()),
+		); err != nil {
 			return nil, err
 		}
 		if p.GetConsiderEventsSince() != nil && d.GetEventScope() != "" { // earlier events count only with a scope, as in Hatchet
@@ -228,42 +311,48 @@ func convertStepConditions(c *compatv1.DurableEventListenerConditions) ([]*limpe
 		if d.Expression = p.GetBase().GetExpression(); d.GetExpression() == "true" {
 			d.Expression = ""
 		}
-		if d.GetExpression() != "" {
-			e, err := expression.New()
-			if err != nil {
-				return nil, err
-			}
-			if err := e.Check(d.GetExpression()); err != nil {
-				return nil, input.InvalidBecause(field+"base.expression", d.GetExpression(), err, "")
-			}
-		}
 		out = append(out, d)
+	}
+	for i, d := range out[len(c.GetSleepConditions()):] {
+		if d.GetExpression() == "" {
+			continue
+		}
+		field := fmt.Sprintf("%suser_event_conditions[%d].base.expression", at, i)
+		if err := call.CheckExpression(ctx, field, d.GetExpression(), expression.Conditions, ""); err != nil {
+			return nil, err
+		}
 	}
 	return out, nil
 }
 
-func (s *durableStream) addChildren(i *invocation, m *compatv1.DurableTaskTriggerRunsRequest) {
-	if n := len(m.GetTriggerOpts()); n == 0 || n > maxChildren {
-		s.sendError(i.ref(0, 0), input.Invalid("trigger_opts", itoa(n), "must have between 1 and "+itoa(maxChildren)+" runs", "start the others in further calls"))
-		return
+// convertChildren converts the child runs that a durable task starts.
+func (s *durableStream) convertChildren(ctx context.Context, i *invocation, children []*compatv1.TriggerWorkflowRequest) ([]*limpetv1.RunSpec, error) {
+	if n := len(children); n == 0 || n > maxChildren {
+		return nil, input.Invalid("trigger_opts", itoa(n), "must have between 1 and "+itoa(maxChildren)+" runs", "start the others in further calls")
 	}
-	specs := make([]*limpetv1.RunSpec, len(m.GetTriggerOpts()))
-	for k, one := range m.GetTriggerOpts() {
+	specs, size := make([]*limpetv1.RunSpec, len(children)), 0
+	for k, one := range children {
+		size += proto.Size(one)
+		if err := cpubudget.YieldIfLarge(ctx, size); err != nil {
+			return nil, err
+		}
 		spec, err := runSpec(fmt.Sprintf("trigger_opts[%d].", k), one, s.cfg.MaxMessage)
 		if err != nil {
-			s.sendError(i.ref(0, 0), err)
-			return
+			return nil, err
 		}
 		spec.ParentTaskRunId = string(i.task)
 		specs[k] = spec
 	}
-	if err := s.prepareChildren(s.ctx, s.tenant, specs...); err != nil {
-		s.sendError(i.ref(0, 0), err)
-		return
-	}
-	res, ok := s.propose(i, "start child runs of durable task "+string(i.task), &limpetv1.Command{Kind: &limpetv1.Command_AddChildren{AddChildren: &limpetv1.AddChildren{
-		TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Runs: specs,
-	}}})
+	return specs, s.prepareChildren(ctx, s.tenant, specs...)
+}
+
+func (s *durableStream) addChildren(i *invocation, r *compatv1.DurableTaskRequest) {
+	res, ok := s.propose(i, r, "start child runs of", func(ctx context.Context) (*limpetv1.Command, error) {
+		specs, err := s.convertChildren(ctx, i, r.GetTriggerRuns().GetTriggerOpts())
+		return &limpetv1.Command{Kind: &limpetv1.Command_AddChildren{AddChildren: &limpetv1.AddChildren{
+			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Runs: specs,
+		}}}, err
+	})
 	if !ok {
 		return
 	}
@@ -279,10 +368,16 @@ func (s *durableStream) addChildren(i *invocation, m *compatv1.DurableTaskTrigge
 	s.sendResults(i.task)
 }
 
-func (s *durableStream) addMemo(i *invocation, m *compatv1.DurableTaskMemoRequest) {
-	res, ok := s.propose(i, "remember a value in durable task "+string(i.task), &limpetv1.Command{Kind: &limpetv1.Command_AddMemo{AddMemo: &limpetv1.AddMemo{
-		TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Key: m.GetKey(),
-	}}})
+func (s *durableStream) addMemo(i *invocation, r *compatv1.DurableTaskRequest) {
+	res, ok := s.propose(i, r, "remember a value in", func(context.Context) (*limpetv1.Command, error) {
+		key := r.GetMemo().GetKey()
+		if len(key) > maxMemoKey {
+			return nil, refusal.New(fsm.CodeInvalid, "key", itoa(len(key))+" bytes", cause.Because(cause.MemoKeyTooLong, itoa(maxMemoKey)))
+		}
+		return &limpetv1.Command{Kind: &limpetv1.Command_AddMemo{AddMemo: &limpetv1.AddMemo{
+			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Key: key,
+		}}}, nil
+	})
 	if !ok {
 		return
 	}
@@ -291,21 +386,24 @@ func (s *durableStream) addMemo(i *invocation, m *compatv1.DurableTaskMemoReques
 	if x, found := s.cfg.Backend.View().DurableStep(i.task, ref.GetBranchId(), ref.GetNodeId()); found && x.State == state.StepDone {
 		ack.MemoAlreadyExisted, ack.MemoResultPayload = true, x.Results[0].Data
 	}
-	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_MemoAck{MemoAck: ack}})
+	s.sendBuilt(len(ack.GetMemoResultPayload()), func() *compatv1.DurableTaskResponse {
+		return &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_MemoAck{MemoAck: ack}}
+	})
 	if ack.GetMemoAlreadyExisted() {
 		s.sendCompletion(&compatv1.DurableTaskEventLogEntryCompletedResponse{Ref: ref})
 	}
 }
 
-func (s *durableStream) setMemo(i *invocation, m *compatv1.DurableTaskCompleteMemoRequest) {
-	ref := m.GetRef()
-	if n, most := len(m.GetPayload()), s.cfg.MaxMessage-memoAnswerSize; n > most { // later attempts must be able to receive it
-		s.sendError(ref, input.Invalid("payload", itoa(n), "must be at most "+itoa(most)+" bytes", "store large data elsewhere and remember a reference to it"))
-		return
-	}
-	if _, ok := s.propose(i, "remember a value in durable task "+string(i.task), &limpetv1.Command{Kind: &limpetv1.Command_SetMemo{SetMemo: &limpetv1.SetMemo{
-		TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Branch: ref.GetBranchId(), Node: ref.GetNodeId(), Value: m.GetPayload(),
-	}}}); ok {
+func (s *durableStream) setMemo(i *invocation, r *compatv1.DurableTaskRequest) {
+	ref, value := r.GetCompleteMemo().GetRef(), r.GetCompleteMemo().GetPayload()
+	if _, ok := s.propose(i, r, "remember a value in", func(context.Context) (*limpetv1.Command, error) {
+		if most := s.cfg.MaxMessage - memoAnswerSize; len(value) > most { // later attempts must be able to receive it
+			return nil, input.Invalid("payload", itoa(len(value)), "must be at most "+itoa(most)+" bytes", "store large data elsewhere and remember a reference to it")
+		}
+		return &limpetv1.Command{Kind: &limpetv1.Command_SetMemo{SetMemo: &limpetv1.SetMemo{
+			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Branch: ref.GetBranchId(), Node: ref.GetNodeId(), Value: value,
+		}}}, nil
+	}); ok {
 		s.sendCompletion(&compatv1.DurableTaskEventLogEntryCompletedResponse{Ref: ref})
 	}
 }
@@ -319,16 +417,18 @@ func (s *durableStream) setEvicting(i *invocation, on bool) {
 }
 
 // evict takes a waiting task away from its worker. After the answer, the worker stops the function of the task.
-func (s *durableStream) evict(i *invocation, m *compatv1.DurableTaskEvictInvocationRequest) {
+func (s *durableStream) evict(i *invocation, r *compatv1.DurableTaskRequest) {
 	s.setEvicting(i, true)
-	ended := int64(0)
-	if l, ok := s.cfg.Backend.View().DurableLog(i.task); ok {
-		ended = l.Ended
-	}
-	if _, ok := s.propose(i, "evict durable task "+string(i.task), &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: &limpetv1.EvictTask{
-		TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, EndedSteps: ended, Unsure: s.mayLackResult(i),
-		Reason: transport.CleanReason(m.GetReason()),
-	}}}); !ok {
+	if _, ok := s.propose(i, r, "evict", func(context.Context) (*limpetv1.Command, error) {
+		ended := int64(0)
+		if l, ok := s.cfg.Backend.View().DurableLog(i.task); ok {
+			ended = l.Ended
+		}
+		return &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: &limpetv1.EvictTask{
+			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, EndedSteps: ended, Unsure: s.mayLackResult(i),
+			Reason: transport.CleanReason(r.GetEvictInvocation().GetReason()),
+		}}}, nil
+	}); !ok {
 		s.setEvicting(i, false)
 		return
 	}

@@ -30,7 +30,11 @@ type durableWorker struct {
 
 func newDurableWorker(tb testing.TB, sdk compat.SDKS) *durableWorker {
 	tb.Helper()
-	cluster := transporttest.New(tb, transporttest.Config{})
+	return newDurableWorkerIn(tb, transporttest.New(tb, transporttest.Config{}), sdk)
+}
+
+func newDurableWorkerIn(tb testing.TB, cluster *transporttest.Cluster, sdk compat.SDKS) *durableWorker {
+	tb.Helper()
 	client := cluster.Nodes[0].Client(tb)
 	r := oneTaskWorkflow("agent")
 	r.Tasks[0].IsDurable, r.Tasks[0].Timeout = true, "24h"

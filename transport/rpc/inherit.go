@@ -14,7 +14,8 @@ import (
 
 // inheritMetadata copies the metadata and the policy for lost workers from the parent run to a child run. The child's
 // own values take precedence. Two of the SDKs copy the metadata themselves, the others rely on the server.
-func (s *Services) inheritMetadata(ctx context.Context, t state.TenantID, spec *limpetv1.RunSpec) {
+// inheritMetadata returns the number of bytes of metadata that it has read.
+func (s *Services) inheritMetadata(ctx context.Context, t state.TenantID, spec *limpetv1.RunSpec) (read int) {
 	id := state.TaskRunID(spec.GetParentTaskRunId())
 	view := s.cfg.Backend.View()
 	parent, ok := view.TaskRun(id)
@@ -23,12 +24,13 @@ func (s *Services) inheritMetadata(ctx context.Context, t state.TenantID, spec *
 		parent, ok = view.TaskRun(id)
 	}
 	if !ok || parent.Tenant != t {
-		return
+		return 0
 	}
 	run, ok := view.Run(parent.Run)
 	if !ok {
-		return
+		return 0
 	}
+	read = len(run.Metadata) + len(spec.GetMetadata())
 	out := map[string]json.RawMessage{}
 	var own map[string]json.RawMessage
 	_ = json.Unmarshal(run.Metadata, &out) // valid: it was checked when the run was started
@@ -43,6 +45,7 @@ func (s *Services) inheritMetadata(ctx context.Context, t state.TenantID, spec *
 	if spec.GetOnLost() == limpetv1.OnLost_ON_LOST_UNSET {
 		spec.OnLost = limpetv1.OnLost(run.OnLost)
 	}
+	return read
 }
 
 // checkParentOwner returns an error if the parent task run is assigned to a different worker than the caller.

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"context"
 	"fmt"
 	"math"
 
@@ -18,7 +19,7 @@ const maxConcurrencyLimits = 10
 
 // convertLimits converts the concurrency limits of a workflow or a task. It compiles their expressions, so that the
 // registration fails if an expression is wrong, and not the first run.
-func convertLimits(field string, in []*compatv1.Concurrency) (out []*limpetv1.Concurrency, err error) {
+func convertLimits(ctx context.Context, field string, in []*compatv1.Concurrency) (out []*limpetv1.Concurrency, err error) {
 	if len(in) > maxConcurrencyLimits {
 		return nil, input.Invalid(field, itoa(len(in)), fmt.Sprintf("must be at most %d concurrency limits", maxConcurrencyLimits), "combine the keys of several limits in one expression")
 	}
@@ -38,11 +39,11 @@ func convertLimits(field string, in []*compatv1.Concurrency) (out []*limpetv1.Co
 			return nil, input.Invalid(at+".limit_strategy", c.GetLimitStrategy().String(), "this strategy is no longer supported",
 				"use GROUP_ROUND_ROBIN to queue runs above the limit, CANCEL_NEWEST to cancel them, or CANCEL_IN_PROGRESS to cancel older runs instead")
 		}
-		if err := call.CheckExpression(at+".expression", l.GetExpression(), expression.Keys, "for example input.user_id"); err != nil {
+		if err := call.CheckExpression(ctx, at+".expression", l.GetExpression(), expression.Keys, "for example input.user_id"); err != nil {
 			return nil, err
 		}
 		if text := l.GetMaxRunsExpression(); text != "" {
-			if err := call.CheckNumberExpression(at+".max_runs_expression", text, "for example 5, or input.seats"); err != nil {
+			if err := call.CheckNumberExpression(ctx, at+".max_runs_expression", text, "for example 5, or input.seats"); err != nil {
 				return nil, err
 			}
 		}

@@ -26,7 +26,7 @@ func TestInvalidConcurrencyLimitIsRefused(t *testing.T) {
 		"at most 10 concurrency limits": many,
 		"max_runs_express":              {{Expression: "input.user", MaxRunsExpression: new("input.")}},
 	} {
-		out, err := convertLimits("x", in)
+		out, err := convertLimits(t.Context(), "x", in)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) || err == nil && len(out) != len(in) {
 			t.Errorf("%v: %v, want %q", in, err, want)
 		}

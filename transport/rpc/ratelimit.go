@@ -59,7 +59,7 @@ func (w *workflowService) PauseRateLimit(ctx context.Context, r *compat.PauseRat
 // convertRateLimits converts the rate limits of a task. It compiles their expressions, so that the registration fails
 // if an expression is wrong, and not the first run. If the value of a limit is set with PutRateLimit, SDKs send -1 as
 // its expression.
-func convertRateLimits(field string, in []*compatv1.CreateTaskRateLimit) (out []*limpetv1.RateLimit, err error) {
+func convertRateLimits(ctx context.Context, field string, in []*compatv1.CreateTaskRateLimit) (out []*limpetv1.RateLimit, err error) {
 	if len(in) > maxConcurrencyLimits {
 		return nil, input.Invalid(field, itoa(len(in)), fmt.Sprintf("must be at most %d rate limits", maxConcurrencyLimits), "")
 	}
@@ -78,7 +78,7 @@ func convertRateLimits(field string, in []*compatv1.CreateTaskRateLimit) (out []
 		if strings.TrimSpace(l.GetLimitExpression()) == strconv.Itoa(definition.Undeclared) {
 			l.LimitExpression = ""
 		}
-		if err := checkRateLimit(at, l); err != nil {
+		if err := checkRateLimit(ctx, at, l); err != nil {
 			return nil, err
 		}
 		if l.GetUnits() > 0 || l.GetUnitsExpression() != "" { // a task that needs no units doesn't need the limit
@@ -88,7 +88,7 @@ func convertRateLimits(field string, in []*compatv1.CreateTaskRateLimit) (out []
 	return out, nil
 }
 
-func checkRateLimit(at string, l *limpetv1.RateLimit) error {
+func checkRateLimit(ctx context.Context, at string, l *limpetv1.RateLimit) error {
 	if definition.Window(l.GetWindow()) == 0 {
 		return input.Invalid(at+".duration", itoa(l.GetWindow()), "must be from SECOND (0) to YEAR (6)", "")
 	}
@@ -99,7 +99,7 @@ func checkRateLimit(at string, l *limpetv1.RateLimit) error {
 		if err := input.Name(at+".key", l.GetKey()); err != nil {
 			return err
 		}
-	} else if err := call.CheckExpression(at+".key_expr", l.GetKeyExpression(), expression.Keys, "for example input.user_id"); err != nil {
+	} else if err := call.CheckExpression(ctx, at+".key_expr", l.GetKeyExpression(), expression.Keys, "for example input.user_id"); err != nil {
 		return err
 	}
 	for _, x := range []struct{ name, text string }{{".units_expr", l.GetUnitsExpression()}, {".limit_values_expr", l.GetLimitExpression()}} {
@@ -109,7 +109,7 @@ func checkRateLimit(at string, l *limpetv1.RateLimit) error {
 		if n, err := strconv.Atoi(strings.TrimSpace(x.text)); err == nil && n < 0 {
 			return input.Invalid(at+x.name, x.text, "must not be negative", "")
 		}
-		if err := call.CheckNumberExpression(at+x.name, x.text, "for example 5, or input.tokens"); err != nil {
+		if err := call.CheckNumberExpression(ctx, at+x.name, x.text, "for example 5, or input.tokens"); err != nil {
 			return err
 		}
 	}

@@ -15,7 +15,7 @@ import (
 
 func TestConvertRateLimits(t *testing.T) {
 	text := func(s string) *string { return &s }
-	got, err := convertRateLimits("x", []*compatv1.CreateTaskRateLimit{
+	got, err := convertRateLimits(t.Context(), "x", []*compatv1.CreateTaskRateLimit{
 		{Key: "api", LimitValuesExpr: text("-1")},
 		{Key: "input.user", KeyExpr: text("input.user"), UnitsExpr: text("input.n"), LimitValuesExpr: text("10"), Duration: compatv1.RateLimitDuration_SECOND.Enum()},
 		{Key: "free", Units: proto.Int32(0)},
@@ -27,7 +27,7 @@ func TestConvertRateLimits(t *testing.T) {
 	if diff := cmp.Diff(want, got, protocmp.Transform()); diff != "" || err != nil {
 		t.Error(diff, err)
 	}
-	old, err := convertRateLimits("x", convertRateLimitsV0([]*compat.CreateStepRateLimit{{Key: "api", Units: proto.Int32(3), Duration: compat.RateLimitDuration_HOUR.Enum()}}))
+	old, err := convertRateLimits(t.Context(), "x", convertRateLimitsV0([]*compat.CreateStepRateLimit{{Key: "api", Units: proto.Int32(3), Duration: compat.RateLimitDuration_HOUR.Enum()}}))
 	if diff := cmp.Diff([]*limpetv1.RateLimit{{Key: "api", Units: 3, Window: 2}}, old, protocmp.Transform()); diff != "" || err != nil {
 		t.Error(diff, err)
 	}
@@ -43,11 +43,11 @@ func TestInvalidRateLimitIsRefused(t *testing.T) {
 		"x[0].limit_values_expr": {Key: "k", LimitValuesExpr: text("-2")},
 		"x[0].duration":          {Key: "k", Duration: compatv1.RateLimitDuration(7).Enum()},
 	} {
-		if _, err := convertRateLimits("x", []*compatv1.CreateTaskRateLimit{in}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := convertRateLimits(t.Context(), "x", []*compatv1.CreateTaskRateLimit{in}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: %v, want %q", in, err, want)
 		}
 	}
-	if _, err := convertRateLimits("x", make([]*compatv1.CreateTaskRateLimit, 11)); err == nil || !strings.Contains(err.Error(), "at most 10 rate limits") {
+	if _, err := convertRateLimits(t.Context(), "x", make([]*compatv1.CreateTaskRateLimit, 11)); err == nil || !strings.Contains(err.Error(), "at most 10 rate limits") {
 		t.Errorf("eleven rate limits returned %v", err)
 	}
 }

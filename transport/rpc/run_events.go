@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -230,6 +231,9 @@ func (f *eventSubscription) sendTaskChanges(view state.View, run *state.Run, t *
 			}
 		}
 		progress.nextIndex, progress.chunkMissingSince = c.Index+1, time.Time{}
+		if err := cpubudget.YieldIfLarge(f.ctx, len(c.Message)); err != nil {
+			return err
+		}
 		if err := send(compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, c.Wall, string(c.Message), new(c.Index)); err != nil {
 			return err
 		}
@@ -238,6 +242,9 @@ func (f *eventSubscription) sendTaskChanges(view state.View, run *state.Run, t *
 		return nil
 	}
 	progress.endedAttempt = t.Attempt + 1
+	if err := cpubudget.YieldIfLarge(f.ctx, len(t.Output)+len(t.Error)); err != nil {
+		return err
+	}
 	payload := transport.ErrorText(t)
 	if payload == "" {
 		payload = string(taskOutput(t))

@@ -14,7 +14,9 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -31,6 +33,8 @@ const (
 	maxHistoryLookups = 256
 	// maxStreamRuns limits the runs that one stream waits for.
 	maxStreamRuns = 100_000
+	// taskResultSize estimates the size of a task's result without its output and its error, in bytes.
+	taskResultSize = 128
 )
 
 type runStream = grpc.BidiStreamingServer[compat.SubscribeToWorkflowRunsRequest, compat.WorkflowRunEvent]
@@ -121,7 +125,7 @@ func (s *resultSubscription) addRunID(text string) error {
 	id, err := input.ID("workflow_run_id", text)
 	if err != nil {
 		// The stream also waits for other runs, so an invalid id must not end it.
-		return s.stream.Send(unknownRunEvent(text, "must be a valid UUID"))
+		return s.stream.Send(unknownRunEvent(refusal.Clip(text, refusal.MaxGot), "must be a valid UUID"))
 	}
 	run := state.RunID(id)
 	if _, twice := s.awaitedRuns[run]; !twice {
@@ -153,13 +157,27 @@ func (s *resultSubscription) sendResults(runs ...state.RunID) error {
 		if !run.Status.Final() {
 			continue
 		}
-		if err := s.stream.Send(s.resultEvent(view, run)); err != nil {
+		if err := s.sendResult(view, run); err != nil {
 			return err
 		}
 		s.removeRun(id)
 		s.cfg.Metrics.Results.Inc()
 	}
 	return nil
+}
+
+// sendResult sends the event for a run that has ended. Large results wait for a permit.
+func (s *resultSubscription) sendResult(view state.View, run *state.Run) error {
+	size := 0
+	for _, id := range run.Tasks {
+		if t, ok := view.TaskRun(id); ok {
+			size += taskResultSize + len(t.Output) + len(t.Error)
+		}
+	}
+	if err := cpubudget.YieldIfLarge(s.ctx, size); err != nil {
+		return err
+	}
+	return s.stream.Send(s.resultEvent(view, run))
 }
 
 // resultEvent returns the event for a run that has ended. If the results are too large for one message, the answer
@@ -237,7 +255,7 @@ func (s *resultSubscription) findUnknownRuns() error {
 		}
 		if a != nil && a.Run.ID == id {
 			s.searchHelped = true
-			if err := s.stream.Send(s.resultEvent(view, a.Run)); err != nil {
+			if err := s.sendResult(view, a.Run); err != nil {
 				return err
 			}
 			s.removeRun(id)

@@ -49,8 +49,8 @@ func TestStreamWithMostRunsIsEvicted(t *testing.T) {
 func TestUnreadEvictedStreamLosesConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node, runs, fair, most := newNodeAtWaitLimit(t)
-		for range 3 { // more answers than the stream can buffer
-			most.sendRunID(state.RunID(strings.Repeat("no run", 5000)))
+		for range 300 { // more answers than the stream can buffer
+			most.sendRunID(state.RunID(strings.Repeat("no run", 30)))
 		}
 		synctest.Wait()
 		fair.sendRunID(runs[1])

@@ -13,6 +13,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -26,7 +27,7 @@ type workflowService struct {
 
 // PutWorkflow registers a workflow in the first registration format.
 func (w *workflowService) PutWorkflow(ctx context.Context, r *compat.PutWorkflowRequest) (*compat.WorkflowVersion, error) {
-	d, err := convertDefinitionV0(r.GetOpts())
+	d, err := convertDefinitionV0(ctx, r.GetOpts())
 	version, workflow, err := w.putWorkflow(ctx, r, d, err, func() *limpetv1.WorkflowDefinition {
 		var steps []*compat.CreateWorkflowStepOpts
 		for _, job := range r.GetOpts().GetJobs() {
@@ -153,13 +154,16 @@ func (s *Services) triggerRun(ctx context.Context, spec *limpetv1.RunSpec) (stri
 // prepareChildren prepares runs that tasks start as their children. It checks that the caller runs the parent task, and
 // copies the parent's metadata.
 func (s *Services) prepareChildren(ctx context.Context, t state.TenantID, specs ...*limpetv1.RunSpec) error {
-	size := 0
+	size, read := 0, 0
 	for _, spec := range specs {
+		if err := cpubudget.YieldIfLarge(ctx, read); err != nil {
+			return err
+		}
 		if spec.GetParentTaskRunId() != "" {
 			if err := s.checkParentOwner(ctx, t, state.TaskRunID(spec.GetParentTaskRunId())); err != nil {
 				return err
 			}
-			s.inheritMetadata(ctx, t, spec)
+			read += s.inheritMetadata(ctx, t, spec)
 			if size += len(spec.GetMetadata()); size > 2*s.cfg.MaxMessage {
 				return input.Invalid("additional_metadata", itoa(size), "the metadata of all children together is too large", "start fewer children in one call")
 			}

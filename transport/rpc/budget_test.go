@@ -1,0 +1,258 @@
+package rpc_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/uuid"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/transporttest"
+)
+
+// busyTime is how long the tests keep a node busy. A call that can be refused waits only for a millisecond.
+const busyTime = 2 * time.Second
+
+// budgetEnv is a worker with a running durable task, on a node with one permit for expensive work.
+type budgetEnv struct {
+	*durableWorker
+	budget *cpubudget.Budget
+	task   *compat.AssignedAction
+}
+
+func newBudgetEnv(t *testing.T) *budgetEnv {
+	t.Helper()
+	budget := cpubudget.New(cpubudget.Config{Processors: 2, MaxWait: time.Millisecond, MaxWaiting: 1})
+	w := newDurableWorkerIn(t, transporttest.New(t, transporttest.Config{Budget: budget}), compat.SDKS_GO)
+	w.client.Trigger(t, triggerRequest("agent", `{}`))
+	return &budgetEnv{w, budget, w.tasks.Next(t)}
+}
+
+// takePermit takes the only permit for another tenant, and returns the function that gives it back.
+func (e *budgetEnv) takePermit() (release func()) {
+	e.t.Helper()
+	ctx, end := e.budget.Begin(e.t.Context(), cpubudget.Caller{Tenant: "busy"})
+	if err := cpubudget.Acquire(ctx); err != nil {
+		e.t.Fatal("the permit is not free: ", err)
+	}
+	return end
+}
+
+// wantWaiting checks how much work waits for the permit after busyTime.
+func (e *budgetEnv) wantWaiting(want int) {
+	e.t.Helper()
+	time.Sleep(busyTime)
+	synctest.Wait()
+	if s := e.budget.Stats(); s.Waiting != want || s.Refused != 0 {
+		e.t.Errorf("%d pieces of work wait for a permit and %d were refused, want %d and 0", s.Waiting, s.Refused, want)
+	}
+}
+
+func waitFrame(task string, invocation int32, expression string) *compatv1.DurableTaskRequest {
+	return &compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_WaitFor{WaitFor: &compatv1.DurableTaskWaitForRequest{
+		InvocationCount: invocation, DurableTaskExternalId: task,
+		WaitForConditions: &compatv1.DurableEventListenerConditions{UserEventConditions: []*compatv1.UserEventMatchCondition{{
+			Base: &compatv1.BaseMatchCondition{ReadableDataKey: "e", OrGroupId: "g", Expression: expression}, UserEventKey: "e",
+		}}},
+	}}}
+}
+
+func largeObject(size int) string { return `{"a":"` + strings.Repeat("x", size) + `"}` }
+
+// SDKs don't repeat a step, so an expensive step must wait for as long as the node is busy.
+func TestExpensiveStepsWaitForBudget(t *testing.T) {
+	children := func(task string, n int, input string) *compatv1.DurableTaskRequest {
+		m := &compatv1.DurableTaskTriggerRunsRequest{InvocationCount: 1, DurableTaskExternalId: task}
+		for range n {
+			m.TriggerOpts = append(m.TriggerOpts, triggerRequest("child", input))
+		}
+		return &compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: m}}
+	}
+	for name, frame := range map[string]func(task string) *compatv1.DurableTaskRequest{
+		"an expression": func(task string) *compatv1.DurableTaskRequest { return waitFrame(task, 1, "input.a == 1") },
+		"a large child": func(task string) *compatv1.DurableTaskRequest {
+			return children(task, 1, largeObject(cpubudget.LargePayload))
+		},
+		"many children": func(task string) *compatv1.DurableTaskRequest { return children(task, 100, largeObject(1000)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				e := newBudgetEnv(t)
+				release := e.takePermit()
+				e.sleep(e.task, "1h") // a cheap step needs no permit
+				e.send(frame(e.task.GetTaskRunExternalId()))
+				e.wantWaiting(1)
+				release()
+				if r := e.next(); r.GetWaitForAck() == nil && r.GetTriggerRunsAck() == nil {
+					t.Errorf("the step is answered with %v, want its position", r)
+				}
+				e.takePermit()()
+			})
+		})
+	}
+}
+
+func TestStepsAreCheckedBeforeExpensiveWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newBudgetEnv(t)
+		task, node := e.task.GetTaskRunExternalId(), e.cluster.Nodes[0]
+		stranger := func(tenant state.TenantID) *durableWorker {
+			w := &durableWorker{t: t, client: node.ClientWith(t, node.TokenOf(t, tenant, auth.RoleWorker)), id: e.id}
+			w.connect()
+			return w
+		}
+		longKey := waitFrame(task, 1, "input.a == 1")
+		list := longKey.GetWaitFor().GetWaitForConditions()
+		list.UserEventConditions = append(list.UserEventConditions, &compatv1.UserEventMatchCondition{
+			Base: &compatv1.BaseMatchCondition{ReadableDataKey: strings.Repeat("k", 2049)}, UserEventKey: "e",
+		})
+		cases := []struct {
+			name  string
+			from  *durableWorker
+			frame *compatv1.DurableTaskRequest
+			field string
+		}{
+			{"an unknown task", e.durableWorker, waitFrame(uuid.NewString(), 1, "input.a == 1"), "durable_task_external_id"},
+			{"another tenant", stranger(e.cluster.AddTenant(t, "other")), waitFrame(task, 1, "input.a == 1"), "durable_task_external_id"},
+			{"another worker", stranger(e.cluster.Tenant), waitFrame(task, 1, "input.a == 1"), "durable_task_external_id"},
+			{"a long key", e.durableWorker, longKey, "wait_for_conditions.user_event_conditions[1].base.readable_data_key"},
+			{"another attempt", e.durableWorker, waitFrame(task, 2, "input.a == 1"), "invocation_count"},
+		}
+		defer e.takePermit()()
+		for _, c := range cases {
+			c.from.send(c.frame)
+			if r := c.from.next(); !strings.HasPrefix(r.GetError().GetErrorMessage()+r.GetServerEvict().GetReason(), c.field+" ") {
+				t.Errorf("%s: got %v, want a refusal of the field %s", c.name, r, c.field)
+			}
+		}
+		e.wantWaiting(0)
+	})
+}
+
+func TestStepEndsWhenItsWorkerHasLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newBudgetEnv(t)
+		ctx, leave := context.WithCancel(t.Context())
+		defer leave()
+		steps, err := e.client.Durable.DurableTask(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		release := e.takePermit()
+		if err := steps.Send(waitFrame(e.task.GetTaskRunExternalId(), 1, "input.a == 1")); err != nil {
+			t.Fatal(err)
+		}
+		e.wantWaiting(1)
+		leave()
+		e.wantWaiting(0)
+		release()
+		synctest.Wait()
+		if _, ok := e.cluster.View().DurableLog(state.TaskRunID(e.task.GetTaskRunExternalId())); ok {
+			t.Error("the step was taken after its stream had ended")
+		}
+	})
+}
+
+// A short request can ask for a large result. A client that then doesn't read must not keep the permit.
+func TestLargeResultsWaitForBudget(t *testing.T) {
+	output := largeObject(1 << 20)
+	for name, ask := range map[string]func(e *budgetEnv, child string, step *compatv1.DurableEventLogEntryRef) (read func() string){
+		"results of runs": func(e *budgetEnv, child string, _ *compatv1.DurableEventLogEntryRef) func() string {
+			s := subscribe(e.t, e.client, state.RunID(child), state.RunID(child), state.RunID(child))
+			return func() string { return s.next().GetResults()[0].GetOutput() }
+		},
+		"events of a run": func(e *budgetEnv, child string, _ *compatv1.DurableEventLogEntryRef) func() string {
+			s, err := e.client.Dispatcher.SubscribeToWorkflowEvents(e.t.Context(), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: &child})
+			if err != nil {
+				e.t.Fatal(err)
+			}
+			return func() string {
+				for {
+					if event, err := s.Recv(); err != nil || event.GetEventPayload() != "" {
+						return event.GetEventPayload()
+					}
+				}
+			}
+		},
+		"results of steps": func(e *budgetEnv, _ string, step *compatv1.DurableEventLogEntryRef) func() string {
+			e.askForResult(step)
+			return func() string { return string(e.next().GetEntryCompleted().GetPayload()) }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				e := newBudgetEnv(t)
+				e.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
+					InvocationCount: 1, DurableTaskExternalId: e.task.GetTaskRunExternalId(), TriggerOpts: []*compatv1.TriggerWorkflowRequest{triggerRequest("child", "{}")},
+				}}})
+				child := e.next().GetTriggerRunsAck().GetRunEntries()[0].GetWorkflowRunExternalId()
+				e.tasks.Completed(t, e.tasks.Next(t), output)
+				step := e.next().GetEntryCompleted().GetRef()
+				e.askForResult(step) // from now on, the node repeats the result only on request
+				time.Sleep(busyTime)
+
+				release := e.takePermit()
+				read := ask(e, child, step)
+				e.wantWaiting(1)
+				release()
+				time.Sleep(3 * busyTime) // until the budget has recovered from the busy time
+				e.takePermit()()
+				if got := read(); got != output {
+					t.Errorf("got a result of %d bytes, want %d", len(got), len(output))
+				}
+			})
+		})
+	}
+}
+
+// SDKs don't repeat these calls. They must neither fail on a busy node, nor continue without a permit.
+func TestCallsOfWorkersWaitForBudget(t *testing.T) {
+	for name, call := range map[string]func(e *budgetEnv){
+		"a workflow": func(e *budgetEnv) { e.client.PutWorkflow(e.t, oneTaskWorkflow("new")) },
+		"a report":   func(e *budgetEnv) { e.tasks.Completed(e.t, e.task, largeObject(cpubudget.LargePayload)) },
+		"a large registration": func(e *budgetEnv) {
+			r := workerRequest()
+			for i := range 100 {
+				r.Actions = append(r.Actions, fmt.Sprint(strings.Repeat("w", 700), ":", i))
+			}
+			e.client.Register(e.t, r)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				e := newBudgetEnv(t)
+				release := e.takePermit()
+				go func() {
+					e.wantWaiting(1)
+					release()
+				}()
+				began := time.Now()
+				if call(e); time.Since(began) < busyTime {
+					t.Errorf("the call returned after %v, want it to wait for the permit", time.Since(began))
+				}
+			})
+		})
+	}
+}
+
+func TestOversizedMessageIsRefusedBeforeDecoding(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newBudgetEnv(t)
+		defer e.takePermit()()
+		s := subscribe(t, e.client)
+		_ = s.stream.Send(&compat.SubscribeToWorkflowRunsRequest{WorkflowRunId: strings.Repeat("x", 1<<20)}) // Recv returns the error
+		if _, err := s.stream.Recv(); status.Code(err) != codes.InvalidArgument {
+			t.Errorf("got %v, want InvalidArgument", err)
+		}
+	})
+}
