@@ -58,6 +58,8 @@ type Caller struct {
 type Config struct {
 	// Processors is the number of processors that the process can use. The default is GOMAXPROCS.
 	Processors int
+	// Quota is the number of processors that the process can use on average, if that is less than Processors. See [Quota].
+	Quota float64
 	// MaxWaiting limits how many calls wait for a permit, and MaxWait limits how long each of them
 	// waits. The defaults are 256 calls and 10 seconds.
 	MaxWaiting int
@@ -83,6 +85,9 @@ type Budget struct {
 	cfg         Config
 	permitCount int
 	rate        float64 // number of processors that expensive work can use on average
+	// maxDebt is the highest debt at which more work can start. The debt is the processor time that was used beyond the
+	// average limit.
+	maxDebt time.Duration
 
 	mu            sync.Mutex
 	running       int
@@ -139,7 +144,16 @@ func New(cfg Config) *Budget {
 	if cfg.MaxWait <= 0 {
 		cfg.MaxWait = defaultMaxWait
 	}
-	return &Budget{cfg: cfg, permitCount: max(1, cfg.Processors/2), rate: float64(cfg.Processors) / averageUseDivisor, usageByCaller: map[Caller]usage{}, patient: map[Caller]*patientQueue{}}
+	processors := float64(cfg.Processors)
+	if cfg.Quota > 0 {
+		processors = min(processors, cfg.Quota)
+	}
+	permits := max(1, int(processors/2))
+	share := processors / float64(cfg.Processors) // a burst must not use up a quota, because the kernel then stops the whole process
+	return &Budget{
+		cfg: cfg, permitCount: permits, rate: processors / averageUseDivisor, maxDebt: time.Duration(float64(burstPerPermit) * float64(permits) * share),
+		usageByCaller: map[Caller]usage{}, patient: map[Caller]*patientQueue{},
+	}
 }
 
 // Stats returns the current statistics.
@@ -264,12 +278,8 @@ func (b *Budget) shouldYield(c Caller, took time.Duration) bool {
 	defer b.mu.Unlock()
 	now := time.Now()
 	b.charge(c, took, now)
-	return len(b.waiting) > 0 || b.debt > b.maxDebt()
+	return len(b.waiting) > 0 || b.debt > b.maxDebt
 }
-
-// maxDebt returns the highest debt at which more work can start. The debt is the processor time that was used beyond
-// the average limit.
-func (b *Budget) maxDebt() time.Duration { return burstPerPermit * time.Duration(b.permitCount) }
 
 // charge adds the duration of work to the debt, and to the usage of the caller and its tenant. The
 // mutex must be locked.
@@ -318,7 +328,7 @@ func (b *Budget) updateDebt(now time.Time) {
 func (b *Budget) grantPermits(now time.Time) {
 	for len(b.waiting) > 0 && b.running < b.permitCount {
 		b.updateDebt(now)
-		if excess := b.debt - b.maxDebt(); excess > 0 {
+		if excess := b.debt - b.maxDebt; excess > 0 {
 			if b.wakeTimer == nil {
 				b.wakeTimer = time.AfterFunc(time.Duration(float64(excess)/b.rate)+1, func() {
 					b.mu.Lock()

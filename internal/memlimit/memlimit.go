@@ -16,6 +16,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/limpet-dev/limpet/internal/cgroup"
 )
 
 // Limit is the number of bytes of memory that the process can use.
@@ -105,89 +107,25 @@ func machineMemory(root fs.FS) (Limit, error) {
 	return Limit{}, fmt.Errorf("/%s has no line MemTotal", memoryInfoFile)
 }
 
-// hierarchy is a mounted tree of control groups that limits memory.
-type hierarchy struct {
-	mount string // mount point, without the first slash
-	root  string // group that is the top of the mount; "/" for the whole tree
-	files []string
-}
-
 // groupLimits returns the memory limits of the control groups of this process, and of their visible parents. If a
 // machine uses version 1 and version 2 of control groups, the limits of both apply.
-func groupLimits(root fs.FS) ([]Limit, error) {
-	groups, err := fs.ReadFile(root, "proc/self/cgroup")
-	if err != nil {
-		return nil, ignoreMissing(err)
-	}
-	mounts, err := fs.ReadFile(root, "proc/self/mountinfo")
-	if err != nil {
-		return nil, ignoreMissing(err)
-	}
-	var limits []Limit
-	var errs []error
-	for line := range strings.Lines(string(groups)) {
-		parts := strings.SplitN(strings.TrimSuffix(line, "\n"), ":", 3)
-		if len(parts) < 3 {
-			continue
-		}
-		v2 := parts[0] == "0" && parts[1] == ""
-		if !v2 && !slices.Contains(strings.Split(parts[1], ","), "memory") {
-			continue
-		}
-		for _, h := range hierarchies(string(mounts), v2) {
-			found, err := h.limits(root, parts[2])
-			limits, errs = append(limits, found...), append(errs, err)
-		}
-	}
-	return limits, errors.Join(errs...)
-}
-
-// hierarchies returns the mounted trees of control groups that limit memory, of version 2 if v2 is true and otherwise
-// of version 1. A line of mounts has the format "36 35 98:0 /root /mount/point rw,noatime master:1 - type source
-// options".
-func hierarchies(mounts string, v2 bool) (found []hierarchy) {
-	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-	for line := range strings.Lines(mounts) {
-		before, after, ok := strings.Cut(line, " - ")
-		place, system := strings.Fields(before), strings.Fields(after)
-		if !ok || len(place) < 5 || len(system) < 3 {
-			continue
-		}
-		h := hierarchy{root: unescape.Replace(place[3]), mount: strings.TrimPrefix(unescape.Replace(place[4]), "/")}
-		switch {
-		case v2 && system[0] == "cgroup2":
+func groupLimits(root fs.FS) (limits []Limit, err error) {
+	groups, err := cgroup.Find(root, "memory")
+	for _, g := range groups {
+		// memory.stat contains the smallest limit of all parents, including those that are not
+		// visible in a container.
+		files := []string{"memory.limit_in_bytes", "memory.stat"}
+		if g.V2 {
 			// If a group uses more than memory.high, the kernel slows its processes down so much
 			// that they hardly work.
-			h.files = []string{"memory.max", "memory.high"}
-		case !v2 && system[0] == "cgroup" && slices.Contains(strings.Split(system[2], ","), "memory"):
-			// memory.stat contains the smallest limit of all parents, including those that are not
-			// visible in a container.
-			h.files = []string{"memory.limit_in_bytes", "memory.stat"}
-		default:
-			continue
+			files = []string{"memory.max", "memory.high"}
 		}
-		found = append(found, h)
-	}
-	return found
-}
-
-// limits reads the limits of a group and of all its parents up to the mount point.
-func (h hierarchy) limits(root fs.FS, group string) (limits []Limit, err error) {
-	// In a container, the path can be the path on the host, while the mount shows only the group of
-	// the container.
-	below, ok := strings.CutPrefix(path.Clean(group), strings.TrimSuffix(h.root, "/"))
-	if !ok || strings.HasPrefix(below, "/..") {
-		below = ""
-	}
-	for dir := path.Join(h.mount, below); ; dir = path.Dir(dir) {
-		for _, name := range h.files {
-			l, readErr := readLimit(root, path.Join(dir, name))
+		for _, name := range files {
+			l, readErr := readLimit(root, path.Join(g.Dir, name))
 			limits, err = append(limits, l), errors.Join(err, readErr)
 		}
-		if dir == h.mount || dir == "." {
-			return limits, err
-		}
 	}
+	return limits, err
 }
 
 // unlimited is the smallest value that means "no limit" in version 1 of control groups: the largest int64, rounded down
