@@ -33,6 +33,11 @@ func (n *Node) flushHistory() {
 // searches the history of this node first, then those of the other nodes. If no node has the run, it returns nil
 // without an error. If a node that may have it can't be reached, the error is [ErrUnavailable].
 func (n *Node) Past(ctx context.Context, who state.TenantID, id string) (*state.Archived, error) {
+	end, err := n.beginHistoryRead(ctx, who, id)
+	defer end()
+	if err != nil {
+		return nil, err
+	}
 	return n.historySearch.Find(ctx, who, id)
 }
 

@@ -81,7 +81,7 @@ func (h peerHandler) Answer(ctx context.Context, from string, f *limpetv1.PeerFr
 	case *limpetv1.PeerFrame_ReadIndexRequest:
 		return n.group.AnswerReadIndex(ctx)
 	case *limpetv1.PeerFrame_NodeStatusRequest:
-		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_NodeStatusAnswer{NodeStatusAnswer: n.NodeStatus(ctx, body.NodeStatusRequest)}}
+		return n.answerStatus(ctx, body.NodeStatusRequest)
 	case *limpetv1.PeerFrame_BootstrapRequest:
 		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_BootstrapAnswer{BootstrapAnswer: n.nodes.AnswerFormRequest(from, body.BootstrapRequest)}}
 	case *limpetv1.PeerFrame_MembershipRequest:
@@ -89,7 +89,7 @@ func (h peerHandler) Answer(ctx context.Context, from string, f *limpetv1.PeerFr
 	case *limpetv1.PeerFrame_ProbeRequest:
 		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ProbeAnswer{ProbeAnswer: n.nodeRequests.ProbeLocally(ctx, body.ProbeRequest.GetMember())}}
 	case *limpetv1.PeerFrame_HistoryRequest:
-		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_HistoryAnswer{HistoryAnswer: n.history.Answer(body.HistoryRequest, n.cfg.Name, forward.MaxCommandBytes)}}
+		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_HistoryAnswer{HistoryAnswer: n.answerHistory(ctx, body.HistoryRequest)}}
 	default:
 		return &limpetv1.PeerFrame{} // the request comes from a newer build
 	}

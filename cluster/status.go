@@ -73,7 +73,7 @@ func (n *Node) NodeStatus(ctx context.Context, asked *limpetv1.NodeStatusRequest
 		a.Servers[string(s.ID)] = string(s.Address)
 	}
 	if asked.GetWithHash() {
-		a.StateHash = fmt.Sprintf("%016x", at.Hash())
+		a.StateHash = n.hashState(ctx, at)
 	}
 	for w := range view.Workers() {
 		if w.Lease.State == state.LeaseLive && w.Lease.Node == n.Name() {

@@ -216,6 +216,14 @@ func (s *Store) wakeWriter() {
 	}
 }
 
+// Has reports whether [Store.Get] would find a run. It doesn't read the run, so it is fast.
+func (s *Store) Has(id string) bool {
+	s.mu.Lock()
+	_, ok := s.runsByID[id]
+	s.mu.Unlock()
+	return ok || s.disk != nil && s.disk.has(id)
+}
+
 // Get returns a run by its id, or by the id of one of its task runs. The result is false if the run is not in this
 // store.
 func (s *Store) Get(id string) (*state.Archived, bool, error) {
