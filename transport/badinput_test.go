@@ -1,6 +1,7 @@
 package transport_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -207,7 +208,7 @@ func (d *tenantEnv) validValue(f protoreflect.FieldDescriptor) any {
 	held := d.victimAssignment.GetTaskRunExternalId()
 	if value, ok := map[string]string{
 		"worker_id": d.victimWorkerID, "worker": d.victimWorkerID, "desired_worker": d.victimWorkerID, "desired_worker_id": d.victimWorkerID,
-		"task_run_external_id": held, "run_id": held, "parent_task_run_external_id": held, "parent_id": held, "external_ids": held,
+		"task_run_external_id": held, "durable_task_external_id": held, "run_id": held, "parent_task_run_external_id": held, "parent_id": held, "external_ids": held,
 		"workflow_run_id": d.finishedRunID, "id": d.finishedRunID, "external_id": d.finishedRunID, "job_run_id": d.victimAssignment.GetJobRunId(), "job_id": d.victimAssignment.GetJobRunId(),
 		"event_id": d.eventID, "workflow_ids": d.workflowID, "name": d.namePrefix + "victim", "workflow_name": d.namePrefix + "victim", "workflow": d.namePrefix + "victim", "action": d.namePrefix + "victim:other",
 		"payload": "{}", "event_payload": "{}", "input": "{}", "inputs": "{}", "metadata": "{}", "additional_metadata": "{}",
@@ -330,6 +331,35 @@ func limpetMethods() (out []protoreflect.MethodDescriptor) {
 // fieldErrorPattern matches an error message that begins with the name of a field and its value.
 var fieldErrorPattern = regexp.MustCompile(`^[A-Za-z_]\S*( key)? ".*": `)
 
+// negativeCountPattern matches the names of requests in which the limit or the offset of a list is negative.
+var negativeCountPattern = regexp.MustCompile(`^(limit|offset) is -`)
+
+// payloadPattern matches the names of requests in which the bad value is a payload. Only the size of a message, or of a
+// workflow's definition, limits these fields.
+var payloadPattern = regexp.MustCompile(`(payload|message|inputs|user_data|input_json_schema) is `)
+
+// checkNotStored calls send, which sends a request. It fails the test if the state afterwards contains a very long value of
+// the request, unless the value is a payload.
+func (d *tenantEnv) checkNotStored(r badinput.Request, send func()) {
+	d.t.Helper()
+	long := []byte(badinput.VeryLong())
+	if len(r.Wire) < len(long) || payloadPattern.MatchString(r.Name) {
+		send()
+		return
+	}
+	count := func() int {
+		var snapshot bytes.Buffer
+		if err := d.cluster.View().WriteSnapshot(&snapshot); err != nil {
+			d.t.Fatal(err)
+		}
+		return bytes.Count(snapshot.Bytes(), long)
+	}
+	before := count()
+	if send(); count() > before {
+		d.t.Errorf("%s: the state contains the whole value", r.Name)
+	}
+}
+
 // A bad value can break more than its own call. For example, Latin-1 text in one field once ended the streams of all
 // workers. So this test sends every bad value in every field of every call. Each call must succeed or return an error
 // that names the field, and other callers must not be affected.
@@ -348,9 +378,13 @@ func TestEveryCallHandlesBadInput(t *testing.T) {
 			msg := kind.New()
 			badinput.Fill(msg, d.validValue)
 			for i, r := range badinput.Requests(msg.Interface()) {
-				err := d.call(m, r.Wire)
+				var err error
+				d.checkNotStored(r, func() { err = d.call(m, r.Wire) })
 				calls++
 				code := status.Code(err)
+				if negativeCountPattern.MatchString(r.Name) && code != codes.InvalidArgument {
+					t.Errorf("%s: got %v, want InvalidArgument", r.Name, err)
+				}
 				if i == 0 && err != nil {
 					t.Logf("error with valid input: %v", err)
 				}
@@ -377,6 +411,8 @@ func TestEveryCallHandlesBadInput(t *testing.T) {
 func findErrorFault(err error) string {
 	code := status.Code(err)
 	switch {
+	case err != nil && badinput.RepeatsLongText(err.Error()):
+		return fmt.Sprintf("the error repeats a long value: %.80s", err)
 	case slices.Contains([]codes.Code{codes.Internal, codes.Unknown, codes.DataLoss, codes.DeadlineExceeded}, code),
 		code == codes.Unavailable && !strings.Contains(err.Error(), "the bed"):
 		return err.Error()

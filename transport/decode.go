@@ -37,11 +37,17 @@ func (i *interceptor) decodeRequest(ctx context.Context, msg any, read func(any)
 	}
 	r := &decodedRequest{Message: m, ctx: ctx, interceptor: i, maxSize: maxSize}
 	err := read(r)
-	if r.err != nil {
-		return r.err
+	if err = cmp.Or(r.err, err); err != nil {
+		return err
 	}
-	return err
+	if list, ok := m.(limitedRequest); ok {
+		return input.NotNegative("limit", list.GetLimit())
+	}
+	return nil
 }
+
+// limitedRequest is a request with the field limit, such as the request for a list. No limit can be negative.
+type limitedRequest interface{ GetLimit() int32 }
 
 // checkSize returns an error if the message is too large. size is in bytes.
 func (r *decodedRequest) checkSize(size int) error {

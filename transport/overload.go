@@ -7,6 +7,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/seam"
 )
 
@@ -64,10 +65,10 @@ func ProposalError(what string, err error) error {
 
 // Exhausted returns a refusal of a call that exceeds a limit.
 func Exhausted(field, got, want, hint string) error {
-	return &fsm.Refusal{Code: fsm.CodeExhausted, Field: field, Got: got, Want: want, Hint: hint}
+	return &fsm.Refusal{Code: fsm.CodeExhausted, Field: field, Got: input.Shorten(got), Want: want, Hint: hint}
 }
 
 // NotFound returns a refusal of a call that names an unknown object.
 func NotFound(field, got, want, hint string) error {
-	return &fsm.Refusal{Code: fsm.CodeNotFound, Field: field, Got: got, Want: want, Hint: hint}
+	return &fsm.Refusal{Code: fsm.CodeNotFound, Field: field, Got: input.Shorten(got), Want: want, Hint: hint}
 }

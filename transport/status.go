@@ -78,7 +78,7 @@ func ExitCode(err error) int { return errorTypeOf(err).exitCode }
 // refusalStatus converts a refusal to a gRPC status. The message is text, for people. The details contain the reason,
 // the field and its value, for programs.
 func refusalStatus(no *fsm.Refusal, text string) error {
-	st := status.New(errorTypeOfRefusal(no.Code).grpcCode, text)
+	st := status.New(errorTypeOfRefusal(no.Code).grpcCode, input.ShortenError(text))
 	const most = 512 // clients limit the size of the trailers
 	want, hint := no.Sentence()
 	told := map[string]string{"kind": no.Code.String(), "field": no.Field, "got": no.Got, "want": want, "hint": hint}
@@ -129,13 +129,16 @@ func Status(err error) error {
 	if denied, ok := errors.AsType[*auth.Error](err); ok {
 		return status.Error(authErrorCode(denied.Kind), denied.Text)
 	}
-	if _, ok := status.FromError(err); ok {
+	if s, ok := status.FromError(err); ok {
+		if text := input.ShortenError(s.Message()); text != s.Message() {
+			return status.Error(s.Code(), text)
+		}
 		return err
 	}
 	if errors.Is(err, context.Canceled) {
 		return status.Error(codes.Canceled, err.Error())
 	}
-	return status.Error(codes.Unavailable, err.Error())
+	return status.Error(codes.Unavailable, input.ShortenError(err.Error()))
 }
 
 // StreamStatus converts the error of a stream to the error for the client. Published SDKs stop for good or reconnect in

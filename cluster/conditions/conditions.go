@@ -25,11 +25,9 @@ const (
 	// A condition gets up to three attempts, and the last one is expensive. While many conditions wait for their first
 	// attempt, last attempts are made only in every lastAttemptEvery-th round.
 	lastAttemptEvery = 8
-	// maxEvaluation limits the time of a single evaluation, regardless of its steps.
-	maxEvaluation = 10 * time.Second
-	// pauseFactor sets the pause after a round with expensive conditions, as a multiple of the time that they took. The
-	// pause leaves the processor to the rest of the node.
-	pauseFactor = 3
+	// freeSteps is how many steps the first attempts of a round can take without a permit for expensive work: about 5 ms.
+	// So a few cheap conditions don't wait for the calls of others.
+	freeSteps = 50_000
 )
 
 // attemptBudget limits one attempt to evaluate a condition. steps is the maximum number of evaluation steps, and cases
@@ -65,8 +63,8 @@ func Run(ctx context.Context, n Node) {
 			return
 		case <-tick.C:
 		}
-		for ctx.Err() == nil && n.Leading() && r.evaluateRound(ctx) {
-			sleep(ctx, pauseFactor*r.laterAttemptsTime)
+		for more := true; more; {
+			more = ctx.Err() == nil && n.Leading() && r.evaluateRound(ctx)
 		}
 	}
 }
@@ -82,9 +80,8 @@ func caseIDOf(x *state.Case) caseID { return caseID{x.Task, x.Cond, x.Event} }
 type conditionEvaluator struct {
 	node Node
 	// attempts counts, for each open condition, the attempts that ended without a result.
-	attempts          map[caseID]int
-	roundCount        int
-	laterAttemptsTime time.Duration // duration of the second and last attempts in the latest round
+	attempts   map[caseID]int
+	roundCount int
 	// stepsUsed is the number of evaluation steps that the conditions of each workflow version have used. If conditions
 	// of several versions wait for a second or last attempt, the version with the fewest steps gets it.
 	stepsUsed map[state.VersionID]int
@@ -100,8 +97,16 @@ func (r *conditionEvaluator) evaluateRound(ctx context.Context) bool {
 	}
 	r.roundCount++
 	var results []fsm.Command
-	evaluated := 0
-	r.laterAttemptsTime = 0
+	evaluated, steps := 0, 0
+	var expensive bool // the current evaluation needs a permit
+	var stopped error  // why the round must end without results
+	yield := func() bool {
+		if stopped == nil && expensive {
+			stopped = cpubudget.Yield(ctx)
+		}
+		return stopped == nil
+	}
+	defer cpubudget.Release(ctx)
 	all := attemptBudgets()
 	for attempt, t := range all {
 		if attempt > 0 && len(r.attempts) == 0 {
@@ -112,12 +117,7 @@ func (r *conditionEvaluator) evaluateRound(ctx context.Context) bool {
 		}
 		for _, q := range r.selectQuestions(view, attempt, t.cases) {
 			evaluated++
-			if attempt > 0 {
-				if cpubudget.Acquire(ctx) != nil {
-					return false // the condition stays open until the next poll
-				}
-			}
-			began := time.Now()
+			expensive = attempt > 0 || steps > freeSteps || len(q.Output)+len(q.Payload)+len(q.Metadata) >= cpubudget.LargePayload
 			scope := expression.Conditions
 			if q.ForKey {
 				scope = expression.Keys
@@ -126,19 +126,20 @@ func (r *conditionEvaluator) evaluateRound(ctx context.Context) bool {
 			if err != nil {
 				return false // impossible: otherwise, no workflow with an expression could have been registered
 			}
-			v := evaluateCase(ctx, view, e, &q, t.steps)
+			e.YieldTo(yield)
+			v := evaluateCase(view, e, &q, t.steps)
 			again := v.Fault == expression.FaultCostly && attempt < len(all)-1
 			if !again {
 				results = append(results, newResultCommand(&q, v, func(formula string) string {
 					part := q
 					part.Expression = formula
-					return evaluateCase(ctx, view, e, &part, t.steps).Text
+					return evaluateCase(view, e, &part, t.steps).Text
 				}))
 			}
-			if attempt > 0 {
-				cpubudget.Release(ctx)
-				r.laterAttemptsTime += time.Since(began)
+			if stopped != nil {
+				return false // the conditions stay open until the next poll
 			}
+			steps += v.Steps
 			r.stepsUsed[versionOfCase(view, q.Case)] += v.Steps
 			if again {
 				r.attempts[caseIDOf(q.Case)] = attempt + 1
@@ -147,19 +148,8 @@ func (r *conditionEvaluator) evaluateRound(ctx context.Context) bool {
 			delete(r.attempts, caseIDOf(q.Case))
 		}
 	}
+	cpubudget.Release(ctx)
 	return r.proposeResults(ctx, results) && evaluated > 0
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	if d <= 0 {
-		return
-	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
 }
 
 // selectNewQuestions returns conditions that have had no attempt yet. It selects up to maxPerVersion conditions of each
@@ -216,11 +206,7 @@ func newResultCommand(q *state.Question, v expression.Result, fails func(formula
 }
 
 // evaluateCase evaluates the expression of a condition with a limited number of steps.
-func evaluateCase(ctx context.Context, view state.View, e *expression.Evaluator, q *state.Question, steps int) expression.Result {
-	var late atomic.Bool
-	timer := time.AfterFunc(maxEvaluation, func() { late.Store(true) })
-	defer timer.Stop()
-	e.StopWhen(func() bool { return late.Load() || ctx.Err() != nil })
+func evaluateCase(view state.View, e *expression.Evaluator, q *state.Question, steps int) expression.Result {
 	about := &expression.Event{ID: string(q.Run), Key: q.EventKey, Payload: q.Payload, Metadata: q.Metadata}
 	v := e.Evaluate(q.Expression, q.Output, about, steps)
 	if v.Fault == expression.FaultNone && q.ForKey {
@@ -233,9 +219,6 @@ func evaluateCase(ctx context.Context, view state.View, e *expression.Evaluator,
 // condition is already closed. It returns false if a proposal failed. Then the conditions stay open, and the next poll
 // finds them again.
 func (r *conditionEvaluator) proposeResults(ctx context.Context, results []fsm.Command) bool {
-	if ctx.Err() != nil {
-		return false // the end of ctx has also interrupted evaluations, so the results are invalid
-	}
 	var all sync.WaitGroup
 	var failed atomic.Bool
 	for _, v := range results {

@@ -20,6 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 )
 
 const tenant = "11111111-1111-4111-8111-111111111111"
@@ -308,47 +309,54 @@ func TestExpensiveConditionsAreNotStarved(t *testing.T) {
 	}
 }
 
-// slowContext simulates a slow processor. An evaluation calls Err after each step, so sleeping in Err delays every
-// step.
+// slowContext simulates a slow processor. An expensive evaluation calls Err every 256 steps, so sleeping in Err
+// delays it.
 type slowContext struct {
 	context.Context //nolint:containedctx // it wraps a context
 
-	pausePerStep time.Duration
+	pause time.Duration
 }
 
 func (s slowContext) Err() error {
-	time.Sleep(s.pausePerStep)
+	time.Sleep(s.pause)
 	return s.Context.Err()
 }
 
-// evaluateSlowly runs the evaluation for the given time, on a processor that needs a millisecond for each step.
-func (n *node) evaluateSlowly(during time.Duration) {
+// evaluateSlowly runs the evaluation for the given time, on a processor that needs 100 ms for 256 steps. It returns the
+// statistics of the budget for the one processor.
+func (n *node) evaluateSlowly(during time.Duration) cpubudget.Stats {
 	ctx, cancel := context.WithCancel(n.tb.Context())
-	go conditions.Run(slowContext{ctx, time.Millisecond}, n)
+	budget := cpubudget.New(cpubudget.Config{Processors: 1})
+	ctx, end := budget.BeginPatient(ctx, cpubudget.Caller{})
+	defer end()
+	go conditions.Run(slowContext{ctx, 100 * time.Millisecond}, n)
 	time.Sleep(during)
 	cancel()
 	time.Sleep(time.Second)
+	return budget.Stats()
 }
 
-// On a busy processor, the number of steps doesn't limit the time. So the second and the last attempt each end after
-// ten seconds. After that, the processor is free for three times as long as the evaluations took.
 func TestSlowConditionsUseAtMostQuarterOfTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
-		tasks := n.startRunsWithCases(n.addWorkflow(expensiveCondition), repeatOutput(3, outputWithList(300))...)
-		began := time.Now()
-		var got []time.Duration
-		n.onResult = func(string) { got = append(got, time.Since(began).Round(5*time.Second)) }
-		n.evaluateSlowly(10 * time.Minute)
-		// The first round has three second attempts and one last attempt: 40 seconds of work, then a pause of 120
-		// seconds. The next rounds have 10 seconds of work and a pause of 30.
-		if want := []time.Duration{40 * time.Second, 170 * time.Second, 210 * time.Second}; !slices.Equal(got, want) {
-			t.Errorf("got results after %s, want %s", got, want)
+		n.startRunsWithCases(n.addWorkflow(expensiveCondition), repeatOutput(3, outputWithList(300))...)
+		const during = 10 * time.Minute
+		if share := n.evaluateSlowly(during).Used.Seconds() / during.Seconds(); share < 0.2 || share > 0.26 {
+			t.Errorf("the evaluations took %.2f of the time, want 0.25", share)
 		}
-		for _, task := range tasks {
-			if x, _ := n.View().TaskRun(task); x.Cause != cause.ConditionCostly {
-				t.Errorf("got %s, %s; want a failure because of the cost", x.Status, x.Cause)
-			}
+	})
+}
+
+// A condition that stays within its steps must get its result, however slow the node is.
+func TestSlowNodeFailsNoCondition(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		task := n.startRunsWithCases(n.addWorkflow(quadraticCondition), outputWithList(100))[0]
+		if used := n.evaluateSlowly(10 * time.Minute).Used; used < 20*time.Second {
+			t.Fatalf("the evaluation took only %v", used)
+		}
+		if x, _ := n.View().TaskRun(task); x.Status != state.Skipped {
+			t.Errorf("got %s, %s; want the task skipped", x.Status, x.Cause)
 		}
 	})
 }
@@ -358,7 +366,7 @@ func TestInterruptedEvaluationFailsNoRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		task := n.startRunsWithCases(n.addWorkflow(expensiveCondition), outputWithList(300))[0]
-		n.evaluateSlowly(15 * time.Second) // long enough to reach the last attempt
+		n.evaluateSlowly(time.Minute) // long enough to reach the last attempt
 		if x, _ := n.View().TaskRun(task); x.Status != state.Blocked || n.proposalCount != 0 {
 			t.Errorf("got %s, %s after %d proposals, want it blocked without a proposal", x.Status, x.Cause, n.proposalCount)
 		}

@@ -11,10 +11,22 @@ import (
 // Text is a text with a description.
 type Text struct{ Name, Value string }
 
+// many and tooMany are the lengths of long texts, in bytes. Names can't have many bytes, and texts for people can't have
+// tooMany.
+const many, tooMany = 2000, 70_000
+
+// VeryLong returns the longest of the [Texts]. Only payloads may be stored with this length.
+func VeryLong() string { return strings.Repeat("日", tooMany/3) }
+
+// RepeatsLongText reports whether an error contains more of a long text from [Texts] than a name can have.
+func RepeatsLongText(message string) bool {
+	const tooMuch = 1100
+	return strings.Contains(message, strings.Repeat("x", tooMuch)) || strings.Contains(message, strings.Repeat("日", tooMuch/3))
+}
+
 // Texts returns texts that are invalid for some types of fields: names, JSON, ids, durations, times
 // or numbers. Each of them can be valid for other fields.
 func Texts() []Text {
-	const many, tooMany = 2000, 70_000
 	return []Text{
 		{"empty", ""},
 		{"blank", " \t "},
@@ -28,7 +40,7 @@ func Texts() []Text {
 		{"a format", "%s%n%d"},
 		{"a path", "../../etc/passwd"},
 		{"long", strings.Repeat("x", many)},
-		{"very long", strings.Repeat("日", tooMany/3)},
+		{"very long", VeryLong()},
 		{"null", "null"},
 		{"a list", "[1,2]"},
 		{"a JSON text", `"x"`},

@@ -3,6 +3,7 @@
 // of steps.
 //
 // Expressions come from users, so the package limits their length and the work of each evaluation.
+// No limit depends on the clock, so a busy node gets the same results as an idle one.
 package expression
 
 import (
@@ -77,6 +78,9 @@ type Result struct {
 	// Steps is the number of steps that the evaluation took. It includes compiling the expression
 	// and decoding the values, unless the evaluator has cached them.
 	Steps int
+	// SetupSteps is the part of Steps for compiling and decoding. It depends on the cache, so it must not decide whether a
+	// request succeeds.
+	SetupSteps int
 }
 
 // Event contains the values that an expression can read. For [Keys], the payload is the input of a
@@ -131,10 +135,6 @@ func (x *Evaluators) For(scope Scope) (*Evaluator, error) {
 	}
 	return x[scope], nil
 }
-
-// StopWhen sets a function that is called whenever steps are counted. If it returns true, the evaluation ends with
-// [FaultCostly].
-func (e *Evaluator) StopWhen(stop func() bool) { e.meter.stop = stop }
 
 // YieldTo sets a function that is called every 256 steps, and before an expression is compiled or a long value is
 // decoded. The function can block to let other work use the processor. If it returns false, the evaluation ends with
@@ -247,7 +247,7 @@ func (e *Evaluator) Evaluate(text string, output []byte, event *Event, steps int
 		event = &Event{}
 	}
 	got, err := e.eval(text, output, event)
-	v := Result{Steps: e.meter.setupSteps + steps - max(0, e.meter.stepsLeft)}
+	v := Result{Steps: e.meter.setupSteps + steps - max(0, e.meter.stepsLeft), SetupSteps: e.meter.setupSteps}
 	var cancelled interpreter.EvalCancelledError
 	switch {
 	case err == nil:
@@ -255,11 +255,29 @@ func (e *Evaluator) Evaluate(text string, output []byte, event *Event, steps int
 		key, _ := got.(types.String)
 		v.Holds, v.Key = bool(holds), string(key)
 	case errors.As(err, &cancelled):
-		v.Fault, v.Text = FaultCostly, fmt.Sprintf("it needs more than %d steps, or too much time, for these values", steps)
+		v.Fault, v.Text = FaultCostly, fmt.Sprintf("it needs more than %d steps for these values", steps)
 	default:
 		v.Fault, v.Text = FaultBroken, Shorten(err.Error())
 	}
 	return v
+}
+
+// EvaluateYielding is like [Evaluator.Evaluate], but calls yield as described for [Evaluator.YieldTo]. If yield returns an
+// error, the evaluation has no result, and EvaluateYielding returns this error. It says nothing about the expression or
+// its values.
+func (e *Evaluator) EvaluateYielding(yield func() error, text string, event *Event, steps int) (Result, error) {
+	var stopped error
+	e.YieldTo(func() bool {
+		if stopped == nil {
+			stopped = yield()
+		}
+		return stopped == nil
+	})
+	defer e.YieldTo(nil)
+	if got := e.Evaluate(text, nil, event, steps); stopped == nil {
+		return got, nil
+	}
+	return Result{}, stopped
 }
 
 func (e *Evaluator) eval(text string, output []byte, event *Event) (ref.Val, error) {

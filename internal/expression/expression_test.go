@@ -216,10 +216,10 @@ func TestRandomExpressionsStayWithinTheirSteps(t *testing.T) {
 			t.Fatal(err)
 		}
 		calls := 0
-		e.StopWhen(func() bool { calls++; return false })
+		e.YieldTo(func() bool { calls++; return true })
 		v := e.Evaluate(text, []byte(output), nil, steps)
-		if calls > steps+1 {
-			t.Fatalf("%s: StopWhen function was called %d times in %d steps", text, calls, steps)
+		if calls > maxYields(steps) {
+			t.Fatalf("%s: the yield function was called %d times in %d steps", text, calls, steps)
 		}
 		if v.Fault == expression.FaultCostly {
 			return
@@ -266,11 +266,15 @@ func FuzzExpression(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text, output string) {
 		const steps = 5000
 		e, calls := newEvaluator(t), 0
-		e.StopWhen(func() bool { calls++; return false })
+		e.YieldTo(func() bool { calls++; return true })
 		v := e.Evaluate(text, []byte(output), &expression.Event{Key: "e", Payload: []byte(output), Metadata: []byte(output)}, steps)
-		if calls > steps+1 || len(v.Text) > expression.MaxText || !utf8.ValidString(v.Text) || (v.Fault != 0) != (v.Text != "") {
+		if calls > maxYields(steps) || len(v.Text) > expression.MaxText || !utf8.ValidString(v.Text) || (v.Fault != 0) != (v.Text != "") {
 			t.Errorf("%q of %q: got %+[4]v after %[3]d calls", text, output, calls, v)
 		}
 		_ = e.Check(text)
 	})
 }
+
+// maxYields returns how often an evaluation within its limit can yield: every 256 steps, and before it compiles the
+// expression and decodes each of the four values.
+func maxYields(steps int) int { return steps/256 + 5 }

@@ -53,7 +53,6 @@ const stepsPerYield = 256
 type meter struct {
 	stepsLeft  int
 	setupSteps int         // steps for compiling and decoding
-	stop       func() bool // can be nil
 	sinceYield int         // steps since the last call of yield
 	yield      func() bool // can be nil
 	// idsOfOperatorsOnJSON is the result of [findOperatorsOnJSON] for the expression that is being compiled.
@@ -66,12 +65,12 @@ func (m *meter) yieldNow() bool {
 	return m.yield == nil || m.yield()
 }
 
-// spend counts steps. It ends the evaluation with a panic if the limit is exceeded or stop returns
-// true.
+// spend counts steps. It ends the evaluation with a panic if the limit is exceeded or yield returns
+// false.
 func (m *meter) spend(steps int) {
 	m.stepsLeft -= steps
 	m.sinceYield += steps
-	if m.stepsLeft < 0 || m.stop != nil && m.stop() || m.sinceYield >= stepsPerYield && !m.yieldNow() {
+	if m.stepsLeft < 0 || m.sinceYield >= stepsPerYield && !m.yieldNow() {
 		panic(errTooCostly) // the CEL library returns the panic as the error of the evaluation
 	}
 }

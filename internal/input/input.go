@@ -46,10 +46,25 @@ const maxShownValue = 200
 
 // Invalid returns an [*Error]. It cuts and cleans the value.
 func Invalid(field, value, want, hint string) error {
+	return &Error{Field: field, Value: Shorten(value), Want: want, Hint: hint}
+}
+
+// Shorten returns a value in the form in which errors show it: cut, and as valid UTF-8.
+func Shorten(value string) string {
 	if len(value) > maxShownValue {
 		value = Cut(value, maxShownValue) + "..."
 	}
-	return &Error{Field: field, Value: Clean(value), Want: want, Hint: hint}
+	return Clean(value)
+}
+
+// ShortenError removes the middle of an error text of more than 4 KiB. Such a text repeats a huge value. Clients can't
+// receive it in the trailers of a gRPC call, and the end of the text usually has the reason.
+func ShortenError(text string) string {
+	const limit, kept = 4096, 1000
+	if len(text) <= limit {
+		return text
+	}
+	return Cut(text, kept) + " ... " + strings.ToValidUTF8(text[len(text)-kept:], "")
 }
 
 // InvalidBecause returns an [*Error] whose Want is the text of err. errors.Is finds err in it.

@@ -252,3 +252,13 @@ func TestLineEscapesControlCharacters(t *testing.T) {
 		t.Errorf("got lines %q, want escaped control characters, and the line breaks", got)
 	}
 }
+
+func TestShortenError(t *testing.T) {
+	if text := strings.Repeat("x", 4096); input.ShortenError(text) != text {
+		t.Error("a text of 4 KiB was changed")
+	}
+	got := input.ShortenError(`id "` + strings.Repeat("日", 100_000) + `": no such run`)
+	if len(got) > 4096 || !strings.HasPrefix(got, `id "日`) || !strings.HasSuffix(got, `日": no such run`) || input.Clean(got) != got {
+		t.Errorf("got %d bytes, want valid text with the field and the reason: %.50s", len(got), got)
+	}
+}

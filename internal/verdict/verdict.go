@@ -22,10 +22,11 @@ import (
 )
 
 const (
-	// maxSteps limits the steps of one expression, and maxCommandSteps the steps of all expressions
-	// for a command. A step takes about 0.1 µs.
-	maxSteps        = 100_000
-	maxCommandSteps = 2_000_000
+	// maxSteps limits the steps of one expression, and maxEventSteps the steps of all expressions
+	// for one event. A step takes about 0.1 µs. Only the budget for processor time limits a whole
+	// command, so that the result for an event or a run doesn't depend on the others in its call.
+	maxSteps      = 100_000
+	maxEventSteps = 2_000_000
 	// maxLimitSteps limits the steps for the key of one concurrency limit, and maxCommandLimitSteps
 	// the steps for all of these keys of a command. If a key needs more steps, the leader evaluates
 	// it later.
@@ -110,7 +111,7 @@ func (ev *Evaluator) evaluateTriggers(ctx context.Context, v state.View, cmd *li
 		if b.err != nil {
 			break
 		}
-		spec.Verdict = nil
+		spec.Verdict, b.stepsLeft = nil, maxSteps
 		if w, ok := v.Workflow(state.TenantID(c.GetTenantId()), spec.GetWorkflow()); ok {
 			spec.Verdict = ev.evaluateIdempotencyKey(b, v, w, spec.GetInput(), spec.GetMetadata())
 			if spec.Verdict != nil { // the answer must be stored: if the same command arrives again after the key is free, it must not start another run
@@ -158,7 +159,7 @@ func (ev *Evaluator) evaluateEvents(ctx context.Context, v state.View, c *limpet
 	b := ev.begin(ctx, c.GetTenantId())
 	defer ev.finish(b)
 	for _, e := range c.GetEvents() {
-		b.stepsLeft += eventSteps(e) // allow for decoding the event, which happens at most twice
+		b.stepsLeft = maxEventSteps + eventSteps(e)
 		e.Verdicts = nil
 		v.TriggeredBy(state.TenantID(c.GetTenantId()), e.GetKey(), func(x *state.Version) bool {
 			w, ok := v.WorkflowByID(x.Workflow)
@@ -185,7 +186,7 @@ func (ev *Evaluator) evaluateEvents(ctx context.Context, v state.View, c *limpet
 	return b.err
 }
 
-// eventSteps returns the number of steps that are needed to decode an event twice.
+// eventSteps returns the additional steps that expressions get for reading an event.
 func eventSteps(e *limpetv1.Event) int { return len(e.GetPayload()) + len(e.GetMetadata()) }
 
 // matchFilters evaluates the filters for an event. It adds the ids of the matching filters to out, and the error of the
@@ -203,7 +204,7 @@ func (ev *Evaluator) matchFilters(b *evaluation, all []*state.Filter, e *limpetv
 		} else {
 			event.Filter = f.Payload
 			got = eval.Evaluate(f.Expression, nil, event, max(1, min(maxSteps+eventSteps(e), b.stepsLeft)))
-			b.stepsLeft -= got.Steps
+			b.stepsLeft -= got.Steps - got.SetupSteps
 		}
 		switch {
 		case got.Holds:
@@ -249,7 +250,7 @@ func (ev *Evaluator) evaluateIdempotencyKey(b *evaluation, v state.View, w *stat
 	}
 	event := &expression.Event{Payload: input, Metadata: metadata}
 	got := eval.Evaluate(latest.Idempotency.Expression, nil, event, max(1, min(maxSteps, b.stepsLeft)))
-	b.stepsLeft -= got.Steps
+	b.stepsLeft -= got.Steps - got.SetupSteps
 	out.Key, out.Fault = got.Key, got.Text
 	if got.Fault == expression.FaultNone {
 		out.Key = v.ChooseIdempotencyKey(w.Tenant, got.Key, eval.EarlierKey(latest.Idempotency.Expression, got.Key, event, maxSteps))
@@ -259,7 +260,7 @@ func (ev *Evaluator) evaluateIdempotencyKey(b *evaluation, v state.View, w *stat
 
 // begin starts an evaluation for a tenant. The caller must call finish.
 func (ev *Evaluator) begin(ctx context.Context, tenant string) *evaluation {
-	b := &evaluation{stepsLeft: maxCommandSteps, limitStepsLeft: maxCommandLimitSteps}
+	b := &evaluation{stepsLeft: maxEventSteps, limitStepsLeft: maxCommandLimitSteps}
 	b.ctx, b.endWork = ev.Budget.Begin(ctx, cpubudget.Caller{Tenant: tenant})
 	return b
 }

@@ -215,3 +215,41 @@ func TestWholeNumbersAreNotRounded(t *testing.T) {
 		})
 	}
 }
+
+// The key of a run must not fail because the other runs of its call have large inputs.
+func TestKeyDoesNotDependOnOtherRuns(t *testing.T) {
+	m := newMachine(t)
+	putWorkflow(t, m, id(1), id(2), &limpetv1.WorkflowDefinition{
+		Name: "w", Tasks: []*limpetv1.TaskDefinition{{Name: "a", Action: "w:a"}},
+		Idempotency: &limpetv1.Idempotency{Expression: "input.all.all(x, x == 1) ? input.user : ''", Ttl: 1000},
+	})
+	c := &limpetv1.TriggerRuns{TenantId: tenant}
+	for n := range 400 {
+		c.Runs = append(c.Runs, &limpetv1.RunSpec{RunId: id(100 + n), Workflow: "w", Input: fmt.Appendf(nil, `{"user":"u%d","all":[%s1]}`, n, strings.Repeat("1,", 1000))})
+	}
+	var evaluator verdict.Evaluator
+	evaluator.Fill(m.View, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: c}})
+	for n, spec := range c.GetRuns() {
+		if got := spec.GetVerdict(); got.GetKey() != fmt.Sprint("u", n) {
+			t.Fatalf("run %d: got %v", n, got)
+		}
+	}
+}
+
+// Whether an event matches must not depend on which expressions the node has compiled before.
+func TestFiltersMatchWithoutCachedExpressions(t *testing.T) {
+	const filters = 50
+	m := newMachine(t)
+	putWorkflow(t, m, id(1), id(2), &limpetv1.WorkflowDefinition{Name: "w", EventTriggers: []string{"e"}, Tasks: []*limpetv1.TaskDefinition{{Name: "a", Action: "w:a"}}})
+	for n := range filters {
+		apply(t, m, &limpetv1.Command{Kind: &limpetv1.Command_PutFilter{PutFilter: &limpetv1.PutFilter{
+			TenantId: tenant, FilterId: id(100 + n), Workflow: "w", Scope: new("s"), Expression: new(fmt.Sprintf("input.a != '%d%s'", n, strings.Repeat("x", 1000))),
+		}}})
+	}
+	e := &limpetv1.Event{Id: id(3), Key: "e", Scope: "s", Payload: []byte(`{"a":"b"}`)}
+	var evaluator verdict.Evaluator
+	evaluator.Fill(m.View, &limpetv1.Command{Kind: &limpetv1.Command_PushEvents{PushEvents: &limpetv1.PushEvents{TenantId: tenant, Events: []*limpetv1.Event{e}}}})
+	if got := e.GetVerdicts()[0]; len(got.GetMatches()) != filters {
+		t.Errorf("%d of %d filters match, with the fault %q", len(got.GetMatches()), filters, got.GetFilterFault())
+	}
+}

@@ -257,7 +257,7 @@ func findRun(v state.View, tenant state.TenantID, id string) (*state.Run, error)
 }
 
 func notFoundError(field, got, want, hint string) error {
-	return &fsm.Refusal{Code: fsm.CodeNotFound, Field: field, Got: got, Want: want, Hint: hint}
+	return transport.NotFound(field, got, want, hint)
 }
 
 func conflictError(field, got string, err error) error {
@@ -265,7 +265,7 @@ func conflictError(field, got string, err error) error {
 		return no
 	}
 	if errors.Is(err, seam.ErrNoNode) {
-		return &fsm.Refusal{Code: fsm.CodeNotFound, Field: field, Got: got, Want: err.Error(), Hint: "see `limpet cluster status`"}
+		return &fsm.Refusal{Code: fsm.CodeNotFound, Field: field, Got: input.Shorten(got), Want: err.Error(), Hint: "see `limpet cluster status`"}
 	}
-	return &fsm.Refusal{Code: fsm.CodeConflict, Field: field, Got: got, Want: err.Error()}
+	return &fsm.Refusal{Code: fsm.CodeConflict, Field: field, Got: input.Shorten(got), Want: err.Error()}
 }

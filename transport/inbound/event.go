@@ -3,9 +3,11 @@ package inbound
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
+	"errors"
 	"maps"
 	"mime"
 	"net/http"
@@ -18,6 +20,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/trigger"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
 )
@@ -91,8 +94,9 @@ func (c *Call) isForm() bool {
 	return err == nil && kind == "application/x-www-form-urlencoded"
 }
 
-// Event converts a call to an event. The caller must have authenticated the call.
-func (c *Call) Event(x *trigger.Webhook) (*Event, *Refusal) {
+// Event converts a call to an event. The caller must have authenticated the call. The expressions of the webhook use the
+// budget for processor time in ctx.
+func (c *Call) Event(ctx context.Context, x *trigger.Webhook) (*Event, *Refusal) {
 	payload, err := c.decodePayload(x.Source)
 	if err != nil {
 		return nil, newRefusalWithError(InvalidBody, err)
@@ -102,20 +106,20 @@ func (c *Call) Event(x *trigger.Webhook) (*Event, *Refusal) {
 		return nil, newRefusalWithError(InvalidBody, err)
 	}
 	about := &expression.Event{Payload: out.Payload, Metadata: c.headersJSON(x)}
-	if out.Key, err = evaluate("eventKeyExpression", x.Key, about); err != nil {
-		return nil, newRefusalWithError(NoEvent, err)
+	if out.Key, err = evaluate(ctx, "eventKeyExpression", x.Key, about); err != nil {
+		return nil, newExpressionRefusal(err)
 	}
 	if err = input.Name("eventKeyExpression", out.Key); err != nil {
-		return nil, newRefusalWithError(NoEvent, err)
+		return nil, newExpressionRefusal(err)
 	}
 	if x.Scope == "" {
 		return out, nil
 	}
-	if out.Scope, err = evaluate("scopeExpression", x.Scope, about); err == nil {
+	if out.Scope, err = evaluate(ctx, "scopeExpression", x.Scope, about); err == nil {
 		err = input.OptionalName("scopeExpression", out.Scope)
 	}
 	if err != nil {
-		return nil, newRefusalWithError(NoEvent, err)
+		return nil, newExpressionRefusal(err)
 	}
 	return out, nil
 }
@@ -242,12 +246,21 @@ func (c *Call) headersJSON(x *trigger.Webhook) []byte {
 	return text
 }
 
+// newExpressionRefusal returns the refusal of a call for which an expression has no valid result. The call is at fault only if
+// err is about its input. Otherwise the node was too busy, and the sender should repeat the call.
+func newExpressionRefusal(err error) *Refusal {
+	if _, ok := errors.AsType[*input.Error](err); ok {
+		return newRefusalWithError(NoEvent, err)
+	}
+	return newRefusalWithError(TooMany, err)
+}
+
 // evaluators are reused, because they cache compiled expressions. Each can only be used by one call at a time.
 var evaluators sync.Pool //nolint:gochecknoglobals // a cache
 
 // evaluate returns the text to which an expression evaluates for a call.
-func evaluate(field, text string, about *expression.Event) (string, error) {
-	const steps, most = 100_000, time.Second
+func evaluate(ctx context.Context, field, text string, about *expression.Event) (string, error) {
+	const steps = 100_000
 	eval, ok := evaluators.Get().(*expression.Evaluator)
 	if !ok {
 		var err error
@@ -256,9 +269,10 @@ func evaluate(field, text string, about *expression.Event) (string, error) {
 		}
 	}
 	defer evaluators.Put(eval)
-	end := time.Now().Add(most)
-	eval.StopWhen(func() bool { return time.Now().After(end) })
-	got := eval.Evaluate(text, nil, about, steps+len(about.Payload)+len(about.Metadata))
+	got, err := eval.EvaluateYielding(func() error { return cpubudget.Yield(ctx) }, text, about, steps+len(about.Payload)+len(about.Metadata))
+	if err != nil {
+		return "", err
+	}
 	if got.Fault != expression.FaultNone {
 		return "", input.Invalid(field, text, "the expression failed for this request: "+got.Text, "send the fields that the expression uses, or change the webhook")
 	}

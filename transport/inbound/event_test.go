@@ -2,10 +2,12 @@ package inbound_test
 
 import (
 	"encoding/json"
+	"errors"
 	"net/http"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 	"unicode/utf8"
 
@@ -13,6 +15,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/trigger"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/inbound"
@@ -73,7 +76,7 @@ func TestEventFromCall(t *testing.T) {
 			if c.header == nil {
 				c.header = http.Header{}
 			}
-			got, no := (&inbound.Call{Header: c.header, Body: []byte(c.body), At: now}).Event(&c.of)
+			got, no := (&inbound.Call{Header: c.header, Body: []byte(c.body), At: now}).Event(t.Context(), &c.of)
 			if c.fault != "" {
 				if no == nil || no.Err == nil || !strings.Contains(no.Err.Error(), c.fault) {
 					t.Errorf("got %+v, %+v, want an error with %q", got, no, c.fault)
@@ -139,7 +142,7 @@ func TestDeliveryIDOfEachSender(t *testing.T) {
 	} {
 		h := http.Header{}
 		h.Set(c.header, "d1")
-		e, no := (&inbound.Call{Header: h, Body: []byte(`{"id":"no"}`), At: now}).Event(&trigger.Webhook{Source: c.source, Key: "'k'"})
+		e, no := (&inbound.Call{Header: h, Body: []byte(`{"id":"no"}`), At: now}).Event(t.Context(), &trigger.Webhook{Source: c.source, Key: "'k'"})
 		if no != nil || e.Delivery != "d1" {
 			t.Errorf("%s: got event %+v, %v", c.sender, e, no)
 		}
@@ -201,7 +204,7 @@ func FuzzCall(f *testing.F) {
 			t.Errorf("a call with %s: %s was authenticated", name, value)
 		}
 		c.Challenge(x)
-		e, no := c.Event(x)
+		e, no := c.Event(t.Context(), x)
 		if no != nil {
 			if no.Err == nil {
 				t.Error("the refusal has no details for the caller")
@@ -213,4 +216,30 @@ func FuzzCall(f *testing.F) {
 			t.Errorf("got event %+v: %v", e, err)
 		}
 	})
+}
+
+// Senders don't repeat a call after status 400, so the speed of the node must not make an expression fail.
+func TestBusyNodeDoesNotBlameSender(t *testing.T) {
+	hook := &trigger.Webhook{Key: "input.l.all(x, x == 1) ? 'ones' : 'other'"}
+	call := &inbound.Call{Header: http.Header{}, Body: []byte(`{"l":[` + strings.Repeat("1,", 1000) + `1]}`)}
+	for name, maxWait := range map[string]time.Duration{"the call waits": time.Hour, "the call is refused": time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			budget := cpubudget.New(cpubudget.Config{Processors: 2, MaxWait: maxWait})
+			other, endOther := budget.Begin(t.Context(), cpubudget.Caller{Tenant: "other"})
+			if err := cpubudget.Acquire(other); err != nil {
+				t.Fatal(err)
+			}
+			defer time.AfterFunc(time.Minute, endOther).Stop()
+			ctx, end := budget.Begin(t.Context(), cpubudget.Caller{Tenant: "sender"})
+			defer end()
+			e, no := call.Event(ctx, hook)
+			if maxWait > time.Minute {
+				if no != nil || e.Key != "ones" {
+					t.Errorf("%s: got %v and the refusal %v, want the event", name, e, no)
+				}
+			} else if no == nil || no.Reason != inbound.TooMany || !errors.As(no.Err, new(*cpubudget.BusyError)) {
+				t.Errorf("%s: got %v and the refusal %v, want that the node is busy", name, e, no)
+			}
+		})
+	}
 }

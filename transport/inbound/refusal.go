@@ -4,7 +4,7 @@ package inbound
 type Reason string
 
 const (
-	// TooMany means that the webhook gets more calls than its rate limit allows.
+	// TooMany means that the webhook gets more calls than its rate limit allows, or that the node is too busy for the call.
 	TooMany Reason = "too_many"
 	// Unknown means that this node has found no such webhook.
 	Unknown Reason = "unknown"

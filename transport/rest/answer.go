@@ -8,6 +8,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"os"
 	"regexp"
 	"slices"
 	"strconv"
@@ -56,11 +57,12 @@ type errorItem struct {
 
 // sendError counts and logs an error, and sends it to the client.
 func (s *server) sendError(w http.ResponseWriter, r *http.Request, err error) {
-	item := errorItem{Description: err.Error()}
+	item := errorItem{Description: input.ShortenError(err.Error())}
 	if refusal, ok := transport.RefusalOf(err); ok {
 		s.Metrics.Refused(refusal.Code)
-		item.Reason, item.Field, item.Got = refusal.Reason(), refusal.Field, refusal.Got
-		item.Want, item.Hint = refusal.Sentence()
+		item.Reason, item.Field, item.Got = refusal.Reason(), input.Shorten(refusal.Field), input.Shorten(refusal.Got)
+		want, hint := refusal.Sentence()
+		item.Want, item.Hint = input.ShortenError(want), input.ShortenError(hint)
 	}
 	status := statusOf(err)
 	s.Logger.Debug("request", "method", r.Method, "path", r.URL.Path, "status", status, "error", transport.ErrorForLog(err))
@@ -158,6 +160,9 @@ func (s *server) readBody(r *http.Request, limit int64) ([]byte, error) {
 		if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 			s.Metrics.Oversized.Inc()
 			return nil, &httpError{http.StatusRequestEntityTooLarge, fmt.Sprintf("the request body exceeds the limit of %d bytes", limit)}
+		}
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			return nil, errBodyTooSlow
 		}
 		return nil, &httpError{http.StatusBadRequest, fmt.Sprintf("could not read the request body: %v", err)}
 	}

@@ -69,6 +69,9 @@ func (c *apiContract) request(tb testing.TB, pattern string, ids map[string]stri
 	return good
 }
 
+// negativeCount ends the names of requests in which the limit or the offset of a list is negative.
+const negativeCount = " is a negative count"
+
 // validAndBadRequests iterates over requests for an operation. The first request is valid, and each of the others has one bad
 // value.
 func (c *apiContract) validAndBadRequests(tb testing.TB, pattern string, ids map[string]string) iter.Seq2[int, request] {
@@ -111,6 +114,11 @@ func (c *apiContract) validAndBadRequests(tb testing.TB, pattern string, ids map
 				if !next(name+" is "+bad.Name, at("", "")+"?"+name+"="+url.QueryEscape(bad.Value), body) {
 					return
 				}
+			}
+		}
+		for _, name := range params["query"] {
+			if (name == "limit" || name == "offset") && !next(name+negativeCount, at("", "")+"?since=2000-01-01T00:00:00Z&only_tasks=false&"+name+"=-1", body) {
+				return
 			}
 		}
 		if !next("half an escape", at("", "")+"?limit=%zz", body) || s == nil {
@@ -249,6 +257,9 @@ func TestEveryRouteHandlesBadInput(t *testing.T) {
 				if i == 0 && w.Code >= http.StatusBadRequest {
 					t.Logf("the valid request got %d %s", w.Code, w.Body)
 				}
+				if name, ok := strings.CutSuffix(q.name, negativeCount); ok && (w.Code != http.StatusBadRequest || !strings.Contains(w.Body.String(), `"field":"`+name+`"`)) {
+					t.Errorf("%s: got %d %.200s, want 400 for this field", q.name, w.Code, w.Body)
+				}
 				if fault := findAnswerFault(w); fault != "" {
 					t.Errorf("%s: %s", q.name, fault)
 				}
@@ -273,6 +284,8 @@ func findAnswerFault(w *httptest.ResponseRecorder) string {
 		Errors []struct{ Description string }
 	}
 	switch {
+	case w.Code >= http.StatusBadRequest && badinput.RepeatsLongText(w.Body.String()):
+		return fmt.Sprintf("the error repeats a long value: %.100s", w.Body)
 	case w.Code >= http.StatusInternalServerError:
 		return fmt.Sprintf("got %d %s, want no server error", w.Code, w.Body)
 	case w.Code != http.StatusBadRequest:

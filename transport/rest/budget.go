@@ -9,6 +9,7 @@ import (
 
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/strangers"
+	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -71,3 +72,7 @@ func (w *budgetWriter) Write(p []byte) (int, error) {
 
 // Unwrap lets [http.ResponseController] find the original writer.
 func (w *budgetWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// errBodyTooSlow is the error for a body that was not read within the time limit of the port. The client should repeat the
+// request, because this node may have been the slow side.
+var errBodyTooSlow = transport.Unavailable("the body of the request did not arrive in time; send the request again")

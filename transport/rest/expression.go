@@ -3,8 +3,8 @@ package rest
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"net/http"
-	"time"
 
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -72,20 +72,19 @@ func (s *server) debugExpression(r *http.Request, _ state.TenantID) (any, error)
 // evaluateExpression evaluates an expression with the variables of the given scope. If the expression is invalid or fails,
 // wrong describes the mistake. err is an error of the call itself.
 func evaluateExpression(ctx context.Context, text string, scope expression.Scope, about *expression.Event) (got expression.Result, wrong string, err error) {
-	const most, steps = time.Second, 100_000
-	if err := call.CheckExpression(ctx, "expression", text, scope, ""); err != nil {
-		return got, err.Error(), nil //nolint:nilerr // the answer to the call describes the mistake
+	const steps = 100_000
+	err = call.CheckExpression(ctx, "expression", text, scope, "")
+	if invalid, ok := errors.AsType[*input.Error](err); ok {
+		return got, invalid.Error(), nil
+	}
+	if err != nil {
+		return got, "", err
 	}
 	eval, err := expression.NewFor(scope)
 	if err != nil {
 		return got, "", err
 	}
-	end := time.Now().Add(most)
-	eval.StopWhen(func() bool { return time.Now().After(end) })
-	eval.YieldTo(func() bool { return cpubudget.Yield(ctx) == nil })
-	got = eval.Evaluate(text, nil, about, steps+len(about.Payload)+len(about.Metadata)+len(about.Filter))
-	if got.Fault != expression.FaultNone {
-		return got, got.Text, nil
-	}
-	return got, "", nil
+	yield := func() error { return cpubudget.Yield(ctx) }
+	got, err = eval.EvaluateYielding(yield, text, about, steps+len(about.Payload)+len(about.Metadata)+len(about.Filter))
+	return got, got.Text, err
 }

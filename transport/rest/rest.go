@@ -21,6 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/docs"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/secret"
@@ -303,5 +304,5 @@ func (s *server) callHandler(ctx context.Context, w http.ResponseWriter, r *http
 type textAnswer string
 
 func (s *server) notFound(w http.ResponseWriter, r *http.Request) {
-	s.sendError(w, r, &httpError{http.StatusNotFound, "no such route: " + r.Method + " " + r.URL.Path})
+	s.sendError(w, r, &httpError{http.StatusNotFound, "no such route: " + r.Method + " " + input.Shorten(r.URL.Path)})
 }

@@ -26,7 +26,7 @@ type startedRunAnswer struct {
 func (s *server) startScheduledRunNow(r *http.Request, tenant state.TenantID) (any, error) {
 	kind := r.PathValue("workflow")
 	if kind != "crons" && kind != "scheduled" {
-		return nil, &httpError{http.StatusNotFound, "no such route: " + r.Method + " " + r.URL.Path}
+		return nil, &httpError{http.StatusNotFound, "no such route: " + r.Method + " " + input.Shorten(r.URL.Path)}
 	}
 	x, err := s.findSchedule(r, tenant, kind == "crons")
 	if err != nil {

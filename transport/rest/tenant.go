@@ -9,6 +9,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 )
@@ -48,7 +49,7 @@ func checkTenantInPath(r *http.Request, own state.TenantID) error {
 	}
 	return &auth.Error{
 		Kind: auth.Forbidden,
-		Text: fmt.Sprintf("the path names tenant %q, but the token is for tenant %q; use a token for the tenant in the path", named, own),
+		Text: fmt.Sprintf("the path names tenant %q, but the token is for tenant %q; use a token for the tenant in the path", input.Shorten(named), own),
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"strings"
 	"time"
 
@@ -122,7 +123,7 @@ func (s *server) handleKnownWebhook(r *http.Request, tenant state.TenantID, x *t
 	}
 	netlimit.FromContext(r.Context()).MarkAuthenticated(fairshare.Group{Key: tenant}, fairshare.Group{Key: x.ID})
 	cpubudget.SetCaller(r.Context(), cpubudget.Caller{Tenant: string(tenant)}) // until now, the work was charged to the client's network
-	e, no := c.Event(x)
+	e, no := c.Event(r.Context(), x)
 	if no != nil {
 		return nil, no, nil
 	}
@@ -178,6 +179,9 @@ func (s *server) readUnverifiedBody(r *http.Request) (body []byte, release func(
 		}
 		if errors.Is(err, io.EOF) {
 			return all.Bytes(), release, nil
+		}
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			return nil, release, &inbound.Refusal{Reason: inbound.TooMany, Err: errBodyTooSlow}
 		}
 		if err != nil {
 			return nil, release, &inbound.Refusal{Reason: inbound.InvalidBody, Err: input.Invalid("body", "", "could not be read", "")}

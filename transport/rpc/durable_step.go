@@ -94,7 +94,7 @@ func (s *durableStream) enqueue(r *compatv1.DurableTaskRequest, of invocationFie
 		err = input.OptionalName("request_id", r.GetRequestId())
 	}
 	if err != nil {
-		s.sendError(&compatv1.DurableEventLogEntryRef{DurableTaskExternalId: refusal.Clip(task, refusal.MaxGot), InvocationCount: count}, err)
+		s.sendError(&compatv1.DurableEventLogEntryRef{DurableTaskExternalId: input.Shorten(task), InvocationCount: count}, err)
 		return
 	}
 	slots := min(1+proto.Size(r)/bytesPerSlot, maxQueuedFrames)
@@ -244,7 +244,7 @@ func (s *durableStream) sendError(ref *compatv1.DurableEventLogEntryRef, err err
 		kind = compatv1.DurableTaskErrorType_DURABLE_TASK_ERROR_TYPE_NONDETERMINISM
 	}
 	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_Error{
-		Error: &compatv1.DurableTaskErrorResponse{Ref: ref, ErrorType: kind, ErrorMessage: err.Error()},
+		Error: &compatv1.DurableTaskErrorResponse{Ref: ref, ErrorType: kind, ErrorMessage: input.ShortenError(err.Error())},
 	}})
 }
 

@@ -14,7 +14,6 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -125,7 +124,7 @@ func (s *resultSubscription) addRunID(text string) error {
 	id, err := input.ID("workflow_run_id", text)
 	if err != nil {
 		// The stream also waits for other runs, so an invalid id must not end it.
-		return s.stream.Send(unknownRunEvent(refusal.Clip(text, refusal.MaxGot), "must be a valid UUID"))
+		return s.stream.Send(unknownRunEvent(input.Shorten(text), "must be a valid UUID"))
 	}
 	run := state.RunID(id)
 	if _, twice := s.awaitedRuns[run]; !twice {
