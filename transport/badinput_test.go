@@ -1,7 +1,6 @@
 package transport_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -342,17 +341,16 @@ var payloadPattern = regexp.MustCompile(`(payload|message|inputs|user_data|input
 // the request, unless the value is a payload.
 func (d *tenantEnv) checkNotStored(r badinput.Request, send func()) {
 	d.t.Helper()
-	long := []byte(badinput.VeryLong())
-	if len(r.Wire) < len(long) || payloadPattern.MatchString(r.Name) {
+	if len(r.Wire) < len(badinput.VeryLong()) || payloadPattern.MatchString(r.Name) {
 		send()
 		return
 	}
 	count := func() int {
-		var snapshot bytes.Buffer
-		if err := d.cluster.View().WriteSnapshot(&snapshot); err != nil {
+		n, err := badinput.CountVeryLong(d.cluster.View().WriteSnapshot)
+		if err != nil {
 			d.t.Fatal(err)
 		}
-		return bytes.Count(snapshot.Bytes(), long)
+		return n
 	}
 	before := count()
 	if send(); count() > before {

@@ -4,6 +4,7 @@
 package badinput
 
 import (
+	"io"
 	"math"
 	"strings"
 )
@@ -17,6 +18,13 @@ const many, tooMany = 2000, 70_000
 
 // VeryLong returns the longest of the [Texts]. Only payloads may be stored with this length.
 func VeryLong() string { return strings.Repeat("日", tooMany/3) }
+
+// CountVeryLong returns how often the data that write produces contains the text [VeryLong].
+func CountVeryLong(write func(io.Writer) error) (int, error) {
+	var data strings.Builder
+	err := write(&data)
+	return strings.Count(data.String(), VeryLong()), err
+}
 
 // RepeatsLongText reports whether an error contains more of a long text from [Texts] than a name can have.
 func RepeatsLongText(message string) bool {

@@ -237,7 +237,7 @@ func TestEveryRouteHandlesBadInput(t *testing.T) {
 	for w := range b.cluster.View().Workflows(b.cluster.Tenant) {
 		ids["workflow"] = string(w.ID)
 	}
-	calls := 0
+	calls, stored := 0, 0
 	for _, pattern := range slices.Sorted(maps.Keys(b.contract.operations)) {
 		t.Run(pattern, func(t *testing.T) {
 			b.tb = t
@@ -254,6 +254,12 @@ func TestEveryRouteHandlesBadInput(t *testing.T) {
 					t.Fatalf("%s: %v", q.name, err)
 				}
 				w := b.serve(r)
+				if w.Code < http.StatusBadRequest && strings.HasSuffix(q.name, "very long") {
+					if n, err := badinput.CountVeryLong(b.cluster.View().WriteSnapshot); n > stored || err != nil {
+						t.Errorf("%s: the state contains the whole value (%v)", q.name, err)
+						stored = n
+					}
+				}
 				if i == 0 && w.Code >= http.StatusBadRequest {
 					t.Logf("the valid request got %d %s", w.Code, w.Body)
 				}
