@@ -48,6 +48,9 @@ type Config struct {
 	Private []string
 	// Snapshots is the number of snapshots to keep.
 	Snapshots int
+	// SetAside determines what happens if files of the directory are missing. If it is true, the remaining ones are moved
+	// to a subdirectory, and the stores are empty; see [Store.LostFiles]. Otherwise, Open returns [ErrDamaged].
+	SetAside bool
 	// Override replaces the stores on the disk, for simulations. It may be nil.
 	Override *Stores
 	// Disk determines when a write counts as failed.
@@ -66,6 +69,9 @@ type Store struct {
 	failStop *journal.FailStop // nil unless the stores are on a disk
 	disk     checkedStore      // the zero value unless the stores are on a disk
 	close    func() error
+
+	dir       string
+	lostFiles string // see [Store.LostFiles]
 
 	log            hclog.Logger
 	nextCompaction time.Time // time before which Trim doesn't compact the file
@@ -89,7 +95,7 @@ func Open(cfg Config) (*Store, error) {
 // newest entries.
 func (s *Store) addGuard(dir string, cfg DiskConfig, fatal func(error)) error {
 	s.guard = newGuard(s.Logs, s.Stable, dir, cfg, fatal)
-	s.Stable = s.guard
+	s.Stable = &voteStore{StableStore: s.guard}
 	if s.failStop != nil {
 		s.failStop.SetFailureCallback(cfg.WriteDeadline*time.Duration(cfg.Failures), s.guard.stopAfterFailures)
 	}
@@ -172,7 +178,7 @@ func openStores(cfg *Config) (*Store, error) {
 		mem := raft.NewInmemStore()
 		return &Store{Stores: Stores{Logs: mem, Stable: mem, Snapshots: raft.NewInmemSnapshotStore()}, close: func() error { return nil }}, nil
 	}
-	names := append([]string{lockFile, nameFile, "raft.*", "snapshots"}, cfg.Private...)
+	names := append([]string{lockFile, nameFile, "raft.*", snapshotFolder, asideFolder + "*"}, cfg.Private...)
 	open, err := files.RestrictDir(cfg.Dir, names...)
 	if _, missing := os.Lstat(filepath.Join(cfg.Dir, nameFile)); errors.Is(err, files.ErrShared) && missing == nil {
 		// Earlier releases accepted directories that other users can list, for example volumes. Nodes with data in such
@@ -203,16 +209,46 @@ func openLocked(cfg *Config) (*Store, error) {
 	if err := claimDirectory(filepath.Join(cfg.Dir, nameFile), cfg.Node); err != nil {
 		return nil, err
 	}
+	if err := finishSettingAside(cfg.Dir); err != nil {
+		return nil, err
+	}
+	s, err := openComplete(cfg)
+	if missing, ok := errors.AsType[journal.MissingFileError](err); ok && cfg.SetAside {
+		if err := setAside(cfg.Dir, missing.Finding); err != nil {
+			return nil, err
+		}
+		s, err = openComplete(cfg)
+	}
+	if err != nil {
+		return nil, err
+	}
+	s.dir, s.lostFiles = cfg.Dir, readLostFiles(cfg.Dir)
+	return s, nil
+}
+
+// openComplete opens the log and the snapshots. It returns a [journal.MissingFileError] if one of their files is missing.
+func openComplete(cfg *Config) (*Store, error) {
+	if err := checkLogFile(cfg.Dir); err != nil {
+		return nil, err
+	}
 	s, err := openLog(filepath.Join(cfg.Dir, logFile))
 	if err != nil {
 		return nil, err
 	}
-	if s.Snapshots, err = syncsink.Open(cfg.Dir, cfg.Snapshots, cfg.Log); err != nil {
-		if errors.Is(err, syncsink.ErrDamaged) {
-			err = MarkDamaged(err)
-		}
+	snapshots, err := syncsink.Open(cfg.Dir, cfg.Snapshots, cfg.Log)
+	switch {
+	case errors.Is(err, syncsink.ErrDamaged) && errors.Is(err, fs.ErrNotExist):
+		err = journal.MissingFileError{Finding: err.Error()}
+	case errors.Is(err, syncsink.ErrDamaged):
+		err = MarkDamaged(err)
+	case err == nil:
+		err = checkSnapshots(s.Stores, snapshots)
+	}
+	if err != nil {
 		return nil, errors.Join(err, s.close())
 	}
+	snapshots.OnStored = func(index uint64) error { return s.failStop.SetUint64([]byte(snapshotIndexKey), index) }
+	s.Snapshots = snapshots
 	return s, nil
 }
 

@@ -52,7 +52,7 @@ func openFile(path string, size int64, first bool) (File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if errors.Is(err, os.ErrNotExist) {
 		if !first {
-			return nil, damagedError(fmt.Sprintf("its file %q is missing", path))
+			return nil, MissingFileError{fmt.Sprintf("the journal file %q is missing", path)}
 		}
 		if err := files.WriteAtomically(path, NewFileContent(size)); err != nil {
 			return nil, fmt.Errorf("create %q: %w", path, err)
@@ -161,8 +161,21 @@ const (
 	// ErrNewer means that a newer version of Limpet wrote the journal, in an unknown format.
 	ErrNewer = seam.SentinelError("another version of Limpet wrote the log")
 	// ReplaceNode tells the operator what to do after ErrDamaged.
-	ReplaceNode = "this node has lost log entries: remove it with `limpet cluster remove`, then start a new node with another name and an empty data directory"
+	ReplaceNode = "move the data directory away, and start this node with an empty one: it copies the data from the other nodes; " +
+		"if it is the only node of its cluster, then load a backup with `limpet snapshot restore`"
 )
+
+// MissingFileError means that a file of the data directory is missing. It wraps [ErrDamaged].
+type MissingFileError struct {
+	// Finding says which file is missing.
+	Finding string
+}
+
+// Error implements error.
+func (e MissingFileError) Error() string { return e.Finding + ": " + ReplaceNode }
+
+// Unwrap returns [ErrDamaged].
+func (MissingFileError) Unwrap() error { return ErrDamaged }
 
 func damagedError(what string) error {
 	return seam.Mark(fmt.Errorf("the journal of the log is damaged, %s: %s", what, ReplaceNode), ErrDamaged)

@@ -25,12 +25,15 @@ import (
 type Store struct {
 	raft.SnapshotStore
 	Dir string // the directory that was passed to raft.NewFileSnapshotStore
+	// OnStored is called with the index of each snapshot when it is on the disk. It may be nil.
+	OnStored func(index uint64) error
 
 	unreadableError *atomic.Pointer[error]
 }
 
 // Open opens the snapshots in a data directory and removes unfinished ones. It makes the snapshots unreadable for other
-// users, which Raft's own store doesn't. It returns [ErrDamaged] if the metadata of a snapshot is damaged.
+// users, which Raft's own store doesn't. It returns [ErrDamaged] if the metadata of a snapshot is damaged. If the metadata
+// is missing, the error also wraps [fs.ErrNotExist].
 func Open(dir string, retain int, log hclog.Logger) (Store, error) {
 	if _, err := files.RestrictDir(filepath.Join(dir, snapshotDir)); err != nil {
 		return Store{}, fmt.Errorf("open snapshots: %w", err)
@@ -83,11 +86,21 @@ func (s Store) Create(version raft.SnapshotVersion, index, term uint64, configur
 	if _, err := files.RestrictDir(dir, "*"); err != nil {
 		return nil, errors.Join(fmt.Errorf("create a snapshot: %w", err), to.Cancel())
 	}
-	f, err := os.OpenFile(filepath.Join(dir, "state.bin"), os.O_WRONLY, 0)
+	f, err := os.OpenFile(filepath.Join(dir, stateFile), os.O_WRONLY, 0)
 	if err != nil {
 		return to, nil //nolint:nilerr // without the file, the snapshot is synced only at the end
 	}
-	return &sink{SnapshotSink: to, file: f, dir: dir}, nil
+	out := &sink{SnapshotSink: to, file: f, dir: dir}
+	if s.OnStored != nil {
+		out.onStored = func() error { return s.OnStored(index) }
+	}
+	return out, nil
+}
+
+// HasState reports whether the file with the state of a snapshot exists. Raft also lists snapshots without it.
+func (s Store) HasState(id string) bool {
+	_, err := os.Lstat(filepath.Join(s.Dir, snapshotDir, id, stateFile))
+	return !errors.Is(err, fs.ErrNotExist)
 }
 
 // The name of Raft's directory for snapshots, and the suffix of unfinished ones.
@@ -113,8 +126,8 @@ func removeUnfinished(dir string) error {
 // wrong index or wrong servers.
 var ErrDamaged = errors.New("a snapshot is damaged")
 
-// The files with Raft's metadata of a snapshot and with its checksum.
-const metaFile, checksumFile = "meta.json", "meta.sum"
+// The files of a snapshot: the state, Raft's metadata, and the checksum of the metadata.
+const stateFile, metaFile, checksumFile = "state.bin", "meta.json", "meta.sum"
 
 // metadataChecksum returns the checksum of the metadata in the directory of a snapshot.
 func metadataChecksum(dir string) (string, error) {
@@ -141,10 +154,12 @@ func verifyChecksums(dir string) error {
 			return fmt.Errorf("read the checksum of a snapshot: %w", err)
 		}
 		got, err := metadataChecksum(filepath.Dir(path))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			return fmt.Errorf("%w: %w", ErrDamaged, err)
+		case err != nil:
 			return fmt.Errorf("read the metadata of a snapshot: %w", err)
-		}
-		if err != nil || got != string(want) {
+		case got != string(want):
 			return fmt.Errorf("%w: %s has a wrong checksum", ErrDamaged, filepath.Join(filepath.Dir(path), metaFile))
 		}
 	}
@@ -163,7 +178,8 @@ type sink struct {
 	file     syncer
 	dir      string // deleted if the snapshot fails, because Raft's sink leaves it there on a full disk
 	closed   bool
-	unsynced int // bytes written since the latest sync
+	onStored func() error // may be nil
+	unsynced int          // bytes written since the latest sync
 }
 
 // Write implements raft.SnapshotSink.
@@ -189,6 +205,9 @@ func (s *sink) Close() error {
 	if dir := strings.TrimSuffix(s.dir, unfinishedSuffix); first {
 		if err := writeChecksum(dir); err != nil && !errors.Is(err, fs.ErrNotExist) { // the directory is missing if newer snapshots have replaced this one
 			return fmt.Errorf("write the checksum of a snapshot: %w", err)
+		}
+		if s.onStored != nil {
+			return s.onStored()
 		}
 	}
 	return nil

@@ -1,0 +1,183 @@
+package logstore
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/limpet-dev/limpet/cluster/logstore/journal"
+	"github.com/limpet-dev/limpet/cluster/logstore/syncsink"
+	"github.com/limpet-dev/limpet/internal/files"
+)
+
+// This file finds out whether files of a data directory were deleted. Raft would take the remaining ones for all that
+// the node ever had. They may be the only copy of some entries, so they are set aside, and deleted only after the node
+// has caught up with a leader.
+
+const (
+	snapshotFolder = "snapshots"
+	// snapshotIndexKey is a key in the stable store. Its value is the index of the snapshot that was stored last.
+	snapshotIndexKey = "limpet.snapshot-index"
+
+	// asideFolder is the beginning of the names of subdirectories with files that were set aside. The name of such a
+	// subdirectory is movingFolder until all files are in it.
+	asideFolder  = "incomplete"
+	movingFolder = asideFolder + ".moving"
+	// findingFile is the file in such a subdirectory that says which file was missing.
+	findingFile = "reason.txt"
+)
+
+// raftFiles returns the names of the files of the log in dir, and the name of the folder of snapshots if it isn't empty.
+func raftFiles(dir string) (names []string, err error) {
+	list, err := os.ReadDir(dir)
+	for _, entry := range list {
+		if strings.HasPrefix(entry.Name(), "raft.") {
+			names = append(names, entry.Name())
+		}
+	}
+	if snapshots, _ := os.ReadDir(filepath.Join(dir, snapshotFolder)); len(snapshots) > 0 { // syncsink.Open reports errors
+		names = append(names, snapshotFolder)
+	}
+	return names, err
+}
+
+// checkLogFile returns a [journal.MissingFileError] if the log file is missing or empty, although a journal or a snapshot
+// exists. A node creates both only after the log file.
+func checkLogFile(dir string) error {
+	path := filepath.Join(dir, logFile)
+	if info, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) && (err != nil || info.Size() > 0) {
+		return nil //nolint:nilerr // opening the file reports the error
+	}
+	names, err := raftFiles(dir)
+	for _, name := range names {
+		if name == snapshotFolder || strings.HasPrefix(name, "raft.journal.") {
+			return journal.MissingFileError{Finding: fmt.Sprintf("the log file %q is missing or empty", path)}
+		}
+	}
+	return err
+}
+
+// checkSnapshots returns a [journal.MissingFileError] if a snapshot is missing, and the log doesn't have its entries.
+func checkSnapshots(stores Stores, snapshots syncsink.Store) error {
+	needed, err := stores.Stable.GetUint64([]byte(snapshotIndexKey))
+	if err != nil && !IsMissingKey(err) { // earlier releases didn't write the key
+		return fmt.Errorf("read the index of the latest snapshot: %w", err)
+	}
+	list, err := snapshots.List()
+	if err != nil {
+		return fmt.Errorf("list the snapshots: %w", err)
+	}
+	present := uint64(0)
+	for _, meta := range list {
+		if needed = max(needed, meta.Index); snapshots.HasState(meta.ID) {
+			present = max(present, meta.Index)
+		}
+	}
+	first, err := stores.Logs.FirstIndex()
+	if err != nil {
+		return fmt.Errorf("read the first index of the log: %w", err)
+	}
+	if first > present+1 || present < needed && errors.Is(stores.Logs.GetLog(needed, new(raft.Log)), raft.ErrLogNotFound) {
+		return journal.MissingFileError{Finding: fmt.Sprintf("a snapshot is missing in %q", filepath.Join(snapshots.Dir, snapshotFolder))}
+	}
+	return nil
+}
+
+// CheckLoaded returns an error if Raft has started with less than the newest snapshot contains. last is the index of
+// Raft's newest entry. If Raft can't read a snapshot, it only logs that, and uses an older one.
+func (s *Store) CheckLoaded(last uint64) error {
+	list, err := s.Snapshots.List()
+	if err != nil {
+		return fmt.Errorf("list the snapshots: %w", err)
+	}
+	if len(list) > 0 && list[0].Index > last {
+		return fmt.Errorf("snapshot %s cannot be read, and the log lacks its entries %d to %d", list[0].ID, last+1, list[0].Index)
+	}
+	return nil
+}
+
+// setAside moves the log and the snapshots in dir to a new subdirectory. finding says which file is missing.
+func setAside(dir, finding string) error {
+	moving := filepath.Join(dir, movingFolder)
+	err := os.MkdirAll(moving, 0o700)
+	if err == nil {
+		err = errors.Join(files.WriteAtomically(filepath.Join(moving, findingFile), []byte(finding+"\n")), files.SyncDir(dir))
+	}
+	if err != nil {
+		return fmt.Errorf("%s; create a directory for the remaining files: %w", finding, err)
+	}
+	return finishSettingAside(dir)
+}
+
+// finishSettingAside completes the work of setAside, also after a crash. It does nothing if no files are being set aside.
+func finishSettingAside(dir string) error {
+	moving := filepath.Join(dir, movingFolder)
+	if _, err := os.Lstat(filepath.Join(moving, findingFile)); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	names, err := raftFiles(dir)
+	for _, name := range names {
+		err = errors.Join(err, files.Move(filepath.Join(dir, name), filepath.Join(moving, name)))
+	}
+	if err == nil {
+		err = files.SyncDir(dir)
+	}
+	if err == nil {
+		err = files.Move(moving, asidePath(dir, countAsideFolders(dir)+1))
+	}
+	if err != nil {
+		return fmt.Errorf("move the files of an incomplete data directory to %q: %w", moving, err)
+	}
+	return nil
+}
+
+// asidePath returns the path of the subdirectory with the given number, which counts from 1. There are several if a node
+// loses files again before it has caught up.
+func asidePath(dir string, number int) string {
+	return filepath.Join(dir, fmt.Sprintf("%s-%d", asideFolder, number))
+}
+
+func countAsideFolders(dir string) (count int) {
+	for {
+		if _, err := os.Lstat(asidePath(dir, count+1)); err != nil {
+			return count
+		}
+		count++
+	}
+}
+
+// readLostFiles returns the value for [Store.LostFiles].
+func readLostFiles(dir string) string {
+	count := countAsideFolders(dir)
+	if count == 0 {
+		return ""
+	}
+	finding, err := os.ReadFile(filepath.Join(asidePath(dir, count), findingFile))
+	if err != nil {
+		finding = []byte("a file of the data directory was missing")
+	}
+	return fmt.Sprintf("%s, so this node has moved the rest of its log to %q", strings.TrimSpace(string(finding)), asidePath(dir, count))
+}
+
+// LostFiles explains which file of the data directory was missing, and where the remaining files are. It returns "" if no
+// files had been set aside when the store was opened.
+func (s *Store) LostFiles() string { return s.lostFiles }
+
+// DeleteAsideFiles deletes the files that were set aside. The caller must be sure that the stores have all committed
+// entries.
+func (s *Store) DeleteAsideFiles() error {
+	if s.lostFiles == "" {
+		return nil
+	}
+	for number := countAsideFolders(s.dir); number > 0; number-- {
+		if err := os.RemoveAll(asidePath(s.dir, number)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
