@@ -25,6 +25,8 @@ type Config struct {
 	// Name is the name of this node among the servers of the group.
 	Name string
 	Raft RaftConfig
+	// NoCandidacy starts Raft so that it begins no election until [Group.AllowCandidacy] allows that.
+	NoCandidacy bool
 	// WriteDeadline is how long [Group.Shutdown] waits for Raft if the disk has failed.
 	WriteDeadline time.Duration
 	Store         *logstore.Store
@@ -122,8 +124,8 @@ func Open(cfg Config) (*Group, error) {
 	g.machine = NewMachine(&g.cfg)
 	rc := raft.DefaultConfig()
 	rc.LocalID = raft.ServerID(cfg.Name)
-	rc.HeartbeatTimeout, rc.ElectionTimeout, rc.LeaderLeaseTimeout = cfg.Raft.Heartbeat, cfg.Raft.Election, cfg.Raft.Lease
-	rc.CommitTimeout = cfg.Raft.CommitTimeout
+	rc.HeartbeatTimeout, rc.ElectionTimeout = cfg.Raft.timeouts(!cfg.NoCandidacy)
+	rc.LeaderLeaseTimeout, rc.CommitTimeout = cfg.Raft.Lease, cfg.Raft.CommitTimeout
 	rc.SnapshotThreshold, rc.TrailingLogs = math.MaxUint64, cfg.Raft.TrailingLogs // disables Raft's own snapshots, see Group.takeDueSnapshots
 	rc.ShutdownOnRemove = false                                                   // a removed node can be added again
 	rc.NoLegacyTelemetry = true
@@ -141,6 +143,11 @@ func Open(cfg Config) (*Group, error) {
 			}
 		}()
 		r, err := raft.NewRaft(rc, g.machine, cfg.Store.Logs, cfg.Store.Stable, cfg.Store.Snapshots, cfg.Transport)
+		if err == nil {
+			if err = cfg.Store.CheckLoaded(r.LastIndex()); err != nil {
+				err = errors.Join(err, r.Shutdown().Error())
+			}
+		}
 		out <- started{r, err}
 	}()
 	switch r, ok := <-out; {
@@ -205,39 +212,6 @@ func (g *Group) watchLeader(ctx context.Context) {
 			g.cfg.LeaderChanged()
 		}
 	}
-}
-
-const (
-	// handOverCheckInterval is the interval at which HandOver checks whether this node is still the leader.
-	handOverCheckInterval = 5 * time.Millisecond
-	// handOverAttempts limits how often HandOver asks Raft to transfer the leadership. Raft gives an attempt up after
-	// one election timeout, which is too short for a busy machine.
-	handOverAttempts = 5
-)
-
-// HandOver transfers leadership to another node and waits until this node is no longer the leader. It does not wait for
-// Raft's own future, because Raft never completes that future if it is shut down at the same time.
-func (g *Group) HandOver(ctx context.Context) error {
-	tick := time.NewTicker(handOverCheckInterval)
-	defer tick.Stop()
-	for range handOverAttempts {
-		g.raft.LeadershipTransfer()
-		attempt := time.NewTimer(g.cfg.Raft.Election + g.cfg.Raft.Heartbeat)
-		defer attempt.Stop()
-		for waiting := true; waiting; {
-			if g.raft.State() != raft.Leader {
-				return nil
-			}
-			select {
-			case <-tick.C:
-			case <-attempt.C:
-				waiting = false
-			case <-ctx.Done():
-				return context.Cause(ctx)
-			}
-		}
-	}
-	return errors.New("no other node became leader in time")
 }
 
 // Shutdown starts to shut down Raft. Most requests to Raft that other goroutines wait for fail then. The returned
