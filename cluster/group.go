@@ -25,6 +25,7 @@ const groupID = 0
 func openStorage(cfg *Config, fatal func(error), log hclog.Logger) (*logstore.Store, error) {
 	return logstore.Open(logstore.Config{
 		Dir: cfg.DataDir, Node: cfg.Name, Private: []string{history.Folder, "admin.token*"}, Snapshots: cfg.Raft.SnapshotRetain,
+		SetAside: len(cfg.Join) > 0, // a node that joins no others may be the only one, and has no source for its data
 		Override: cfg.Stores, Disk: cfg.Disk, Fatal: fatal, Log: log,
 	})
 }
@@ -32,7 +33,7 @@ func openStorage(cfg *Config, fatal func(error), log hclog.Logger) (*logstore.St
 // openGroup starts Raft on this node.
 func (n *Node) openGroup() (err error) {
 	n.group, err = group.Open(group.Config{
-		Name: n.cfg.Name, Raft: n.cfg.Raft, WriteDeadline: n.cfg.Disk.WriteDeadline, Store: n.storage, Transport: n.transport, Acks: &n.quorumAcks, Log: n.log,
+		Name: n.cfg.Name, Raft: n.cfg.Raft, NoCandidacy: n.voter.Abstains(), WriteDeadline: n.cfg.Disk.WriteDeadline, Store: n.storage, Transport: n.transport, Acks: &n.quorumAcks, Log: n.log,
 		Now: n.awakeClock.Now, Wall: n.cfg.Wall, Contact: n.leaderContact, Closed: n.ctx.Done(),
 		Decide: n.cfg.Decide, MaxWaiting: n.cfg.MaxWaiting, CommitTime: n.cfg.CommitTime, CheckSpeculation: n.cfg.CheckSpeculation, Sink: n.cfg.Sink,
 		Host: group.Host{

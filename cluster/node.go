@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cluster/abstain"
 	"github.com/limpet-dev/limpet/cluster/awake"
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/forward"
@@ -39,6 +40,7 @@ type Node struct {
 	incarnation string
 
 	storage        *logstore.Store
+	voter          *abstain.Voter
 	group          *group.Group
 	forwarder      *forward.Forwarder
 	heartbeats     lease.Heartbeats
@@ -122,6 +124,9 @@ func (n *Node) open(ctx context.Context) (err error) {
 	if err := member.CheckLeftBehind(n.storage.Stable); err != nil {
 		return err
 	}
+	if err := n.openVoter(); err != nil {
+		return err
+	}
 	n.openHistory()
 	ln, err := n.cfg.Network.Listen(n.cfg.PeerListen)
 	if err != nil {
@@ -141,6 +146,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 		Stream: n.peerPort, MaxPool: 3, Timeout: 10 * time.Second, Logger: n.log.Named("raft"), MsgpackUseNewTimeFormat: true,
 	}), raftnet.Config{
 		Acks: &n.quorumAcks, Dead: n.storage.Abandoned(), WhyDead: ErrDisk, Handover: n.cfg.Raft.Election, LimitStalls: n.peerPort.LimitStalls,
+		Gate: n.voter,
 		Target: func(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress {
 			return peer.Target(id, n.movedAddresses.Of(id, configured))
 		},
@@ -159,9 +165,10 @@ func (n *Node) open(ctx context.Context) (err error) {
 // start starts the goroutines of the node. GOROUTINES.md lists them.
 func (n *Node) start() {
 	n.peerPort.SetCluster(n.nodes.ClusterID()) // after an interrupted recovery, only the snapshot contains the cluster's new id
+	n.voter.Start(voterHost{n})
 	n.wg.Go(n.peerPort.Run)
 	for _, run := range slices.Concat([]func(context.Context){
-		n.forwarder.Run, n.reportHeartbeats, n.suspectOldSessions, n.watchLeaderContact,
+		n.forwarder.Run, n.reportHeartbeats, n.suspectOldSessions, n.watchLeaderContact, n.voter.Run,
 	}, n.group.Loops(), n.nodes.Loops()) {
 		n.wg.Go(func() { run(n.ctx) })
 	}

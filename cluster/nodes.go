@@ -26,7 +26,7 @@ func (n *Node) openMembership(ctx context.Context) (err error) {
 			},
 			Wall: n.cfg.Wall, Log: n.log.Named("gossip"),
 		},
-		Raft: n.group.Configuration(), Leadership: memberLeadership{n}, Peers: n.peerCalls, Contact: n.leaderContact, Addresses: &n.movedAddresses, Log: n.log,
+		Raft: memberRaft{n.group.Configuration(), n}, Abstentions: n.voter, Leadership: memberLeadership{n}, Peers: n.peerCalls, Contact: n.leaderContact, Addresses: &n.movedAddresses, Log: n.log,
 	})
 	return err
 }
@@ -96,7 +96,7 @@ func (n *Node) RemoveNode(ctx context.Context, name state.NodeID, force bool) er
 	return n.nodes.Remove(ctx, string(name), force)
 }
 
-// TransferLeadership transfers the leadership to the other node with the newest log.
+// TransferLeadership transfers the leadership to another node that answers and has a recent log.
 func (n *Node) TransferLeadership(ctx context.Context) error { return n.nodes.Transfer(ctx) }
 
 // Leave removes this node from the cluster permanently, and closes it.

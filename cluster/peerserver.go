@@ -86,6 +86,8 @@ func (h peerHandler) Answer(ctx context.Context, from string, f *limpetv1.PeerFr
 		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_BootstrapAnswer{BootstrapAnswer: n.nodes.AnswerFormRequest(from, body.BootstrapRequest)}}
 	case *limpetv1.PeerFrame_MembershipRequest:
 		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_MembershipAnswer{MembershipAnswer: n.nodes.AnswerMembershipRequest(ctx, body.MembershipRequest)}}
+	case *limpetv1.PeerFrame_ProgressReport:
+		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ProgressAnswer{ProgressAnswer: n.voter.Answer(ctx, from, body.ProgressReport)}}
 	case *limpetv1.PeerFrame_ProbeRequest:
 		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ProbeAnswer{ProbeAnswer: n.nodeRequests.ProbeLocally(ctx, body.ProbeRequest.GetMember())}}
 	case *limpetv1.PeerFrame_HistoryRequest:

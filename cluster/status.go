@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -61,6 +62,7 @@ func (n *Node) NodeStatus(ctx context.Context, asked *limpetv1.NodeStatusRequest
 		ClusterId: n.nodes.ClusterID(), UptimeNanos: int64(n.awakeClock.Now().Sub(n.leaderContact.StartedAt())),
 		FormerIds: view.FormerIDs(), Health: n.nodes.Health(), Servers: map[string]string{}, Level: meta.GetLevel(), DiskFails: n.storage.Health().Fails,
 	}
+	a.Abstains, a.DataWarning = n.voter.Abstains(), n.voter.Warning()
 	if next := n.nodes.RecoveredClusterID(); next != "" { // a recovered cluster continues without this node and the other old nodes
 		a.ClusterId, a.FormerIds = next, append(slices.Clone(a.GetFormerIds()), a.GetClusterId())
 	}
@@ -132,6 +134,9 @@ func (n *Node) Checks() []seam.Check {
 		lost = "no contact with a leader; " + older
 	default:
 		lost = "no contact with a leader" + n.nodes.MissingMajority()
+		if why, next := n.voter.ExplainNoLeader(n.voterNames()); why != "" {
+			lost, wait = lost+"; "+why, cmp.Or(next, wait)
+		}
 		if twice := n.nodes.NameConflict(); twice != "" {
 			lost += "; " + twice
 		}
@@ -151,9 +156,11 @@ func (n *Node) Checks() []seam.Check {
 	if n.storage.IsAbandoned() {
 		disk = logstore.ErrDisk.Error()
 	}
+	incomplete, repair := n.voter.Explain()
 	return []seam.Check{
 		{Name: "process", Wrong: closing, Next: "use another node until this node is started again"},
 		{Name: "disk", Wrong: disk, Next: "free space on the disk or repair it, then start this node again"},
+		{Name: "data", Wrong: incomplete, Next: repair},
 		{Name: "formed", Wrong: n.nodes.FormationStatus(), Next: start},
 		{Name: "member", Wrong: n.nodes.Outside(), Next: "stop this node, or start it again to join the cluster"},
 		{Name: "leader", Wrong: lost, Next: wait},

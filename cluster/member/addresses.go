@@ -129,7 +129,7 @@ func (n *Nodes) tryNewAddress(ctx context.Context, s raft.Server, addr string) b
 	}
 	empty := len(status.GetServers()) == 0
 	switch before := n.askCurrentAddress(ctx, s); {
-	case empty && s.Suffrage == raft.Voter: // without its data, this voter could help to elect a leader that lacks committed entries
+	case empty && s.Suffrage == raft.Voter && !status.GetAbstains(): // a node of an earlier release would vote without its data
 		n.log.Warn("node has lost its data and has a new address: remove it with `limpet cluster remove`, then it can join as a new node",
 			"node", s.ID, "addr", addr, "configured", s.Address)
 	case !empty && !n.isSameCluster(status):
@@ -191,7 +191,7 @@ func (n *Nodes) releaseAddress(ctx context.Context, name, addr string) error {
 // It names the missing servers and says what to do. Otherwise, and before there is a cluster, it returns "".
 func (n *Nodes) MissingMajority() string {
 	var missing []string
-	voters := 0
+	voters, abstaining := 0, 0
 	for _, s := range n.Servers() {
 		if s.Suffrage != raft.Voter {
 			continue
@@ -199,9 +199,11 @@ func (n *Nodes) MissingMajority() string {
 		voters++
 		if m, ok := n.gossip.table.findMember(string(s.ID)); string(s.ID) != n.cfg.Name && (!ok || m.State != Alive) {
 			missing = append(missing, fmt.Sprintf("%s (was at %s)", s.ID, n.PeerAddrOf(s)))
+		} else if n.cfg.Abstentions.OtherAbstains(string(s.ID)) {
+			abstaining++
 		}
 	}
-	if len(missing) == 0 || voters-len(missing) > voters/2 {
+	if len(missing) == 0 || voters-len(missing)-abstaining > voters/2 {
 		return ""
 	}
 	return fmt.Sprintf("; %d of %d nodes do not answer: %s; start them, and if their addresses have changed, add one to the setting `join`",

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 	"sync"
 	"time"
@@ -53,7 +54,7 @@ func (n *Nodes) Remove(ctx context.Context, name string, force bool) error {
 	return n.askLeader(ctx, &limpetv1.MembershipRequest{Action: limpetv1.MembershipRequest_REMOVE, Node: name, Force: force})
 }
 
-// Transfer transfers the leadership to the other node with the newest log.
+// Transfer transfers the leadership to another node that answers and has a recent log.
 func (n *Nodes) Transfer(ctx context.Context) error {
 	return n.askLeader(ctx, &limpetv1.MembershipRequest{Action: limpetv1.MembershipRequest_TRANSFER})
 }
@@ -206,7 +207,9 @@ func (n *Nodes) removeServer(ctx context.Context, name string, force bool) error
 	}
 	defer unlock()
 	alive := n.reachableNodes(ctx)
-	if err := checkRemoval(name, n.Servers(), alive); err != nil {
+	canVote := maps.Clone(alive)
+	maps.DeleteFunc(canVote, func(other string, _ bool) bool { return n.cfg.Abstentions.OtherAbstains(other) })
+	if err := checkRemoval(name, n.Servers(), canVote); err != nil {
 		return n.confirmNoNodeError(ctx, err)
 	}
 	if alive[name] && !force {

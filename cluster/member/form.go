@@ -36,6 +36,8 @@ type formation struct {
 	log           hclog.Logger
 	// hasState reports whether this node already has Raft state.
 	hasState func() bool
+	// obstacle returns why this node must not form a cluster although enough empty nodes are alive, or "".
+	obstacle func() string
 
 	mu            sync.Mutex
 	promisedNodes []string // sorted names of the nodes with which this node has promised to form a cluster
@@ -64,6 +66,9 @@ func (f *formation) candidates() (names []string, why string) {
 	}
 	if len(names) < f.expectedNodes {
 		return nil, fmt.Sprintf("found %d of %d nodes: %s", len(names), f.expectedNodes, strings.Join(names, ", "))
+	}
+	if why := f.obstacle(); why != "" {
+		return nil, why
 	}
 	slices.Sort(names)
 	return names[:f.expectedNodes], ""

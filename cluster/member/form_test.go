@@ -16,6 +16,7 @@ import (
 func TestNodePromisesToFormOnlyOneCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &formation{name: "b", expectedNodes: 3, table: newTable("self", NewKeys(testKey, nil), nil), log: hclog.NewNullLogger(), hasState: func() bool { return false }}
+		f.obstacle = func() string { return "" }
 		ask := func(names ...string) *limpetv1.BootstrapAnswer {
 			return f.answerFormRequest(names[0], &limpetv1.BootstrapRequest{Names: names})
 		}

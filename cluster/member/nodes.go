@@ -46,13 +46,14 @@ type Config struct {
 	LeaveRaft func()
 	Fatal     func(error)
 
-	Gossip     GossipConfig
-	Raft       Raft
-	Leadership Leadership
-	Peers      Peers
-	Contact    *Contact
-	Addresses  *Addresses
-	Log        hclog.Logger
+	Gossip      GossipConfig
+	Raft        Raft
+	Abstentions Abstentions
+	Leadership  Leadership
+	Peers       Peers
+	Contact     *Contact
+	Addresses   *Addresses
+	Log         hclog.Logger
 }
 
 // Raft reads and changes Raft's configuration. The methods that change it return when the change is committed. If ctx
@@ -75,6 +76,14 @@ type Raft interface {
 	Remove(ctx context.Context, id raft.ServerID) error
 	// Barrier waits until all earlier changes are committed.
 	Barrier(ctx context.Context) error
+}
+
+// Abstentions provides the knowledge about nodes that may have lost data, and therefore take no part in elections.
+type Abstentions interface {
+	// OtherAbstains reports whether another node has recently reported that it abstains.
+	OtherAbstains(name string) bool
+	// FormationObstacle returns why this node must not take part in forming a new cluster now, or "".
+	FormationObstacle() string
 }
 
 // Leadership provides access to the leader, and to the leader's view of the other servers.
@@ -128,7 +137,7 @@ func Open(ctx context.Context, cfg Config) (n *Nodes, err error) {
 		return nil, err
 	}
 	n.gossip.serverAddrs = n.serverPeerAddrs
-	n.formation = &formation{name: cfg.Name, expectedNodes: cfg.Expect, table: n.gossip.table, log: cfg.Log, hasState: cfg.Raft.HasState}
+	n.formation = &formation{name: cfg.Name, expectedNodes: cfg.Expect, table: n.gossip.table, log: cfg.Log, hasState: cfg.Raft.HasState, obstacle: cfg.Abstentions.FormationObstacle}
 	return n, nil
 }
 

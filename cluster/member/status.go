@@ -67,8 +67,14 @@ func (n *Nodes) fillStatuses(list []seam.NodeStatus, answers []nodeAnswer) []sea
 		if h := health[string(list[i].Name)]; h != nil {
 			list[i].Healthy, list[i].Health = describeHealth(h, list[i].Voter, hasQuorumWithNewVoter(list, health))
 		}
-		if s := &list[i]; !s.Voter && s.Error == "" && IsServer(string(s.Name), servers) {
+		switch s, status := &list[i], answers[i].status; {
+		case s.Error != "" || !IsServer(string(s.Name), servers):
+		case !s.Voter:
 			s.State = "joining"
+		case status.GetAbstains():
+			s.State, s.Healthy, s.Health = seam.StateAbstaining, false, "lost data, and can't vote until a leader has brought it up to date"
+		case status.GetDataWarning() != "":
+			s.Healthy, s.Health = false, status.GetDataWarning()
 		}
 	}
 	return list

@@ -52,6 +52,7 @@ type testNode struct {
 	contact        *Contact
 	transfers      atomic.Int32 // how often the node was asked to transfer the leadership
 	hashesSlowly   atomic.Bool  // whether requests for the hash of the state time out
+	abstains       atomic.Bool
 	leftRaft       atomic.Bool
 	fatal          atomic.Pointer[error]
 	fixedStatus    atomic.Pointer[limpetv1.NodeStatusAnswer] // a fixed status answer; nil for the real one
@@ -108,7 +109,7 @@ func (b *testCluster) startNodeAt(addr, name string, expect, level int) *testNod
 			Listen: "127.0.0.1:0", Join: seeds, Transport: func() (memberlist.Transport, error) { return p.transport, nil },
 			Keys: NewKeys(testKey, nil), Meta: &limpetv1.GossipMeta{PeerAddr: p.addr, Version: "test"}, Wall: time.Now, Log: log,
 		},
-		Raft: b, Leadership: p, Peers: p, Contact: p.contact, Addresses: &Addresses{}, Log: log,
+		Raft: b, Abstentions: p, Leadership: p, Peers: p, Contact: p.contact, Addresses: &Addresses{}, Log: log,
 		LeaveRaft: func() { p.leftRaft.Store(true) }, Fatal: func(err error) { p.fatal.Store(&err) },
 	})
 	if err != nil {
@@ -259,6 +260,17 @@ func (p *testNode) state() state.View {
 	return p.cluster.machine.View()
 }
 
+// OtherAbstains implements Abstentions.
+func (p *testNode) OtherAbstains(name string) bool {
+	p.cluster.mu.Lock()
+	defer p.cluster.mu.Unlock()
+	other := p.cluster.nodes["peer-"+name]
+	return other != nil && other.abstains.Load()
+}
+
+// FormationObstacle implements Abstentions.
+func (*testNode) FormationObstacle() string { return "" }
+
 // Leads implements Leadership.
 func (p *testNode) Leads() bool {
 	name, _ := p.Leader()
@@ -335,7 +347,7 @@ func (p *testNode) status(_ context.Context, r *limpetv1.NodeStatusRequest) *lim
 	v := p.state()
 	a := &limpetv1.NodeStatusAnswer{
 		ClusterId: v.ClusterID(), PeerAddr: p.addr, Level: p.Published().GetLevel(), Servers: map[string]string{}, Health: p.Health(),
-		Instant: max(int64(v.Now())-p.lag.Load(), r.GetWaitInstant()),
+		Instant: max(int64(v.Now())-p.lag.Load(), r.GetWaitInstant()), Abstains: p.abstains.Load(),
 	}
 	if r.GetWithHash() {
 		a.StateHash = strconv.FormatInt(a.GetInstant(), 10)

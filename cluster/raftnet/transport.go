@@ -26,6 +26,8 @@ type Config struct {
 	Handover time.Duration
 	// LimitStalls wraps the reader of an incoming snapshot, so that it returns an error when no more data arrives.
 	LimitStalls func(io.Reader) io.Reader
+	// Gate decides which messages this node exchanges. If it is nil, the node exchanges all messages.
+	Gate Gate
 	// Target returns the address to dial for a server, given the address in Raft's configuration.
 	Target func(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress
 }
@@ -98,6 +100,10 @@ func (t *Transport) forwardToRaft(c raft.RPC) {
 		c.Respond(nil, t.cfg.WhyDead)
 		return
 	}
+	if err := t.checkIncoming(c.Command); err != nil {
+		c.Respond(refusal(c.Command, err))
+		return
+	}
 	if c.Reader != nil {
 		c.Reader = t.cfg.LimitStalls(c.Reader)
 	}
@@ -119,7 +125,7 @@ func (t *Transport) forwardToRaft(c raft.RPC) {
 func (t *Transport) answerHeartbeat(c raft.RPC) {
 	beat, ok := c.Command.(*raft.AppendEntriesRequest)
 	f := t.node.Load()
-	if !ok || f == nil || t.isDiskUnusable() || (*f).State() != raft.Follower || (*f).CurrentTerm() != beat.Term {
+	if !ok || f == nil || t.isDiskUnusable() || (*f).State() != raft.Follower || (*f).CurrentTerm() != beat.Term || t.checkIncoming(beat) != nil {
 		t.forwardToRaft(c)
 		return
 	}
@@ -176,11 +182,19 @@ func (t *Transport) Close() error {
 
 // RequestVote implements raft.Transport.
 func (t *Transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if !t.mayAskForVote(id, true) {
+		*resp = raft.RequestVoteResponse{Term: args.Term}
+		return nil
+	}
 	return t.NetworkTransport.RequestVote(id, t.cfg.Target(id, target), args, resp)
 }
 
 // RequestPreVote implements raft.WithPreVote.
 func (t *Transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if !t.mayAskForVote(id, false) {
+		*resp = raft.RequestPreVoteResponse{Term: args.Term}
+		return nil
+	}
 	return t.NetworkTransport.RequestPreVote(id, t.cfg.Target(id, target), args, resp)
 }
 

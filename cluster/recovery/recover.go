@@ -13,7 +13,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"github.com/limpet-dev/limpet/cluster/abstain"
 	"github.com/limpet-dev/limpet/cluster/history"
+	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/fsm"
@@ -63,16 +65,14 @@ func (s *StoppedNode) Recover(clusterID string, others ...*StoppedNode) error {
 }
 
 // saveClusterID saves the id of the recovered cluster in the node's directory. If an earlier recovery had left this
-// node behind, saveClusterID deletes the record of that.
+// node behind, saveClusterID deletes the record of that. The node then votes, even if it was catching up.
 func (s *StoppedNode) saveClusterID(clusterID string) error {
 	stable := s.store.Stable
-	if err := errors.Join(stable.Set([]byte(member.ClusterIDKey), []byte(clusterID)), stable.Set([]byte(member.LeftBehindKey), nil)); err != nil {
+	if err := errors.Join(stable.Set([]byte(member.ClusterIDKey), []byte(clusterID)), stable.Set([]byte(member.LeftBehindKey), nil), abstain.Reset(stable)); err != nil {
 		return fmt.Errorf("write the id of the recovered cluster: %w", err)
 	}
 	return nil
 }
-
-const currentTermKey = "CurrentTerm" // the key of Raft's term in its stable store
 
 // copyState replaces the state of this node with the recovered state. It deletes the log first. Otherwise, Raft would
 // apply the old entries to the recovered state.
@@ -95,9 +95,9 @@ func (s *StoppedNode) copyState(from *StoppedNode, trans raft.Transport) error {
 		return fmt.Errorf("remove the old log: %w", err)
 	}
 	// If no term was saved, the result is 0 and an error, which can be ignored.
-	own, _ := s.store.Stable.GetUint64([]byte(currentTermKey))
-	term, _ := from.store.Stable.GetUint64([]byte(currentTermKey))
-	if err := s.store.Stable.SetUint64([]byte(currentTermKey), max(own, term, meta.Term)); err != nil {
+	own, _ := s.store.Stable.GetUint64([]byte(logstore.TermKey))
+	term, _ := from.store.Stable.GetUint64([]byte(logstore.TermKey))
+	if err := s.store.Stable.SetUint64([]byte(logstore.TermKey), max(own, term, meta.Term)); err != nil {
 		return fmt.Errorf("write the term: %w", err)
 	}
 	sink, err := s.store.Snapshots.Create(meta.Version, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, trans)

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"github.com/limpet-dev/limpet/cluster/abstain"
 	"github.com/limpet-dev/limpet/cluster/group"
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
@@ -28,6 +29,8 @@ type StoppedNode struct {
 	// Written is when the newest command was written, by the leader's clock. It is zero if there is no command after
 	// the latest snapshot.
 	Written time.Time
+	// WasAbstaining reports whether the node had lost data and had not caught up yet.
+	WasAbstaining bool
 	// Servers are the nodes of the cluster, according to this node.
 	Servers []raft.Server
 
@@ -61,6 +64,13 @@ func (s *StoppedNode) Close() error { return s.store.Close() }
 func (s *StoppedNode) readLog() error {
 	id, _ := s.store.Stable.Get([]byte(member.ClusterIDKey)) // after an error, the id counts as missing, because each store has its own error for a missing key
 	s.ClusterID = string(id)
+	term, err := s.store.Term()
+	if err != nil {
+		return err
+	}
+	if s.WasAbstaining, err = abstain.WasAbstaining(s.store.Stable, term); err != nil {
+		return err
+	}
 	kept, err := s.store.Snapshots.List()
 	if err != nil {
 		return fmt.Errorf("list the snapshots: %w", err)
@@ -90,6 +100,9 @@ func (s *StoppedNode) readLog() error {
 		case raft.LogNoop, raft.LogAddPeerDeprecated, raft.LogRemovePeerDeprecated, raft.LogBarrier:
 		}
 		s.Term, s.Index = entry.Term, entry.Index
+	}
+	if lost := s.store.LostFiles(); s.Index == 0 && lost != "" {
+		return fmt.Errorf("the node has no data to recover: %s", lost)
 	}
 	if s.Index == 0 || len(s.Servers) == 0 {
 		return errors.New("the node was never in a cluster, so it has no data to recover")

@@ -68,6 +68,9 @@ func (c *client) recover(s *recovery.StoppedNode, others []*recovery.StoppedNode
 		c.printLine("Node %s has the newest log, up to entry %d of term %d. Its latest change was written %s.\nLater changes are lost, unless another node has them.\nRemaining nodes: %s. Lost nodes: %s.",
 			s.Name, s.Index, s.Term, written, strings.Join(names, ", "), orDash(s.LostNodes(others...)))
 	}
+	if s.WasAbstaining && !c.isForPrograms() {
+		c.printLine("Node %s had lost data, and had not caught up. If another node has a complete data directory, recover from that one.", s.Name)
+	}
 	facts := map[string]any{"node": s.Name, "index": s.Index, "term": s.Term, "written": written, "nodes": names, "given_up": s.LostNodes(others...), "recovered": yes}
 	if !yes {
 		if c.isForPrograms() {

@@ -36,6 +36,7 @@ var layers = []layer{
 	{dir: "scheduler", allowedDirs: []string{"api", "fsm", "internal/expression", "internal/invariant"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster", allowedDirs: []string{"api", "fsm", "cluster", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
 	// A package below cluster that has its own row can't import the package cluster, or other packages with such a row.
+	{dir: "cluster/abstain", allowedDirs: []string{"api", "cluster/logstore", "internal/seam"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/forward", allowedDirs: []string{"api", "fsm", "internal/seam"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/pack", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/setting", "internal/seam"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/lease", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/clustertest", "cluster/setting"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},

@@ -68,11 +68,14 @@ type ClusterStatus struct {
 	Nodes []NodeStatus
 }
 
+// StateAbstaining is the state of a voter that may have lost data, and takes no part in elections until it has caught up.
+const StateAbstaining = "abstaining"
+
 // NodeStatus is the status of a node. If the node does not answer, it contains what other nodes
 // know about it.
 type NodeStatus struct {
 	Name      state.NodeID
-	State     string // leader, follower, candidate, joining (gets the log but has no vote yet), or unreachable
+	State     string // leader, follower, candidate, joining (gets the log but has no vote yet), [StateAbstaining], or unreachable
 	Voter     bool
 	Gossip    string // alive, dead, left or unknown
 	PeerAddr  string

@@ -128,7 +128,7 @@ func (x MembershipRequest_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MembershipRequest_Action.Descriptor instead.
 func (MembershipRequest_Action) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{16, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{18, 0}
 }
 
 type MembershipAnswer_Fault int32
@@ -185,7 +185,7 @@ func (x MembershipAnswer_Fault) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MembershipAnswer_Fault.Descriptor instead.
 func (MembershipAnswer_Fault) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{17, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19, 0}
 }
 
 type ProbeAnswer_Verdict int32
@@ -240,7 +240,7 @@ func (x ProbeAnswer_Verdict) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeAnswer_Verdict.Descriptor instead.
 func (ProbeAnswer_Verdict) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{21, 0}
 }
 
 // GossipMeta is the data that each member publishes in gossip. A proof follows it (see internal/gossipnet). Together
@@ -410,6 +410,8 @@ type PeerFrame struct {
 	//	*PeerFrame_ProbeAnswer
 	//	*PeerFrame_HistoryRequest
 	//	*PeerFrame_HistoryAnswer
+	//	*PeerFrame_ProgressReport
+	//	*PeerFrame_ProgressAnswer
 	//	*PeerFrame_Traced
 	Body          isPeerFrame_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
@@ -611,6 +613,24 @@ func (x *PeerFrame) GetHistoryAnswer() *HistoryAnswer {
 	return nil
 }
 
+func (x *PeerFrame) GetProgressReport() *ProgressReport {
+	if x != nil {
+		if x, ok := x.Body.(*PeerFrame_ProgressReport); ok {
+			return x.ProgressReport
+		}
+	}
+	return nil
+}
+
+func (x *PeerFrame) GetProgressAnswer() *ProgressAnswer {
+	if x != nil {
+		if x, ok := x.Body.(*PeerFrame_ProgressAnswer); ok {
+			return x.ProgressAnswer
+		}
+	}
+	return nil
+}
+
 func (x *PeerFrame) GetTraced() *PeerTraced {
 	if x != nil {
 		if x, ok := x.Body.(*PeerFrame_Traced); ok {
@@ -688,6 +708,14 @@ type PeerFrame_HistoryAnswer struct {
 	HistoryAnswer *HistoryAnswer `protobuf:"bytes,31,opt,name=history_answer,json=historyAnswer,proto3,oneof"`
 }
 
+type PeerFrame_ProgressReport struct {
+	ProgressReport *ProgressReport `protobuf:"bytes,32,opt,name=progress_report,json=progressReport,proto3,oneof"`
+}
+
+type PeerFrame_ProgressAnswer struct {
+	ProgressAnswer *ProgressAnswer `protobuf:"bytes,33,opt,name=progress_answer,json=progressAnswer,proto3,oneof"`
+}
+
 type PeerFrame_Traced struct {
 	Traced *PeerTraced `protobuf:"bytes,40,opt,name=traced,proto3,oneof"`
 }
@@ -723,6 +751,10 @@ func (*PeerFrame_ProbeAnswer) isPeerFrame_Body() {}
 func (*PeerFrame_HistoryRequest) isPeerFrame_Body() {}
 
 func (*PeerFrame_HistoryAnswer) isPeerFrame_Body() {}
+
+func (*PeerFrame_ProgressReport) isPeerFrame_Body() {}
+
+func (*PeerFrame_ProgressAnswer) isPeerFrame_Body() {}
 
 func (*PeerFrame_Traced) isPeerFrame_Body() {}
 
@@ -1325,7 +1357,11 @@ type NodeStatusAnswer struct {
 	// Earlier IDs of the cluster, from before it was recovered. Nodes with one of these IDs were left behind.
 	FormerIds []string `protobuf:"bytes,23,rep,name=former_ids,json=formerIds,proto3" json:"former_ids,omitempty"`
 	// Health of all servers; only sent by the leader.
-	Health        []*ServerHealth `protobuf:"bytes,24,rep,name=health,proto3" json:"health,omitempty"`
+	Health []*ServerHealth `protobuf:"bytes,24,rep,name=health,proto3" json:"health,omitempty"`
+	// True if the node may have lost data, and takes no part in elections.
+	Abstains bool `protobuf:"varint,40,opt,name=abstains,proto3" json:"abstains,omitempty"`
+	// Warning about the node's data, as words that follow its name; empty if there is none.
+	DataWarning   string `protobuf:"bytes,41,opt,name=data_warning,json=dataWarning,proto3" json:"data_warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1528,6 +1564,227 @@ func (x *NodeStatusAnswer) GetHealth() []*ServerHealth {
 	return nil
 }
 
+func (x *NodeStatusAnswer) GetAbstains() bool {
+	if x != nil {
+		return x.Abstains
+	}
+	return false
+}
+
+func (x *NodeStatusAnswer) GetDataWarning() string {
+	if x != nil {
+		return x.DataWarning
+	}
+	return ""
+}
+
+// ProgressReport tells another node how much data the sender has. The receiver stores it, so that it notices if the
+// sender starts with an old copy of its data directory.
+type ProgressReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty if the sender doesn't know its cluster.
+	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	PeerAddr  string `protobuf:"bytes,2,opt,name=peer_addr,json=peerAddr,proto3" json:"peer_addr,omitempty"`
+	// Changes with each start of the sender.
+	Incarnation string `protobuf:"bytes,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// Index of the log entry with which the sender last ended an abstention, and the number of its starts.
+	CaughtUpAt uint64 `protobuf:"varint,4,opt,name=caught_up_at,json=caughtUpAt,proto3" json:"caught_up_at,omitempty"`
+	Starts     uint64 `protobuf:"varint,5,opt,name=starts,proto3" json:"starts,omitempty"`
+	// Index of the newest log entry that the sender had at its start.
+	StartIndex uint64 `protobuf:"varint,6,opt,name=start_index,json=startIndex,proto3" json:"start_index,omitempty"`
+	// Index of the newest log entry that the sender has and knows to be committed.
+	Commit uint64 `protobuf:"varint,7,opt,name=commit,proto3" json:"commit,omitempty"`
+	// True if the sender may have lost data, and takes no part in elections.
+	Abstains bool `protobuf:"varint,8,opt,name=abstains,proto3" json:"abstains,omitempty"`
+	// True if the sender refuses all messages of Raft until a leader has committed an entry without it.
+	NeedsConfirmation bool `protobuf:"varint,9,opt,name=needs_confirmation,json=needsConfirmation,proto3" json:"needs_confirmation,omitempty"`
+	// True if the sender has ended an abstention since its start, so its data is complete.
+	Confirmed     bool `protobuf:"varint,10,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProgressReport) Reset() {
+	*x = ProgressReport{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProgressReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProgressReport) ProtoMessage() {}
+
+func (x *ProgressReport) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProgressReport.ProtoReflect.Descriptor instead.
+func (*ProgressReport) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ProgressReport) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *ProgressReport) GetPeerAddr() string {
+	if x != nil {
+		return x.PeerAddr
+	}
+	return ""
+}
+
+func (x *ProgressReport) GetIncarnation() string {
+	if x != nil {
+		return x.Incarnation
+	}
+	return ""
+}
+
+func (x *ProgressReport) GetCaughtUpAt() uint64 {
+	if x != nil {
+		return x.CaughtUpAt
+	}
+	return 0
+}
+
+func (x *ProgressReport) GetStarts() uint64 {
+	if x != nil {
+		return x.Starts
+	}
+	return 0
+}
+
+func (x *ProgressReport) GetStartIndex() uint64 {
+	if x != nil {
+		return x.StartIndex
+	}
+	return 0
+}
+
+func (x *ProgressReport) GetCommit() uint64 {
+	if x != nil {
+		return x.Commit
+	}
+	return 0
+}
+
+func (x *ProgressReport) GetAbstains() bool {
+	if x != nil {
+		return x.Abstains
+	}
+	return false
+}
+
+func (x *ProgressReport) GetNeedsConfirmation() bool {
+	if x != nil {
+		return x.NeedsConfirmation
+	}
+	return false
+}
+
+func (x *ProgressReport) GetConfirmed() bool {
+	if x != nil {
+		return x.Confirmed
+	}
+	return false
+}
+
+type ProgressAnswer struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Term of the answering node; 0 if it belongs to another cluster.
+	Term uint64 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
+	// Names of the voters in the Raft configuration of the answering node.
+	Voters []string `protobuf:"bytes,2,rep,name=voters,proto3" json:"voters,omitempty"`
+	// True if the answering node abstains itself.
+	Abstains bool `protobuf:"varint,3,opt,name=abstains,proto3" json:"abstains,omitempty"`
+	// True if the sender has reported more data before its latest start.
+	RemembersMore bool `protobuf:"varint,4,opt,name=remembers_more,json=remembersMore,proto3" json:"remembers_more,omitempty"`
+	// Index of an entry of this term that the leader has committed after it received the report; 0 if there is none.
+	ConfirmedIndex uint64 `protobuf:"varint,5,opt,name=confirmed_index,json=confirmedIndex,proto3" json:"confirmed_index,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *ProgressAnswer) Reset() {
+	*x = ProgressAnswer{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProgressAnswer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProgressAnswer) ProtoMessage() {}
+
+func (x *ProgressAnswer) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProgressAnswer.ProtoReflect.Descriptor instead.
+func (*ProgressAnswer) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ProgressAnswer) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *ProgressAnswer) GetVoters() []string {
+	if x != nil {
+		return x.Voters
+	}
+	return nil
+}
+
+func (x *ProgressAnswer) GetAbstains() bool {
+	if x != nil {
+		return x.Abstains
+	}
+	return false
+}
+
+func (x *ProgressAnswer) GetRemembersMore() bool {
+	if x != nil {
+		return x.RemembersMore
+	}
+	return false
+}
+
+func (x *ProgressAnswer) GetConfirmedIndex() uint64 {
+	if x != nil {
+		return x.ConfirmedIndex
+	}
+	return 0
+}
+
 // ServerHealth describes how well a server follows the leader.
 type ServerHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1544,7 +1801,7 @@ type ServerHealth struct {
 
 func (x *ServerHealth) Reset() {
 	*x = ServerHealth{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[13]
+	mi := &file_limpet_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1556,7 +1813,7 @@ func (x *ServerHealth) String() string {
 func (*ServerHealth) ProtoMessage() {}
 
 func (x *ServerHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[13]
+	mi := &file_limpet_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1569,7 +1826,7 @@ func (x *ServerHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerHealth.ProtoReflect.Descriptor instead.
 func (*ServerHealth) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ServerHealth) GetName() string {
@@ -1611,7 +1868,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[14]
+	mi := &file_limpet_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1880,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[14]
+	mi := &file_limpet_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1893,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *BootstrapRequest) GetNames() []string {
@@ -1664,7 +1921,7 @@ type BootstrapAnswer struct {
 
 func (x *BootstrapAnswer) Reset() {
 	*x = BootstrapAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[15]
+	mi := &file_limpet_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1933,7 @@ func (x *BootstrapAnswer) String() string {
 func (*BootstrapAnswer) ProtoMessage() {}
 
 func (x *BootstrapAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[15]
+	mi := &file_limpet_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1946,7 @@ func (x *BootstrapAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapAnswer.ProtoReflect.Descriptor instead.
 func (*BootstrapAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BootstrapAnswer) GetPromised() bool {
@@ -1719,7 +1976,7 @@ type MembershipRequest struct {
 
 func (x *MembershipRequest) Reset() {
 	*x = MembershipRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[16]
+	mi := &file_limpet_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1731,7 +1988,7 @@ func (x *MembershipRequest) String() string {
 func (*MembershipRequest) ProtoMessage() {}
 
 func (x *MembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[16]
+	mi := &file_limpet_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1744,7 +2001,7 @@ func (x *MembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipRequest.ProtoReflect.Descriptor instead.
 func (*MembershipRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MembershipRequest) GetAction() MembershipRequest_Action {
@@ -1779,7 +2036,7 @@ type MembershipAnswer struct {
 
 func (x *MembershipAnswer) Reset() {
 	*x = MembershipAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[17]
+	mi := &file_limpet_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1791,7 +2048,7 @@ func (x *MembershipAnswer) String() string {
 func (*MembershipAnswer) ProtoMessage() {}
 
 func (x *MembershipAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[17]
+	mi := &file_limpet_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1804,7 +2061,7 @@ func (x *MembershipAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipAnswer.ProtoReflect.Descriptor instead.
 func (*MembershipAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MembershipAnswer) GetError() string {
@@ -1831,7 +2088,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[18]
+	mi := &file_limpet_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1843,7 +2100,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[18]
+	mi := &file_limpet_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1856,7 +2113,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ProbeRequest) GetMember() string {
@@ -1875,7 +2132,7 @@ type ProbeAnswer struct {
 
 func (x *ProbeAnswer) Reset() {
 	*x = ProbeAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[19]
+	mi := &file_limpet_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1887,7 +2144,7 @@ func (x *ProbeAnswer) String() string {
 func (*ProbeAnswer) ProtoMessage() {}
 
 func (x *ProbeAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[19]
+	mi := &file_limpet_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1900,7 +2157,7 @@ func (x *ProbeAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAnswer.ProtoReflect.Descriptor instead.
 func (*ProbeAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ProbeAnswer) GetVerdict() ProbeAnswer_Verdict {
@@ -1921,7 +2178,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[20]
+	mi := &file_limpet_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1933,7 +2190,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[20]
+	mi := &file_limpet_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1946,7 +2203,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *HistoryRequest) GetId() string {
@@ -1968,7 +2225,7 @@ type HistoryAnswer struct {
 
 func (x *HistoryAnswer) Reset() {
 	*x = HistoryAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[21]
+	mi := &file_limpet_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1980,7 +2237,7 @@ func (x *HistoryAnswer) String() string {
 func (*HistoryAnswer) ProtoMessage() {}
 
 func (x *HistoryAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[21]
+	mi := &file_limpet_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1993,7 +2250,7 @@ func (x *HistoryAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryAnswer.ProtoReflect.Descriptor instead.
 func (*HistoryAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *HistoryAnswer) GetRecord() []byte {
@@ -2031,7 +2288,8 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	" \x01(\rR\x06format\x12\x14\n" +
 	"\x05level\x18\v \x01(\rR\x05level\x12\x1f\n" +
 	"\vleft_behind\x18\f \x01(\bR\n" +
-	"leftBehind\"\xa4\t\n" +
+	"leftBehind\"\xb0\n" +
+	"\n" +
 	"\tPeerFrame\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12,\n" +
@@ -2051,7 +2309,9 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\rprobe_request\x18\x1c \x01(\v2\x17.limpet.v1.ProbeRequestH\x00R\fprobeRequest\x12;\n" +
 	"\fprobe_answer\x18\x1d \x01(\v2\x16.limpet.v1.ProbeAnswerH\x00R\vprobeAnswer\x12D\n" +
 	"\x0fhistory_request\x18\x1e \x01(\v2\x19.limpet.v1.HistoryRequestH\x00R\x0ehistoryRequest\x12A\n" +
-	"\x0ehistory_answer\x18\x1f \x01(\v2\x18.limpet.v1.HistoryAnswerH\x00R\rhistoryAnswer\x12/\n" +
+	"\x0ehistory_answer\x18\x1f \x01(\v2\x18.limpet.v1.HistoryAnswerH\x00R\rhistoryAnswer\x12D\n" +
+	"\x0fprogress_report\x18  \x01(\v2\x19.limpet.v1.ProgressReportH\x00R\x0eprogressReport\x12D\n" +
+	"\x0fprogress_answer\x18! \x01(\v2\x19.limpet.v1.ProgressAnswerH\x00R\x0eprogressAnswer\x12/\n" +
 	"\x06traced\x18( \x01(\v2\x15.limpet.v1.PeerTracedH\x00R\x06tracedB\x06\n" +
 	"\x04body\"=\n" +
 	"\n" +
@@ -2097,7 +2357,7 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x05error\x18\x02 \x01(\tR\x05error\"S\n" +
 	"\x11NodeStatusRequest\x12!\n" +
 	"\fwait_instant\x18\x01 \x01(\x03R\vwaitInstant\x12\x1b\n" +
-	"\twith_hash\x18\x02 \x01(\bR\bwithHash\"\xa4\x06\n" +
+	"\twith_hash\x18\x02 \x01(\bR\bwithHash\"\xe3\x06\n" +
 	"\x10NodeStatusAnswer\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x12\n" +
@@ -2127,10 +2387,33 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"disk_fails\x18\x16 \x01(\bR\tdiskFails\x12\x1d\n" +
 	"\n" +
 	"former_ids\x18\x17 \x03(\tR\tformerIds\x12/\n" +
-	"\x06health\x18\x18 \x03(\v2\x17.limpet.v1.ServerHealthR\x06health\x1a:\n" +
+	"\x06health\x18\x18 \x03(\v2\x17.limpet.v1.ServerHealthR\x06health\x12\x1a\n" +
+	"\babstains\x18( \x01(\bR\babstains\x12!\n" +
+	"\fdata_warning\x18) \x01(\tR\vdataWarning\x1a:\n" +
 	"\fServersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"s\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xca\x02\n" +
+	"\x0eProgressReport\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1b\n" +
+	"\tpeer_addr\x18\x02 \x01(\tR\bpeerAddr\x12 \n" +
+	"\vincarnation\x18\x03 \x01(\tR\vincarnation\x12 \n" +
+	"\fcaught_up_at\x18\x04 \x01(\x04R\n" +
+	"caughtUpAt\x12\x16\n" +
+	"\x06starts\x18\x05 \x01(\x04R\x06starts\x12\x1f\n" +
+	"\vstart_index\x18\x06 \x01(\x04R\n" +
+	"startIndex\x12\x16\n" +
+	"\x06commit\x18\a \x01(\x04R\x06commit\x12\x1a\n" +
+	"\babstains\x18\b \x01(\bR\babstains\x12-\n" +
+	"\x12needs_confirmation\x18\t \x01(\bR\x11needsConfirmation\x12\x1c\n" +
+	"\tconfirmed\x18\n" +
+	" \x01(\bR\tconfirmed\"\xa8\x01\n" +
+	"\x0eProgressAnswer\x12\x12\n" +
+	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x16\n" +
+	"\x06voters\x18\x02 \x03(\tR\x06voters\x12\x1a\n" +
+	"\babstains\x18\x03 \x01(\bR\babstains\x12%\n" +
+	"\x0eremembers_more\x18\x04 \x01(\bR\rremembersMore\x12'\n" +
+	"\x0fconfirmed_index\x18\x05 \x01(\x04R\x0econfirmedIndex\"s\n" +
 	"\fServerHealth\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aanswers\x18\x02 \x01(\bR\aanswers\x12\x16\n" +
@@ -2191,7 +2474,7 @@ func file_limpet_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_limpet_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_limpet_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_limpet_v1_peer_proto_goTypes = []any{
 	(PeerRefused_Reason)(0),       // 0: limpet.v1.PeerRefused.Reason
 	(MembershipRequest_Action)(0), // 1: limpet.v1.MembershipRequest.Action
@@ -2210,16 +2493,18 @@ var file_limpet_v1_peer_proto_goTypes = []any{
 	(*ReadIndexAnswer)(nil),       // 14: limpet.v1.ReadIndexAnswer
 	(*NodeStatusRequest)(nil),     // 15: limpet.v1.NodeStatusRequest
 	(*NodeStatusAnswer)(nil),      // 16: limpet.v1.NodeStatusAnswer
-	(*ServerHealth)(nil),          // 17: limpet.v1.ServerHealth
-	(*BootstrapRequest)(nil),      // 18: limpet.v1.BootstrapRequest
-	(*BootstrapAnswer)(nil),       // 19: limpet.v1.BootstrapAnswer
-	(*MembershipRequest)(nil),     // 20: limpet.v1.MembershipRequest
-	(*MembershipAnswer)(nil),      // 21: limpet.v1.MembershipAnswer
-	(*ProbeRequest)(nil),          // 22: limpet.v1.ProbeRequest
-	(*ProbeAnswer)(nil),           // 23: limpet.v1.ProbeAnswer
-	(*HistoryRequest)(nil),        // 24: limpet.v1.HistoryRequest
-	(*HistoryAnswer)(nil),         // 25: limpet.v1.HistoryAnswer
-	nil,                           // 26: limpet.v1.NodeStatusAnswer.ServersEntry
+	(*ProgressReport)(nil),        // 17: limpet.v1.ProgressReport
+	(*ProgressAnswer)(nil),        // 18: limpet.v1.ProgressAnswer
+	(*ServerHealth)(nil),          // 19: limpet.v1.ServerHealth
+	(*BootstrapRequest)(nil),      // 20: limpet.v1.BootstrapRequest
+	(*BootstrapAnswer)(nil),       // 21: limpet.v1.BootstrapAnswer
+	(*MembershipRequest)(nil),     // 22: limpet.v1.MembershipRequest
+	(*MembershipAnswer)(nil),      // 23: limpet.v1.MembershipAnswer
+	(*ProbeRequest)(nil),          // 24: limpet.v1.ProbeRequest
+	(*ProbeAnswer)(nil),           // 25: limpet.v1.ProbeAnswer
+	(*HistoryRequest)(nil),        // 26: limpet.v1.HistoryRequest
+	(*HistoryAnswer)(nil),         // 27: limpet.v1.HistoryAnswer
+	nil,                           // 28: limpet.v1.NodeStatusAnswer.ServersEntry
 }
 var file_limpet_v1_peer_proto_depIdxs = []int32{
 	7,  // 0: limpet.v1.PeerFrame.hello:type_name -> limpet.v1.PeerHello
@@ -2230,29 +2515,31 @@ var file_limpet_v1_peer_proto_depIdxs = []int32{
 	14, // 5: limpet.v1.PeerFrame.read_index_answer:type_name -> limpet.v1.ReadIndexAnswer
 	15, // 6: limpet.v1.PeerFrame.node_status_request:type_name -> limpet.v1.NodeStatusRequest
 	16, // 7: limpet.v1.PeerFrame.node_status_answer:type_name -> limpet.v1.NodeStatusAnswer
-	18, // 8: limpet.v1.PeerFrame.bootstrap_request:type_name -> limpet.v1.BootstrapRequest
-	19, // 9: limpet.v1.PeerFrame.bootstrap_answer:type_name -> limpet.v1.BootstrapAnswer
-	20, // 10: limpet.v1.PeerFrame.membership_request:type_name -> limpet.v1.MembershipRequest
-	21, // 11: limpet.v1.PeerFrame.membership_answer:type_name -> limpet.v1.MembershipAnswer
-	22, // 12: limpet.v1.PeerFrame.probe_request:type_name -> limpet.v1.ProbeRequest
-	23, // 13: limpet.v1.PeerFrame.probe_answer:type_name -> limpet.v1.ProbeAnswer
-	24, // 14: limpet.v1.PeerFrame.history_request:type_name -> limpet.v1.HistoryRequest
-	25, // 15: limpet.v1.PeerFrame.history_answer:type_name -> limpet.v1.HistoryAnswer
-	6,  // 16: limpet.v1.PeerFrame.traced:type_name -> limpet.v1.PeerTraced
-	0,  // 17: limpet.v1.PeerRefused.reason:type_name -> limpet.v1.PeerRefused.Reason
-	10, // 18: limpet.v1.PeerRefused.memory:type_name -> limpet.v1.PeerMemory
-	12, // 19: limpet.v1.PeerVouchers.vouchers:type_name -> limpet.v1.Voucher
-	10, // 20: limpet.v1.PeerVouchers.memory:type_name -> limpet.v1.PeerMemory
-	26, // 21: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
-	17, // 22: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
-	1,  // 23: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
-	2,  // 24: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
-	3,  // 25: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	20, // 8: limpet.v1.PeerFrame.bootstrap_request:type_name -> limpet.v1.BootstrapRequest
+	21, // 9: limpet.v1.PeerFrame.bootstrap_answer:type_name -> limpet.v1.BootstrapAnswer
+	22, // 10: limpet.v1.PeerFrame.membership_request:type_name -> limpet.v1.MembershipRequest
+	23, // 11: limpet.v1.PeerFrame.membership_answer:type_name -> limpet.v1.MembershipAnswer
+	24, // 12: limpet.v1.PeerFrame.probe_request:type_name -> limpet.v1.ProbeRequest
+	25, // 13: limpet.v1.PeerFrame.probe_answer:type_name -> limpet.v1.ProbeAnswer
+	26, // 14: limpet.v1.PeerFrame.history_request:type_name -> limpet.v1.HistoryRequest
+	27, // 15: limpet.v1.PeerFrame.history_answer:type_name -> limpet.v1.HistoryAnswer
+	17, // 16: limpet.v1.PeerFrame.progress_report:type_name -> limpet.v1.ProgressReport
+	18, // 17: limpet.v1.PeerFrame.progress_answer:type_name -> limpet.v1.ProgressAnswer
+	6,  // 18: limpet.v1.PeerFrame.traced:type_name -> limpet.v1.PeerTraced
+	0,  // 19: limpet.v1.PeerRefused.reason:type_name -> limpet.v1.PeerRefused.Reason
+	10, // 20: limpet.v1.PeerRefused.memory:type_name -> limpet.v1.PeerMemory
+	12, // 21: limpet.v1.PeerVouchers.vouchers:type_name -> limpet.v1.Voucher
+	10, // 22: limpet.v1.PeerVouchers.memory:type_name -> limpet.v1.PeerMemory
+	28, // 23: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
+	19, // 24: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
+	1,  // 25: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
+	2,  // 26: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
+	3,  // 27: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_peer_proto_init() }
@@ -2277,6 +2564,8 @@ func file_limpet_v1_peer_proto_init() {
 		(*PeerFrame_ProbeAnswer)(nil),
 		(*PeerFrame_HistoryRequest)(nil),
 		(*PeerFrame_HistoryAnswer)(nil),
+		(*PeerFrame_ProgressReport)(nil),
+		(*PeerFrame_ProgressAnswer)(nil),
 		(*PeerFrame_Traced)(nil),
 	}
 	type x struct{}
@@ -2285,7 +2574,7 @@ func file_limpet_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_peer_proto_rawDesc), len(file_limpet_v1_peer_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   23,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,311 @@
+package abstain
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+)
+
+const (
+	// urgentInterval is the time between two reports to a node whose answer this node waits for, and reportInterval the
+	// time between all others. A node that doesn't abstain sends a report only if it has made progress.
+	urgentInterval = 100 * time.Millisecond
+	reportInterval = time.Second
+	// urgentDuration limits how long after its start a node sends reports at urgentInterval.
+	urgentDuration = 30 * time.Second
+	// reportTimeout limits the wait for an answer, which can include the commit of a barrier.
+	reportTimeout = 5 * time.Second
+	// markSaveInterval is how often a node writes the progress of other nodes to its disk. It writes their starts at once.
+	markSaveInterval = 5 * time.Second
+)
+
+// peerState contains the latest exchange with another node.
+type peerState struct {
+	isAsking  bool
+	askedAt   time.Time
+	delivered *limpetv1.ProgressReport // the latest report that the node has answered
+	answer    *limpetv1.ProgressAnswer // nil if the latest report got no answer
+}
+
+// Run sends reports to the other nodes, stores the record, and ends the abstention when this node has caught up. It
+// returns when ctx ends.
+func (v *Voter) Run(ctx context.Context) {
+	var requests sync.WaitGroup
+	defer requests.Wait()
+	if !v.Abstains() {
+		v.host.DataComplete()
+	}
+	savedAt, logged := time.Now(), ""
+	for {
+		v.finishCatchingUp()
+		logged = v.logReason(logged)
+		v.mu.Lock()
+		isDue := v.isUnsaved || v.hasNewMarks && time.Since(savedAt) >= markSaveInterval
+		v.mu.Unlock()
+		var err error
+		if isDue {
+			err, savedAt = v.save(nil), time.Now()
+		}
+		if err == nil { // other nodes must not learn of a start that this node could forget
+			for name, addr := range v.takeDuePeers() {
+				requests.Go(func() { v.sendReport(ctx, name, addr) })
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(urgentInterval):
+		}
+	}
+}
+
+// logReason logs why this node waits for a confirmation, unless the reason is the one that was logged last. It returns
+// the reason that is logged last afterwards.
+func (v *Voter) logReason(logged string) string {
+	v.mu.Lock()
+	isWaiting := v.record.Abstains && v.confirmation == nil && time.Since(v.startedAt) >= reportInterval // by then, running nodes have answered
+	v.mu.Unlock()
+	if !isWaiting {
+		return logged
+	}
+	why, next := v.Explain()
+	if why != "" && why != logged {
+		v.cfg.Log.Warn(why, "next_step", next)
+	}
+	return why
+}
+
+// finishCatchingUp ends the abstention if this node has applied the barrier of its confirmation. It also ends it on a
+// leader, which an old copy can become before another node notices it. No node could confirm a leader.
+func (v *Voter) finishCatchingUp() {
+	v.mu.Lock()
+	abstains, c := v.record.Abstains, v.confirmation
+	v.mu.Unlock()
+	if !abstains {
+		return
+	}
+	switch at := v.host.Position(); {
+	case c != nil && at.Applied >= c.index:
+		v.startVoting(c.index, "this node has caught up with the cluster")
+	case at.IsLeader:
+		v.startVoting(at.Commit, "this node stays the leader, although its data was an old copy")
+	}
+}
+
+// startVoting ends the abstention of a node that has all entries up to index, and logs the reason.
+func (v *Voter) startVoting(index uint64, reason string) {
+	if err := v.endAbstention(index); err != nil {
+		v.cfg.Log.Warn("this node can't vote yet, retrying", "error", err)
+		return
+	}
+	v.host.AllowCandidacy(true)
+	v.host.DataComplete()
+	v.cfg.Log.Info(reason)
+}
+
+// takeDuePeers returns the addresses of the nodes that should get a report now, by name, and marks their requests as
+// running. It forgets all nodes that this node no longer reports to.
+func (v *Voter) takeDuePeers() map[string]string {
+	addrs := map[string]string{}
+	for _, s := range v.host.Servers() {
+		addrs[string(s.ID)] = string(s.Address)
+	}
+	commit := v.host.Position().Commit
+	var members map[string]string
+	if v.Abstains() { // the configuration is missing or outdated
+		members = v.host.Members()
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.record.Abstains && v.hasRecentCaller() {
+		addrs[v.caller.name] = v.caller.addr
+	}
+	maps.Copy(addrs, members)
+	delete(addrs, v.cfg.Name)
+	maps.DeleteFunc(v.peers, func(name string, p *peerState) bool { return addrs[name] == "" && !p.isAsking })
+	maps.DeleteFunc(v.uncompared, func(name string, _ bool) bool { return addrs[name] == "" })
+	maps.DeleteFunc(addrs, func(name, _ string) bool {
+		if v.peers[name] == nil {
+			v.peers[name] = &peerState{}
+		}
+		p := v.peers[name]
+		if !v.isReportDue(name, p, commit) {
+			return true
+		}
+		p.isAsking, p.askedAt = true, time.Now()
+		return false
+	})
+	return addrs
+}
+
+// isReportDue reports whether a node should get a report now. The caller must hold mu.
+func (v *Voter) isReportDue(name string, p *peerState, commit uint64) bool {
+	isWaiting := v.record.Abstains && v.confirmation == nil || v.uncompared[name]
+	switch {
+	case p.isAsking:
+		return false
+	case isWaiting && (time.Since(v.startedAt) < urgentDuration || v.hasRecentCaller() && v.caller.name == name):
+		return true
+	case p.delivered.GetAbstains() && !v.record.Abstains && p.answer != nil:
+		return true
+	}
+	hasNews := isWaiting || v.record.Abstains || p.delivered == nil || p.delivered.GetAbstains() || p.delivered.GetCommit() < commit
+	return hasNews && time.Since(p.askedAt) >= reportInterval
+}
+
+// hasRecentCaller reports whether this node has recently refused a message of Raft. The caller must hold mu.
+func (v *Voter) hasRecentCaller() bool {
+	return v.caller.name != "" && time.Since(v.caller.at) < callerTimeout
+}
+
+// sendReport reports this node's progress to another node, and acts on the answer.
+func (v *Voter) sendReport(ctx context.Context, name, addr string) {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	report := v.newReport()
+	answer := v.ask(ctx, name, addr, report)
+	switch {
+	case v.recordAnswer(name, report, answer):
+		v.host.AllowCandidacy(false)
+	case !report.GetNeedsConfirmation() || !v.Abstains():
+	case answer.GetConfirmedIndex() > 0:
+		if err := v.acceptConfirmation(name, confirmation{answer.GetTerm(), answer.GetConfirmedIndex()}); err != nil {
+			v.cfg.Log.Warn("failed to store that this node is catching up, retrying", "error", err)
+		}
+	case v.isInNewCluster(answer) && v.cfg.LostFiles == "" && v.host.Position().Last == 0:
+		v.startVoting(0, "this node takes part in the first election of a new cluster")
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.peers[name].isAsking = false
+}
+
+func (v *Voter) newReport() *limpetv1.ProgressReport {
+	r := &limpetv1.ProgressReport{
+		ClusterId: v.host.ClusterID(), PeerAddr: v.host.PeerAddr(), Incarnation: v.cfg.Incarnation, Commit: v.host.Position().Commit,
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	r.CaughtUpAt, r.Starts, r.StartIndex = v.record.CaughtUpAt, v.record.Starts, v.startIndex
+	r.Abstains, r.NeedsConfirmation, r.Confirmed = v.record.Abstains, v.record.Abstains && v.confirmation == nil, v.isConfirmed
+	return r
+}
+
+// ask sends a report to a node. It returns nil if the node doesn't answer.
+//
+// Nodes of earlier releases don't know reports. Their status replaces the answer, so that a node can join a cluster
+// during an upgrade. Such a leader commits no barrier, so its confirmation is weaker.
+func (v *Voter) ask(ctx context.Context, name, addr string, r *limpetv1.ProgressReport) *limpetv1.ProgressAnswer {
+	f, _, err := v.host.Ask(ctx, name, addr, &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ProgressReport{ProgressReport: r}})
+	switch {
+	case err != nil:
+		return nil
+	case f.GetProgressAnswer() != nil:
+		return f.GetProgressAnswer()
+	case !r.GetAbstains():
+		return &limpetv1.ProgressAnswer{}
+	}
+	f, _, err = v.host.Ask(ctx, name, addr, &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_NodeStatusRequest{NodeStatusRequest: &limpetv1.NodeStatusRequest{}}})
+	if err != nil {
+		return nil
+	}
+	status := f.GetNodeStatusAnswer()
+	if !isSameCluster(r.GetClusterId(), status.GetClusterId()) {
+		return &limpetv1.ProgressAnswer{}
+	}
+	a := &limpetv1.ProgressAnswer{Term: status.GetTerm(), Voters: slices.Sorted(maps.Keys(status.GetServers()))}
+	if isLeader := len(status.GetHealth()) > 0; isLeader && status.GetServers()[v.cfg.Name] != "" {
+		a.ConfirmedIndex = status.GetCommit()
+	}
+	return a
+}
+
+// recordAnswer stores the answer of a node, which is nil if the node didn't answer. It reports whether this node has
+// begun to abstain because of the answer.
+func (v *Voter) recordAnswer(name string, sent *limpetv1.ProgressReport, a *limpetv1.ProgressAnswer) (began bool) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	p := v.peers[name]
+	if p.answer = a; a == nil {
+		return false
+	}
+	p.delivered = sent
+	if !sent.GetAbstains() {
+		delete(v.uncompared, name)
+	}
+	if !a.GetRemembersMore() || v.record.Abstains || v.isConfirmed {
+		return false
+	}
+	v.oldCopy, v.votedAsCopy = name, v.hasVoted
+	v.beginAbstention()
+	v.cfg.Log.Error(v.describeOldCopy(), "has_voted", v.hasVoted)
+	return true
+}
+
+// isInNewCluster reports whether an answer shows that this node is a voter of a cluster that never had a leader.
+func (v *Voter) isInNewCluster(a *limpetv1.ProgressAnswer) bool {
+	return a.GetTerm() == firstTerm && !a.GetAbstains() && slices.Contains(a.GetVoters(), v.cfg.Name)
+}
+
+// isSameCluster reports whether two nodes can belong to one cluster. A node that doesn't know its cluster has the id "".
+func isSameCluster(a, b string) bool { return a == "" || b == "" || a == b }
+
+// Answer stores the report of the node from, and returns the answer. On a leader, it waits for the commit of a barrier
+// if the node needs a confirmation.
+func (v *Voter) Answer(ctx context.Context, from string, r *limpetv1.ProgressReport) *limpetv1.ProgressAnswer {
+	if !isSameCluster(r.GetClusterId(), v.host.ClusterID()) {
+		return &limpetv1.ProgressAnswer{}
+	}
+	at := v.host.Position()
+	a := &limpetv1.ProgressAnswer{Term: at.Term, Abstains: v.Abstains()}
+	servers := map[string]string{}
+	for _, s := range v.host.Servers() {
+		servers[string(s.ID)] = string(s.Address)
+		if s.Suffrage == raft.Voter {
+			a.Voters = append(a.Voters, string(s.ID))
+		}
+	}
+	if servers[from] == "" {
+		return a
+	}
+	a.RemembersMore = v.recordReport(from, r, servers)
+	// A second process with the same name at another address gets no confirmation. The first one could acknowledge the
+	// barrier and later entries, which the second one would never have to copy.
+	if r.GetNeedsConfirmation() && at.IsLeader && servers[from] == r.GetPeerAddr() {
+		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+		defer cancel()
+		if term, index, err := v.host.CommitBarrier(ctx); err == nil {
+			a.Term, a.ConfirmedIndex = term, index
+		}
+	}
+	return a
+}
+
+// recordReport stores the progress of one of the servers. It returns true, and keeps the earlier progress, if the server
+// has started with less data than it had reported before.
+func (v *Voter) recordReport(from string, r *limpetv1.ProgressReport, servers map[string]string) (remembersMore bool) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if r.GetAbstains() {
+		v.abstainers[from] = time.Now()
+		return false
+	}
+	delete(v.abstainers, from)
+	before := v.record.Marks[from]
+	if before.isAheadOf(r) {
+		v.cfg.Log.Warn("another node has started with an old copy of its data directory", "node", from)
+		return true
+	}
+	after := before.updated(r)
+	maps.DeleteFunc(v.record.Marks, func(name string, _ mark) bool { return servers[name] == "" })
+	v.record.Marks[from] = after
+	v.hasNewMarks = v.hasNewMarks || after != before
+	v.isUnsaved = v.isUnsaved || after.Incarnation != before.Incarnation || after.CaughtUpAt != before.CaughtUpAt
+	return false
+}

@@ -1,0 +1,161 @@
+package abstain
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+)
+
+// The simulator tests whole clusters that lose disks. These tests cover the answers that its nodes never or rarely give.
+
+// fakeHost is node b of the cluster a, b and c. Only node a answers.
+type fakeHost struct {
+	mu       sync.Mutex
+	position Position
+	servers  []raft.Server
+	answer   *limpetv1.ProgressAnswer   // nil for a node of an earlier release
+	status   *limpetv1.NodeStatusAnswer // the status of such a node
+	barriers int
+}
+
+func threeServers() []raft.Server {
+	return []raft.Server{{ID: "a", Address: "a:1"}, {ID: "b", Address: "b:1"}, {ID: "c", Address: "c:1"}}
+}
+
+func (h *fakeHost) change(do func()) {
+	h.mu.Lock()
+	do()
+	h.mu.Unlock()
+	time.Sleep(2 * reportInterval)
+}
+
+func (h *fakeHost) Position() Position {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.position
+}
+
+func (h *fakeHost) Servers() []raft.Server   { return h.servers }
+func (*fakeHost) Members() map[string]string { return map[string]string{"a": "a:1"} }
+func (*fakeHost) ClusterID() string          { return "ours" }
+func (*fakeHost) PeerAddr() string           { return "b:1" }
+func (*fakeHost) AllowCandidacy(bool)        {}
+func (*fakeHost) DataComplete()              {}
+
+func (h *fakeHost) CommitBarrier(context.Context) (term, index uint64, err error) {
+	h.barriers++
+	return 4, 40, nil
+}
+
+func (h *fakeHost) Ask(_ context.Context, name, _ string, f *limpetv1.PeerFrame) (*limpetv1.PeerFrame, bool, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch {
+	case name != "a":
+		return nil, false, errors.New("connection refused")
+	case f.GetNodeStatusRequest() != nil:
+		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_NodeStatusAnswer{NodeStatusAnswer: h.status}}, true, nil
+	case h.answer == nil:
+		return &limpetv1.PeerFrame{}, true, nil
+	}
+	return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ProgressAnswer{ProgressAnswer: h.answer}}, true, nil
+}
+
+// startVoter starts the voter of a node whose disk has the term, and no record.
+func startVoter(t *testing.T, h *fakeHost, term uint64) *Voter {
+	t.Helper()
+	v, err := Open(Config{Name: "b", Incarnation: "1", Stable: raft.NewInmemStore(), Term: term, Election: time.Second, Log: hclog.NewNullLogger()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	v.Start(h)
+	go v.Run(t.Context())
+	return v
+}
+
+func TestEmptyNodeFollowsOnlyLeadersSinceItsConfirmation(t *testing.T) {
+	servers := map[string]string{"a": "a:1", "b": "b:1"}
+	for name, confirm := range map[string]func(*fakeHost){
+		"this release": func(h *fakeHost) { h.answer = &limpetv1.ProgressAnswer{Term: 5, ConfirmedIndex: 50} },
+		"an earlier release": func(h *fakeHost) {
+			h.status = &limpetv1.NodeStatusAnswer{Term: 5, Commit: 50, Servers: servers, Health: []*limpetv1.ServerHealth{{Name: "a"}}}
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h := &fakeHost{status: &limpetv1.NodeStatusAnswer{Term: 5, Commit: 50, Servers: servers}} // a follower
+			v := startVoter(t, h, 0)
+			expect := func(step string, lowestTerm uint64, votes bool) {
+				t.Helper()
+				if v.CheckLeader(lowestTerm) != nil || lowestTerm > 0 && v.CheckLeader(lowestTerm-1) == nil || (v.CheckVote("a", true) == nil) != votes {
+					t.Errorf("leader of %s, %s: the node follows terms from %d and its vote is %v", name, step, v.minLeaderTerm.Load(), v.CheckVote("a", true))
+				}
+			}
+			h.change(func() {})
+			expect("without a leader", noLeader, false)
+			h.change(func() { confirm(h); h.position.Applied = 49 })
+			expect("before the barrier", 5, false)
+			h.change(func() { h.position.Applied = 50 })
+			expect("after the barrier", 0, true)
+		})
+	}
+}
+
+func TestRestartedNodeVotesOnlyForNodesThatItHasAsked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := startVoter(t, &fakeHost{servers: threeServers()}, 5)
+		synctest.Wait()
+		if err := v.CheckVote("a", true); !errors.Is(err, ErrNotCompared) {
+			t.Errorf("while c may still answer: got %v for a", err)
+		}
+		time.Sleep(time.Second)
+		if a, c := v.CheckVote("a", true), v.CheckVote("c", true); a != nil || !errors.Is(c, ErrNotCompared) || v.CheckLeader(1) != nil {
+			t.Errorf("got %v for a and %v for c, want a refusal only of c's votes", a, c)
+		}
+	})
+}
+
+func TestLeaderConfirmsOnlyItsOwnServers(t *testing.T) {
+	for _, c := range []struct {
+		from, addr, cluster string
+		confirmed           bool
+	}{{"a", "a:1", "", true}, {"a", "a:1", "ours", true}, {"a", "a:1", "theirs", false}, {"a", "second:1", "", false}, {"d", "d:1", "", false}} {
+		synctest.Test(t, func(t *testing.T) {
+			h := &fakeHost{servers: threeServers(), position: Position{IsLeader: true, Term: 4}}
+			a := startVoter(t, h, 4).Answer(t.Context(), c.from, &limpetv1.ProgressReport{ClusterId: c.cluster, PeerAddr: c.addr, Abstains: true, NeedsConfirmation: true})
+			if (a.GetConfirmedIndex() == 40) != c.confirmed || (h.barriers == 1) != c.confirmed {
+				t.Errorf("%+v: got %v after %d barriers", c, a, h.barriers)
+			}
+		})
+	}
+}
+
+func TestMarkIsAheadOnlyOfNodesThatLostData(t *testing.T) {
+	m := mark{Incarnation: "old", CaughtUpAt: 10, Starts: 5, Commit: 100}
+	for name, c := range map[string]struct {
+		report *limpetv1.ProgressReport
+		ahead  bool
+	}{
+		"same process":           {&limpetv1.ProgressReport{Incarnation: "old", CaughtUpAt: 10, Starts: 5, StartIndex: 20}, false},
+		"restart":                {&limpetv1.ProgressReport{CaughtUpAt: 10, Starts: 6, StartIndex: 100}, false},
+		"repaired and restarted": {&limpetv1.ProgressReport{CaughtUpAt: 101, Starts: 2, StartIndex: 101}, false},
+		"just repaired":          {&limpetv1.ProgressReport{CaughtUpAt: 101, Starts: 1, Confirmed: true}, false},
+		"fewer entries":          {&limpetv1.ProgressReport{CaughtUpAt: 10, Starts: 6, StartIndex: 99}, true},
+		"same start again":       {&limpetv1.ProgressReport{CaughtUpAt: 10, Starts: 5, StartIndex: 100}, true},
+		"disk before a repair":   {&limpetv1.ProgressReport{Starts: 9, StartIndex: 100}, true},
+	} {
+		if got := m.isAheadOf(c.report); got != c.ahead {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+	if got := m.updated(&limpetv1.ProgressReport{CaughtUpAt: 10, Starts: 6, StartIndex: 100}); got.Commit != 100 {
+		t.Errorf("a restarted node without a leader lowered its mark to %d", got.Commit)
+	}
+}
