@@ -35,6 +35,7 @@ var scenariosByBug = map[string][]string{
 	"restore-resets-epochs":        {"worker-and-leader-die"},
 	"wall-clock":                   {"clock-jumps"},
 	"accept-fenced":                {"zombie-worker"},
+	"empty-disk-votes":             {"disk-forgotten"},
 	"no-dedup":                     {"trigger-retried"},
 	"lease-expires-after-election": {"frozen-while-rolling"},
 	"suspect-moves-pin":            {"all-nodes-killed"},

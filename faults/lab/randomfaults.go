@@ -40,6 +40,7 @@ const (
 	diskFails        = "disk fails"
 	diskIsSlow       = "disk slow"
 	diskFull         = "disk full"
+	diskForgotten    = "disk forgotten"
 	workersKill      = "workers killed"
 	workersFreeze    = "workers frozen"
 	workersRestart   = "workers restarted"
@@ -85,6 +86,7 @@ func (l *Lab) faultKinds() []faultKind {
 		{diskFails, 3, false, s / 2, 4 * s, l.degradeDisk(diskFlaky)},
 		{diskIsSlow, 3, false, s, 8 * s, l.degradeDisk(diskSlow + "40ms")},
 		{diskFull, 2, true, s, 5 * s, l.fillNodeDisk},
+		{diskForgotten, 3, false, s / 10, 4 * s, l.forgetRandomDisk},
 		{workersKill, 7, false, s / 2, 14 * s, l.killRandomWorkerProcess},
 		{workersFreeze, 6, false, s, 22 * s, l.freezeRandomWorkerProcess},
 		{workersRestart, 3, false, s / 10, s, l.restartRandomWorkerProcess},

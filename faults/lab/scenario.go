@@ -56,6 +56,7 @@ func Scenarios() []Scenario {
 		{Name: "no-quorum", Workers: 20, withoutClients: true, run: freezeMajority, About: "Freezes two of three nodes for 30 s. No call is acknowledged, and HARD runs end on their workers."},
 		{Name: "rolling-restart", run: restartEachNode, About: "Restarts one node after the other under load."},
 		{Name: "frozen-while-rolling", Workers: 20, run: freezeWorkersDuringRestarts, About: "Freezes workers while the nodes restart. Each new leader gives their leases the full time."},
+		{Name: "disk-forgotten", Workers: 20, run: forgetDiskInOutage, About: "Restarts a node with an empty disk beside a node that is behind. They wait for the node that has all runs."},
 		{Name: "disk-stalls", Workers: 20, run: blockLeaderDisk, About: "Blocks writes to the leader's disk. Another node becomes the leader."},
 
 		{Name: "kill", Times: 50, measure: loseKilledWorkers, About: "Measures how fast another worker starts the task of a killed worker."},

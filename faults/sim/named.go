@@ -96,6 +96,13 @@ func diskPlans() []Named {
 			{At: 11 * s, For: 5 * s, Operation: FullDisk, Targets: []string{"n2"}},
 			{At: 18 * s, For: 3 * s, Operation: FullDisk, Targets: []string{"n3"}},
 		}},
+		{"disks-forgotten", []Step{
+			{At: 3 * s, For: 5100 * time.Millisecond, Operation: Crash, Targets: []string{"n3"}},
+			{At: 8 * s, For: 100 * time.Millisecond, Operation: ForgetDisk, Targets: []string{"n2"}},
+			{At: 8 * s, For: 6 * s, Operation: Crash, Targets: []string{"n1"}},
+			{At: 20 * s, For: s, Operation: ForgetDisk, Targets: []string{"n1"}},
+			{At: 20500 * time.Millisecond, For: s, Operation: NewAddresses, Targets: []string{"n1"}},
+		}},
 		{"disks-fickle", []Step{
 			{At: 3 * s, For: 11 * s, Operation: FlakyDisk, Targets: []string{"n1"}, Amount: 1},
 			{At: 5 * s, For: 1500 * time.Millisecond, Operation: IsolateLeader},

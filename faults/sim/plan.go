@@ -127,6 +127,7 @@ const (
 	Restart        Operation = "restart"         // stop Targets[0] gracefully and start it again
 	NewAddresses   Operation = "new-addresses"   // crash the nodes in Targets and start them at new addresses
 	SwapAddresses  Operation = "swap-addresses"  // crash the nodes in Targets and start each one at the address of the next one
+	ForgetDisk     Operation = "forget-disk"     // crash Targets[0] and start it again with an empty disk
 	Freeze         Operation = "freeze"          // freeze the network and the disk of Targets[0]
 	SlowDisk       Operation = "slow-disk"       // delay the writes of Targets[0]
 	FullDisk       Operation = "full-disk"       // fail the writes of Targets[0]
@@ -213,6 +214,7 @@ func NewPlan(seed uint64) *Plan {
 	d.addCalls(p)
 	d.addFaults(p)
 	randomizer{rand.New(rand.NewPCG(seed, 3))}.addSDKs(p)     //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 5))}.addLostDisk(p) //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 4))}.addUpgrades(p) //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
@@ -250,7 +252,7 @@ func (d randomizer) addUpgrades(p *Plan) {
 // between. So if the cluster enables new rules before the last upgrade, the scenario has enough time to show it.
 func (p *Plan) upgradeWithoutCrashes() {
 	p.Steps = slices.DeleteFunc(p.Steps, func(s Step) bool {
-		return slices.Contains([]Operation{Crash, CrashLeader, CrashAll, Restart, NewAddresses, SwapAddresses, Join, Freeze, FullDisk, FlakyDisk}, s.Operation)
+		return slices.Contains([]Operation{Crash, CrashLeader, CrashAll, Restart, NewAddresses, SwapAddresses, Join, ForgetDisk, Freeze, FullDisk, FlakyDisk}, s.Operation)
 	})
 	for n := 1; n <= p.Nodes; n++ {
 		at := time.Duration(n) * time.Second

@@ -211,6 +211,8 @@ func (w *world) fault(s Step) (begin, end func()) {
 		return crash(w.otherNodes()...)
 	case CrashLeader:
 		return withLeader(func(l string) (func(), func()) { return crash(l) })
+	case ForgetDisk:
+		return func() { w.forgetDisk(s.Targets[0]) }, func() { w.startNode(s.Targets[0]) }
 	case Restart:
 		return func() { w.stopNode(s.Targets[0]) }, func() { w.startNode(s.Targets[0]) }
 	case Upgrade:
