@@ -25,6 +25,8 @@ const maxMessageBytes = 64 << 20
 // Client is a connection to a cluster. It is safe for use by multiple goroutines. Call
 // [Client.Close] when it is no longer needed.
 type Client struct {
+	warnings loggedWarnings
+
 	cfg     config
 	nodes   *nodes.Set
 	results *resultReceiver
@@ -65,8 +67,9 @@ func WithEndpoints(addrs ...string) Option {
 // a warning if a node is on another machine.
 func WithTLS(cfg *tls.Config) Option { return func(c *config) { c.tls = cfg } }
 
-// WithLogger sets the logger of the SDK. By default, the SDK logs only two warnings, to
-// [slog.Default]: that the token is sent without encryption, and that no node answers.
+// WithLogger sets the logger of the SDK. By default, the SDK logs only a few warnings, to
+// [slog.Default]: that the token is sent without encryption, that no node answers, and that a part
+// of a request has no effect.
 func WithLogger(log *slog.Logger) Option { return func(c *config) { c.log = log } }
 
 // WithDialOptions adds gRPC options to each connection, for example stats handlers or interceptors

@@ -86,7 +86,7 @@ func (w WorkerRef) UpsertLabels(ctx context.Context, labels map[string]any) erro
 		return err
 	}
 	return w.worker.client.call(ctx, "change labels of the worker", func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		_, err := compat.NewDispatcherClient(conn).UpsertWorkerLabels(w.worker.withIncarnation(ctx), &compat.UpsertWorkerLabelsRequest{WorkerId: w.ID(), Labels: list})
+		_, err := compat.NewDispatcherClient(warningConn{conn, w.worker.client}).UpsertWorkerLabels(w.worker.withIncarnation(ctx), &compat.UpsertWorkerLabelsRequest{WorkerId: w.ID(), Labels: list})
 		return err
 	})
 }

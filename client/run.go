@@ -188,6 +188,9 @@ func (w *workflow) start(ctx context.Context, in any, opts []RunOption) (*RunRef
 	}
 	var id string
 	err = w.client.call(ctx, action, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		if request.GetAdditionalMetadata() != "" || len(request.GetDesiredWorkerLabels()) > 0 { // other runs cause no warnings, and reading headers takes time
+			conn = warningConn{conn, w.client}
+		}
 		res, err := compat.NewWorkflowServiceClient(conn).TriggerWorkflow(withParentIncarnation(ctx), request)
 		id = res.GetWorkflowRunId()
 		return err
@@ -212,7 +215,7 @@ func (w *workflow) startMany(ctx context.Context, in []any, opts []RunOption) ([
 	}
 	var refs []*RunRef
 	err := w.client.call(ctx, action, func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		res, err := compat.NewWorkflowServiceClient(conn).BulkTriggerWorkflow(withParentIncarnation(ctx), &compat.BulkTriggerWorkflowRequest{Workflows: requests})
+		res, err := compat.NewWorkflowServiceClient(warningConn{conn, w.client}).BulkTriggerWorkflow(withParentIncarnation(ctx), &compat.BulkTriggerWorkflowRequest{Workflows: requests})
 		refs = nil
 		for _, id := range res.GetWorkflowRunIds() {
 			refs = append(refs, &RunRef{client: w.client, id: id})
@@ -299,7 +302,7 @@ func (c *Client) PushWith(ctx context.Context, key string, payload any, opts ...
 		o.push(r)
 	}
 	return c.call(ctx, fmt.Sprintf("push event %q", key), func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		_, err := compat.NewEventsServiceClient(conn).Push(ctx, r)
+		_, err := compat.NewEventsServiceClient(warningConn{conn, c}).Push(ctx, r)
 		return err
 	})
 }

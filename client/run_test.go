@@ -5,12 +5,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -228,5 +231,27 @@ func TestNewReturnsMissingSettings(t *testing.T) {
 		if _, err := limpet.New(limpet.WithToken(token)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("token %q: got error %v, want %q", token, err, want)
 		}
+	}
+}
+
+func TestWarningOfNodeIsLoggedOnce(t *testing.T) {
+	var log strings.Builder
+	warn := func(_ context.Context, _ string, _, _ any, _ *grpc.ClientConn, _ grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		for _, o := range opts {
+			if h, ok := o.(grpc.HeaderCallOption); ok {
+				*h.HeaderAddr = metadata.Pairs(limpetv1.HeaderWarning, "misspelled key")
+			}
+		}
+		return nil
+	}
+	w := newFakeCluster(t, limpet.WithLogger(slog.New(slog.NewTextHandler(&log, nil))), limpet.WithDialOptions(grpc.WithUnaryInterceptor(warn)))
+	flow := limpet.NewWorkflow[testInput](w.client, "w")
+	for range 2 {
+		if _, err := flow.RunNoWait(t.Context(), testInput{}, limpet.WithRunMetadata(map[string]any{"limpet.onlost": "fail"})); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if n := strings.Count(log.String(), "misspelled key"); n != 1 {
+		t.Errorf("the log has the warning %d times, want once:\n%s", n, log.String())
 	}
 }

@@ -297,7 +297,7 @@ func (w *Worker) register(ctx context.Context) error {
 	}
 	ctx = metadata.AppendToOutgoingContext(w.withIncarnation(ctx), limpetv1.HeaderMember, w.member.Name())
 	return w.client.callWithTryTimeout(ctx, fmt.Sprintf("register worker %q", w.name), registerTimeout, func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		res, err := compat.NewDispatcherClient(conn).Register(ctx, r)
+		res, err := compat.NewDispatcherClient(warningConn{conn, w.client}).Register(ctx, r)
 		if err == nil {
 			w.mu.Lock()
 			w.id = res.GetWorkerId()

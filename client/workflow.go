@@ -140,7 +140,7 @@ func (w *workflow) registerDefinition(ctx context.Context) error {
 		ctx = metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderCleanup, w.cleanup.request.GetName())
 	}
 	return w.client.call(ctx, fmt.Sprintf("register workflow %q", w.request.GetName()), func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		_, err := compatv1.NewAdminServiceClient(conn).PutWorkflow(ctx, w.request)
+		_, err := compatv1.NewAdminServiceClient(warningConn{conn, w.client}).PutWorkflow(ctx, w.request)
 		return err
 	})
 }
