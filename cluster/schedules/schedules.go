@@ -5,12 +5,14 @@ package schedules
 
 import (
 	"context"
+	"encoding/json"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cronexpr"
 )
@@ -168,7 +170,7 @@ func tickNanos(tick time.Time) int64 {
 // next is when the schedule is due again, or 0 if it doesn't fire again. missed is added to the schedule's number of
 // missed runs. All times are in Unix nanoseconds.
 func newTickCommand(x *state.Schedule, tick, next, missed int64) fsm.Command {
-	c := &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: tick, Next: next, Missed: missed, OnLost: cronexpr.OnLost(x.Metadata)}
+	c := &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: tick, Next: next, Missed: missed, OnLost: onLostOf(x.Metadata)}
 	switch {
 	case tick == 0:
 	case x.Cron == "":
@@ -177,6 +179,18 @@ func newTickCommand(x *state.Schedule, tick, next, missed int64) fsm.Command {
 		c.Metadata = cronexpr.Metadata(x.Metadata, x.Cron, x.Name, time.Unix(0, tick))
 	}
 	return &limpetv1.Command{Kind: &limpetv1.Command_FireSchedule{FireSchedule: c}}
+}
+
+// onLostOf returns the policy for lost workers in the metadata of a schedule. The policy was checked when the schedule
+// was created.
+func onLostOf(metadata []byte) limpetv1.OnLost {
+	var members map[string]json.RawMessage
+	var word string
+	if json.Unmarshal(metadata, &members) != nil || json.Unmarshal(members[limpetv1.MetadataOnLost], &word) != nil {
+		return limpetv1.OnLost_ON_LOST_UNSET
+	}
+	policy, _ := definition.ParseOnLost(word)
+	return limpetv1.OnLost(policy)
 }
 
 // propose proposes the commands together, and waits until this node has applied them. It returns false if a proposal

@@ -3,9 +3,6 @@ package cronexpr
 import (
 	"encoding/json"
 	"time"
-
-	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/definition"
 )
 
 // MissedKey is the key in the metadata of a cron that decides which missed times start a run after
@@ -52,16 +49,4 @@ func Metadata(own []byte, expression, name string, tick time.Time) []byte {
 		return own
 	}
 	return out
-}
-
-// OnLost returns the policy for lost workers in the metadata of a schedule. It was checked when the schedule was
-// created.
-func OnLost(metadata []byte) limpetv1.OnLost {
-	var members map[string]json.RawMessage
-	var word string
-	if json.Unmarshal(metadata, &members) != nil || json.Unmarshal(members[limpetv1.MetadataOnLost], &word) != nil {
-		return limpetv1.OnLost_ON_LOST_UNSET
-	}
-	policy, _ := definition.ParseOnLost(word)
-	return limpetv1.OnLost(policy)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cronexpr"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
@@ -35,6 +36,7 @@ func (s *server) startScheduledRunNow(r *http.Request, tenant state.TenantID) (a
 	if x.Fired != 0 {
 		return nil, input.Invalid("id", string(x.ID), "this schedule has already started its run", "create another schedule")
 	}
+	_, onLost, _ := transport.Metadata("", x.Metadata) // the metadata was checked when the schedule was created
 	if kind == "crons" {
 		w, ok := s.Backend.View().WorkflowByID(x.Workflow)
 		if !ok {
@@ -50,14 +52,14 @@ func (s *server) startScheduledRunNow(r *http.Request, tenant state.TenantID) (a
 		}
 		if id, err = s.calls.Trigger(r.Context(), tenant, &limpetv1.RunSpec{
 			RunId: id, Workflow: w.Name, Input: in, Priority: x.Priority, Metadata: cronexpr.Metadata(x.Metadata, x.Cron, x.Name, time.Now()),
-			OnLost: cronexpr.OnLost(x.Metadata),
+			OnLost: onLost,
 		}); err != nil {
 			return nil, err
 		}
 		return startedRunAnswer{id}, nil
 	}
 	res, err := s.calls.Propose(r.Context(), "start a scheduled run now", &limpetv1.Command{Kind: &limpetv1.Command_FireSchedule{
-		FireSchedule: &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: x.Due, Metadata: x.Metadata, OnLost: cronexpr.OnLost(x.Metadata)},
+		FireSchedule: &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: x.Due, Metadata: x.Metadata, OnLost: onLost},
 	}})
 	if err != nil {
 		return nil, err
