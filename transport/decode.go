@@ -75,6 +75,7 @@ func (r *decodedRequest) decode(with encoding.CodecV2, data mem.BufferSlice) err
 	if err := with.Unmarshal(data, r.Message); err != nil {
 		return decodeError(r.Message, data.Materialize(), err)
 	}
+	Warn(r.ctx, r.interceptor.log, unknownFieldWarnings(r.Message)...)
 	return nil
 }
 

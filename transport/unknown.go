@@ -8,6 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -15,7 +17,7 @@ import (
 const maxUnknownParts = 10
 
 // UnknownFields returns the sorted paths of the fields in a request that this build doesn't know, at any depth. A newer
-// SDK can send such fields, and the decoder drops them without an error. Without such fields, it allocates no memory.
+// SDK can send such fields, and the decoder drops them without an error. Every request is searched, so this must be cheap.
 func UnknownFields(request proto.Message) []string {
 	return findInMessages(request.ProtoReflect(), unknownFieldsOf)
 }
@@ -114,11 +116,16 @@ func unknownValuesOf(m protoreflect.Message) (out []string) {
 	return out
 }
 
-// unknownFieldWarnings returns a warning for each unknown field of a request.
-func unknownFieldWarnings(method string, request proto.Message) []string {
+// unknownFieldWarnings returns a warning for each unknown field of a request. It returns none for the registration of a
+// workflow, because such a field makes the workflow unsupported.
+func unknownFieldWarnings(request proto.Message) []string {
+	switch request.(type) {
+	case *compat.PutWorkflowRequest, *compatv1.CreateWorkflowVersionRequest:
+		return nil
+	}
 	paths := UnknownFields(request)
 	for i, path := range paths {
-		paths[i] = method + ": " + path + " has no effect, because this version of Limpet doesn't know the field"
+		paths[i] = fmt.Sprintf("%s: %s has no effect, because this version of Limpet doesn't know the field", proto.MessageName(request), path)
 	}
 	return paths
 }

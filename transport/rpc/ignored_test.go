@@ -196,6 +196,15 @@ func TestLabelsWithoutEffectCauseWarnings(t *testing.T) {
 	}
 }
 
+func TestUnknownFieldsOfOtherRequestsCauseWarnings(t *testing.T) {
+	client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
+	client.PutWorkflow(t, oneTaskWorkflow("w"))
+	bulk := &compat.BulkTriggerWorkflowRequest{Workflows: []*compatv1.TriggerWorkflowRequest{triggerRequest("w", "{}"), withField(triggerRequest("w", "{}"), 50)}}
+	wantWarning(t, "runs", warningsOf(t, client, compat.WorkflowService_BulkTriggerWorkflow_FullMethodName, bulk), "workflows[1].(field 50)")
+	wantWarning(t, "event", warningsOf(t, client, compat.EventsService_Push_FullMethodName, withField(&compat.PushEventRequest{Key: "e"}, 50)), "(field 50)")
+	wantWarning(t, "worker", warningsOf(t, client, compat.Dispatcher_Register_FullMethodName, withField(workerRequest("w:w"), 50)), "(field 50)")
+}
+
 // If the unknown condition were ignored, the call would cancel all runs.
 func TestFilterWithUnknownConditionIsRefused(t *testing.T) {
 	cluster := transporttest.New(t, transporttest.Config{})
