@@ -123,6 +123,22 @@ func findExpiring(by table.Index[expiryKey], t TenantID, upTo Instant) (id strin
 	return "", false
 }
 
+// CountReplaceable returns how many token records and revocations of a tenant can be deleted to make room for others:
+// those that expire no later than the time upTo, and the records of revoked tokens.
+func (v View) CountReplaceable(t TenantID, upTo Instant) (tokens, revocations int) {
+	count := func(by table.Index[expiryKey]) (n int) {
+		by.Ascend(expiryKey{tenant: t}, func(k expiryKey) bool {
+			if k.tenant != t || k.at > upTo {
+				return false
+			}
+			n++
+			return true
+		})
+		return n
+	}
+	return count(tablesOf(v).tokensOfTenants), count(tablesOf(v).revocationsOfTenants)
+}
+
 // DeleteTokensOf deletes up to limit token records of a deleted tenant, and reports whether there were any.
 func (s *State) DeleteTokensOf(t TenantID, limit int) bool {
 	return deleteUpTo(s.Tokens(t), limit, s.deleteToken)
