@@ -49,7 +49,7 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 // what the task was waiting for.
 func (m *Machine) executionTimeoutReason(t *state.TaskRun) endReason {
 	s := m.st
-	limit := cmp.Or(s.Task(t).ExecutionTimeout, s.Settings().ExecutionTimeout).String()
+	limit := executionTimeout(s.View, t).String()
 	if l, ok := s.DurableLog(t.ID); ok && l.Attempt == t.Attempt {
 		if waits, _ := openStepReasons(s.View, t); len(waits) > 0 {
 			return m.newStoredEndReason(cause.ExecutionTimeout, cause.Because(cause.TimeoutInStep, limit).From(waits...))
@@ -82,6 +82,9 @@ const maxExplainedWorkers = 1000
 func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 	s := m.st
 	waited := cmp.Or(s.Task(t).ScheduleTimeout, s.Settings().ScheduleTimeout)
+	if s.HasLevel(7) { // the default may have changed since, and cleanup runs wait longer than their tasks say
+		waited = t.ScheduleBy.Sub(t.QueuedAt)
+	}
 	workers := s.Counts().Workers
 	if s.HasLevel(5) { // a tenant must not learn how many workers other tenants have
 		workers = s.UsageOf(t.Tenant).Workers

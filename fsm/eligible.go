@@ -65,6 +65,21 @@ func collectObjections(c candidate) (out objections) {
 	return out
 }
 
+// describeEndedLease replaces the objections about the lease and the mode of a worker with those that tell operators
+// what to do. A drained worker doesn't reconnect until it is resumed, and resuming a worker whose process is gone
+// doesn't help.
+func (o *objections) describeEndedLease(w *state.Worker) {
+	if w.StatusMode() != w.Mode {
+		o[modeIndex] = objection{}
+	}
+	switch status := w.Status(); {
+	case status == state.WorkerStopped:
+		o[leaseIndex] = objection{code: cause.WorkerStopped}
+	case status == state.WorkerDrained && w.Drained:
+		o[leaseIndex] = objection{}
+	}
+}
+
 func checkLease(c candidate) objection {
 	if c.worker.Lease.State == state.LeaseLive {
 		return objection{}
@@ -205,6 +220,7 @@ func Objections(v state.View, w *state.Worker, t *state.TaskRun) (out []cause.Re
 		}
 	}
 	all[pinIndex] = checkPin(c)
+	all.describeEndedLease(w)
 	for _, o := range all {
 		if o.code != "" {
 			out = append(out, o.reason())
@@ -216,6 +232,7 @@ func Objections(v state.View, w *state.Worker, t *state.TaskRun) (out []cause.Re
 // UnavailableReasons returns the reasons why a worker accepts no new task runs at all.
 func UnavailableReasons(v state.View, w *state.Worker) (out []cause.Reason) {
 	all := collectObjections(candidate{view: v, worker: w, task: &definition.Task{}, run: &state.Run{}})
+	all.describeEndedLease(w)
 	for _, o := range []objection{all[leaseIndex], all[modeIndex]} {
 		if o.code != "" {
 			out = append(out, o.reason())

@@ -370,7 +370,7 @@ func TestUnsubscribedWorkerFinishesItsTasks(t *testing.T) {
 	playWithRestores(t, "workflow w HARD a b<a\nworkflow n NONE a\nworker one 2 incarnation=p1 w n\nsleep 1s", []scenario{
 		{"at once without a task", `
 			leave one
-			? lease one => lost since 1s on "node-1": UNSUBSCRIBED (the worker unsubscribed)
+			? lease one => lost since 1s on "node-1": UNSUBSCRIBED (...)
 			? woken => worker one
 			leave one
 			? refusal => none
@@ -380,7 +380,7 @@ func TestUnsubscribedWorkerFinishesItsTasks(t *testing.T) {
 			trigger s n
 			leave one
 			? woken => worker one
-			? lease one => suspect since 1s on "node-1": UNSUBSCRIBED (the worker unsubscribed)
+			? lease one => suspect since 1s on "node-1": UNSUBSCRIBED (...)
 			complete r.a
 			? worker one => suspect epoch=1 draining
 			complete s.a

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -34,6 +35,9 @@ type News struct {
 	Name   string // the name of Worker
 	// Lease is the changed lease. It is empty for news about pins.
 	Lease state.Lease
+	// Status and Why are the status of the worker after the change of its lease, and the reason for it.
+	Status state.WorkerStatus
+	Why    *cause.Reason
 	// Run is the run whose pin has changed. From and FromName identify the worker that it was pinned to before.
 	Run      state.RunID
 	From     state.WorkerID
@@ -41,7 +45,10 @@ type News struct {
 }
 
 func (m *Machine) addLeaseNews(kind NewsKind, w *state.Worker) {
-	m.news = append(m.news, News{Kind: kind, Seq: m.st.Seq(), Wall: m.st.Wall(), Tenant: w.Tenant, Worker: w.ID, Name: w.Name, Lease: w.Lease})
+	m.news = append(m.news, News{
+		Kind: kind, Seq: m.st.Seq(), Wall: m.st.Wall(), Tenant: w.Tenant, Worker: w.ID, Name: w.Name,
+		Lease: w.Lease, Status: w.Status(), Why: w.StatusReason(),
+	})
 }
 
 func (m *Machine) addPinNews(kind NewsKind, p *state.Pin, from state.WorkerID) {

@@ -16,7 +16,7 @@ func (m *Machine) enqueue(t *state.TaskRun) {
 	if def.Limited() && !m.limits.RequestPlaces(t, def, pause != nil) {
 		return
 	}
-	t.Status, t.Overflow, t.ExecuteBy = state.Queued, false, 0
+	t.Status, t.Overflow, t.ExecuteBy, t.Timeout = state.Queued, false, 0, 0
 	t.Released, t.LentTo, t.Lender = false, "", ""
 	patience := cmp.Or(def.ScheduleTimeout, s.Settings().ScheduleTimeout)
 	if r, ok := s.Run(t.Run); ok {

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -62,9 +61,7 @@ func (m *Machine) reportStarted(c *limpetv1.ReportStarted) (Result, *Refusal) {
 // startAttempt marks a task run as running, because its worker has started it.
 func (m *Machine) startAttempt(t *state.TaskRun) {
 	s, n := m.st, *t
-	n.Status, n.StartedWall = state.Running, s.Wall()
-	n.ExecuteBy = s.Now().Add(cmp.Or(s.Task(t).ExecutionTimeout, s.Settings().ExecutionTimeout))
-	n.Deadline = n.ExecuteBy
+	m.startExecutionTimeout(&n)
 	s.SetTaskRun(&n)
 	m.addRunChangedEffect(&n)
 	m.markRunStarted(n.Run)

@@ -10,6 +10,22 @@ import (
 	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
 
+// startExecutionTimeout marks a task run as running, and sets its deadline. The caller must own t.
+func (m *Machine) startExecutionTimeout(t *state.TaskRun) {
+	s := m.st
+	timeout := cmp.Or(s.Task(t).ExecutionTimeout, s.Settings().ExecutionTimeout)
+	t.Status, t.StartedWall, t.ExecuteBy = state.Running, s.Wall(), s.Now().Add(timeout)
+	t.Deadline = t.ExecuteBy
+	if s.HasLevel(7) {
+		t.Timeout = timeout
+	}
+}
+
+// executionTimeout returns how long the running attempt of a task run may take in total.
+func executionTimeout(v state.View, t *state.TaskRun) time.Duration {
+	return cmp.Or(t.Timeout, v.Task(t).ExecutionTimeout, v.Settings().ExecutionTimeout)
+}
+
 // refreshTimeout extends the execution timeout of the current attempt.
 func (m *Machine) refreshTimeout(c *limpetv1.RefreshTimeout) (Result, *Refusal) {
 	s := m.st
@@ -23,9 +39,11 @@ func (m *Machine) refreshTimeout(c *limpetv1.RefreshTimeout) (Result, *Refusal) 
 	}
 	n := *t
 	if t.Status == state.Assigned { // a task that asks for more time has started, even if the report about its start has not arrived
-		n.Status, n.StartedWall = state.Running, s.Wall()
-		n.ExecuteBy = s.Now().Add(cmp.Or(s.Task(t).ExecutionTimeout, s.Settings().ExecutionTimeout))
+		m.startExecutionTimeout(&n)
 		m.markRunStarted(n.Run)
+	}
+	if s.HasLevel(7) {
+		n.Timeout = time.Duration(state.Instant(executionTimeout(s.View, &n)).Add(by)) // Add doesn't overflow
 	}
 	n.ExecuteBy = n.ExecuteBy.Add(by)
 	n.Deadline = n.ExecuteBy

@@ -84,3 +84,24 @@ func TestReleaseSlot(t *testing.T) {
 		t.Errorf("the second release returns %+v, and the events are %v; want it ignored, and no further event", res, p.task("r.a").Past)
 	}
 }
+
+func TestTimeoutReasonNamesTheTimeThatApplied(t *testing.T) {
+	playWithRestores(t, "workflow w NONE a:timeout=3s;retries=1\nworker one 2 w\ntrigger r w", []scenario{
+		{"extended twice", "fail r.a\nstart r.a\nrefresh r.a 2s\nrefresh r.a 3s\nsleep 8s\n? error r.a => ...timeout of 8s"},
+		{"extended before the report about the start", "fail r.a\nrefresh r.a 5s\nsleep 8s\n? error r.a => ...timeout of 8s"},
+		{"extended in an earlier attempt", "start r.a\nrefresh r.a 5s\nsleep 8s\nstart r.a\nsleep 3s\n? error r.a => ...timeout of 3s"},
+	})
+	t.Run("the default has changed", func(t *testing.T) {
+		p := &scenarioPlayer{testCluster: newTestCluster(t)}
+		p.playLines("workflow w NONE a b", "worker one 1 w", "trigger r w", "start r.a", "pause one")
+		before := p.m.View().Settings()
+		p.apply(settingsCommand(&limpetv1.Settings{ExecutionTimeout: int64(time.Hour), ScheduleTimeout: int64(time.Hour)}))
+		p.advance(max(before.ExecutionTimeout, before.ScheduleTimeout))
+		if got := p.task("r.a").Why.Args[0]; got != before.ExecutionTimeout.String() {
+			t.Errorf("the reason names the execution timeout %s, want %s", got, before.ExecutionTimeout)
+		}
+		if got := p.task("r.b").Why.Args[1]; got != before.ScheduleTimeout.String() {
+			t.Errorf("the reason names the schedule timeout %s, want %s", got, before.ScheduleTimeout)
+		}
+	})
+}

@@ -223,6 +223,9 @@ func pinReasons(v state.View, t *state.TaskRun, p *state.Pin) (out []cause.Reaso
 	if w.Lease.State == state.LeaseSuspect {
 		add(cause.PinStreamDown, formatDuration(v.Now().Sub(w.Lease.Since))).Causes = []cause.Reason{leaseReason(v, w)}
 	}
+	if v.HasLevel(7) && (w.StatusMode() != w.Mode || w.Status() == state.WorkerDrained && w.Drained) {
+		against[modeIndex] = objection{} // the reason about the lease says everything
+	}
 	if code, ok := pinnedWorkerModeReasons[against[modeIndex].code]; ok {
 		add(code)
 	}
@@ -246,15 +249,21 @@ var pinnedWorkerModeReasons = map[cause.Code]cause.Code{ //nolint:gochecknogloba
 // restarts its process, the process registers again, or it can't return.
 func lostPinReason(v state.View, w *state.Worker) (code cause.Code, more []string) {
 	since := formatDuration(v.Now().Sub(w.Lease.Since))
+	anonymous, ofAgent, withIdentity := cause.PinWorkerLost, cause.PinAgentLost, cause.PinPlaceEmpty
+	if v.HasLevel(7) && w.Status() == state.WorkerStopped {
+		anonymous, ofAgent, withIdentity = cause.PinWorkerStopped, cause.PinAgentStopped, cause.PinPlaceStopped
+	}
 	switch agent := agentIdentity(w); {
 	case w.IsSuperseded():
 		return cause.PinStateGone, nil
+	case v.HasLevel(7) && w.Status() == state.WorkerDrained && w.Drained:
+		return cause.PinLeaseDrained, []string{since}
 	case w.Identity == "":
-		return cause.PinWorkerLost, []string{since}
+		return anonymous, []string{since}
 	case agent != "":
-		return cause.PinAgentLost, []string{since, agent}
+		return ofAgent, []string{since, agent}
 	}
-	return cause.PinPlaceEmpty, []string{since, w.Identity}
+	return withIdentity, []string{since, w.Identity}
 }
 
 // leaseReason returns the reason why a worker's lease is suspect (its stream is interrupted) or lost. Below level 5,
@@ -262,6 +271,9 @@ func lostPinReason(v state.View, w *state.Worker) (code cause.Code, more []strin
 func leaseReason(v state.View, w *state.Worker) cause.Reason {
 	if !v.HasLevel(5) {
 		return cause.Quote(w.Lease.Reason)
+	}
+	if why := w.StatusReason(); why != nil && v.HasLevel(7) {
+		return *why
 	}
 	return storedLeaseReason(&w.Lease)
 }

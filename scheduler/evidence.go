@@ -123,7 +123,7 @@ func objectionText(v state.View, w *state.Worker, t *state.TaskRun, why cause.Re
 		return strings.Join(unmetLabels(v.Wishes(t), w.Labels), ", ")
 	case cause.SlotsTooFew, cause.SlotsTaken:
 		return slotsFact(v.Task(t).Slots, w)
-	case cause.LeaseNotLive:
+	case cause.LeaseNotLive, cause.WorkerStopped:
 		return leaseFact(v, w)
 	case cause.PinnedElsewhere:
 		return "is not the worker that the run is pinned to"
@@ -172,7 +172,10 @@ func slotsFact(asks []definition.Slots, w *state.Worker) string {
 
 func leaseFact(v state.View, w *state.Worker) string {
 	text := fmt.Sprintf("its lease has been %s for %s", w.Lease.State, roundedText(v.Now().Sub(w.Lease.Since)))
-	if why := say.Lease(w.Lease.Because()); why != "" {
+	if status := w.Status(); status == state.WorkerStopped || status == state.WorkerDrained {
+		text = fmt.Sprintf("it %s %s ago", status, roundedText(v.Now().Sub(w.Lease.Since)))
+	}
+	if why := say.Lease(w.StatusReason()); why != "" {
 		text += ": " + why
 	}
 	if w.Lease.Node != "" {

@@ -89,19 +89,16 @@ func (x Explainer) Pin(v state.View, p *state.Pin) *limpetv1.Explanation {
 // Worker explains why a worker accepts no new task runs, if so, and which task runs wait for it.
 func (Explainer) Worker(v state.View, w *state.Worker) *limpetv1.Explanation {
 	e := &limpetv1.Explanation{
-		Kind: kindWorker, Id: string(w.ID), Name: w.Name, State: w.Lease.State.String(),
+		Kind: kindWorker, Id: string(w.ID), Name: w.Name, State: w.StatusText(),
 	}
 	setStateAge(e, v.Now().Sub(w.Lease.Since))
-	if w.Mode != state.ModeActive {
-		e.State += ", " + w.Mode.String()
-	}
-	if w.Mode == state.ModeDraining && w.DrainBy != 0 && !w.Drained {
+	if w.StatusMode() == state.ModeDraining && w.DrainBy != 0 && !w.Drained {
 		e.Deadline = newWaitDeadline(v, "drain", w.DrainBy)
 	}
 	for _, why := range fsm.UnavailableReasons(v, w) {
 		x := explainReason(why, "", string(w.ID))
 		switch why.Code { //nolint:exhaustive // the others need no evidence
-		case cause.LeaseNotLive:
+		case cause.LeaseNotLive, cause.WorkerStopped:
 			x.Evidence = append(x.Evidence, leaseFact(v, w))
 		case cause.SlotsTaken:
 			x.Evidence = slotHolders(v, w)
@@ -196,7 +193,7 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 	}
 	if w, ok := v.Worker(t.Worker); ok && t.Status.Held() && w.Lease.State == state.LeaseSuspect {
 		why := cause.Because(cause.WorkerSuspect, w.Name, roundedText(v.Now().Sub(w.Lease.Since)))
-		if because := w.Lease.Because(); because != nil {
+		if because := w.StatusReason(); because != nil {
 			why = why.From(*because)
 		}
 		x := explainReason(why, string(t.Run), string(t.Worker))
@@ -296,7 +293,7 @@ func placementSummary(v state.View, t *state.TaskRun, pin *state.Pin, p *limpetv
 		}
 		return fmt.Sprintf("the run is pinned %s to %s: %s", pin.Strategy, p.GetWorkerName(), pinReason(v, pin))
 	case ReasonPinMoved:
-		return "the run moved to this worker because its previous worker was lost or draining"
+		return "the run moved to this worker because its previous worker was gone or draining"
 	case ReasonOverflow:
 		return "the worker that the run is pinned to was full or paused, so only this task ran here"
 	case ReasonParent:
@@ -320,7 +317,7 @@ func pinReason(v state.View, p *state.Pin) string {
 	case state.PinDesired:
 		return "the request that started the run chose this worker"
 	case state.PinMoved:
-		return "it moved from " + workerName(v, p.From) + ", which was lost or draining"
+		return "it moved from " + workerName(v, p.From) + ", which was gone or draining"
 	case state.PinAgain:
 		return "it was released from " + workerName(v, p.From) + " and pinned again"
 	case state.PinOperator:

@@ -16,6 +16,9 @@ const (
 	NoStreamFor          Code = "NO_STREAM/FOR"
 	ProcessSaidGoodbye   Code = "PROCESS_GONE/GOODBYE"
 	ProcessAnswersNobody Code = "PROCESS_GONE/UNREACHED"
+	ShuttingDown         Code = "UNSUBSCRIBED/BUSY"
+	TasksAbandoned       Code = "UNSUBSCRIBED/SILENT"
+	MainProcessDied      Code = "UNSUBSCRIBED/KILLED"
 )
 
 // Codes for how a worker's stream ended: the worker or the network broke it, or the node closed it.
@@ -45,6 +48,7 @@ const (
 // Temporary reasons why a worker accepts no task runs.
 const (
 	LeaseNotLive   Code = "LEASE_NOT_LIVE"
+	WorkerStopped  Code = "LEASE_NOT_LIVE/STOPPED"
 	WorkerDrained  Code = "WORKER_DRAINED"
 	WorkerPaused   Code = "WORKER_PAUSED"
 	WorkerDraining Code = "WORKER_DRAINING"
@@ -81,6 +85,10 @@ const (
 	PinWorkerForgotten Code = "PIN_WORKER_LOST/FORGOTTEN"
 	PinAgentLost       Code = "PIN_WORKER_LOST/AGENT"
 	PinPlaceEmpty      Code = "PIN_WORKER_LOST/PLACE"
+	PinWorkerStopped   Code = "PIN_WORKER_LOST/STOPPED"
+	PinAgentStopped    Code = "PIN_WORKER_LOST/AGENT_STOPPED"
+	PinPlaceStopped    Code = "PIN_WORKER_LOST/PLACE_STOPPED"
+	PinLeaseDrained    Code = "PIN_WORKER_LOST/DRAINED"
 	PinWorkerLost      Code = "PIN_WORKER_LOST"
 	PinStateGone       Code = "PIN_STATE_GONE"
 	PinWorkerTooSmall  Code = "SLOT_COST_TOO_BIG/PIN"

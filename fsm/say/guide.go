@@ -76,6 +76,7 @@ const (
 	releasePinCommand = "limpet pin release {run} --reason '" + workerGoneReason + "'"
 	workerGoneReason  = "its worker does not come back"
 	pinnedToText      = "the run is pinned {1} to {2}"
+	stoppedAgoText    = pinnedToText + ", which stopped {5} ago"
 	lostAgoText       = pinnedToText + ", which was lost {5} ago ({*})"
 )
 
@@ -141,10 +142,14 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 
 	cause.PinWorkerLost: {
 		Blocked, lostAgoText, "{2} reconnects, or somebody releases the run from it; a restarted program is a new worker", abandonWorkerCommand(workerGoneReason),
-		"The worker that has the state of the run is lost. Start it again: a worker with an identity (`limpet agent`, or the label `limpet.identity`) gets its runs back. To continue without the state, use `limpet pin release` or `limpet pin move`. To decide this for all runs of a workflow, use `limpet workflow set W on_lost=restart`, `on_lost=fail` or `on_lost=repin`.",
+		"The worker that has the state of the run is lost, has stopped or has drained. Resume a drained worker with `limpet worker resume`. Start other workers again: a worker with an identity (`limpet agent`, or the label `limpet.identity`) gets its runs back. To continue without the state, use `limpet pin release` or `limpet pin move`. To decide this for all runs of a workflow, use `limpet workflow set W on_lost=restart`, `on_lost=fail` or `on_lost=repin`.",
 	},
 	cause.PinAgentLost:       {Blocked, lostAgoText, "its agent (`limpet agent --identity {6}`) is started again, or somebody moves the run to another worker", diagnosticCommand(getPinnedWorkerCommand), ""},
 	cause.PinPlaceEmpty:      {Blocked, lostAgoText, "a worker with the identity {6q} starts, or somebody moves the run to another worker", diagnosticCommand(getPinnedWorkerCommand), ""},
+	cause.PinWorkerStopped:   {Blocked, stoppedAgoText, "somebody releases the run from it; a restarted program is a new worker", abandonWorkerCommand("its worker has stopped"), ""},
+	cause.PinAgentStopped:    {Blocked, stoppedAgoText, "its agent (`limpet agent --identity {6}`) is started again, or somebody moves the run to another worker", diagnosticCommand(getPinnedWorkerCommand), ""},
+	cause.PinPlaceStopped:    {Blocked, stoppedAgoText, "a worker with the identity {6q} starts, or somebody moves the run to another worker", diagnosticCommand(getPinnedWorkerCommand), ""},
+	cause.PinLeaseDrained:    {Blocked, pinnedToText + ", whose drain ended {5} ago", "somebody resumes the worker while its process still runs, or moves the run to another worker", solvingCommand(resumeWorkerCommand), ""},
 	cause.PinWorkerForgotten: {Blocked, pinnedToText + ", which no longer exists", "somebody moves the run to another worker", solvingCommand(releasePinCommand), ""},
 	cause.PinStateGone: {
 		Never, pinnedToText + ", which has lost the state of the run: {*}", "somebody releases the run from its worker", solvingCommand(releasePinCommand),
@@ -166,7 +171,7 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 	},
 	cause.PinWorkerPaused: {
 		Blocked, pinnedToText + ", which is paused", "somebody resumes the worker", solvingCommand(resumeWorkerCommand),
-		"An operator paused the worker that has the state of the run. `limpet audit` shows who did it and why.",
+		"The worker that has the state of the run is paused. If an operator paused it, `limpet audit` shows who and why. SDKs also pause their worker while it shuts down.",
 	},
 	cause.PinWorkerFull: {
 		Wait, pinnedToText + ", which has no free slot", "a task on that worker finishes", diagnosticCommand(getPinnedWorkerCommand),
@@ -183,8 +188,8 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		"No worker can run the task. Start one. If one is running, check that the names of the workflow and the task match, and that the worker uses a token of the same tenant.",
 	},
 	cause.NoWorkerAlive: {
-		Blocked, "no live and active worker has the action {2q}, which {1 worker has|workers have} registered", "one of them reconnects or is resumed", diagnosticCommand(workersCommand),
-		"All workers that can run the task are lost, paused or draining. Start a worker, or resume one with `limpet worker resume`.",
+		Blocked, "no live and active worker has the action {2q}, which {1 worker has|workers have} registered", "a worker with this action connects or is resumed", diagnosticCommand(workersCommand),
+		"All workers that can run the task have stopped, or are lost, paused or draining. Start a worker, or resume one with `limpet worker resume`.",
 	},
 	cause.LabelsUnmet: {
 		Blocked, "{1 live worker has|live workers have} the action {2q}, but not the required labels, such as {3q}", "a worker with these labels connects", diagnosticCommand(workersCommand),
@@ -209,15 +214,16 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 
 	cause.LeaseNotLive: {
 		Blocked, "the lease of the worker is {1}", "the worker connects", diagnosticCommand("limpet worker get {worker}"),
-		"The worker is not connected, so it receives no tasks. If its program still runs, it reconnects automatically.",
+		"The worker is not connected, so it receives no tasks. If its program still runs, it reconnects automatically. A worker that has stopped returns only if its program starts again with the same identity.",
 	},
+	cause.WorkerStopped: {Blocked, "the worker has stopped", "its program starts again with the same identity; without an identity, the program is a new worker", diagnosticCommand(workersCommand), ""},
 	cause.WorkerDrained: {
 		Blocked, "the worker has drained and accepts no tasks", "somebody resumes the worker", solvingCommand("limpet worker resume {worker}"),
 		"The worker has drained. Stop it, or resume it.",
 	},
 	cause.WorkerPaused: {
 		Blocked, "the worker is paused and accepts no new tasks", "somebody resumes the worker", solvingCommand("limpet worker resume {worker}"),
-		"An operator paused the worker. `limpet audit` shows who did it and why.",
+		"If an operator paused the worker, `limpet audit` shows who and why. SDKs also pause their worker while it shuts down.",
 	},
 	cause.WorkerDraining: {
 		Blocked, "the worker is draining and accepts only tasks of HARD runs that are pinned to it", "somebody resumes the worker", solvingCommand("limpet worker resume {worker}"),
@@ -253,11 +259,8 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 // commandFor returns the command that the guide suggests for a reason. For some codes, it depends on the arguments of
 // the reason.
 func commandFor(g guide, r cause.Reason) command {
-	switch {
-	case (r.Code == cause.ConditionsPending || r.Code == cause.StepsPending) && len(r.Args) == 0: // the task waits for no event
+	if (r.Code == cause.ConditionsPending || r.Code == cause.StepsPending) && len(r.Args) == 0 { // the task waits for no event
 		return diagnosticCommand(getRunCommand)
-	case r.Code == cause.PinWorkerLost && len(r.Causes) > 0 && slices.Contains([]cause.Code{cause.Drained.Because().Code, cause.DrainDeadline.Because().Code}, r.Causes[0].Code):
-		return solvingCommand(resumeWorkerCommand)
 	}
 	return g.suggestion
 }

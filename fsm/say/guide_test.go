@@ -87,7 +87,7 @@ func TestGuidesProposeTheCommandThatSolvesTheProblem(t *testing.T) {
 		{cause.Because(cause.ConditionsPending, "paid", "eu", "JSON"), "limpet event push paid --scope eu --payload JSON", true},
 		{cause.Because(cause.ConditionsPending), "limpet run get RUN", false}, // waits for a sleep
 		{lost(cause.NodeGone), "limpet pin release RUN --reason 'its worker does not come back'", true},
-		{lost(cause.Drained), "limpet worker resume ID", true},
+		{cause.Because(cause.PinLeaseDrained, "HARD", "w", "ID", "RUN", "5s"), "limpet worker resume ID", true},
 		{cause.Because(cause.RatePaused, "k", "5s"), "limpet rate-limit resume k", true},
 		{cause.Because(cause.SlotsFull, "2"), "limpet worker list", false},
 	} {

@@ -32,6 +32,8 @@ const (
 	//
 	// Since level 7 the runs of a schedule get the policy for lost workers from its metadata. Stored events have their
 	// priority, so that a replay keeps it.
+	// The reason for a timeout names the time that really applied, with all extensions. Stored reasons distinguish
+	// workers that have stopped or drained from lost ones.
 	NewestLevel = 7
 )
 

@@ -1,6 +1,8 @@
 package state
 
 import (
+	"time"
+
 	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -59,6 +61,9 @@ type TaskRun struct {
 	ScheduleBy Instant
 	// ExecuteBy is the time by which the attempt must end.
 	ExecuteBy Instant
+	// Timeout is the execution timeout of the attempt, with all extensions. It is 0 until the attempt starts, and below
+	// level 7.
+	Timeout time.Duration
 
 	Output []byte // JSON, if completed
 	// Error is the text with which the worker or a caller has explained the end of the task run. Why is the reason if
@@ -181,6 +186,7 @@ func (t *TaskRun) Fields(c *codec.Codec) {
 	codec.Flag(c, 33, &t.HeldByLimit)
 	codec.Opt(c, 34, &t.Batch)
 	codec.Flag(c, 35, &t.Paused)
+	codec.Num(c, 36, &t.Timeout)
 }
 
 // Task returns the definition of the task that a task run executes.
