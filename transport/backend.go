@@ -39,7 +39,7 @@ type Backend interface {
 
 	// Past returns a finished run that is no longer in the state. id is the id of the run or of one of its task runs.
 	// Past searches the history of this node, then the histories of the other nodes. If no node has the run, it returns
-	// nil. If a node that may have the run can't be reached, it returns an error. To read the result, pass it to
+	// nil. If no majority of the nodes can be reached, it returns an error. To read the result, pass it to
 	// [state.View.Past].
 	//
 	// caller is the tenant that makes the call. The node processes concurrent searches of several tenants in turn. The

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -17,6 +19,9 @@ const (
 	askTimeout = 30 * time.Second
 	// maxSearches limits the number of concurrent searches on other nodes. Further ones wait, and tenants take turns.
 	maxSearches = 16
+	// silenceMemory is how long searches avoid a node that has not answered. Each request to a frozen node takes a
+	// second, and one call can search for a hundred runs.
+	silenceMemory = 5 * time.Second
 )
 
 // Node is another node of the cluster.
@@ -36,16 +41,22 @@ type Search struct {
 	store *Store
 	nodes Nodes
 	slots fairSemaphore // one slot for each search on other nodes
+
+	mu       sync.Mutex           // guards silentAt
+	silentAt map[string]time.Time // when each node last failed to answer
 }
 
 // NewSearch returns a Search that looks for a run in store first, and then asks nodes.
 func NewSearch(store *Store, nodes Nodes) *Search {
-	return &Search{store: store, nodes: nodes, slots: fairSemaphore{freeSlots: maxSearches, waitingSearches: map[state.TenantID][]chan struct{}{}}}
+	return &Search{
+		store: store, nodes: nodes, silentAt: map[string]time.Time{},
+		slots: fairSemaphore{freeSlots: maxSearches, waitingSearches: map[state.TenantID][]chan struct{}{}},
+	}
 }
 
 // Find returns a finished run by its id, or by the id of one of its task runs. It searches this node first and then the
-// other nodes, in the name of the given tenant. It returns nil without an error if no node has the run, and
-// [seam.ErrUnavailable] if a node that may have the run could not be asked.
+// other nodes, in the name of the given tenant. It returns nil without an error if a majority of the nodes has answered and none has the run. It returns
+// [seam.ErrUnavailable] if fewer have answered, or if a node could not read or send the run.
 func (s *Search) Find(ctx context.Context, tenant state.TenantID, id string) (*state.Archived, error) {
 	a, _, err := s.store.Get(id)
 	if a != nil {
@@ -58,6 +69,9 @@ func (s *Search) Find(ctx context.Context, tenant state.TenantID, id string) (*s
 }
 
 // askOtherNodes asks the other nodes for a finished run, one after the other, until one of them has it.
+//
+// A run reaches the history with a log entry that a majority of the nodes has stored. So if a majority doesn't have the
+// run, the search doesn't depend on the nodes that are down.
 func (s *Search) askOtherNodes(ctx context.Context, tenant state.TenantID, id string) (*state.Archived, error) {
 	others := s.nodes.Others()
 	if len(others) == 0 {
@@ -67,34 +81,74 @@ func (s *Search) askOtherNodes(ctx context.Context, tenant state.TenantID, id st
 		return nil, err
 	}
 	defer s.slots.release()
-	var silent error
-	for _, n := range others {
-		a, err := s.ask(ctx, n, id)
-		if a != nil {
-			return a, nil
+	missing := (len(others) + 1) / 2 // answers that a majority still needs, in addition to that of this node
+	var unreached, failed error
+	responsive, silent := s.splitBySilence(others)
+	for i, n := range slices.Concat(responsive, silent) {
+		if i >= len(responsive) && missing <= 0 {
+			break
 		}
-		if err != nil {
-			silent = fmt.Errorf("%w: could not ask node %q for the finished run %q: %w", seam.ErrUnavailable, n.Name, id, err)
+		answer, err := s.ask(ctx, n, id)
+		switch {
+		case err != nil:
+			unreached = searchError(n, id, err)
+		case answer == nil:
+			failed = searchError(n, id, errors.New("its version does not support this request"))
+		case answer.GetError() != "":
+			failed = searchError(n, id, errors.New(answer.GetError()))
+		case len(answer.GetRecord()) == 0:
+			missing--
+		default:
+			a, err := state.DecodeArchived(answer.GetRecord())
+			if err == nil {
+				return a, nil
+			}
+			failed = searchError(n, id, err)
 		}
 	}
-	return nil, silent
+	if failed == nil && (missing > 0 || ctx.Err() != nil) {
+		return nil, unreached
+	}
+	return nil, failed
 }
 
-func (s *Search) ask(ctx context.Context, n Node, id string) (*state.Archived, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
-	defer cancel()
-	switch a, err := s.nodes.AskHistory(ctx, n, &limpetv1.HistoryRequest{Id: id}); {
-	case err != nil:
-		return nil, err
-	case a == nil:
-		return nil, errors.New("its version does not support this request")
-	case a.GetError() != "":
-		return nil, errors.New(a.GetError())
-	case len(a.GetRecord()) == 0:
-		return nil, nil
-	default:
-		return state.DecodeArchived(a.GetRecord())
+func searchError(n Node, id string, err error) error {
+	return fmt.Errorf("%w: could not ask node %q for the finished run %q: %w", seam.ErrUnavailable, n.Name, id, err)
+}
+
+// splitBySilence separates the nodes that have failed to answer within the last silenceMemory from the others. After that
+// time, only one search tries such a node again.
+func (s *Search) splitBySilence(nodes []Node) (responsive, silent []Node) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, n := range nodes {
+		at, failed := s.silentAt[n.Name]
+		if failed && time.Since(at) < silenceMemory {
+			silent = append(silent, n)
+			continue
+		}
+		if failed {
+			s.silentAt[n.Name] = time.Now()
+		}
+		responsive = append(responsive, n)
 	}
+	return responsive, silent
+}
+
+// ask sends the request to a node, and remembers if the node gives no answer.
+func (s *Search) ask(ctx context.Context, n Node, id string) (*limpetv1.HistoryAnswer, error) {
+	limited, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	answer, err := s.nodes.AskHistory(limited, n, &limpetv1.HistoryRequest{Id: id})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case err == nil:
+		delete(s.silentAt, n.Name)
+	case ctx.Err() == nil:
+		s.silentAt[n.Name] = time.Now()
+	}
+	return answer, err
 }
 
 // Answer returns the answer to another node's search for a finished run. If the run has more than maxBytes bytes, the

@@ -40,7 +40,7 @@ func openStoreInMemory(t *testing.T) *history.Store {
 	return s
 }
 
-// A run counts as missing only if all nodes have answered that they don't have it.
+// A run counts as missing only if a majority has answered, and no node has found it.
 func TestFindAsksAllNodes(t *testing.T) {
 	has := openStoreInMemory(t)
 	defer func() { _ = has.Close() }()
@@ -62,7 +62,9 @@ func TestFindAsksAllNodes(t *testing.T) {
 		"no node has the run":                 {fakeNodes{"a": none, "b": none}, false, ""},
 		"the second node has the run":         {fakeNodes{"a": none, "b": answer(1 << 20)}, true, ""},
 		"one is unavailable, one has the run": {fakeNodes{"a": say(nil, errors.New("away")), "b": answer(1 << 20)}, true, ""},
-		"one is unavailable, one has no run":  {fakeNodes{"a": say(nil, errors.New("away")), "b": none}, false, `could not ask node "a"`},
+		"one is unavailable, one has no run":  {fakeNodes{"a": say(nil, errors.New("away")), "b": none}, false, ""},
+		"both are unavailable":                {fakeNodes{"a": say(nil, errors.New("away")), "b": say(nil, errors.New("away"))}, false, `could not ask node "b"`},
+		"the only other node is unavailable":  {fakeNodes{"a": say(nil, errors.New("away"))}, false, `could not ask node "a"`},
 		"one has an earlier version":          {fakeNodes{"a": say(nil, nil), "b": none}, false, "does not support this request"},
 		"the run is too large":                {fakeNodes{"a": none, "b": answer(10)}, false, `exchange up to 10: send the request to node "b"`},
 	} {
@@ -78,6 +80,41 @@ func TestFindAsksAllNodes(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestSearchesAvoidAFrozenNodeForAWhile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		here := openStoreInMemory(t)
+		defer func() { _ = here.Close() }()
+		asked := 0
+		nodes := fakeNodes{
+			"a": func(context.Context) (*limpetv1.HistoryAnswer, error) {
+				asked++
+				time.Sleep(time.Second)
+				return nil, errors.New("no answer")
+			},
+			"b": func(context.Context) (*limpetv1.HistoryAnswer, error) { return &limpetv1.HistoryAnswer{}, nil },
+		}
+		s := history.NewSearch(here, nodes)
+		search := func(times, wantAsked int) {
+			t.Helper()
+			for range times {
+				if a, err := s.Find(t.Context(), "t", "x"); a != nil || err != nil {
+					t.Fatalf("got %v and the error %v, want neither", a, err)
+				}
+			}
+			if asked != wantAsked {
+				t.Fatalf("the frozen node was asked %d times, want %d", asked, wantAsked)
+			}
+		}
+		search(100, 1)
+		time.Sleep(5 * time.Second)
+		search(100, 2)
+
+		// A node that was silent is still asked if the majority depends on it.
+		nodes["a"], nodes["b"] = nodes["b"], nodes["a"]
+		search(1, 3)
+	})
 }
 
 func TestManySearchesDelayOnlyTheirTenant(t *testing.T) {

@@ -72,6 +72,9 @@ func (s *Service) explain(ctx context.Context, v state.View, tenant state.Tenant
 		}
 		return x.TaskRun(v, t), nil
 	}
+	if w, ok := v.Worker(state.WorkerID(id)); ok && w.Tenant == tenant && kind == "" {
+		return x.Worker(v, w), nil // before the search for a run, which may need other nodes
+	}
 	if kind == "" || kind == "run" || kind == "pin" {
 		run, err := findRunByPrefix(v, tenant, id)
 		if run == nil && err == nil && ids.Valid(id) {
