@@ -92,7 +92,7 @@ func New(opts ...Option) (*Client, error) {
 		c.cfg.log, c.cfg.hasNoLogger = slog.New(slog.DiscardHandler), true
 	}
 	var err error
-	if c.nodes, err = nodes.New(c.cfg.endpoints, c.cfg.dialOptions()...); err != nil {
+	if c.nodes, err = nodes.New(c.cfg.endpoints, tlsfiles.Credentials(c.cfg.tlsConfig), c.cfg.dialOptions()...); err != nil {
 		return nil, fmt.Errorf("limpet: %w", err)
 	}
 	c.results = newResultReceiver(c)
@@ -157,7 +157,6 @@ func (c *config) warningLogger() *slog.Logger {
 func (c *config) dialOptions() []grpc.DialOption {
 	const interval, timeout = 10 * time.Second, 5 * time.Second
 	return append([]grpc.DialOption{
-		grpc.WithTransportCredentials(tlsfiles.Credentials(c.tlsConfig)),
 		grpc.WithPerRPCCredentials(bearerToken(c.token)),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: interval, Timeout: timeout, PermitWithoutStream: true}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.MaxCallSendMsgSize(maxMessageBytes)),

@@ -68,7 +68,7 @@ func Run(ctx context.Context, cfg Config) (code int, err error) {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, a.dataDir.close()) }()
-	if a.nodes, err = nodes.New(cfg.Addrs, dialOptions(cfg.TLS)...); err != nil {
+	if a.nodes, err = newNodeSet(cfg.Addrs, cfg.TLS); err != nil {
 		return 0, err
 	}
 	defer a.nodes.Close()
@@ -93,13 +93,12 @@ func Run(ctx context.Context, cfg Config) (code int, err error) {
 	return a.runWithRestarts(ctx)
 }
 
-func dialOptions(config func() *tls.Config) []grpc.DialOption {
+func newNodeSet(addrs []string, config func() *tls.Config) (*nodes.Set, error) {
 	const every, patience = 10 * time.Second, 3 * time.Second
-	return []grpc.DialOption{
-		grpc.WithTransportCredentials(tlsfiles.Credentials(config)),
+	return nodes.New(addrs, tlsfiles.Credentials(config),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: every, Timeout: patience, PermitWithoutStream: true}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage), grpc.MaxCallSendMsgSize(maxMessage)),
-	}
+	)
 }
 
 // startLocalServers starts the local servers for gRPC and HTTP. It also sets the environment variables that make a program connect

@@ -16,7 +16,6 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
 )
 
@@ -35,7 +34,7 @@ func TestIsDrainedAfterErrors(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			node := nodetest.Start(t)
-			set, err := nodes.New([]string{node.Addr}, dialOptions(nil)...)
+			set, err := newNodeSet([]string{node.Addr}, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -101,7 +100,7 @@ func TestRunsThatDelayDrain(t *testing.T) {
 // If one report fails, the agent must still report the exit of the other workers.
 func TestExitOfEachWorkerIsReported(t *testing.T) {
 	node := nodetest.Start(t)
-	set, err := nodes.New([]string{node.Addr}, dialOptions(nil)...)
+	set, err := newNodeSet([]string{node.Addr}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,7 +23,6 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
 )
 
@@ -149,7 +148,7 @@ func TestForeignDataDirAsksCluster(t *testing.T) {
 			if err := errors.Join(p.recordStart("life-1"), p.recordWorker("w1"), p.close()); err != nil {
 				t.Fatal(err)
 			}
-			set, err := nodes.New([]string{node.Addr}, dialOptions(nil)...)
+			set, err := newNodeSet([]string{node.Addr}, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -223,7 +222,7 @@ func TestAgentWaitsForFreeIdentity(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			node, signals := nodetest.Start(t), make(chan os.Signal, 1)
-			set, err := nodes.New([]string{node.Addr}, dialOptions(nil)...)
+			set, err := newNodeSet([]string{node.Addr}, nil)
 			if err != nil {
 				t.Fatal(err)
 			}

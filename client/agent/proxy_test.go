@@ -17,7 +17,6 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
 )
 
@@ -46,7 +45,7 @@ func (bearerToken) RequireTransportSecurity() bool { return false }
 func newTestBed(t *testing.T) *testBed {
 	t.Helper()
 	b := &testBed{nodes: [2]*nodetest.Node{nodetest.Start(t), nodetest.Start(t)}}
-	set, err := nodes.New([]string{b.nodes[0].Addr, b.nodes[1].Addr}, dialOptions(nil)...)
+	set, err := newNodeSet([]string{b.nodes[0].Addr, b.nodes[1].Addr}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

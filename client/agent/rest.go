@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -39,6 +40,16 @@ func restServer(m *member.Member, token string, incarnation func() string, confi
 	}
 }
 
+const (
+	// aliveCheckInterval is the time between two checks of a node while a request waits for its answer.
+	aliveCheckInterval = 500 * time.Millisecond
+	// aliveCheckTimeout limits the wait for the answer to such a check.
+	aliveCheckTimeout = time.Second
+)
+
+// errFrozen ends a request to a node that doesn't answer at all.
+var errFrozen = errors.New("the node does not answer")
+
 // nodeTransport sends each request to the first node that it can reach. It tries the nodes that are alive first.
 type nodeTransport struct {
 	nodes func() []*limpetv1.MemberNode
@@ -54,26 +65,73 @@ func (a *nodeTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 			return nil, fmt.Errorf("read the request: %w", err)
 		}
 	}
-	err := errors.New("the HTTP address of the nodes is not known yet; try again")
+	var hosts []string
 	for _, living := range []bool{true, false} {
 		for _, n := range a.nodes() {
-			if n.GetHttp() == "" || n.GetAlive() != living {
-				continue
-			}
-			try := r.Clone(r.Context())
-			try.URL.Host, try.Host = n.GetHttp(), n.GetHttp()
-			try.Body = io.NopCloser(bytes.NewReader(body))
-			var res *http.Response
-			if res, err = a.next.RoundTrip(try); err == nil {
-				return res, nil
-			}
-			// Don't repeat a POST request that a node may have received.
-			if r.Context().Err() != nil || r.Method == http.MethodPost && !failedBeforeSending(err) {
-				return nil, err
+			if n.GetHttp() != "" && n.GetAlive() == living {
+				hosts = append(hosts, n.GetHttp())
 			}
 		}
 	}
-	return nil, err
+	for i, host := range hosts {
+		try := r.Clone(r.Context())
+		try.URL.Host, try.Host = host, host
+		try.Body = io.NopCloser(bytes.NewReader(body))
+		if i == len(hosts)-1 {
+			return a.next.RoundTrip(try)
+		}
+		// A POST request that a node may have received is not repeated, so it must not go to a frozen node.
+		isPost := r.Method == http.MethodPost
+		if isPost && a.isFrozen(try) {
+			continue
+		}
+		res, err := a.sendUnlessFrozen(try)
+		if err == nil || r.Context().Err() != nil || isPost && !failedBeforeSending(err) {
+			return res, err
+		}
+	}
+	return nil, errors.New("the HTTP address of the nodes is not known yet; try again")
+}
+
+// sendUnlessFrozen sends a request, and waits for the answer as long as the node shows that it is alive. It always
+// waits for the answer to a POST request, which no other node may get.
+func (a *nodeTransport) sendUnlessFrozen(r *http.Request) (*http.Response, error) {
+	if r.Method == http.MethodPost {
+		return a.next.RoundTrip(r)
+	}
+	ctx, giveUp := context.WithCancelCause(r.Context()) // it ends with the program's request, after the body was read
+	waiting, answered := context.WithCancel(ctx)
+	defer answered()
+	go func() {
+		for {
+			select {
+			case <-waiting.Done():
+				return
+			case <-time.After(aliveCheckInterval):
+			}
+			if a.isFrozen(r.WithContext(waiting)) && waiting.Err() == nil {
+				giveUp(errFrozen)
+			}
+		}
+	}()
+	return a.next.RoundTrip(r.WithContext(ctx))
+}
+
+// isFrozen reports whether the node to which r is addressed gives no answer to a health check in time.
+func (a *nodeTransport) isFrozen(r *http.Request) bool {
+	ctx, cancel := context.WithTimeout(r.Context(), aliveCheckTimeout)
+	defer cancel()
+	check, err := http.NewRequestWithContext(ctx, http.MethodGet, r.URL.Scheme+"://"+r.URL.Host+"/livez", http.NoBody)
+	if err != nil {
+		return false
+	}
+	res, err := a.next.RoundTrip(check)
+	if err != nil {
+		return errors.Is(ctx.Err(), context.DeadlineExceeded)
+	}
+	_, _ = io.Copy(io.Discard, res.Body) // so that the connection can be used again
+	_ = res.Body.Close()
+	return false
 }
 
 // failedBeforeSending reports whether a request failed before a node could receive any of it.

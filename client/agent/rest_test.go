@@ -12,10 +12,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/member"
-	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
@@ -58,6 +59,9 @@ type fakeTransport struct {
 
 // RoundTrip implements [http.RoundTripper].
 func (s *fakeTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.URL.Path == "/livez" {
+		return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, nil
+	}
 	s.hosts = append(s.hosts, r.URL.Host)
 	if body, err := io.ReadAll(r.Body); err != nil || string(body) != "a run" || r.Host != r.URL.Host {
 		return nil, errors.New("host " + r.Host + " gets " + string(body))
@@ -127,7 +131,7 @@ func TestTheProgramReachesTheNodesOverHTTP(t *testing.T) {
 	for addr, want := range map[string]string{web.Listener.Addr().String(): "life-1 asks for /api/v1/x?y=1", "": "the HTTP address of the nodes is not known yet; try again"} {
 		node := nodetest.Start(t)
 		node.SetHTTP(addr)
-		set, err := nodes.New([]string{node.Addr}, dialOptions(nil)...)
+		set, err := newNodeSet([]string{node.Addr}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -143,5 +147,50 @@ func TestTheProgramReachesTheNodesOverHTTP(t *testing.T) {
 		if (w.Code == http.StatusOK) != (addr != "") || !strings.Contains(w.Body.String(), want) {
 			t.Errorf("with a node at %q: %d, %s", addr, w.Code, w.Body)
 		}
+	}
+}
+
+// frozenTransport never answers requests to the host "frozen". Other hosts answer health checks at once, and other
+// requests after a minute.
+type frozenTransport struct{ requests chan string }
+
+func (f frozenTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	var answer <-chan time.Time
+	switch {
+	case r.URL.Path != "/livez":
+		f.requests <- r.Host
+		if r.URL.Host != "frozen" {
+			answer = time.After(time.Minute)
+		}
+	case r.URL.Host != "frozen":
+		answer = time.After(0)
+	}
+	select {
+	case <-answer:
+		return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, nil
+	case <-r.Context().Done():
+		return nil, r.Context().Err()
+	}
+}
+
+func TestHTTPRequestsLeaveAFrozenNodeAndWaitForASlowOne(t *testing.T) {
+	all := []*limpetv1.MemberNode{{Http: "frozen", Alive: true}, {Http: "slow", Alive: true}, {Http: "last", Alive: true}}
+	for method, want := range map[string][]string{http.MethodPatch: {"frozen", "slow"}, http.MethodPost: {"slow"}} {
+		synctest.Test(t, func(t *testing.T) {
+			next, began := frozenTransport{make(chan string, len(all))}, time.Now()
+			r := httptest.NewRequestWithContext(t.Context(), method, "http://a-node/", http.NoBody)
+			res, err := (&nodeTransport{nodes: func() []*limpetv1.MemberNode { return all }, next: next}).RoundTrip(r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_ = res.Body.Close()
+			var got []string
+			for range len(next.requests) {
+				got = append(got, <-next.requests)
+			}
+			if delay := time.Since(began) - time.Minute; !slices.Equal(got, want) || delay > 2*time.Second {
+				t.Errorf("%s went to %q and lost %v, want %q and at most 2s", method, got, delay, want)
+			}
+		})
 	}
 }

@@ -69,7 +69,7 @@ func TestFailedRegistrationFreesNumber(t *testing.T) {
 // newTestProxy returns a proxy for two nodes. The function node handles their calls.
 func newTestProxy(t *testing.T, node grpc.UnaryClientInterceptor) *proxy {
 	t.Helper()
-	set, err := nodes.New([]string{"a:1", "b:1"}, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithUnaryInterceptor(node))
+	set, err := nodes.New([]string{"a:1", "b:1"}, insecure.NewCredentials(), grpc.WithUnaryInterceptor(node))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,6 +23,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/internal/frozen"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/transport"
@@ -79,6 +80,34 @@ func (c *client) warn(text string) {
 
 // dial opens a connection that tries the addresses in order, with TLS unless config is nil.
 func dial(addrs []string, config func() *tls.Config) (*grpc.ClientConn, error) {
+	return dialWith(addrs, grpc.WithTransportCredentials(tlsfiles.Credentials(config)))
+}
+
+// dialNodes returns a connection for each address. Each starts with a different node, and uses one of the others if it
+// can't reach that node. Calls at a node that freezes fail with Unavailable, if another node answers.
+func dialNodes(addrs []string, config func() *tls.Config) (nodes failoverConns, closeAll func(), err error) {
+	var conns []*grpc.ClientConn
+	closeAll = func() {
+		for _, conn := range conns {
+			_ = conn.Close()
+		}
+	}
+	for i := range addrs {
+		watch := frozen.NewWatch(func() bool {
+			_, ok := frozen.FirstAnswering(slices.Concat(conns[:i], conns[i+1:]))
+			return ok
+		})
+		conn, err := dialWith(slices.Concat(addrs[i:], addrs[:i]), watch.DialOptions(tlsfiles.Credentials(config))...)
+		if err != nil {
+			closeAll()
+			return nil, nil, err
+		}
+		conns, nodes = append(conns, conn), append(nodes, conn)
+	}
+	return nodes, closeAll, nil
+}
+
+func dialWith(addrs []string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	r := manual.NewBuilderWithScheme("limpet")
 	var list []resolver.Address
 	for _, a := range addrs {
@@ -86,8 +115,7 @@ func dial(addrs []string, config func() *tls.Config) (*grpc.ClientConn, error) {
 	}
 	r.InitialState(resolver.State{Addresses: list})
 	const largest = 64 << 20
-	conn, err := grpc.NewClient("limpet:///cluster", grpc.WithResolvers(r), grpc.WithTransportCredentials(tlsfiles.Credentials(config)),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(largest)))
+	conn, err := grpc.NewClient("limpet:///cluster", append(opts, grpc.WithResolvers(r), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(largest)))...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", strings.Join(addrs, ", "), err)
 	}
@@ -120,16 +148,11 @@ func (c *client) call(ctx context.Context, timeout time.Duration, call func(cont
 	if err != nil {
 		return err
 	}
-	var nodes failoverConns
-	for i := range addrs {
-		// Each connection starts with a different node. It uses one of the others if it can't reach that node.
-		conn, err := dial(slices.Concat(addrs[i:], addrs[:i]), secure)
-		if err != nil {
-			return err
-		}
-		defer func() { _ = conn.Close() }()
-		nodes = append(nodes, conn)
+	nodes, closeAll, err := dialNodes(addrs, secure)
+	if err != nil {
+		return err
 	}
+	defer closeAll()
 	ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "bearer "+token)
 	if timeout > 0 {
 		var cancel context.CancelFunc

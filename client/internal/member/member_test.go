@@ -40,7 +40,7 @@ func TestRejectedTokenIsLoggedOnce(t *testing.T) {
 	limpetv1.RegisterMemberServer(server, rejectingServer{})
 	go func() { _ = server.Serve(ln) }()
 	defer server.Stop()
-	set, err := nodes.New([]string{ln.Addr().String()}, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	set, err := nodes.New([]string{ln.Addr().String()}, insecure.NewCredentials())
 	if err != nil {
 		t.Fatal(err)
 	}

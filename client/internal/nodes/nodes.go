@@ -12,14 +12,19 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
+	"github.com/limpet-dev/limpet/internal/frozen"
 )
 
 // Set contains the nodes of one cluster. It opens the connection to a node when it is first needed.
-// All calls use the current node until it fails, and then the next one.
+// All calls use the current node until it fails, and then the next one. If a node stops answering
+// while another one answers, its calls and streams fail with Unavailable; see package frozen.
 //
 // A Set is safe for use by multiple goroutines. Close closes its connections.
 type Set struct {
-	opts []grpc.DialOption
+	creds credentials.TransportCredentials
+	opts  []grpc.DialOption
 
 	mu              sync.Mutex
 	configuredAddrs []string // addresses passed to New, which always stay in addrs
@@ -42,7 +47,7 @@ var ErrClosed = errors.New("the client is closed")
 // New returns a set of the nodes at the given addresses, each as host:port. It does not connect
 // yet. The nodes are tried in random order, so that the clients of a cluster use different nodes.
 // New returns an error if an address is malformed.
-func New(addrs []string, opts ...grpc.DialOption) (*Set, error) {
+func New(addrs []string, creds credentials.TransportCredentials, opts ...grpc.DialOption) (*Set, error) {
 	if len(addrs) == 0 {
 		return nil, errors.New("the address of a node is missing: set the host:port of at least one node")
 	}
@@ -51,7 +56,7 @@ func New(addrs []string, opts ...grpc.DialOption) (*Set, error) {
 			return nil, fmt.Errorf("node address %q: must be host:port", a)
 		}
 	}
-	s := &Set{opts: opts, configuredAddrs: slices.Clone(addrs), addrs: slices.Clone(addrs), conns: map[string]*Conn{}}
+	s := &Set{creds: creds, opts: opts, configuredAddrs: slices.Clone(addrs), addrs: slices.Clone(addrs), conns: map[string]*Conn{}}
 	rand.Shuffle(len(s.addrs), func(i, j int) { s.addrs[i], s.addrs[j] = s.addrs[j], s.addrs[i] }) //nolint:gosec // needs no secure random number
 	return s, nil
 }
@@ -73,20 +78,48 @@ func SplitAddrs(text string) []string {
 func (s *Set) Get() (*Conn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	return s.connTo(s.addrs[s.current])
+}
+
+// connTo returns the connection to a node. The caller must hold mu.
+func (s *Set) connTo(addr string) (*Conn, error) {
 	if s.closed {
 		return nil, ErrClosed
 	}
-	addr := s.addrs[s.current]
 	if c := s.conns[addr]; c != nil {
 		return c, nil
 	}
-	cc, err := grpc.NewClient("passthrough:///"+addr, s.opts...)
+	watch := frozen.NewWatch(func() bool { return s.leave(addr) })
+	cc, err := grpc.NewClient("passthrough:///"+addr, slices.Concat(watch.DialOptions(s.creds), s.opts, []grpc.DialOption{watch.StreamOption()})...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to node %q: %w", addr, err)
 	}
 	c := &Conn{ClientConn: cc, Addr: addr}
 	s.conns[addr] = c
 	return c, nil
+}
+
+// leave looks for a node that answers, because the node at addr doesn't. It reports whether there is one, and makes it
+// the current node if addr was.
+func (s *Set) leave(addr string) bool {
+	var others []*Conn
+	s.mu.Lock()
+	for _, other := range s.addrs {
+		if c, err := s.connTo(other); err == nil && other != addr {
+			others = append(others, c)
+		}
+	}
+	s.mu.Unlock()
+	i, ok := frozen.FirstAnswering(others)
+	if !ok {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if at := slices.Index(s.addrs, others[i].Addr); at >= 0 && s.addrs[s.current] == addr {
+		s.current = at
+	}
+	return true
 }
 
 // MarkFailed records that a call on the connection failed because of the node. The next node becomes

@@ -1,19 +1,25 @@
 package nodes
 
 import (
+	"context"
+	"net"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
+	"google.golang.org/protobuf/types/known/emptypb"
 )
 
 func open(t *testing.T, addrs ...string) *Set {
 	t.Helper()
-	s, err := New(addrs, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	s, err := New(addrs, insecure.NewCredentials())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,4 +99,39 @@ func TestSplit(t *testing.T) {
 	if got := SplitAddrs(" ipv4:127.0.0.1:1, 127.0.0.1:2,"); !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
+}
+
+// Of five nodes, the current one and the next one don't answer.
+func TestFrozenNodeIsReplacedByOneThatAnswers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		listener, server := bufconn.Listen(1<<10), grpc.NewServer()
+		go func() { _ = server.Serve(listener) }()
+		defer server.Stop()
+		var silent []string
+		s, err := New([]string{"a:1", "b:1", "c:1", "d:1", "e:1"}, insecure.NewCredentials(), grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			if slices.Contains(silent, addr) {
+				<-ctx.Done()
+			}
+			return listener.DialContext(ctx)
+		}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		silent = s.Addrs()[:2]
+		began := time.Now()
+		for _, want := range []codes.Code{codes.Unavailable, codes.Unimplemented} { // the server has no methods
+			conn, err := s.Get()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := conn.Invoke(t.Context(), "/Any/Call", &emptypb.Empty{}, &emptypb.Empty{}); status.Code(err) != want {
+				t.Fatalf("the call at %s ended with %v, want %v", conn.Addr, err, want)
+			}
+			s.MarkFailed(conn)
+		}
+		if took := time.Since(began); took > 2*time.Second {
+			t.Errorf("the second node answered after %v", took)
+		}
+	})
 }

@@ -15,7 +15,7 @@ import (
 // function answer fills in the reply of a call to a node, or returns the error of the call.
 func AnsweringNodes(t *testing.T, answer func(node string, request, reply any) error, addrs ...string) *nodes.Set {
 	t.Helper()
-	set, err := nodes.New(addrs, grpc.WithTransportCredentials(insecure.NewCredentials()),
+	set, err := nodes.New(addrs, insecure.NewCredentials(),
 		grpc.WithUnaryInterceptor(func(_ context.Context, _ string, request, reply any, cc *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption) error {
 			return answer(strings.TrimPrefix(cc.Target(), "passthrough:///"), request, reply)
 		}))
