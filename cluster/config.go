@@ -41,6 +41,8 @@ type Config struct {
 	GRPCAddr, HTTPAddr string
 	// Ports returns how the ports of GRPCAddr and HTTPAddr are secured, for the status of the cluster. It may be nil.
 	Ports func() seam.Ports
+	// Connections returns the number of connections to those ports that have a valid token, and its limit. It may be nil.
+	Connections func() (used, limit int)
 
 	// BootstrapExpect is the number of nodes that form a new cluster: 1, 3 or 5. A node with 0 only joins an existing
 	// cluster. Nodes that already belong to a cluster ignore it.

@@ -66,7 +66,10 @@ func (n *Node) NodeStatus(ctx context.Context, asked *limpetv1.NodeStatusRequest
 	if next := n.nodes.RecoveredClusterID(); next != "" { // a recovered cluster continues without this node and the other old nodes
 		a.ClusterId, a.FormerIds = next, append(slices.Clone(a.GetFormerIds()), a.GetClusterId())
 	}
-	a.DiskFree, a.DiskSize = logstore.DiskSpace(n.cfg.DataDir)
+	a.DiskFree, a.DiskSize = n.DiskSpace()
+	for _, l := range n.Limits() {
+		a.Limits = append(a.Limits, &limpetv1.NodeLimit{Name: l.Name, Used: int64(l.Used), Max: int64(l.Max)})
+	}
 	ports := n.Ports()
 	if a.Insecure = ports.Insecure; !ports.CertificateEnds.IsZero() {
 		a.CertificateEnds = ports.CertificateEnds.Unix()

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/seam"
 )
@@ -195,6 +196,9 @@ func fillStatus(s *seam.NodeStatus, a nodeAnswer) {
 	s.PeerAddr, s.GRPCAddr, s.HTTPAddr = a.status.GetPeerAddr(), a.status.GetGrpcAddr(), a.status.GetHttpAddr()
 	s.Ports.Insecure = a.status.GetInsecure()
 	s.DiskFree, s.DiskSize, s.DiskFails = a.status.GetDiskFree(), a.status.GetDiskSize(), a.status.GetDiskFails()
+	for _, l := range a.status.GetLimits() {
+		s.Limits = append(s.Limits, fsm.LimitUse{Name: l.GetName(), Node: string(s.Name), Used: int(l.GetUsed()), Max: int(l.GetMax())})
+	}
 	if end := a.status.GetCertificateEnds(); end != 0 {
 		s.Ports.CertificateEnds = time.Unix(end, 0)
 	}

@@ -31,6 +31,9 @@ const (
 // The rest is for garbage, for copies of a command on its way into the log, and for reading a snapshot.
 var maxUsedPercent = [...]uint64{reserveNone: 100, reserveSmall: 80, reserveLarge: 70} //nolint:gochecknoglobals // a table that is never changed
 
+// MaxMemoryForNewWork returns the memory use above which a node with the given limit makes the leader refuse new work.
+func MaxMemoryForNewWork(limit uint64) uint64 { return limit / 100 * maxUsedPercent[reserveLarge] }
+
 const (
 	// Smaller commands than largeCommandBytes, in bytes, are accepted without free memory, unless they start runs or
 	// contain outputs. The limit on the data of unfinished runs isn't checked for them either.

@@ -21,16 +21,19 @@ import (
 const gradeAnnotation = "exit codes are grades"
 
 func newCheck(c *client) *cobra.Command {
-	limits := diskThresholds{DiskWarning: 20, DiskCritical: 5}
+	limits := thresholds{DiskWarning: 20, DiskCritical: 5, LimitWarning: 80, LimitCritical: 95}
 	var node, healthcheck bool
 	cmd := &cobra.Command{
 		Use: "check", Short: "Check the health of the cluster, for Nagios and other monitoring", Args: cobra.NoArgs,
-		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load and versions.\n\n" +
+		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work.\n\n" +
 			"The exit codes are those of Nagios plugins: 0 OK, 1 warning, 2 critical, 3 unknown.",
 		Annotations: map[string]string{gradeAnnotation: ""},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if limits.DiskWarning < limits.DiskCritical || limits.DiskCritical < 0 || limits.DiskWarning > 100 {
 				return fmt.Errorf("--disk-warning is %d and --disk-critical is %d: must be percentages from 0 to 100, and --disk-warning must not be the lower one", limits.DiskWarning, limits.DiskCritical)
+			}
+			if limits.LimitWarning > limits.LimitCritical || limits.LimitWarning < 1 || limits.LimitCritical > 100 {
+				return fmt.Errorf("--limit-warning is %d and --limit-critical is %d: must be percentages from 1 to 100, and --limit-warning must not be the higher one", limits.LimitWarning, limits.LimitCritical)
 			}
 			check := func() error { return c.checkCluster(cmd.Context(), limits) }
 			if node {
@@ -50,6 +53,8 @@ func newCheck(c *client) *cobra.Command {
 	cmd.Flags().BoolVar(&healthcheck, "healthcheck", false, "return 1 if the result is critical or unknown, and otherwise 0, as Docker expects")
 	cmd.Flags().IntVar(&limits.DiskWarning, "disk-warning", limits.DiskWarning, "percentage of free disk space below which the result is a warning")
 	cmd.Flags().IntVar(&limits.DiskCritical, "disk-critical", limits.DiskCritical, "percentage of free disk space below which the result is critical")
+	cmd.Flags().IntVar(&limits.LimitWarning, "limit-warning", limits.LimitWarning, "percentage of a limit, such as max-live-bytes, from which the result is a warning")
+	cmd.Flags().IntVar(&limits.LimitCritical, "limit-critical", limits.LimitCritical, "percentage of a limit of the cluster or a node from which the result is critical")
 	return cmd
 }
 
@@ -80,7 +85,7 @@ func (c *client) checkNode(ctx context.Context) error {
 	return c.reportGrade(nil, "the node at "+addrs[0]+" is ready")
 }
 
-func (c *client) checkCluster(ctx context.Context, limits diskThresholds) error {
+func (c *client) checkCluster(ctx context.Context, limits thresholds) error {
 	var st *limpetv1.GetClusterStatusResponse
 	err := c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) (err error) {
 		st, err = a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
@@ -140,9 +145,10 @@ func (g grade) String() string {
 	return [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[g]
 }
 
-// diskThresholds contains the thresholds for free disk space.
-type diskThresholds struct {
-	DiskWarning, DiskCritical int // in percent
+// thresholds contains the percentages at which findings begin.
+type thresholds struct {
+	DiskWarning, DiskCritical   int // of free disk space
+	LimitWarning, LimitCritical int // of the use of a limit
 }
 
 // finding is a problem in the cluster.
@@ -152,7 +158,7 @@ type finding struct {
 }
 
 // findClusterProblems returns the problems of a cluster, and a summary of its state.
-func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits diskThresholds) (out []finding, summary string) {
+func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits thresholds) (out []finding, summary string) {
 	var silent, answering []string
 	free := 100
 	// Findings about disks with the names of their nodes. The nodes of a development cluster share a disk, and its
@@ -192,7 +198,7 @@ func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits diskThres
 	if st.GetSaturated() {
 		out = append(out, finding{gradeWarning, "saturated: clients start more runs than the cluster can finish"})
 	}
-	return append(out, checkVersions(st)...), fmt.Sprintf("leader %s, %d of %d nodes answer, %d%% free space on the fullest disk", cmp.Or(st.GetLeader(), "-"), len(answering), voters, free)
+	return slices.Concat(out, checkLimits(st.GetLimits(), limits), checkVersions(st)), fmt.Sprintf("leader %s, %d of %d nodes answer, %d%% free space on the fullest disk", cmp.Or(st.GetLeader(), "-"), len(answering), voters, free)
 }
 
 // describeToleratedFailures describes how many more nodes can fail before the cluster loses its majority.
@@ -228,7 +234,7 @@ func checkCertificate(n *limpetv1.NodeInfo, now time.Time) []finding {
 
 // checkDisk checks the disk of a node, and returns how much of it is free, in percent. The result is 100 if the size is
 // unknown. The texts of the findings contain %s in place of the node's name.
-func checkDisk(n *limpetv1.NodeInfo, limits diskThresholds) (out []finding, percent int) {
+func checkDisk(n *limpetv1.NodeInfo, limits thresholds) (out []finding, percent int) {
 	if n.GetDiskFails() {
 		out = append(out, finding{gradeCritical, "%s cannot write its log; free space on its disk, or repair the disk"})
 	}

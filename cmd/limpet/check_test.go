@@ -79,7 +79,7 @@ func TestClusterGrades(t *testing.T) {
 			for i, name := range []string{"a", "b", "c"} {
 				st.Nodes = append(st.Nodes, node(name, c.change[i]))
 			}
-			findings, summary := findClusterProblems(st, diskThresholds{DiskWarning: 20, DiskCritical: 5})
+			findings, summary := findClusterProblems(st, thresholds{DiskWarning: 20, DiskCritical: 5, LimitWarning: 80, LimitCritical: 95})
 			worst, text := gradeOK, summary
 			for _, f := range findings {
 				worst, text = max(worst, f.Grade), f.Text+"; "+text

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 )
 
 func newPin(c *client) *cobra.Command {
@@ -71,7 +72,7 @@ func pinRow(p *limpetv1.PinInfo) []string {
 		why = fmt.Sprintf("%s fails in %s: %s: %s", p.GetWaitingTask(), formatSeconds(p.GetFailsInSeconds()), p.GetWhyCode(), p.GetWhy())
 	}
 	return []string{
-		p.GetRunId(), p.GetWorkflow(), p.GetStrategy(), orDash(p.GetWorkerName()), p.GetLease(), p.GetCause(),
+		p.GetRunId(), p.GetWorkflow(), p.GetStrategy(), orDash(p.GetWorkerName()), output.PinnedWorkerStatus(p), p.GetCause(),
 		formatSeconds(p.GetAgeSeconds()), fmt.Sprint(p.GetMoves()), fmt.Sprint(p.GetOverflows()), why,
 	}
 }

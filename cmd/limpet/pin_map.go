@@ -42,7 +42,7 @@ func (c *client) showPinMap(all []*workerPins) error {
 	}
 	rows := make([][]string, 0, len(all))
 	for _, p := range all {
-		rows = append(rows, []string{p.Info.GetName(), p.Info.GetLease(), orDash(p.Info.GetMode()), orDash(formatSlots(p.Info)), fmt.Sprint(len(p.Pins)), p.letters(width)})
+		rows = append(rows, []string{p.Info.GetName(), output.WorkerStatus(p.Info), output.WorkerMode(p.Info), orDash(formatSlots(p.Info)), fmt.Sprint(len(p.Pins)), p.letters(width)})
 	}
 	if len(rows) == 0 {
 		return c.printNote("no workers found")
@@ -80,7 +80,7 @@ func (c *client) showSkew(all []*workerPins) error {
 	}
 	c.printLine("%d run(s) are pinned to %d available worker(s): %.1f per worker on average, %d at most%s", s.Pins, s.Workers, s.Mean, s.MaxPins, map[bool]string{true: " (" + s.BusiestWorker + ")"}[s.BusiestWorker != ""])
 	if s.Orphaned > 0 {
-		c.printLine("%d run(s) are pinned to workers whose lease is lost or suspect", s.Orphaned)
+		c.printLine("%d run(s) are pinned to workers that are not connected", s.Orphaned)
 	}
 	if s.Waiting == 0 {
 		c.printLine("no HARD run is waiting for its worker")
@@ -90,7 +90,7 @@ func (c *client) showSkew(all []*workerPins) error {
 	var rows [][]string
 	for _, p := range all {
 		if w := p.pinsWithWaitingTask(); len(w) > 0 {
-			rows = append(rows, []string{p.Info.GetName(), p.Info.GetLease(), fmt.Sprint(len(p.Pins)), fmt.Sprint(p.FreeSlots), fmt.Sprint(len(w)), w[0].GetWhyCode() + ": " + w[0].GetWhy()})
+			rows = append(rows, []string{p.Info.GetName(), output.WorkerStatus(p.Info), fmt.Sprint(len(p.Pins)), fmt.Sprint(p.FreeSlots), fmt.Sprint(len(w)), w[0].GetWhyCode() + ": " + w[0].GetWhy()})
 		}
 	}
 	return c.printTable("WORKER LEASE PINS FREE-SLOTS WAITING-TASKS REASON", rows)
@@ -153,7 +153,7 @@ func listWorkersWithPins(ctx context.Context, a limpetv1.AdminClient) ([]*worker
 	for _, x := range pins {
 		p, ok := at[x.GetWorker()]
 		if !ok {
-			p = &workerPins{Info: &limpetv1.WorkerInfo{Name: cmp.Or(x.GetWorkerName(), x.GetWorker()), Lease: x.GetLease()}}
+			p = &workerPins{Info: &limpetv1.WorkerInfo{Name: cmp.Or(x.GetWorkerName(), x.GetWorker()), Lease: x.GetLease(), Status: x.GetWorkerStatus()}}
 			at[x.GetWorker()], out = p, append(out, p)
 		}
 		p.Pins = append(p.Pins, x)

@@ -190,7 +190,7 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 	c.printLine("run %s   workflow %s   %s   age %s", r.GetId(), r.GetWorkflow(), r.GetStatus(), formatAge(r.GetCreatedMs()))
 	if p := res.GetPin(); p != nil {
 		c.printLine("pinned %s to %s (%s, lease %s); cause: %s; moves: %d; tasks on other workers: %d",
-			p.GetStrategy(), orDash(p.GetWorkerName()), p.GetWorker(), p.GetLease(), p.GetCause(), p.GetMoves(), p.GetOverflows())
+			p.GetStrategy(), orDash(p.GetWorkerName()), p.GetWorker(), output.PinnedWorkerStatus(p), p.GetCause(), p.GetMoves(), p.GetOverflows())
 	}
 	if r.GetRestarts() > 0 {
 		c.printLine("started again: %s", output.Restarts(r.GetRestarts(), r.GetRestartReason()))
@@ -302,7 +302,7 @@ func (c *client) warnAboutPin(ctx context.Context, a limpetv1.AdminClient, run s
 	p := res.GetPin()
 	switch lease, _, _ := strings.Cut(p.GetLease(), ","); {
 	case lease == state.LeaseLost.String():
-		c.warn(fmt.Sprintf("worker %s is lost; to see how long the run waits for it, use `%s`", input.Line(p.GetWorkerName()), commandWithValue("limpet explain {}", run)))
+		c.warn(fmt.Sprintf("worker %s is %s; to see how long the run waits for it, use `%s`", input.Line(p.GetWorkerName()), output.PinnedWorkerStatus(p), commandWithValue("limpet explain {}", run)))
 	case lease == state.LeaseSuspect.String():
 		c.warn(fmt.Sprintf("worker %s is disconnected, so the run waits until it reconnects or is lost", input.Line(p.GetWorkerName())))
 	case p.GetMoves() > 0:

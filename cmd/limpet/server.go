@@ -163,7 +163,8 @@ func newProgram(s *settings, labOptions *labFlags, tail *logs.Tail, log hclog.Lo
 	meter := memlimit.NewMeter()
 	cfg.Memory = func(stateBytes int) (limit, used uint64) { return memory.Bytes, meter.Used(stateBytes) }
 	cfg.Raft.ReplayBytes = memory.Bytes / 8
-	cfg.Ports = p.portSecurity
+	p.conns = netlimit.New(netlimit.Config{Connections: p.settings.MaxConnections, Unauthenticated: p.settings.MaxUnauthenticated, Logger: p.log})
+	cfg.Ports, cfg.Connections = p.portSecurity, p.conns.AuthenticatedUse
 	cfg.Decide, cfg.Sink, cfg.Logger = scheduler.Decide, &p.effectSink, log
 	cfg.BootstrapCommand = p.bootstrapCommand
 	cfg.OnIsolated = func(isolated bool) {
@@ -218,7 +219,6 @@ func (s *settings) linkAdminToken(log hclog.Logger) {
 func (p *program) createServers() {
 	b := p.node
 	verifier := auth.NewVerifier(b.View, p.wallClock).WithLeaderClock(p.node.Wall)
-	p.conns = netlimit.New(netlimit.Config{Connections: p.settings.MaxConnections, Unauthenticated: p.settings.MaxUnauthenticated, Logger: p.log})
 	p.metrics.AddNodeMetrics(p.node, p.conns)
 	p.hub = session.NewHub(session.Config{Keys: p.keys, Backend: b, Metrics: p.metrics, Logger: p.log.Named("session"), MaxMessage: p.settings.MaxMessage, Wall: p.node.Wall})
 	p.effectSink.setHub(p.hub)
@@ -312,7 +312,7 @@ func (p *program) run(ctx context.Context) error {
 			defer endConditions()
 			go conditions.Run(conditionCtx, p.node)
 			go schedules.Run(ctx, p.node, time.Now)
-			go p.metrics.CountStateChanges(ctx, p.node, p.log.Named("state"))
+			go p.metrics.CountStateChanges(ctx, p.node, p.node.Barrier, p.log.Named("state"))
 			go (&secrets.TokenKeeper{Dir: p.settings.DataDir, Name: p.settings.Name, ServerURL: p.settings.ServerURL, GRPCAddress: p.settings.Broadcast, Node: p.node, Keys: p.keys, Wall: p.wallClock, Log: p.log}).Run(ctx)
 			go p.reloadOnSIGHUP(ctx)
 			go secrets.RenewKeys(ctx, p.node, p.keys, p.log)

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/handbook"
@@ -58,17 +59,26 @@ func (c *client) setWorkerMode(ctx context.Context, req *limpetv1.SetModeRequest
 		id := res.GetWorkerId()
 		facts, note := map[string]any{"worker_id": id, "mode": done}, ""
 		if got, err := a.GetWorker(ctx, &limpetv1.GetWorkerRequest{Worker: id}); err == nil {
-			facts["lease"] = got.GetWorker().GetLease()
-		}
-		switch {
-		case facts["lease"] != state.LeaseLost.String():
-		case req.GetMode() == limpetv1.WorkerMode_WORKER_MODE_ACTIVE:
-			note = "; its lease is lost, so it receives tasks when its program connects again (automatically within seconds after a drain)"
-		default:
-			note = "; its lease is lost, and a program that starts again without an identity is a new worker, which is active"
+			facts["lease"], note = got.GetWorker().GetLease(), endedLeaseNote(got.GetWorker())
 		}
 		return c.printResult(facts, "worker %s is %s%s", id, done, note)
 	})
+}
+
+// endedLeaseNote says how a worker without a lease can return after its mode was set. It returns "" for other workers.
+func endedLeaseNote(w *limpetv1.WorkerInfo) string {
+	status := state.WorkerStatus(output.WorkerStatus(w))
+	switch {
+	case w.GetLease() != state.LeaseLost.String():
+		return ""
+	case status == state.WorkerStopped && w.GetIdentity() == "":
+		return "; but it has stopped, and its program is a new worker when it starts again"
+	case status == state.WorkerStopped:
+		return "; but it has stopped, and returns only when its program starts again"
+	case w.GetMode() != state.ModeActive.String():
+		return "; it is not connected, and a program that starts again without an identity is a new worker, which is active"
+	}
+	return "; it receives tasks when it has reconnected, which takes some seconds if its program still runs"
 }
 
 func newDrain(c *client) *cobra.Command {
@@ -166,7 +176,7 @@ func pinsAfterDrain(d *limpetv1.DrainInfo) string {
 // explainPinsAfterDrain prints what happens to the unfinished runs that are still pinned to a drained worker.
 func (c *client) explainPinsAfterDrain(d *limpetv1.DrainInfo) {
 	if d.GetHardPins() > 0 {
-		c.printLine("HARD runs wait until the worker is resumed; to continue them without their state in this worker, use `limpet pin release`")
+		c.printLine("HARD runs with on_lost=wait wait until the worker is resumed; to continue them without their state in this worker, use `limpet pin release`")
 	}
 	if d.GetSoftPins() > 0 {
 		c.printLine("SOFT runs continue on other workers, without their state in this worker")
@@ -215,8 +225,8 @@ func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 			c.printLine("%-11s %s", name, value)
 		}
 	}
-	say("worker", w.GetId()+"   "+w.GetName()+"   "+w.GetMode())
-	lease := fmt.Sprintf("%s for %s, epoch %d", w.GetLease(), formatSeconds(w.GetLeaseSeconds()), w.GetEpoch())
+	say("worker", w.GetId()+"   "+w.GetName()+strings.TrimSuffix("   "+output.WorkerMode(w), "   -"))
+	lease := fmt.Sprintf("%s for %s, epoch %d", output.WorkerStatus(w), formatSeconds(w.GetLeaseSeconds()), w.GetEpoch())
 	if w.GetReason() != "" {
 		lease += ": " + w.GetReason()
 	}
@@ -232,7 +242,7 @@ func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 	say("actions", strings.Join(w.GetActions(), ", "))
 	say("labels", strings.Join(w.GetLabels(), ", "))
 	say("sdk", w.GetSdk())
-	if res.GetDrain() != nil {
+	if res.GetDrain() != nil && w.GetMode() == state.ModeDraining.String() {
 		c.printLine("")
 		if err := c.showDrain(res.GetDrain()); err != nil {
 			return err
@@ -270,8 +280,10 @@ func newListWorkers(c *client) *cobra.Command {
 		short: "List workers with their lease, node, slots and pins", limit: &f.limit, check: f.check,
 		long: `List workers with their lease, node, slots and pins.
 
-A worker gets a new ID whenever it starts, and its earlier IDs stay lost for an hour. Tables omit a lost worker if it holds no
-runs and a newer worker has its name, unless you set --all or --lease. Output for programs contains all workers.`,
+A worker without a lease is "stopped" if its program shut down, "drained" if an operator drained it, and otherwise "lost".
+
+A worker gets a new ID whenever it starts, and its earlier IDs stay in the list for an hour. Tables omit such a worker if it holds
+no runs and a newer worker has its name, unless you set --all or --lease. Output for programs contains all workers.`,
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.WorkerInfo, string, error) {
 			workers, note, err := f.list(ctx, a, f.all || f.lease != "" || c.isForPrograms())
 			if err == nil && len(workers) == 0 && note == "" {
@@ -282,14 +294,14 @@ runs and a newer worker has its name, unless you set --all or --lease. Output fo
 		header: "ID NAME LEASE MODE NODE SLOTS RUNNING PINS +IDENTITY +ACTIONS +SDK +LABELS REASON",
 		row: func(w *limpetv1.WorkerInfo) []string {
 			return []string{
-				w.GetId(), w.GetName(), w.GetLease() + " " + formatSeconds(w.GetLeaseSeconds()), w.GetMode(), orDash(w.GetNode()), orDash(formatSlots(w)), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()),
+				w.GetId(), w.GetName(), output.WorkerStatus(w) + " " + formatSeconds(w.GetLeaseSeconds()), output.WorkerMode(w), orDash(w.GetNode()), orDash(formatSlots(w)), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()),
 				orDash(w.GetIdentity()), fmt.Sprint(len(w.GetActions())), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")), orDash(w.GetReason()),
 			}
 		},
 	}
 	cmd := l.command(c)
-	cmd.Flags().BoolVar(&f.all, "all", false, "also list lost workers that hold no runs and have been replaced by a worker with the same name")
-	cmd.Flags().StringVar(&f.lease, "lease", "", "list only workers whose lease is live, suspect or lost")
+	cmd.Flags().BoolVar(&f.all, "all", false, "also list stopped and lost workers that hold no runs and have been replaced by a worker with the same name")
+	cmd.Flags().StringVar(&f.lease, "lease", "", "list only workers that are "+joinWithOr(workerStatusNames()))
 	cmd.Flags().StringVar(&f.mode, "mode", "", "list only workers that are active, paused or draining")
 	cmd.Flags().StringVar(&f.node, "node", "", "list only workers that are connected to this `node`")
 	cmd.Flags().StringArrayVar(&f.labels, "label", nil, "list only workers with the label `KEY=VALUE`; repeat the flag for more labels")
@@ -309,11 +321,18 @@ func (c *client) noWorkersNote() string {
 	return "no workers found; to write and start one, open " + handbook.Prefix + "quickstart at the HTTP address of a node"
 }
 
+func workerStatusNames() (names []string) {
+	for _, status := range state.WorkerStatuses() {
+		names = append(names, string(status))
+	}
+	return names
+}
+
 func (f *workerFilter) check() error {
 	for _, x := range []struct {
 		flag, value string
 		allowed     []string
-	}{{"--lease", f.lease, []string{"live", "suspect", "lost"}}, {"--mode", f.mode, []string{"active", "paused", "draining"}}} {
+	}{{"--lease", f.lease, workerStatusNames()}, {"--mode", f.mode, []string{"active", "paused", "draining"}}} {
 		if x.value != "" && !slices.Contains(x.allowed, strings.ToLower(x.value)) {
 			return &exitError{code: exitUsage, err: fmt.Errorf("%s is %q: must be %s", x.flag, x.value, joinWithOr(x.allowed))}
 		}
@@ -328,7 +347,7 @@ func (f *workerFilter) check() error {
 
 func (f *workerFilter) matches(w *limpetv1.WorkerInfo) bool {
 	like := func(want, have string) bool { return want == "" || strings.EqualFold(want, have) }
-	return like(f.lease, w.GetLease()) && like(f.mode, w.GetMode()) && like(f.node, w.GetNode()) &&
+	return like(f.lease, output.WorkerStatus(w)) && like(f.mode, w.GetMode()) && like(f.node, w.GetNode()) &&
 		!slices.ContainsFunc(f.labels, func(l string) bool { return !slices.Contains(w.GetLabels(), l) })
 }
 
@@ -372,7 +391,7 @@ func (f *workerFilter) list(ctx context.Context, a limpetv1.AdminClient, all boo
 	case len(workers) == 0 && total > 0:
 		return nil, fmt.Sprintf("none of the %d workers matches the filter; to list all workers, use `limpet worker list --all`", total), nil
 	case replaced > 0:
-		return workers, fmt.Sprintf("... %d lost worker(s) with the names of newer workers omitted; to list them, use --all", replaced), nil
+		return workers, fmt.Sprintf("... %d earlier worker(s) with the names of newer workers omitted; to list them, use --all", replaced), nil
 	}
 	return workers, "", nil
 }

@@ -20,7 +20,8 @@ groups:
           summary: "The cluster {{ $labels.job }} has no leader: nothing is assigned"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetnoleader
       - alert: LimpetManyElections
-        expr: max by (job) (increase(limpet_elections_total[15m])) > 5
+        # A new or returning node catches up with the elections of the others, so the increase at a single node says nothing.
+        expr: max by (job) (limpet_elections_total) - max by (job) (max_over_time(limpet_elections_total[5m] offset 15m)) > 5
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} elections in 15 minutes"
@@ -38,6 +39,19 @@ groups:
         annotations:
           summary: "Writes of the log fail, or come late, at {{ $labels.instance }}"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetdiskfails
+      - alert: LimpetDiskLow
+        expr: limpet_disk_free_bytes / limpet_disk_size_bytes < 0.2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetdisklow
+      - alert: LimpetDiskNearlyFull
+        expr: limpet_disk_free_bytes / limpet_disk_size_bytes < 0.05
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space, and the node stops when it is full"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetdisknearlyfull
       - alert: LimpetSlowCommits
         # The second part is for Prometheus servers that store native histograms.
         expr: >-
@@ -79,6 +93,33 @@ groups:
         annotations:
           summary: "Backups by {{ $labels.instance }} come to nothing"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetbackupfails
+  - name: limpet-limits
+    rules:
+      - alert: LimpetLimitNear
+        # All nodes report the limits of the cluster and of tenants. Only the limits of a node keep the label instance.
+        expr: >-
+          max by (job, scope, limit) (limpet_limit_used{scope!="node"} / limpet_limit_max) >= 0.8
+          or limpet_limit_used{scope="node"} / limpet_limit_max >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the {{ $labels.scope }} limit {{ $labels.limit }} are in use"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetlimitnear
+      - alert: LimpetLimitCritical
+        expr: >-
+          max by (job, scope, limit) (limpet_limit_used{scope="cluster"} / limpet_limit_max) >= 0.95
+          or limpet_limit_used{scope="node"} / limpet_limit_max >= 0.95
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the {{ $labels.scope }} limit {{ $labels.limit }} are in use, and work is refused at 100%"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetlimitcritical
+      - alert: LimpetWorkRefused
+        expr: sum by (job) (rate(limpet_refusals_total{code="EXHAUSTED"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize }} calls per second are refused because of a limit"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetworkrefused
   - name: limpet-work
     rules:
       - alert: LimpetPinnedWorkerLost

@@ -137,6 +137,12 @@ func (p *Pool) Counts() Counts {
 	return c
 }
 
+// AuthenticatedUse returns the number of connections with a valid token, and the limit for them.
+func (p *Pool) AuthenticatedUse() (used, limit int) {
+	c := p.Counts()
+	return c.Open - c.Unauthenticated, c.Limit - c.Limit/reservedDivisor
+}
+
 // admit adds a new connection, and closes others if there are too many. It reports whether the server can accept the
 // connection at once.
 func (p *Pool) admit(c *Conn) bool {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -94,6 +95,8 @@ type NodeStatus struct {
 	DiskFree  uint64 // free bytes in the file system of the data directory; 0 if unknown
 	DiskSize  uint64
 	DiskFails bool // the last write of the log failed
+	// Limits contains the use of the limits on the memory and the connections of the node.
+	Limits []fsm.LimitUse
 	// Healthy is true if the node follows a leader and its log is nearly complete. Health describes
 	// the state of the node in words, for example the problem of an unhealthy node. It is empty if
 	// the cluster has no leader.

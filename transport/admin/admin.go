@@ -106,7 +106,10 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 		LiveRuns: int64(n.LiveRuns), Queued: int64(n.Queued), Parked: int64(n.Parked), Held: int64(n.Held),
 		Workers: int64(n.Workers), Pins: int64(n.Pins),
 	}
+	v := s.cfg.Backend.View()
+	limits := append(fsm.ClusterLimits(v), fsm.TenantLimits(v, s.cfg.Now().UnixNano(), v.Tenants()...)...)
 	for _, x := range st.Nodes {
+		limits = append(limits, x.Limits...)
 		ends := int64(0)
 		if !x.Ports.CertificateEnds.IsZero() {
 			ends = x.Ports.CertificateEnds.UnixMilli()
@@ -118,6 +121,10 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 			Version: x.Version, UptimeSeconds: int64(x.Since / time.Second), Error: x.Error, Level: int32(x.Level),
 			DiskFree: x.DiskFree, DiskSize: x.DiskSize, DiskFails: x.DiskFails, Healthy: x.Healthy, Health: x.Health,
 		})
+	}
+	const ownersPerLimit = 10
+	for _, l := range fsm.ClosestToLimits(limits, ownersPerLimit) {
+		out.Limits = append(out.Limits, &limpetv1.LimitUse{Name: l.Name, Tenant: l.Tenant, Node: l.Node, Used: int64(l.Used), Max: int64(l.Max)})
 	}
 	return out, nil
 }

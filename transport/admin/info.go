@@ -13,9 +13,10 @@ func nanosToMillis(wall int64) int64 { return wall / int64(time.Millisecond) }
 
 func workerInfo(v state.View, w *state.Worker) *limpetv1.WorkerInfo {
 	out := &limpetv1.WorkerInfo{
-		Id: string(w.ID), Name: w.Name, Lease: w.Lease.State.String(), Mode: w.Mode.String(), Epoch: w.Lease.Epoch,
+		Id: string(w.ID), Name: w.Name, Lease: w.Lease.State.String(), Mode: w.StatusMode().String(), Epoch: w.Lease.Epoch,
 		Node: string(w.Lease.Node), Session: string(w.Lease.Session), LeaseSeconds: v.Now().Sub(w.Lease.Since).Seconds(),
-		Reason: say.Lease(w.Lease.Because()), Actions: w.Actions, Sdk: w.SDK, Identity: w.Identity, Generation: w.Generation, Member: w.Member, Drained: w.Drained,
+		Reason: say.Lease(w.StatusReason()), Actions: w.Actions, Sdk: w.SDK, Identity: w.Identity, Generation: w.Generation, Member: w.Member, Drained: w.Drained,
+		Status: string(w.Status()),
 	}
 	if w.QuietUntil > v.Now() {
 		out.QuietSeconds = w.QuietUntil.Sub(v.Now()).Seconds()
@@ -140,13 +141,13 @@ func taskEvents(v state.View, id state.TaskRunID) []*limpetv1.TaskEventInfo {
 
 func pinInfo(v state.View, p *state.Pin) *limpetv1.PinInfo {
 	out := &limpetv1.PinInfo{
-		RunId: string(p.Run), Strategy: p.Strategy.String(), Worker: string(p.Worker), Lease: "unknown", Cause: p.Cause.String(),
+		RunId: string(p.Run), Strategy: p.Strategy.String(), Worker: string(p.Worker), Lease: "unknown", WorkerStatus: "unknown", Cause: p.Cause.String(),
 		AgeSeconds: v.Now().Sub(p.Since).Seconds(), Moves: p.Moves, Overflows: p.Overflows,
 	}
 	if w, ok := v.Worker(p.Worker); ok {
-		out.WorkerName, out.Lease = w.Name, w.Lease.State.String()
-		if w.Mode != state.ModeActive {
-			out.Lease += ", " + w.Mode.String()
+		out.WorkerName, out.Lease, out.WorkerStatus = w.Name, w.Lease.State.String(), w.StatusText()
+		if mode := w.StatusMode(); mode != state.ModeActive {
+			out.Lease += ", " + mode.String()
 		}
 	}
 	r, ok := v.Run(p.Run)

@@ -42,10 +42,11 @@ func TestRunAndWorkerHaveAllFields(t *testing.T) {
 	worker := &limpetv1.WorkerInfo{
 		Id: string(id), Name: "gpu-1", Lease: "live", Mode: "paused", Epoch: live.Lease.Epoch, Node: "n1", Session: string(live.Lease.Session), LeaseSeconds: 2,
 		Slots:   []*limpetv1.SlotInfo{{Type: "default", Used: 1, Total: 2}, {Type: "durable", Total: 3}},
-		Actions: []string{"w:w"}, Labels: []string{"gpu=a100"}, Sdk: "PYTHON 1.2.3", Running: 1, Pins: 1, Identity: "one", Generation: "7",
+		Actions: []string{"w:w"}, Labels: []string{"gpu=a100"}, Sdk: "PYTHON 1.2.3", Running: 1, Pins: 1, Identity: "one", Generation: "7", Status: "live",
 	}
 	pin := &limpetv1.PinInfo{
 		RunId: made.GetId(), Workflow: "flow", Strategy: "HARD", Worker: string(id), WorkerName: "gpu-1", Lease: "live, paused", Cause: "first assignment", AgeSeconds: 2,
+		WorkerStatus: "live, paused",
 	}
 	told := func(when string) {
 		t.Helper()
@@ -64,6 +65,7 @@ func TestRunAndWorkerHaveAllFields(t *testing.T) {
 	waits := fsm.WaitReason(v, second)
 	worker.Lease, worker.Reason, worker.LeaseSeconds, worker.Running, worker.Slots[0].Used = "lost", "not heard of", 1, 0, 0
 	pin.Lease, pin.WaitingTask, pin.WhyCode, pin.Why, pin.FailsInSeconds = "lost, paused", "b", waits.Code.Name(), say.Reason(waits), 119
+	worker.Status, pin.WorkerStatus = "lost", "lost, paused"
 	pin.AgeSeconds++
 	told("lost")
 	got, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: made.GetId()})

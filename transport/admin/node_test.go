@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/testing/protocmp"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -53,11 +54,24 @@ func TestClusterStatusHasAllFields(t *testing.T) {
 		Name: "n2", State: "leader", Voter: true, Gossip: "alive", PeerAddr: "peer:1", GRPCAddr: "grpc:2", HTTPAddr: "http:3", Version: "v4", Level: 5, Term: 6,
 		Commit: 7, Applied: 8, Seq: 9, StateHash: "0a", Workers: 11, Since: 12 * time.Second, Ports: seam.Ports{Insecure: true, CertificateEnds: ends},
 		DiskFree: 13, DiskSize: 14, DiskFails: true, Healthy: true, Health: "well", Error: "none",
+		Limits: []fsm.LimitUse{{Name: "memory-bytes", Node: "n2", Used: 15, Max: 16}},
 	}, {Name: "n3"}}}}
 	got, err := admin.New(admin.Config{Backend: node, Hub: b.node.Hub, Now: b.cluster.Wall}).GetClusterStatus(b.ctx, &limpetv1.GetClusterStatusRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
+	limits := map[string]*limpetv1.LimitUse{}
+	for _, l := range got.GetLimits() {
+		limits[l.GetName()] = l
+	}
+	for _, want := range []*limpetv1.LimitUse{
+		{Name: "max-live-runs", Used: 1, Max: int64(b.cluster.View().MaxLiveRuns())},
+		{Name: "tokens", Tenant: "default", Max: 10_000},
+		{Name: "memory-bytes", Node: "n2", Used: 15, Max: 16},
+	} {
+		wantMessage(t, "the limit", limits[want.GetName()], want)
+	}
+	got.Limits = nil
 	wantMessage(t, "the status", got, &limpetv1.GetClusterStatusResponse{
 		ClusterId: "c", Leader: "n2", AnsweredBy: "n1", Saturated: true, Level: 3, LiveRuns: 1, Held: 1, Workers: 1, Pins: 1, Nodes: []*limpetv1.NodeInfo{{
 			Name: "n2", State: "leader", Voter: true, Gossip: "alive", Peer: "peer:1", Grpc: "grpc:2", Http: "http:3", Version: "v4", Level: 5, Term: 6,

@@ -113,9 +113,13 @@ func (s *Service) desiredWorker(ctx context.Context, tenant state.TenantID, id s
 		return "", err
 	}
 	if w.Lease.State == state.LeaseLost && w.Identity == "" && hasNameOrIdentity(w, id) {
+		next := "start it again"
+		if w.Status() == state.WorkerDrained && w.Drained {
+			next = "resume it with `limpet worker resume`"
+		}
 		return "", &fsm.Refusal{
 			Code: fsm.CodeConflict, Field: "worker", Got: id, Want: lostWorkerText(s.view(), w),
-			Hint: "start it again, and wait until `limpet worker list` shows it as live; or start the run without a worker",
+			Hint: next + ", and wait until `limpet worker list` shows it as live; or start the run without a worker",
 		}
 	}
 	return string(w.ID), nil

@@ -29,9 +29,8 @@ func rowLimit(requested int32, fallback int) int {
 // maxListedDrainBlockers limits how many unfinished runs are listed for a draining worker.
 const maxListedDrainBlockers = 100
 
-// workerStates contains the states by which a request can select workers: the state of the worker's lease, or the
-// worker's mode.
-var workerStates = []string{"live", "suspect", "lost", "active", "paused", "draining"} //nolint:gochecknoglobals // a table that is never changed
+// workerStates contains the states by which a request can select workers: the worker's status or its mode.
+var workerStates = []string{"live", "suspect", "drained", "stopped", "lost", "active", "paused", "draining"} //nolint:gochecknoglobals // a table that is never changed
 
 // ListWorkers returns the workers of the tenant, sorted by id.
 func (s *Service) ListWorkers(ctx context.Context, r *limpetv1.ListWorkersRequest) (*limpetv1.ListWorkersResponse, error) {
@@ -54,7 +53,7 @@ func (s *Service) ListWorkers(ctx context.Context, r *limpetv1.ListWorkersReques
 		for _, w := range list {
 			at = w.ID
 			switch {
-			case r.GetState() != "" && w.Lease.State.String() != r.GetState() && w.Mode.String() != r.GetState(),
+			case r.GetState() != "" && string(w.Status()) != r.GetState() && w.StatusMode().String() != r.GetState(),
 				!strings.Contains(strings.ToLower(w.Name), text) && !strings.HasPrefix(string(w.ID), text):
 			case len(out.GetWorkers()) == limit:
 				out.More, out.Next = true, out.GetWorkers()[limit-1].GetId()
@@ -139,7 +138,7 @@ func findWorker(v state.View, tenant state.TenantID, id string) (*state.Worker, 
 		case id == "" || w.Tenant != tenant || !hasNameOrIdentity(w, id) && !strings.HasPrefix(string(w.ID), id):
 		case w.Lease.State != state.LeaseLost:
 			present = append(present, w)
-		case w.Mode != state.ModeActive:
+		case w.StatusMode() != state.ModeActive:
 			away = append(away, w)
 		default:
 			lost = append(lost, w)
@@ -193,9 +192,13 @@ func hasNameOrIdentity(w *state.Worker, name string) bool {
 	return w.Name == name || w.Identity == name
 }
 
-// lostWorkerText returns how long ago a lost worker was lost, as in "this worker was lost 12s ago".
+// lostWorkerText returns how and when the lease of a worker ended, as in "this worker was lost 12s ago".
 func lostWorkerText(v state.View, w *state.Worker) string {
-	return "this worker was lost " + v.Now().Sub(w.Lease.Since).Round(time.Second).String() + " ago"
+	how := string(w.Status())
+	if w.Status() == state.WorkerLost {
+		how = "was lost"
+	}
+	return "this worker " + how + " " + v.Now().Sub(w.Lease.Since).Round(time.Second).String() + " ago"
 }
 
 // keepNewestIfNamed selects one of several lost workers with the same name. A worker gets a new id whenever it starts, and

@@ -54,6 +54,7 @@ type Metrics struct {
 	webhooks      map[string]prometheus.Counter // requests to webhooks that were answered with an error, by reason
 	stateObserver *stateObserver
 
+	hasCaughtUp   atomic.Bool  // whether the node has applied the entries from before its start
 	failureSeries atomic.Int64 // number of series for failed calls so far: see maxFailureSeries
 
 	calls                 *prometheus.CounterVec
@@ -105,8 +106,13 @@ func New(version string) *Metrics {
 
 	m.CommitTime = m.newDurationHistogram("limpet_commit_duration_seconds", "Time until most nodes have stored a log entry and the leader has applied it, measured on the leader.",
 		.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10)
-	m.ApplyTime = m.newDurationHistogram("limpet_apply_duration_seconds", "Time to apply a log entry; it is shorter on the leader, which computes the new state before.",
+	applyTime := m.newDurationHistogram("limpet_apply_duration_seconds", "Time to apply a log entry; it is shorter on the leader, which computes the new state before.",
 		.00001, .00005, .0001, .0005, .001, .005, .01, .05, .1, .5, 1)
+	m.ApplyTime = func(took time.Duration) {
+		if m.hasCaughtUp.Load() {
+			applyTime(took)
+		}
+	}
 	m.DispatchTime = m.newDurationHistogram("limpet_dispatch_duration_seconds", "Time from the assignment of a task run until the node has sent it to the worker.",
 		.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10, 60)
 

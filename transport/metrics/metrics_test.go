@@ -31,6 +31,8 @@ func (idleNode) Load() seam.Load                 { return seam.Load{} }
 func (idleNode) WorkerGossip() seam.WorkerGossip { return seam.WorkerGossip{} }
 func (idleNode) HistoryStats() seam.HistoryStats { return seam.HistoryStats{} }
 func (idleNode) DiskHealth() seam.DiskHealth     { return seam.DiskHealth{} }
+func (idleNode) DiskSpace() (free, size uint64)  { return 0, 0 }
+func (idleNode) Limits() []fsm.LimitUse          { return nil }
 func (idleNode) Ports() seam.Ports               { return seam.Ports{} }
 
 const (
@@ -120,7 +122,7 @@ func TestSeriesStartAtZero(t *testing.T) {
 		"limpet_registered_bytes_max":      {[]string{"definitions", "workers"}, true},
 		"limpet_registered_bytes":          {[]string{"definitions", "workers"}, false},
 		"limpet_task_runs":                 {[]string{"held", "parked", "queued"}, false},
-		"limpet_workers":                   {[]string{"live", "lost", "suspect"}, false},
+		"limpet_workers":                   {[]string{"drained", "live", "lost", "stopped", "suspect"}, false},
 		"limpet_gossip_workers":            {[]string{"alive", "dead", "left"}, false},
 		"limpet_probes_total":              {[]string{"alive", "gone", "unsure"}, false},
 		"limpet_connections":               {[]string{"no", "yes"}, false},
@@ -129,6 +131,8 @@ func TestSeriesStartAtZero(t *testing.T) {
 		"limpet_queue_oldest_wait_seconds": {[]string{"SLOTS_FULL other"}, false},
 		"limpet_slots":                     {[]string{"default"}, false},
 		"limpet_slots_used":                {[]string{"default"}, false},
+		"limpet_limit_used":                {nil, false},
+		"limpet_limit_max":                 {nil, true},
 		"limpet_pinned_runs":               {nil, false},
 		"limpet_lease_changes_total":       {nil, false},
 		"limpet_invariant_breaches_total":  {[]string{"I10", "I13", "I2", "I4", "I7"}, false},

@@ -1,6 +1,7 @@
 package metrics
 
 import (
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -23,7 +24,9 @@ type Node interface {
 	WorkerGossip() seam.WorkerGossip
 	HistoryStats() seam.HistoryStats
 	DiskHealth() seam.DiskHealth
+	DiskSpace() (free, size uint64)
 	Ports() seam.Ports
+	Limits() []fsm.LimitUse
 }
 
 // AddNodeMetrics adds the metrics of the node, of the connections to its ports, and of its process. It must be called only once.
@@ -58,6 +61,10 @@ func (w *nodeCollector) Collect(to chan<- prometheus.Metric) {
 	p.addGossip(w.node.WorkerGossip())
 	p.addHistory(w.node.HistoryStats())
 	p.addDisk(w.node.DiskHealth())
+	free, size := w.node.DiskSpace()
+	p.addGauge("limpet_disk_free_bytes", "Free space in the file system of the data directory; 0 if unknown.", float64(free))
+	p.addGauge("limpet_disk_size_bytes", "Size of the file system of the data directory; 0 if unknown.", float64(size))
+	p.addLimits(slices.Concat(fsm.ClusterLimits(view), fsm.TenantLimits(view, w.node.Wall().UnixNano(), view.Tenants()...), w.node.Limits()))
 	p.addConnections(w.conns.Counts())
 	p.addCertificate(w.node.Ports())
 }
@@ -93,11 +100,13 @@ func boolValue(yes bool) float64 {
 	return 0
 }
 
-// addLeases adds a metric with the number of workers in each state of the lease.
-func (p metricSink) addLeases(n map[state.LeaseState]int) {
-	p.addLabeledValues(prometheus.GaugeValue, "limpet_workers", "Registered workers by the state of their lease.", "lease",
-		labeledValue{state.LeaseLive.String(), float64(n[state.LeaseLive])}, labeledValue{state.LeaseLost.String(), float64(n[state.LeaseLost])},
-		labeledValue{state.LeaseSuspect.String(), float64(n[state.LeaseSuspect])})
+// addLeases adds a metric with the number of workers that have each status.
+func (p metricSink) addLeases(n map[state.WorkerStatus]int) {
+	var values []labeledValue
+	for _, status := range state.WorkerStatuses() {
+		values = append(values, labeledValue{string(status), float64(n[status])})
+	}
+	p.addLabeledValues(prometheus.GaugeValue, "limpet_workers", "Registered workers by the state of their lease.", "lease", values...)
 }
 
 // addState adds the figures of the replicated state. They are the same on all nodes that have applied the same entries.
@@ -109,9 +118,9 @@ func (p metricSink) addState(view state.View) {
 	p.addLabeledValues(prometheus.GaugeValue, "limpet_task_runs",
 		"Task runs by state: queued (waiting for a worker), parked (waiting for the worker of their pinned run) or held (assigned to a worker).", "state",
 		labeledValue{"held", float64(counts.Held)}, labeledValue{"parked", float64(counts.Parked)}, labeledValue{"queued", float64(counts.Queued)})
-	leases := map[state.LeaseState]int{}
+	leases := map[state.WorkerStatus]int{}
 	for w := range view.Workers() {
-		leases[w.Lease.State]++
+		leases[w.Status()]++
 	}
 	p.addLeases(leases)
 	p.addGauge("limpet_pins", "Unfinished runs that are pinned to a worker.", float64(counts.Pins))

@@ -150,7 +150,7 @@ func TestEveryLostLeaseIsCounted(t *testing.T) {
 		own, _ := gather(t, m)
 		got, want := 0.0, 0.0
 		for labels, n := range own["limpet_lease_changes_total"].series {
-			if labels[len(labels)-len("lost"):] == "lost" {
+			if !strings.HasSuffix(labels, "live") && !strings.HasSuffix(labels, "suspect") {
 				got += n
 			}
 		}
@@ -174,7 +174,7 @@ func TestEveryLostLeaseIsCounted(t *testing.T) {
 			m = New("v")
 			m.AddNodeMetrics(idleNode{}, netlimit.New(netlimit.Config{}))
 		}
-		m.stateObserver.update(v, hclog.NewNullLogger())
+		m.stateObserver.update(v, time.Time{}, hclog.NewNullLogger())
 		judge(v)
 	})
 	if lost == 0 {

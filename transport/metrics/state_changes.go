@@ -17,6 +17,9 @@ const (
 	// invariantCheckBatch is how many task runs each check searches for broken invariants. This takes about a
 	// millisecond.
 	invariantCheckBatch = 2000
+	// maxChangeAge is the age above which a change is not counted. A node that was frozen or cut off applies old changes
+	// when it returns. The other nodes have counted them in time, and alerts must not fire for them again.
+	maxChangeAge = time.Minute
 )
 
 // unobservedLossCause is the label for lost leases whose cause is unknown, because they were renewed before the next
@@ -31,6 +34,7 @@ type stateObserver struct {
 	lastLeases        map[state.WorkerID]knownLease
 	comparisonCount   int
 	lastSeq           state.Seq
+	lastEra           int64
 	invariantCursor   state.BreachCursor
 }
 
@@ -51,6 +55,12 @@ func (m *Metrics) newStateObserver() *stateObserver {
 		f.leaseChanges.WithLabelValues(c.String(), state.LeaseSuspect.String())
 		f.leaseChanges.WithLabelValues(c.String(), state.LeaseLost.String())
 	}
+	for _, c := range []cause.Lease{cause.Unsubscribed, cause.ProcessExited, cause.Drained, cause.DrainDeadline} {
+		f.leaseChanges.WithLabelValues(c.String(), string(state.WorkerStopped))
+	}
+	for _, c := range []cause.Lease{cause.Drained, cause.DrainDeadline} {
+		f.leaseChanges.WithLabelValues(c.String(), string(state.WorkerDrained))
+	}
 	f.leaseChanges.WithLabelValues(unobservedLossCause, state.LeaseLost.String())
 	f.leaseChanges.WithLabelValues(cause.LeaseNone.String(), state.LeaseLive.String())
 	for _, name := range state.Invariants() {
@@ -59,13 +69,20 @@ func (m *Metrics) newStateObserver() *stateObserver {
 	return f
 }
 
-// CountStateChanges counts changes of leases and broken invariants in the node's state until ctx ends. It must be called only
-// once.
-func (m *Metrics) CountStateChanges(ctx context.Context, node interface{ View() state.View }, log hclog.Logger) {
+// CountStateChanges counts changes of leases and broken invariants in the node's state until ctx ends. It must be called
+// only once.
+//
+// A node applies its log again after each start, so counting begins when catchUp returns. That function must wait until
+// the node has applied all committed entries, and may fail only if ctx ends or the node stops.
+func (m *Metrics) CountStateChanges(ctx context.Context, node interface{ View() state.View }, catchUp func(context.Context) error, log hclog.Logger) {
+	if catchUp(ctx) != nil {
+		return
+	}
+	m.hasCaughtUp.Store(true)
 	tick := time.NewTicker(observeInterval)
 	defer tick.Stop()
 	for {
-		m.stateObserver.update(node.View(), log)
+		m.stateObserver.update(node.View(), time.Now(), log)
 		select {
 		case <-ctx.Done():
 			return
@@ -74,10 +91,13 @@ func (m *Metrics) CountStateChanges(ctx context.Context, node interface{ View() 
 	}
 }
 
-func (f *stateObserver) update(v state.View, log hclog.Logger) {
+func (f *stateObserver) update(v state.View, wall time.Time, log hclog.Logger) {
+	if v.Era() != f.lastEra { // a backup has replaced the state, and its differences are no changes of leases
+		f.lastEra, f.lastLeases = v.Era(), nil
+	}
 	if f.lastLeases == nil || v.Seq() != f.lastSeq {
 		f.lastSeq = v.Seq()
-		f.countLeaseChanges(v)
+		f.countLeaseChanges(v, wall)
 	}
 	found, next := v.Breaches(f.invariantCursor, invariantCheckBatch)
 	f.invariantCursor = next
@@ -88,7 +108,7 @@ func (f *stateObserver) update(v state.View, log hclog.Logger) {
 }
 
 // countLeaseChanges counts the leases that have changed since the last comparison. The first comparison only stores them.
-func (f *stateObserver) countLeaseChanges(v state.View) {
+func (f *stateObserver) countLeaseChanges(v state.View, wall time.Time) {
 	first := f.lastLeases == nil
 	if first {
 		f.lastLeases = map[state.WorkerID]knownLease{}
@@ -101,6 +121,9 @@ func (f *stateObserver) countLeaseChanges(v state.View) {
 		if first || had && old.epoch == now.epoch && old.state == now.state && old.since == now.since {
 			continue
 		}
+		if wall.Sub(time.Unix(0, w.Lease.SinceWall)) > maxChangeAge {
+			continue
+		}
 		if !had {
 			old.epoch = 1 // the first epoch of a new worker
 		}
@@ -111,7 +134,11 @@ func (f *stateObserver) countLeaseChanges(v state.View) {
 			missed--
 		}
 		f.leaseChanges.WithLabelValues(unobservedLossCause, state.LeaseLost.String()).Add(float64(max(0, missed)))
-		f.leaseChanges.WithLabelValues(w.Lease.Cause.String(), w.Lease.State.String()).Inc()
+		why := w.Lease.Cause
+		if w.Lease.State == state.LeaseLost && w.DiedAfterUnsubscribing() {
+			why = cause.ProcessExited
+		}
+		f.leaseChanges.WithLabelValues(why.String(), string(w.Status())).Inc()
 	}
 	for id, old := range f.lastLeases {
 		if old.lastComparison != f.comparisonCount {

@@ -8,10 +8,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
 
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// Tenant returns the metrics of a tenant in the text format of Prometheus: its runs, workers, slots, pins and queue.
+// Tenant returns the metrics of a tenant in the text format of Prometheus: its runs, workers, slots, pins, queue and limits.
 // They have the same names as in /metrics. now is the time from which the age of queued task runs is computed.
 func Tenant(v state.View, t state.TenantID, now time.Time) (string, error) {
 	r := prometheus.NewRegistry()
@@ -46,11 +47,14 @@ func (t *tenantCollector) Collect(to chan<- prometheus.Metric) {
 	p, used := metricSink(to), t.view.UsageOf(t.id)
 	p.addGauge("limpet_live_runs", "Unfinished runs.", float64(used.Live))
 	p.addGauge("limpet_runs", "Runs in memory, including finished runs.", float64(used.Runs))
-	leases := map[state.LeaseState]int{}
+	leases := map[state.WorkerStatus]int{}
 	for _, w := range t.view.WorkersOf(t.id) {
-		leases[w.Lease.State]++
+		leases[w.Status()]++
 	}
 	p.addLeases(leases)
+	if tenant, ok := t.view.Tenant(t.id); ok {
+		p.addLimits(fsm.OwnLimits(t.view, t.now.UnixNano(), tenant))
+	}
 	var names []string
 	for w := range t.view.Workflows(t.id) {
 		if names = append(names, w.Name); len(names) == maxNames {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/seam"
@@ -43,7 +44,7 @@ type Event struct {
 func eventFromNews(n *fsm.News) Event {
 	e := Event{Type: Leases, Seq: n.Seq, Wall: n.Wall, Tenant: n.Tenant, Kind: "worker", Subject: string(n.Worker)}
 	worker := "worker " + n.Name
-	why := say.Lease(n.Lease.Because())
+	why := say.Lease(n.Why)
 	if why != "" {
 		why = ": " + why
 	}
@@ -52,8 +53,16 @@ func eventFromNews(n *fsm.News) Event {
 		e.Code, e.Text = "LEASE_LIVE", fmt.Sprintf("%s connected to %s", worker, n.Lease.Node)
 	case fsm.LeaseSuspect:
 		e.Code, e.Text = "LEASE_SUSPECT", worker+" disconnected, and can reconnect until its lease ends"+why
+		if n.Lease.Cause == cause.Unsubscribed {
+			e.Text = worker + " disconnected on its own"
+		}
 	case fsm.LeaseLost:
 		e.Code, e.Text = "LEASE_LOST", worker+" was lost"+why
+		if n.Status == state.WorkerStopped {
+			e.Code, e.Text = "WORKER_STOPPED", worker+" stopped"+why
+		} else if n.Status == state.WorkerDrained {
+			e.Code, e.Text = "WORKER_DRAINED", worker+" accepts no more tasks"+why
+		}
 	case fsm.PinMoved:
 		e.Type, e.Code, e.Kind, e.Subject = Pins, "PIN_MOVED", "run", string(n.Run)
 		e.Text = fmt.Sprintf("a run moved from worker %s to worker %s", workerNameOrID(n.FromName, n.From), workerNameOrID(n.Name, n.Worker))

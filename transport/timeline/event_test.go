@@ -22,6 +22,8 @@ func TestEventText(t *testing.T) {
 			Event{Type: Leases, Code: "LEASE_SUSPECT", Text: "worker gpu disconnected, and can reconnect until its lease ends: not heard of", Kind: "worker", Subject: "w"},
 		},
 		{fsm.News{Kind: fsm.LeaseLost, Worker: "w", Name: "gpu", Lease: quiet}, Event{Type: Leases, Code: "LEASE_LOST", Text: "worker gpu was lost: not heard of", Kind: "worker", Subject: "w"}},
+		{fsm.News{Kind: fsm.LeaseLost, Worker: "w", Name: "gpu", Status: state.WorkerStopped}, Event{Type: Leases, Code: "WORKER_STOPPED", Text: "worker gpu stopped", Kind: "worker", Subject: "w"}},
+		{fsm.News{Kind: fsm.LeaseLost, Worker: "w", Name: "gpu", Status: state.WorkerDrained}, Event{Type: Leases, Code: "WORKER_DRAINED", Text: "worker gpu accepts no more tasks", Kind: "worker", Subject: "w"}},
 		{
 			fsm.News{Kind: fsm.PinMoved, Run: "r", Worker: "w", Name: "gpu", From: "v", FromName: "cpu"},
 			Event{Type: Pins, Code: "PIN_MOVED", Text: "a run moved from worker cpu to worker gpu", Kind: "run", Subject: "r"},
@@ -32,6 +34,7 @@ func TestEventText(t *testing.T) {
 			Event{Type: Pins, Code: "PIN_RELEASED", Text: "a run was released from worker cpu; its next task can go to any worker", Kind: "run", Subject: "r"},
 		},
 	} {
+		c.news.Why = c.news.Lease.Because()
 		c.news.Seq, c.news.Wall, c.news.Tenant = 5, 6, "t"
 		c.want.Seq, c.want.Wall, c.want.Tenant = 5, 6, "t"
 		if got := eventFromNews(&c.news); got != c.want {

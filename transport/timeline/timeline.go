@@ -60,7 +60,8 @@ type Timeline struct {
 	sampleStride     int // the wait times of every stride-th task run are stored
 	skipBeforeSample int // number of task runs to skip until the next wait time is stored
 	assignedCount    int
-	lastWaiting      int // task runs that were waiting at the latest point
+	lastWaiting      int   // task runs that were waiting at the latest point
+	lastEra          int64 // era of the state at the latest point; 0 if that state was from before the start of the process
 	lastStanding     seam.Standing
 	hasObserved      bool
 	firstTerm        uint64 // the Raft term at the first observation
@@ -151,6 +152,12 @@ func (t *Timeline) observe(node Node, completesPoint bool) {
 	t.lastStanding = standing
 	if !completesPoint {
 		return
+	}
+	if view.Era() != t.lastEra && (t.lastEra != 0 || oldest > t.now().Sub(t.began)) {
+		t.lastWaiting = waiting // the task runs in a snapshot, a backup or the replayed log were queued earlier
+	}
+	if t.lastEra = view.Era(); time.Unix(0, view.Wall()).Before(t.began) {
+		t.lastEra = 0
 	}
 	p := Point{
 		At: t.now(), Assigned: float64(t.assignedCount) / PointInterval.Seconds(), Enqueued: float64(max(0, t.assignedCount+waiting-t.lastWaiting)) / PointInterval.Seconds(),

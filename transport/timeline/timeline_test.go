@@ -120,6 +120,13 @@ func TestPointsAreIndependent(t *testing.T) {
 		if got[0].Pins != 1 || got[0].OldestWait != PointInterval || got[1].OldestWait != 2*PointInterval || line.OldestWait() != 2*PointInterval {
 			t.Errorf("the oldest task run has waited for %v, then %v, and now %v, with %d pins", got[0].OldestWait, got[1].OldestWait, line.OldestWait(), got[0].Pins)
 		}
+
+		restarted := New(time.Now)
+		go restarted.Run(ctx, n)
+		time.Sleep(PointInterval + 1)
+		if got := restarted.Points(); len(got) != 1 || got[0].Enqueued != 0 {
+			t.Errorf("after a restart, the points are %+v, want one without enqueued task runs", got)
+		}
 	})
 }
 

@@ -225,6 +225,12 @@ func (n *Node) HistoryStats() seam.HistoryStats { return seam.HistoryStats{} }
 // DiskHealth implements [metrics.Node]. The test cluster has no Raft log.
 func (n *Node) DiskHealth() seam.DiskHealth { return seam.DiskHealth{} }
 
+// Limits returns no limits.
+func (n *Node) Limits() []fsm.LimitUse { return nil }
+
+// DiskSpace returns 0, because the node has no disk.
+func (n *Node) DiskSpace() (free, size uint64) { return 0, 0 }
+
 // Ports implements [metrics.Node]. The test cluster has no network ports.
 func (n *Node) Ports() seam.Ports { return seam.Ports{} }
 

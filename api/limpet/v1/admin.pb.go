@@ -92,7 +92,10 @@ type GetClusterStatusResponse struct {
 	// True while the leader accepts new runs only as fast as others finish.
 	Saturated bool `protobuf:"varint,12,opt,name=saturated,proto3" json:"saturated,omitempty"`
 	// Level of the rules that all nodes follow.
-	Level         int32 `protobuf:"varint,13,opt,name=level,proto3" json:"level,omitempty"`
+	Level int32 `protobuf:"varint,13,opt,name=level,proto3" json:"level,omitempty"`
+	// Use of the limits at which the cluster refuses work. For each limit of tenants or nodes, the list contains the
+	// tenant or node that is closest to it, and up to nine more that have used at least half of it.
+	Limits        []*LimitUse `protobuf:"bytes,14,rep,name=limits,proto3" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -211,6 +214,92 @@ func (x *GetClusterStatusResponse) GetLevel() int32 {
 	return 0
 }
 
+func (x *GetClusterStatusResponse) GetLimits() []*LimitUse {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+// LimitUse says how much of a limit is in use.
+type LimitUse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the limit, such as max-live-bytes. Names of limits in bytes end with "bytes".
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Name of the tenant or the node that has the limit. Both are empty for a limit of the whole cluster.
+	Tenant        string `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	Node          string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	Used          int64  `protobuf:"varint,4,opt,name=used,proto3" json:"used,omitempty"`
+	Max           int64  `protobuf:"varint,5,opt,name=max,proto3" json:"max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LimitUse) Reset() {
+	*x = LimitUse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LimitUse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LimitUse) ProtoMessage() {}
+
+func (x *LimitUse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LimitUse.ProtoReflect.Descriptor instead.
+func (*LimitUse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *LimitUse) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *LimitUse) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *LimitUse) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *LimitUse) GetUsed() int64 {
+	if x != nil {
+		return x.Used
+	}
+	return 0
+}
+
+func (x *LimitUse) GetMax() int64 {
+	if x != nil {
+		return x.Max
+	}
+	return 0
+}
+
 type NodeInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -260,7 +349,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[2]
+	mi := &file_limpet_v1_admin_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -272,7 +361,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[2]
+	mi := &file_limpet_v1_admin_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -285,7 +374,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{2}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *NodeInfo) GetName() string {
@@ -460,7 +549,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[3]
+	mi := &file_limpet_v1_admin_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -472,7 +561,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[3]
+	mi := &file_limpet_v1_admin_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -485,7 +574,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{3}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -510,7 +599,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[4]
+	mi := &file_limpet_v1_admin_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -522,7 +611,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[4]
+	mi := &file_limpet_v1_admin_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -535,7 +624,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{4}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{5}
 }
 
 type LeaveClusterRequest struct {
@@ -546,7 +635,7 @@ type LeaveClusterRequest struct {
 
 func (x *LeaveClusterRequest) Reset() {
 	*x = LeaveClusterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[5]
+	mi := &file_limpet_v1_admin_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -558,7 +647,7 @@ func (x *LeaveClusterRequest) String() string {
 func (*LeaveClusterRequest) ProtoMessage() {}
 
 func (x *LeaveClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[5]
+	mi := &file_limpet_v1_admin_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -571,7 +660,7 @@ func (x *LeaveClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveClusterRequest.ProtoReflect.Descriptor instead.
 func (*LeaveClusterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{5}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{6}
 }
 
 type LeaveClusterResponse struct {
@@ -583,7 +672,7 @@ type LeaveClusterResponse struct {
 
 func (x *LeaveClusterResponse) Reset() {
 	*x = LeaveClusterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[6]
+	mi := &file_limpet_v1_admin_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +684,7 @@ func (x *LeaveClusterResponse) String() string {
 func (*LeaveClusterResponse) ProtoMessage() {}
 
 func (x *LeaveClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[6]
+	mi := &file_limpet_v1_admin_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +697,7 @@ func (x *LeaveClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveClusterResponse.ProtoReflect.Descriptor instead.
 func (*LeaveClusterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{6}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LeaveClusterResponse) GetName() string {
@@ -626,7 +715,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[7]
+	mi := &file_limpet_v1_admin_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -638,7 +727,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[7]
+	mi := &file_limpet_v1_admin_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -651,7 +740,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{7}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{8}
 }
 
 type TransferLeadershipResponse struct {
@@ -662,7 +751,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[8]
+	mi := &file_limpet_v1_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -674,7 +763,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[8]
+	mi := &file_limpet_v1_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -687,7 +776,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{9}
 }
 
 type ListWorkersRequest struct {
@@ -706,7 +795,7 @@ type ListWorkersRequest struct {
 
 func (x *ListWorkersRequest) Reset() {
 	*x = ListWorkersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[9]
+	mi := &file_limpet_v1_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -718,7 +807,7 @@ func (x *ListWorkersRequest) String() string {
 func (*ListWorkersRequest) ProtoMessage() {}
 
 func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[9]
+	mi := &file_limpet_v1_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -731,7 +820,7 @@ func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListWorkersRequest) GetName() string {
@@ -775,7 +864,7 @@ type ListWorkersResponse struct {
 
 func (x *ListWorkersResponse) Reset() {
 	*x = ListWorkersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[10]
+	mi := &file_limpet_v1_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -787,7 +876,7 @@ func (x *ListWorkersResponse) String() string {
 func (*ListWorkersResponse) ProtoMessage() {}
 
 func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[10]
+	mi := &file_limpet_v1_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -800,7 +889,7 @@ func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListWorkersResponse) GetWorkers() []*WorkerInfo {
@@ -861,14 +950,17 @@ type WorkerInfo struct {
 	// Time for which other workers are preferred, because this worker was lost too often; otherwise 0.
 	QuietSeconds float64 `protobuf:"fixed64,19,opt,name=quiet_seconds,json=quietSeconds,proto3" json:"quiet_seconds,omitempty"`
 	// True if the mode is draining, and the drain has ended.
-	Drained       bool `protobuf:"varint,20,opt,name=drained,proto3" json:"drained,omitempty"`
+	Drained bool `protobuf:"varint,20,opt,name=drained,proto3" json:"drained,omitempty"`
+	// live, suspect, drained, stopped or lost. With the last three, the lease is lost. The status says whether an operator
+	// drained the worker, its program shut down, or it failed.
+	Status        string `protobuf:"bytes,21,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WorkerInfo) Reset() {
 	*x = WorkerInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[11]
+	mi := &file_limpet_v1_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -880,7 +972,7 @@ func (x *WorkerInfo) String() string {
 func (*WorkerInfo) ProtoMessage() {}
 
 func (x *WorkerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[11]
+	mi := &file_limpet_v1_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -893,7 +985,7 @@ func (x *WorkerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerInfo.ProtoReflect.Descriptor instead.
 func (*WorkerInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WorkerInfo) GetId() string {
@@ -1036,6 +1128,13 @@ func (x *WorkerInfo) GetDrained() bool {
 	return false
 }
 
+func (x *WorkerInfo) GetStatus() string {
+	if x != nil {
+		return x.Status
+	}
+	return ""
+}
+
 type GetWorkerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID, unique prefix of an ID, or name.
@@ -1046,7 +1145,7 @@ type GetWorkerRequest struct {
 
 func (x *GetWorkerRequest) Reset() {
 	*x = GetWorkerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[12]
+	mi := &file_limpet_v1_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1058,7 +1157,7 @@ func (x *GetWorkerRequest) String() string {
 func (*GetWorkerRequest) ProtoMessage() {}
 
 func (x *GetWorkerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[12]
+	mi := &file_limpet_v1_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1071,7 +1170,7 @@ func (x *GetWorkerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkerRequest.ProtoReflect.Descriptor instead.
 func (*GetWorkerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetWorkerRequest) GetWorker() string {
@@ -1096,7 +1195,7 @@ type GetWorkerResponse struct {
 
 func (x *GetWorkerResponse) Reset() {
 	*x = GetWorkerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[13]
+	mi := &file_limpet_v1_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1108,7 +1207,7 @@ func (x *GetWorkerResponse) String() string {
 func (*GetWorkerResponse) ProtoMessage() {}
 
 func (x *GetWorkerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[13]
+	mi := &file_limpet_v1_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1121,7 +1220,7 @@ func (x *GetWorkerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkerResponse.ProtoReflect.Descriptor instead.
 func (*GetWorkerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetWorkerResponse) GetWorker() *WorkerInfo {
@@ -1165,7 +1264,7 @@ type SlotInfo struct {
 
 func (x *SlotInfo) Reset() {
 	*x = SlotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[14]
+	mi := &file_limpet_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1177,7 +1276,7 @@ func (x *SlotInfo) String() string {
 func (*SlotInfo) ProtoMessage() {}
 
 func (x *SlotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[14]
+	mi := &file_limpet_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1190,7 +1289,7 @@ func (x *SlotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotInfo.ProtoReflect.Descriptor instead.
 func (*SlotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SlotInfo) GetType() string {
@@ -1229,7 +1328,7 @@ type SetModeRequest struct {
 
 func (x *SetModeRequest) Reset() {
 	*x = SetModeRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[15]
+	mi := &file_limpet_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1241,7 +1340,7 @@ func (x *SetModeRequest) String() string {
 func (*SetModeRequest) ProtoMessage() {}
 
 func (x *SetModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[15]
+	mi := &file_limpet_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1254,7 +1353,7 @@ func (x *SetModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetModeRequest.ProtoReflect.Descriptor instead.
 func (*SetModeRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetModeRequest) GetWorker() string {
@@ -1296,7 +1395,7 @@ type SetModeResponse struct {
 
 func (x *SetModeResponse) Reset() {
 	*x = SetModeResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[16]
+	mi := &file_limpet_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1308,7 +1407,7 @@ func (x *SetModeResponse) String() string {
 func (*SetModeResponse) ProtoMessage() {}
 
 func (x *SetModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[16]
+	mi := &file_limpet_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1321,7 +1420,7 @@ func (x *SetModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetModeResponse.ProtoReflect.Descriptor instead.
 func (*SetModeResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetModeResponse) GetWorkerId() string {
@@ -1348,7 +1447,7 @@ type ListWorkflowsRequest struct {
 
 func (x *ListWorkflowsRequest) Reset() {
 	*x = ListWorkflowsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[17]
+	mi := &file_limpet_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1360,7 +1459,7 @@ func (x *ListWorkflowsRequest) String() string {
 func (*ListWorkflowsRequest) ProtoMessage() {}
 
 func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[17]
+	mi := &file_limpet_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1373,7 +1472,7 @@ func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListWorkflowsRequest) GetName() string {
@@ -1392,7 +1491,7 @@ type ListWorkflowsResponse struct {
 
 func (x *ListWorkflowsResponse) Reset() {
 	*x = ListWorkflowsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[18]
+	mi := &file_limpet_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1404,7 +1503,7 @@ func (x *ListWorkflowsResponse) String() string {
 func (*ListWorkflowsResponse) ProtoMessage() {}
 
 func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[18]
+	mi := &file_limpet_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1417,7 +1516,7 @@ func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListWorkflowsResponse) GetWorkflows() []*WorkflowInfo {
@@ -1459,7 +1558,7 @@ type WorkflowInfo struct {
 
 func (x *WorkflowInfo) Reset() {
 	*x = WorkflowInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[19]
+	mi := &file_limpet_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1570,7 @@ func (x *WorkflowInfo) String() string {
 func (*WorkflowInfo) ProtoMessage() {}
 
 func (x *WorkflowInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[19]
+	mi := &file_limpet_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1583,7 @@ func (x *WorkflowInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowInfo.ProtoReflect.Descriptor instead.
 func (*WorkflowInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *WorkflowInfo) GetId() string {
@@ -1598,7 +1697,7 @@ type WorkflowTask struct {
 
 func (x *WorkflowTask) Reset() {
 	*x = WorkflowTask{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[20]
+	mi := &file_limpet_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1610,7 +1709,7 @@ func (x *WorkflowTask) String() string {
 func (*WorkflowTask) ProtoMessage() {}
 
 func (x *WorkflowTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[20]
+	mi := &file_limpet_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1623,7 +1722,7 @@ func (x *WorkflowTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowTask.ProtoReflect.Descriptor instead.
 func (*WorkflowTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *WorkflowTask) GetName() string {
@@ -1684,7 +1783,7 @@ type WorkflowVersion struct {
 
 func (x *WorkflowVersion) Reset() {
 	*x = WorkflowVersion{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[21]
+	mi := &file_limpet_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1696,7 +1795,7 @@ func (x *WorkflowVersion) String() string {
 func (*WorkflowVersion) ProtoMessage() {}
 
 func (x *WorkflowVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[21]
+	mi := &file_limpet_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1709,7 +1808,7 @@ func (x *WorkflowVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowVersion.ProtoReflect.Descriptor instead.
 func (*WorkflowVersion) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *WorkflowVersion) GetId() string {
@@ -1764,7 +1863,7 @@ type WorkflowPause struct {
 
 func (x *WorkflowPause) Reset() {
 	*x = WorkflowPause{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[22]
+	mi := &file_limpet_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1776,7 +1875,7 @@ func (x *WorkflowPause) String() string {
 func (*WorkflowPause) ProtoMessage() {}
 
 func (x *WorkflowPause) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[22]
+	mi := &file_limpet_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1789,7 +1888,7 @@ func (x *WorkflowPause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowPause.ProtoReflect.Descriptor instead.
 func (*WorkflowPause) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WorkflowPause) GetSinceMs() int64 {
@@ -1843,7 +1942,7 @@ type PauseWorkflowRequest struct {
 
 func (x *PauseWorkflowRequest) Reset() {
 	*x = PauseWorkflowRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[23]
+	mi := &file_limpet_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +1954,7 @@ func (x *PauseWorkflowRequest) String() string {
 func (*PauseWorkflowRequest) ProtoMessage() {}
 
 func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[23]
+	mi := &file_limpet_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +1967,7 @@ func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PauseWorkflowRequest) GetWorkflow() string {
@@ -1908,7 +2007,7 @@ type PauseWorkflowResponse struct {
 
 func (x *PauseWorkflowResponse) Reset() {
 	*x = PauseWorkflowResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[24]
+	mi := &file_limpet_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1920,7 +2019,7 @@ func (x *PauseWorkflowResponse) String() string {
 func (*PauseWorkflowResponse) ProtoMessage() {}
 
 func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[24]
+	mi := &file_limpet_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1933,7 +2032,7 @@ func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PauseWorkflowResponse) GetWorkflow() *WorkflowInfo {
@@ -1953,7 +2052,7 @@ type UnpauseWorkflowRequest struct {
 
 func (x *UnpauseWorkflowRequest) Reset() {
 	*x = UnpauseWorkflowRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[25]
+	mi := &file_limpet_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2064,7 @@ func (x *UnpauseWorkflowRequest) String() string {
 func (*UnpauseWorkflowRequest) ProtoMessage() {}
 
 func (x *UnpauseWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[25]
+	mi := &file_limpet_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2077,7 @@ func (x *UnpauseWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpauseWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*UnpauseWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *UnpauseWorkflowRequest) GetWorkflow() string {
@@ -1997,7 +2096,7 @@ type UnpauseWorkflowResponse struct {
 
 func (x *UnpauseWorkflowResponse) Reset() {
 	*x = UnpauseWorkflowResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[26]
+	mi := &file_limpet_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2009,7 +2108,7 @@ func (x *UnpauseWorkflowResponse) String() string {
 func (*UnpauseWorkflowResponse) ProtoMessage() {}
 
 func (x *UnpauseWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[26]
+	mi := &file_limpet_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2022,7 +2121,7 @@ func (x *UnpauseWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpauseWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*UnpauseWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *UnpauseWorkflowResponse) GetWorkflow() *WorkflowInfo {
@@ -2050,7 +2149,7 @@ type SetWorkflowPolicyRequest struct {
 
 func (x *SetWorkflowPolicyRequest) Reset() {
 	*x = SetWorkflowPolicyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[27]
+	mi := &file_limpet_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2062,7 +2161,7 @@ func (x *SetWorkflowPolicyRequest) String() string {
 func (*SetWorkflowPolicyRequest) ProtoMessage() {}
 
 func (x *SetWorkflowPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[27]
+	mi := &file_limpet_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2075,7 +2174,7 @@ func (x *SetWorkflowPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWorkflowPolicyRequest.ProtoReflect.Descriptor instead.
 func (*SetWorkflowPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SetWorkflowPolicyRequest) GetWorkflow() string {
@@ -2115,7 +2214,7 @@ type SetWorkflowPolicyResponse struct {
 
 func (x *SetWorkflowPolicyResponse) Reset() {
 	*x = SetWorkflowPolicyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[28]
+	mi := &file_limpet_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2127,7 +2226,7 @@ func (x *SetWorkflowPolicyResponse) String() string {
 func (*SetWorkflowPolicyResponse) ProtoMessage() {}
 
 func (x *SetWorkflowPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[28]
+	mi := &file_limpet_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2140,7 +2239,7 @@ func (x *SetWorkflowPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWorkflowPolicyResponse.ProtoReflect.Descriptor instead.
 func (*SetWorkflowPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SetWorkflowPolicyResponse) GetWorkflow() *WorkflowInfo {
@@ -2162,7 +2261,7 @@ type DeleteWorkflowRequest struct {
 
 func (x *DeleteWorkflowRequest) Reset() {
 	*x = DeleteWorkflowRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[29]
+	mi := &file_limpet_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2174,7 +2273,7 @@ func (x *DeleteWorkflowRequest) String() string {
 func (*DeleteWorkflowRequest) ProtoMessage() {}
 
 func (x *DeleteWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[29]
+	mi := &file_limpet_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2187,7 +2286,7 @@ func (x *DeleteWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DeleteWorkflowRequest) GetWorkflow() string {
@@ -2214,7 +2313,7 @@ type DeleteWorkflowResponse struct {
 
 func (x *DeleteWorkflowResponse) Reset() {
 	*x = DeleteWorkflowResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[30]
+	mi := &file_limpet_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2226,7 +2325,7 @@ func (x *DeleteWorkflowResponse) String() string {
 func (*DeleteWorkflowResponse) ProtoMessage() {}
 
 func (x *DeleteWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[30]
+	mi := &file_limpet_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2239,7 +2338,7 @@ func (x *DeleteWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DeleteWorkflowResponse) GetWorkflow() *WorkflowInfo {
@@ -2275,7 +2374,7 @@ type ListRunsRequest struct {
 
 func (x *ListRunsRequest) Reset() {
 	*x = ListRunsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[31]
+	mi := &file_limpet_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2287,7 +2386,7 @@ func (x *ListRunsRequest) String() string {
 func (*ListRunsRequest) ProtoMessage() {}
 
 func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[31]
+	mi := &file_limpet_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2300,7 +2399,7 @@ func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsRequest.ProtoReflect.Descriptor instead.
 func (*ListRunsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListRunsRequest) GetStatus() string {
@@ -2380,7 +2479,7 @@ type ListRunsResponse struct {
 
 func (x *ListRunsResponse) Reset() {
 	*x = ListRunsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[32]
+	mi := &file_limpet_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2392,7 +2491,7 @@ func (x *ListRunsResponse) String() string {
 func (*ListRunsResponse) ProtoMessage() {}
 
 func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[32]
+	mi := &file_limpet_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2405,7 +2504,7 @@ func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
 func (*ListRunsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListRunsResponse) GetRuns() []*RunInfo {
@@ -2464,7 +2563,7 @@ type RunInfo struct {
 
 func (x *RunInfo) Reset() {
 	*x = RunInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[33]
+	mi := &file_limpet_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2476,7 +2575,7 @@ func (x *RunInfo) String() string {
 func (*RunInfo) ProtoMessage() {}
 
 func (x *RunInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[33]
+	mi := &file_limpet_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2489,7 +2588,7 @@ func (x *RunInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunInfo.ProtoReflect.Descriptor instead.
 func (*RunInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RunInfo) GetId() string {
@@ -2616,7 +2715,7 @@ type GetRunRequest struct {
 
 func (x *GetRunRequest) Reset() {
 	*x = GetRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[34]
+	mi := &file_limpet_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2628,7 +2727,7 @@ func (x *GetRunRequest) String() string {
 func (*GetRunRequest) ProtoMessage() {}
 
 func (x *GetRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[34]
+	mi := &file_limpet_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2641,7 +2740,7 @@ func (x *GetRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRunRequest.ProtoReflect.Descriptor instead.
 func (*GetRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetRunRequest) GetId() string {
@@ -2678,7 +2777,7 @@ type GetRunResponse struct {
 
 func (x *GetRunResponse) Reset() {
 	*x = GetRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[35]
+	mi := &file_limpet_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2690,7 +2789,7 @@ func (x *GetRunResponse) String() string {
 func (*GetRunResponse) ProtoMessage() {}
 
 func (x *GetRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[35]
+	mi := &file_limpet_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2703,7 +2802,7 @@ func (x *GetRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRunResponse.ProtoReflect.Descriptor instead.
 func (*GetRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetRunResponse) GetRun() *RunInfo {
@@ -2801,7 +2900,7 @@ type TaskRunInfo struct {
 
 func (x *TaskRunInfo) Reset() {
 	*x = TaskRunInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[36]
+	mi := &file_limpet_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2813,7 +2912,7 @@ func (x *TaskRunInfo) String() string {
 func (*TaskRunInfo) ProtoMessage() {}
 
 func (x *TaskRunInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[36]
+	mi := &file_limpet_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2826,7 +2925,7 @@ func (x *TaskRunInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskRunInfo.ProtoReflect.Descriptor instead.
 func (*TaskRunInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *TaskRunInfo) GetId() string {
@@ -3011,7 +3110,7 @@ type TaskEventInfo struct {
 
 func (x *TaskEventInfo) Reset() {
 	*x = TaskEventInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[37]
+	mi := &file_limpet_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3023,7 +3122,7 @@ func (x *TaskEventInfo) String() string {
 func (*TaskEventInfo) ProtoMessage() {}
 
 func (x *TaskEventInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[37]
+	mi := &file_limpet_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3036,7 +3135,7 @@ func (x *TaskEventInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskEventInfo.ProtoReflect.Descriptor instead.
 func (*TaskEventInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *TaskEventInfo) GetAtMs() int64 {
@@ -3108,7 +3207,7 @@ type TriggerRunRequest struct {
 
 func (x *TriggerRunRequest) Reset() {
 	*x = TriggerRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[38]
+	mi := &file_limpet_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3120,7 +3219,7 @@ func (x *TriggerRunRequest) String() string {
 func (*TriggerRunRequest) ProtoMessage() {}
 
 func (x *TriggerRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[38]
+	mi := &file_limpet_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3133,7 +3232,7 @@ func (x *TriggerRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TriggerRunRequest.ProtoReflect.Descriptor instead.
 func (*TriggerRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TriggerRunRequest) GetWorkflow() string {
@@ -3180,7 +3279,7 @@ type TriggerRunResponse struct {
 
 func (x *TriggerRunResponse) Reset() {
 	*x = TriggerRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[39]
+	mi := &file_limpet_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3192,7 +3291,7 @@ func (x *TriggerRunResponse) String() string {
 func (*TriggerRunResponse) ProtoMessage() {}
 
 func (x *TriggerRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[39]
+	mi := &file_limpet_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3205,7 +3304,7 @@ func (x *TriggerRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TriggerRunResponse.ProtoReflect.Descriptor instead.
 func (*TriggerRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *TriggerRunResponse) GetId() string {
@@ -3226,7 +3325,7 @@ type CancelRunRequest struct {
 
 func (x *CancelRunRequest) Reset() {
 	*x = CancelRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[40]
+	mi := &file_limpet_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3238,7 +3337,7 @@ func (x *CancelRunRequest) String() string {
 func (*CancelRunRequest) ProtoMessage() {}
 
 func (x *CancelRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[40]
+	mi := &file_limpet_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3251,7 +3350,7 @@ func (x *CancelRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRunRequest.ProtoReflect.Descriptor instead.
 func (*CancelRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *CancelRunRequest) GetId() string {
@@ -3277,7 +3376,7 @@ type CancelRunResponse struct {
 
 func (x *CancelRunResponse) Reset() {
 	*x = CancelRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[41]
+	mi := &file_limpet_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3388,7 @@ func (x *CancelRunResponse) String() string {
 func (*CancelRunResponse) ProtoMessage() {}
 
 func (x *CancelRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[41]
+	mi := &file_limpet_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3401,7 @@ func (x *CancelRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRunResponse.ProtoReflect.Descriptor instead.
 func (*CancelRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CancelRunResponse) GetTaskRuns() []string {
@@ -3326,7 +3425,7 @@ type ReplayRunRequest struct {
 
 func (x *ReplayRunRequest) Reset() {
 	*x = ReplayRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[42]
+	mi := &file_limpet_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3338,7 +3437,7 @@ func (x *ReplayRunRequest) String() string {
 func (*ReplayRunRequest) ProtoMessage() {}
 
 func (x *ReplayRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[42]
+	mi := &file_limpet_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3351,7 +3450,7 @@ func (x *ReplayRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRunRequest.ProtoReflect.Descriptor instead.
 func (*ReplayRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ReplayRunRequest) GetId() string {
@@ -3386,7 +3485,7 @@ type ReplayRunResponse struct {
 
 func (x *ReplayRunResponse) Reset() {
 	*x = ReplayRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[43]
+	mi := &file_limpet_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3398,7 +3497,7 @@ func (x *ReplayRunResponse) String() string {
 func (*ReplayRunResponse) ProtoMessage() {}
 
 func (x *ReplayRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[43]
+	mi := &file_limpet_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3411,7 +3510,7 @@ func (x *ReplayRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRunResponse.ProtoReflect.Descriptor instead.
 func (*ReplayRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ReplayRunResponse) GetTaskRuns() []string {
@@ -3444,7 +3543,7 @@ type ListStepsRequest struct {
 
 func (x *ListStepsRequest) Reset() {
 	*x = ListStepsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[44]
+	mi := &file_limpet_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3456,7 +3555,7 @@ func (x *ListStepsRequest) String() string {
 func (*ListStepsRequest) ProtoMessage() {}
 
 func (x *ListStepsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[44]
+	mi := &file_limpet_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3469,7 +3568,7 @@ func (x *ListStepsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStepsRequest.ProtoReflect.Descriptor instead.
 func (*ListStepsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListStepsRequest) GetId() string {
@@ -3512,7 +3611,7 @@ type ListStepsResponse struct {
 
 func (x *ListStepsResponse) Reset() {
 	*x = ListStepsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[45]
+	mi := &file_limpet_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3524,7 +3623,7 @@ func (x *ListStepsResponse) String() string {
 func (*ListStepsResponse) ProtoMessage() {}
 
 func (x *ListStepsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[45]
+	mi := &file_limpet_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3537,7 +3636,7 @@ func (x *ListStepsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStepsResponse.ProtoReflect.Descriptor instead.
 func (*ListStepsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListStepsResponse) GetSteps() []*StepInfo {
@@ -3591,7 +3690,7 @@ type StepInfo struct {
 
 func (x *StepInfo) Reset() {
 	*x = StepInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	mi := &file_limpet_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3603,7 +3702,7 @@ func (x *StepInfo) String() string {
 func (*StepInfo) ProtoMessage() {}
 
 func (x *StepInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	mi := &file_limpet_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3616,7 +3715,7 @@ func (x *StepInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepInfo.ProtoReflect.Descriptor instead.
 func (*StepInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StepInfo) GetTaskRun() string {
@@ -3743,7 +3842,7 @@ type RestoreRunRequest struct {
 
 func (x *RestoreRunRequest) Reset() {
 	*x = RestoreRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[47]
+	mi := &file_limpet_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3755,7 +3854,7 @@ func (x *RestoreRunRequest) String() string {
 func (*RestoreRunRequest) ProtoMessage() {}
 
 func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[47]
+	mi := &file_limpet_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3768,7 +3867,7 @@ func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RestoreRunRequest) GetId() string {
@@ -3795,7 +3894,7 @@ type RestoreRunResponse struct {
 
 func (x *RestoreRunResponse) Reset() {
 	*x = RestoreRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[48]
+	mi := &file_limpet_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3807,7 +3906,7 @@ func (x *RestoreRunResponse) String() string {
 func (*RestoreRunResponse) ProtoMessage() {}
 
 func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[48]
+	mi := &file_limpet_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3820,7 +3919,7 @@ func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunResponse.ProtoReflect.Descriptor instead.
 func (*RestoreRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RestoreRunResponse) GetTaskRuns() []string {
@@ -3842,7 +3941,7 @@ type ReleaseKeyRequest struct {
 
 func (x *ReleaseKeyRequest) Reset() {
 	*x = ReleaseKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[49]
+	mi := &file_limpet_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3854,7 +3953,7 @@ func (x *ReleaseKeyRequest) String() string {
 func (*ReleaseKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[49]
+	mi := &file_limpet_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3867,7 +3966,7 @@ func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ReleaseKeyRequest) GetRun() string {
@@ -3895,7 +3994,7 @@ type ReleaseKeyResponse struct {
 
 func (x *ReleaseKeyResponse) Reset() {
 	*x = ReleaseKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[50]
+	mi := &file_limpet_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3907,7 +4006,7 @@ func (x *ReleaseKeyResponse) String() string {
 func (*ReleaseKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[50]
+	mi := &file_limpet_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3920,7 +4019,7 @@ func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReleaseKeyResponse) GetKey() string {
@@ -3953,7 +4052,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[51]
+	mi := &file_limpet_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3965,7 +4064,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[51]
+	mi := &file_limpet_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3978,7 +4077,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListPinsRequest) GetWorker() string {
@@ -4022,7 +4121,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[52]
+	mi := &file_limpet_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4034,7 +4133,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[52]
+	mi := &file_limpet_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4047,7 +4146,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinInfo {
@@ -4083,6 +4182,8 @@ type PinInfo struct {
 	// Lease of the worker: live, suspect, lost or unknown. If the worker is paused or draining, its mode follows after a
 	// comma.
 	Lease string `protobuf:"bytes,6,opt,name=lease,proto3" json:"lease,omitempty"`
+	// Like lease, but with the status of the worker, which can also be drained or stopped.
+	WorkerStatus string `protobuf:"bytes,15,opt,name=worker_status,json=workerStatus,proto3" json:"worker_status,omitempty"`
 	// Why the run is pinned to this worker.
 	Cause string `protobuf:"bytes,7,opt,name=cause,proto3" json:"cause,omitempty"`
 	// Time since the run was pinned to this worker.
@@ -4105,7 +4206,7 @@ type PinInfo struct {
 
 func (x *PinInfo) Reset() {
 	*x = PinInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[53]
+	mi := &file_limpet_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4117,7 +4218,7 @@ func (x *PinInfo) String() string {
 func (*PinInfo) ProtoMessage() {}
 
 func (x *PinInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[53]
+	mi := &file_limpet_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4130,7 +4231,7 @@ func (x *PinInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinInfo.ProtoReflect.Descriptor instead.
 func (*PinInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PinInfo) GetRunId() string {
@@ -4171,6 +4272,13 @@ func (x *PinInfo) GetWorkerName() string {
 func (x *PinInfo) GetLease() string {
 	if x != nil {
 		return x.Lease
+	}
+	return ""
+}
+
+func (x *PinInfo) GetWorkerStatus() string {
+	if x != nil {
+		return x.WorkerStatus
 	}
 	return ""
 }
@@ -4241,7 +4349,7 @@ type ReleaseRunPinRequest struct {
 
 func (x *ReleaseRunPinRequest) Reset() {
 	*x = ReleaseRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[54]
+	mi := &file_limpet_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4253,7 +4361,7 @@ func (x *ReleaseRunPinRequest) String() string {
 func (*ReleaseRunPinRequest) ProtoMessage() {}
 
 func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[54]
+	mi := &file_limpet_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4266,7 +4374,7 @@ func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReleaseRunPinRequest) GetRunId() string {
@@ -4292,7 +4400,7 @@ type ReleaseRunPinResponse struct {
 
 func (x *ReleaseRunPinResponse) Reset() {
 	*x = ReleaseRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[55]
+	mi := &file_limpet_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4304,7 +4412,7 @@ func (x *ReleaseRunPinResponse) String() string {
 func (*ReleaseRunPinResponse) ProtoMessage() {}
 
 func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[55]
+	mi := &file_limpet_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4317,7 +4425,7 @@ func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReleaseRunPinResponse) GetRunId() string {
@@ -4339,7 +4447,7 @@ type MoveRunPinRequest struct {
 
 func (x *MoveRunPinRequest) Reset() {
 	*x = MoveRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[56]
+	mi := &file_limpet_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4351,7 +4459,7 @@ func (x *MoveRunPinRequest) String() string {
 func (*MoveRunPinRequest) ProtoMessage() {}
 
 func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[56]
+	mi := &file_limpet_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4364,7 +4472,7 @@ func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinRequest.ProtoReflect.Descriptor instead.
 func (*MoveRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *MoveRunPinRequest) GetRunId() string {
@@ -4398,7 +4506,7 @@ type MoveRunPinResponse struct {
 
 func (x *MoveRunPinResponse) Reset() {
 	*x = MoveRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[57]
+	mi := &file_limpet_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4410,7 +4518,7 @@ func (x *MoveRunPinResponse) String() string {
 func (*MoveRunPinResponse) ProtoMessage() {}
 
 func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[57]
+	mi := &file_limpet_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4423,7 +4531,7 @@ func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinResponse.ProtoReflect.Descriptor instead.
 func (*MoveRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *MoveRunPinResponse) GetRunId() string {
@@ -4454,7 +4562,7 @@ type ListFiltersRequest struct {
 
 func (x *ListFiltersRequest) Reset() {
 	*x = ListFiltersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[58]
+	mi := &file_limpet_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4466,7 +4574,7 @@ func (x *ListFiltersRequest) String() string {
 func (*ListFiltersRequest) ProtoMessage() {}
 
 func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[58]
+	mi := &file_limpet_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4479,7 +4587,7 @@ func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersRequest.ProtoReflect.Descriptor instead.
 func (*ListFiltersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListFiltersRequest) GetWorkflow() string {
@@ -4514,7 +4622,7 @@ type ListFiltersResponse struct {
 
 func (x *ListFiltersResponse) Reset() {
 	*x = ListFiltersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[59]
+	mi := &file_limpet_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4526,7 +4634,7 @@ func (x *ListFiltersResponse) String() string {
 func (*ListFiltersResponse) ProtoMessage() {}
 
 func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[59]
+	mi := &file_limpet_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4539,7 +4647,7 @@ func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersResponse.ProtoReflect.Descriptor instead.
 func (*ListFiltersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListFiltersResponse) GetFilters() []*FilterInfo {
@@ -4575,7 +4683,7 @@ type FilterInfo struct {
 
 func (x *FilterInfo) Reset() {
 	*x = FilterInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4587,7 +4695,7 @@ func (x *FilterInfo) String() string {
 func (*FilterInfo) ProtoMessage() {}
 
 func (x *FilterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4600,7 +4708,7 @@ func (x *FilterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilterInfo.ProtoReflect.Descriptor instead.
 func (*FilterInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *FilterInfo) GetId() string {
@@ -4658,7 +4766,7 @@ type CreateFilterRequest struct {
 
 func (x *CreateFilterRequest) Reset() {
 	*x = CreateFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4670,7 +4778,7 @@ func (x *CreateFilterRequest) String() string {
 func (*CreateFilterRequest) ProtoMessage() {}
 
 func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4683,7 +4791,7 @@ func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterRequest.ProtoReflect.Descriptor instead.
 func (*CreateFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CreateFilterRequest) GetWorkflow() string {
@@ -4723,7 +4831,7 @@ type CreateFilterResponse struct {
 
 func (x *CreateFilterResponse) Reset() {
 	*x = CreateFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4735,7 +4843,7 @@ func (x *CreateFilterResponse) String() string {
 func (*CreateFilterResponse) ProtoMessage() {}
 
 func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4748,7 +4856,7 @@ func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterResponse.ProtoReflect.Descriptor instead.
 func (*CreateFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CreateFilterResponse) GetFilter() *FilterInfo {
@@ -4768,7 +4876,7 @@ type DeleteFilterRequest struct {
 
 func (x *DeleteFilterRequest) Reset() {
 	*x = DeleteFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4780,7 +4888,7 @@ func (x *DeleteFilterRequest) String() string {
 func (*DeleteFilterRequest) ProtoMessage() {}
 
 func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4793,7 +4901,7 @@ func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterRequest.ProtoReflect.Descriptor instead.
 func (*DeleteFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DeleteFilterRequest) GetFilter() string {
@@ -4813,7 +4921,7 @@ type DeleteFilterResponse struct {
 
 func (x *DeleteFilterResponse) Reset() {
 	*x = DeleteFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4825,7 +4933,7 @@ func (x *DeleteFilterResponse) String() string {
 func (*DeleteFilterResponse) ProtoMessage() {}
 
 func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4838,7 +4946,7 @@ func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterResponse.ProtoReflect.Descriptor instead.
 func (*DeleteFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DeleteFilterResponse) GetFilter() *FilterInfo {
@@ -4858,7 +4966,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4870,7 +4978,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4883,7 +4991,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListWebhooksRequest) GetLimit() int32 {
@@ -4904,7 +5012,7 @@ type ListWebhooksResponse struct {
 
 func (x *ListWebhooksResponse) Reset() {
 	*x = ListWebhooksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4916,7 +5024,7 @@ func (x *ListWebhooksResponse) String() string {
 func (*ListWebhooksResponse) ProtoMessage() {}
 
 func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4929,7 +5037,7 @@ func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksResponse.ProtoReflect.Descriptor instead.
 func (*ListWebhooksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListWebhooksResponse) GetWebhooks() []*WebhookInfo {
@@ -4969,7 +5077,7 @@ type WebhookInfo struct {
 
 func (x *WebhookInfo) Reset() {
 	*x = WebhookInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4981,7 +5089,7 @@ func (x *WebhookInfo) String() string {
 func (*WebhookInfo) ProtoMessage() {}
 
 func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4994,7 +5102,7 @@ func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookInfo.ProtoReflect.Descriptor instead.
 func (*WebhookInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WebhookInfo) GetName() string {
@@ -5077,7 +5185,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5089,7 +5197,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5102,7 +5210,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -5198,7 +5306,7 @@ type CreateWebhookResponse struct {
 
 func (x *CreateWebhookResponse) Reset() {
 	*x = CreateWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5210,7 +5318,7 @@ func (x *CreateWebhookResponse) String() string {
 func (*CreateWebhookResponse) ProtoMessage() {}
 
 func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5223,7 +5331,7 @@ func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookResponse.ProtoReflect.Descriptor instead.
 func (*CreateWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *CreateWebhookResponse) GetWebhook() *WebhookInfo {
@@ -5242,7 +5350,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5254,7 +5362,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5267,7 +5375,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -5287,7 +5395,7 @@ type DeleteWebhookResponse struct {
 
 func (x *DeleteWebhookResponse) Reset() {
 	*x = DeleteWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5299,7 +5407,7 @@ func (x *DeleteWebhookResponse) String() string {
 func (*DeleteWebhookResponse) ProtoMessage() {}
 
 func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5312,7 +5420,7 @@ func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DeleteWebhookResponse) GetWebhook() *WebhookInfo {
@@ -5336,7 +5444,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5348,7 +5456,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5361,7 +5469,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListSchedulesRequest) GetKind() string {
@@ -5396,7 +5504,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5408,7 +5516,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5421,7 +5529,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleInfo {
@@ -5463,7 +5571,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5475,7 +5583,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5488,7 +5596,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ScheduleInfo) GetId() string {
@@ -5579,7 +5687,7 @@ type CreateScheduleRequest struct {
 
 func (x *CreateScheduleRequest) Reset() {
 	*x = CreateScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5591,7 +5699,7 @@ func (x *CreateScheduleRequest) String() string {
 func (*CreateScheduleRequest) ProtoMessage() {}
 
 func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5604,7 +5712,7 @@ func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleRequest.ProtoReflect.Descriptor instead.
 func (*CreateScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *CreateScheduleRequest) GetWorkflow() string {
@@ -5665,7 +5773,7 @@ type CreateScheduleResponse struct {
 
 func (x *CreateScheduleResponse) Reset() {
 	*x = CreateScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5677,7 +5785,7 @@ func (x *CreateScheduleResponse) String() string {
 func (*CreateScheduleResponse) ProtoMessage() {}
 
 func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5690,7 +5798,7 @@ func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleResponse.ProtoReflect.Descriptor instead.
 func (*CreateScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *CreateScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -5712,7 +5820,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5724,7 +5832,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5737,7 +5845,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SetScheduleRequest) GetSchedule() string {
@@ -5770,7 +5878,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5782,7 +5890,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5795,7 +5903,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SetScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -5815,7 +5923,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5827,7 +5935,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5840,7 +5948,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DeleteScheduleRequest) GetSchedule() string {
@@ -5860,7 +5968,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5872,7 +5980,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5885,7 +5993,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -5907,7 +6015,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5919,7 +6027,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5932,7 +6040,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -5960,7 +6068,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5972,7 +6080,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5985,7 +6093,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -6024,7 +6132,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6036,7 +6144,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6049,7 +6157,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -6120,7 +6228,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6132,7 +6240,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6145,7 +6253,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -6178,7 +6286,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6190,7 +6298,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6203,7 +6311,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -6222,7 +6330,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6234,7 +6342,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6247,7 +6355,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -6267,7 +6375,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6279,7 +6387,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6292,7 +6400,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -6313,7 +6421,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6325,7 +6433,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6338,7 +6446,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -6364,7 +6472,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6376,7 +6484,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6389,7 +6497,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -6409,7 +6517,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6421,7 +6529,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6434,7 +6542,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -6453,7 +6561,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6465,7 +6573,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6478,7 +6586,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -6509,7 +6617,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6521,7 +6629,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6534,7 +6642,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -6610,7 +6718,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6622,7 +6730,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6635,7 +6743,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -6684,7 +6792,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6696,7 +6804,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6709,7 +6817,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -6743,7 +6851,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6755,7 +6863,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6768,7 +6876,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -6820,7 +6928,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6832,7 +6940,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6845,7 +6953,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -6879,7 +6987,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6891,7 +6999,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6904,7 +7012,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -6923,7 +7031,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6935,7 +7043,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6948,7 +7056,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -6980,7 +7088,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6992,7 +7100,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7005,7 +7113,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -7086,7 +7194,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7098,7 +7206,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7111,7 +7219,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 type GetCallerResponse struct {
@@ -7126,7 +7234,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7138,7 +7246,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7151,7 +7259,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -7183,7 +7291,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7195,7 +7303,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7208,7 +7316,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 type ListTenantsResponse struct {
@@ -7221,7 +7329,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7233,7 +7341,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7246,7 +7354,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -7280,7 +7388,7 @@ type TenantInfo struct {
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7292,7 +7400,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7305,7 +7413,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -7388,7 +7496,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7400,7 +7508,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7413,7 +7521,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -7439,7 +7547,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7451,7 +7559,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7464,7 +7572,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -7488,7 +7596,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7500,7 +7608,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7513,7 +7621,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -7546,7 +7654,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7558,7 +7666,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7571,7 +7679,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -7593,7 +7701,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7605,7 +7713,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7618,7 +7726,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -7645,7 +7753,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7657,7 +7765,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7670,7 +7778,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -7688,7 +7796,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7700,7 +7808,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7713,7 +7821,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 type SaveSnapshotResponse struct {
@@ -7727,7 +7835,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7739,7 +7847,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7752,7 +7860,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -7784,7 +7892,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7796,7 +7904,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7809,7 +7917,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -7863,7 +7971,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7875,7 +7983,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7888,7 +7996,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -7907,7 +8015,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7919,7 +8027,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7932,7 +8040,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -7956,7 +8064,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7968,7 +8076,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7981,7 +8089,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -8018,7 +8126,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8030,7 +8138,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8043,7 +8151,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -8080,7 +8188,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\"@\n" +
 	"\x17GetClusterStatusRequest\x12%\n" +
-	"\x0ewithout_hashes\x18\x01 \x01(\bR\rwithoutHashes\"\xe0\x02\n" +
+	"\x0ewithout_hashes\x18\x01 \x01(\bR\rwithoutHashes\"\x8d\x03\n" +
 	"\x18GetClusterStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -8096,7 +8204,14 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04pins\x18\n" +
 	" \x01(\x03R\x04pins\x12\x1c\n" +
 	"\tsaturated\x18\f \x01(\bR\tsaturated\x12\x14\n" +
-	"\x05level\x18\r \x01(\x05R\x05level\"\xd9\x04\n" +
+	"\x05level\x18\r \x01(\x05R\x05level\x12+\n" +
+	"\x06limits\x18\x0e \x03(\v2\x13.limpet.v1.LimitUseR\x06limits\"p\n" +
+	"\bLimitUse\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\x12\x12\n" +
+	"\x04used\x18\x04 \x01(\x03R\x04used\x12\x10\n" +
+	"\x03max\x18\x05 \x01(\x03R\x03max\"\xd9\x04\n" +
 	"\bNodeInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x14\n" +
@@ -8141,7 +8256,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x13ListWorkersResponse\x12/\n" +
 	"\aworkers\x18\x01 \x03(\v2\x15.limpet.v1.WorkerInfoR\aworkers\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\x8b\x04\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xa3\x04\n" +
 	"\n" +
 	"WorkerInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -8166,7 +8281,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"generation\x12\x16\n" +
 	"\x06member\x18\x12 \x01(\tR\x06member\x12#\n" +
 	"\rquiet_seconds\x18\x13 \x01(\x01R\fquietSeconds\x12\x18\n" +
-	"\adrained\x18\x14 \x01(\bR\adrained\"*\n" +
+	"\adrained\x18\x14 \x01(\bR\adrained\x12\x16\n" +
+	"\x06status\x18\x15 \x01(\tR\x06status\"*\n" +
 	"\x10GetWorkerRequest\x12\x16\n" +
 	"\x06worker\x18\x01 \x01(\tR\x06worker\"\xb3\x01\n" +
 	"\x11GetWorkerResponse\x12-\n" +
@@ -8410,7 +8526,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x10ListPinsResponse\x12&\n" +
 	"\x04pins\x18\x01 \x03(\v2\x12.limpet.v1.PinInfoR\x04pins\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\x8c\x03\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xb1\x03\n" +
 	"\aPinInfo\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x1a\n" +
@@ -8418,7 +8534,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x06worker\x18\x04 \x01(\tR\x06worker\x12\x1f\n" +
 	"\vworker_name\x18\x05 \x01(\tR\n" +
 	"workerName\x12\x14\n" +
-	"\x05lease\x18\x06 \x01(\tR\x05lease\x12\x14\n" +
+	"\x05lease\x18\x06 \x01(\tR\x05lease\x12#\n" +
+	"\rworker_status\x18\x0f \x01(\tR\fworkerStatus\x12\x14\n" +
 	"\x05cause\x18\a \x01(\tR\x05cause\x12\x1f\n" +
 	"\vage_seconds\x18\b \x01(\x01R\n" +
 	"ageSeconds\x12\x14\n" +
@@ -8780,322 +8897,324 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 118)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 119)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
-	(*NodeInfo)(nil),                   // 2: limpet.v1.NodeInfo
-	(*RemoveNodeRequest)(nil),          // 3: limpet.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 4: limpet.v1.RemoveNodeResponse
-	(*LeaveClusterRequest)(nil),        // 5: limpet.v1.LeaveClusterRequest
-	(*LeaveClusterResponse)(nil),       // 6: limpet.v1.LeaveClusterResponse
-	(*TransferLeadershipRequest)(nil),  // 7: limpet.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 8: limpet.v1.TransferLeadershipResponse
-	(*ListWorkersRequest)(nil),         // 9: limpet.v1.ListWorkersRequest
-	(*ListWorkersResponse)(nil),        // 10: limpet.v1.ListWorkersResponse
-	(*WorkerInfo)(nil),                 // 11: limpet.v1.WorkerInfo
-	(*GetWorkerRequest)(nil),           // 12: limpet.v1.GetWorkerRequest
-	(*GetWorkerResponse)(nil),          // 13: limpet.v1.GetWorkerResponse
-	(*SlotInfo)(nil),                   // 14: limpet.v1.SlotInfo
-	(*SetModeRequest)(nil),             // 15: limpet.v1.SetModeRequest
-	(*SetModeResponse)(nil),            // 16: limpet.v1.SetModeResponse
-	(*ListWorkflowsRequest)(nil),       // 17: limpet.v1.ListWorkflowsRequest
-	(*ListWorkflowsResponse)(nil),      // 18: limpet.v1.ListWorkflowsResponse
-	(*WorkflowInfo)(nil),               // 19: limpet.v1.WorkflowInfo
-	(*WorkflowTask)(nil),               // 20: limpet.v1.WorkflowTask
-	(*WorkflowVersion)(nil),            // 21: limpet.v1.WorkflowVersion
-	(*WorkflowPause)(nil),              // 22: limpet.v1.WorkflowPause
-	(*PauseWorkflowRequest)(nil),       // 23: limpet.v1.PauseWorkflowRequest
-	(*PauseWorkflowResponse)(nil),      // 24: limpet.v1.PauseWorkflowResponse
-	(*UnpauseWorkflowRequest)(nil),     // 25: limpet.v1.UnpauseWorkflowRequest
-	(*UnpauseWorkflowResponse)(nil),    // 26: limpet.v1.UnpauseWorkflowResponse
-	(*SetWorkflowPolicyRequest)(nil),   // 27: limpet.v1.SetWorkflowPolicyRequest
-	(*SetWorkflowPolicyResponse)(nil),  // 28: limpet.v1.SetWorkflowPolicyResponse
-	(*DeleteWorkflowRequest)(nil),      // 29: limpet.v1.DeleteWorkflowRequest
-	(*DeleteWorkflowResponse)(nil),     // 30: limpet.v1.DeleteWorkflowResponse
-	(*ListRunsRequest)(nil),            // 31: limpet.v1.ListRunsRequest
-	(*ListRunsResponse)(nil),           // 32: limpet.v1.ListRunsResponse
-	(*RunInfo)(nil),                    // 33: limpet.v1.RunInfo
-	(*GetRunRequest)(nil),              // 34: limpet.v1.GetRunRequest
-	(*GetRunResponse)(nil),             // 35: limpet.v1.GetRunResponse
-	(*TaskRunInfo)(nil),                // 36: limpet.v1.TaskRunInfo
-	(*TaskEventInfo)(nil),              // 37: limpet.v1.TaskEventInfo
-	(*TriggerRunRequest)(nil),          // 38: limpet.v1.TriggerRunRequest
-	(*TriggerRunResponse)(nil),         // 39: limpet.v1.TriggerRunResponse
-	(*CancelRunRequest)(nil),           // 40: limpet.v1.CancelRunRequest
-	(*CancelRunResponse)(nil),          // 41: limpet.v1.CancelRunResponse
-	(*ReplayRunRequest)(nil),           // 42: limpet.v1.ReplayRunRequest
-	(*ReplayRunResponse)(nil),          // 43: limpet.v1.ReplayRunResponse
-	(*ListStepsRequest)(nil),           // 44: limpet.v1.ListStepsRequest
-	(*ListStepsResponse)(nil),          // 45: limpet.v1.ListStepsResponse
-	(*StepInfo)(nil),                   // 46: limpet.v1.StepInfo
-	(*RestoreRunRequest)(nil),          // 47: limpet.v1.RestoreRunRequest
-	(*RestoreRunResponse)(nil),         // 48: limpet.v1.RestoreRunResponse
-	(*ReleaseKeyRequest)(nil),          // 49: limpet.v1.ReleaseKeyRequest
-	(*ReleaseKeyResponse)(nil),         // 50: limpet.v1.ReleaseKeyResponse
-	(*ListPinsRequest)(nil),            // 51: limpet.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),           // 52: limpet.v1.ListPinsResponse
-	(*PinInfo)(nil),                    // 53: limpet.v1.PinInfo
-	(*ReleaseRunPinRequest)(nil),       // 54: limpet.v1.ReleaseRunPinRequest
-	(*ReleaseRunPinResponse)(nil),      // 55: limpet.v1.ReleaseRunPinResponse
-	(*MoveRunPinRequest)(nil),          // 56: limpet.v1.MoveRunPinRequest
-	(*MoveRunPinResponse)(nil),         // 57: limpet.v1.MoveRunPinResponse
-	(*ListFiltersRequest)(nil),         // 58: limpet.v1.ListFiltersRequest
-	(*ListFiltersResponse)(nil),        // 59: limpet.v1.ListFiltersResponse
-	(*FilterInfo)(nil),                 // 60: limpet.v1.FilterInfo
-	(*CreateFilterRequest)(nil),        // 61: limpet.v1.CreateFilterRequest
-	(*CreateFilterResponse)(nil),       // 62: limpet.v1.CreateFilterResponse
-	(*DeleteFilterRequest)(nil),        // 63: limpet.v1.DeleteFilterRequest
-	(*DeleteFilterResponse)(nil),       // 64: limpet.v1.DeleteFilterResponse
-	(*ListWebhooksRequest)(nil),        // 65: limpet.v1.ListWebhooksRequest
-	(*ListWebhooksResponse)(nil),       // 66: limpet.v1.ListWebhooksResponse
-	(*WebhookInfo)(nil),                // 67: limpet.v1.WebhookInfo
-	(*CreateWebhookRequest)(nil),       // 68: limpet.v1.CreateWebhookRequest
-	(*CreateWebhookResponse)(nil),      // 69: limpet.v1.CreateWebhookResponse
-	(*DeleteWebhookRequest)(nil),       // 70: limpet.v1.DeleteWebhookRequest
-	(*DeleteWebhookResponse)(nil),      // 71: limpet.v1.DeleteWebhookResponse
-	(*ListSchedulesRequest)(nil),       // 72: limpet.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 73: limpet.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),               // 74: limpet.v1.ScheduleInfo
-	(*CreateScheduleRequest)(nil),      // 75: limpet.v1.CreateScheduleRequest
-	(*CreateScheduleResponse)(nil),     // 76: limpet.v1.CreateScheduleResponse
-	(*SetScheduleRequest)(nil),         // 77: limpet.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),        // 78: limpet.v1.SetScheduleResponse
-	(*DeleteScheduleRequest)(nil),      // 79: limpet.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),     // 80: limpet.v1.DeleteScheduleResponse
-	(*ListRateLimitsRequest)(nil),      // 81: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 82: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 83: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 84: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 85: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 86: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 87: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 88: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 89: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 90: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 91: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 92: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 93: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 94: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 95: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 96: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 97: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 98: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 99: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 100: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 101: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 102: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 103: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 104: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 105: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 106: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 107: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 108: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 109: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 110: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 111: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 112: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 113: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 114: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 115: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 116: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 117: limpet.v1.RestoreSnapshotResponse
-	(*DrainInfo)(nil),                  // 118: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 119: limpet.v1.WorkerMode
-	(*TenantLimits)(nil),               // 120: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 121: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 122: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 123: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 124: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 125: limpet.v1.ListLogsRequest
-	(*ExplainRequest)(nil),             // 126: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 127: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 128: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 129: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 130: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 131: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 132: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 133: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 134: limpet.v1.ListLogsResponse
-	(*Explanation)(nil),                // 135: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 136: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 137: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 138: limpet.v1.PlanRunResponse
+	(*LimitUse)(nil),                   // 2: limpet.v1.LimitUse
+	(*NodeInfo)(nil),                   // 3: limpet.v1.NodeInfo
+	(*RemoveNodeRequest)(nil),          // 4: limpet.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 5: limpet.v1.RemoveNodeResponse
+	(*LeaveClusterRequest)(nil),        // 6: limpet.v1.LeaveClusterRequest
+	(*LeaveClusterResponse)(nil),       // 7: limpet.v1.LeaveClusterResponse
+	(*TransferLeadershipRequest)(nil),  // 8: limpet.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 9: limpet.v1.TransferLeadershipResponse
+	(*ListWorkersRequest)(nil),         // 10: limpet.v1.ListWorkersRequest
+	(*ListWorkersResponse)(nil),        // 11: limpet.v1.ListWorkersResponse
+	(*WorkerInfo)(nil),                 // 12: limpet.v1.WorkerInfo
+	(*GetWorkerRequest)(nil),           // 13: limpet.v1.GetWorkerRequest
+	(*GetWorkerResponse)(nil),          // 14: limpet.v1.GetWorkerResponse
+	(*SlotInfo)(nil),                   // 15: limpet.v1.SlotInfo
+	(*SetModeRequest)(nil),             // 16: limpet.v1.SetModeRequest
+	(*SetModeResponse)(nil),            // 17: limpet.v1.SetModeResponse
+	(*ListWorkflowsRequest)(nil),       // 18: limpet.v1.ListWorkflowsRequest
+	(*ListWorkflowsResponse)(nil),      // 19: limpet.v1.ListWorkflowsResponse
+	(*WorkflowInfo)(nil),               // 20: limpet.v1.WorkflowInfo
+	(*WorkflowTask)(nil),               // 21: limpet.v1.WorkflowTask
+	(*WorkflowVersion)(nil),            // 22: limpet.v1.WorkflowVersion
+	(*WorkflowPause)(nil),              // 23: limpet.v1.WorkflowPause
+	(*PauseWorkflowRequest)(nil),       // 24: limpet.v1.PauseWorkflowRequest
+	(*PauseWorkflowResponse)(nil),      // 25: limpet.v1.PauseWorkflowResponse
+	(*UnpauseWorkflowRequest)(nil),     // 26: limpet.v1.UnpauseWorkflowRequest
+	(*UnpauseWorkflowResponse)(nil),    // 27: limpet.v1.UnpauseWorkflowResponse
+	(*SetWorkflowPolicyRequest)(nil),   // 28: limpet.v1.SetWorkflowPolicyRequest
+	(*SetWorkflowPolicyResponse)(nil),  // 29: limpet.v1.SetWorkflowPolicyResponse
+	(*DeleteWorkflowRequest)(nil),      // 30: limpet.v1.DeleteWorkflowRequest
+	(*DeleteWorkflowResponse)(nil),     // 31: limpet.v1.DeleteWorkflowResponse
+	(*ListRunsRequest)(nil),            // 32: limpet.v1.ListRunsRequest
+	(*ListRunsResponse)(nil),           // 33: limpet.v1.ListRunsResponse
+	(*RunInfo)(nil),                    // 34: limpet.v1.RunInfo
+	(*GetRunRequest)(nil),              // 35: limpet.v1.GetRunRequest
+	(*GetRunResponse)(nil),             // 36: limpet.v1.GetRunResponse
+	(*TaskRunInfo)(nil),                // 37: limpet.v1.TaskRunInfo
+	(*TaskEventInfo)(nil),              // 38: limpet.v1.TaskEventInfo
+	(*TriggerRunRequest)(nil),          // 39: limpet.v1.TriggerRunRequest
+	(*TriggerRunResponse)(nil),         // 40: limpet.v1.TriggerRunResponse
+	(*CancelRunRequest)(nil),           // 41: limpet.v1.CancelRunRequest
+	(*CancelRunResponse)(nil),          // 42: limpet.v1.CancelRunResponse
+	(*ReplayRunRequest)(nil),           // 43: limpet.v1.ReplayRunRequest
+	(*ReplayRunResponse)(nil),          // 44: limpet.v1.ReplayRunResponse
+	(*ListStepsRequest)(nil),           // 45: limpet.v1.ListStepsRequest
+	(*ListStepsResponse)(nil),          // 46: limpet.v1.ListStepsResponse
+	(*StepInfo)(nil),                   // 47: limpet.v1.StepInfo
+	(*RestoreRunRequest)(nil),          // 48: limpet.v1.RestoreRunRequest
+	(*RestoreRunResponse)(nil),         // 49: limpet.v1.RestoreRunResponse
+	(*ReleaseKeyRequest)(nil),          // 50: limpet.v1.ReleaseKeyRequest
+	(*ReleaseKeyResponse)(nil),         // 51: limpet.v1.ReleaseKeyResponse
+	(*ListPinsRequest)(nil),            // 52: limpet.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),           // 53: limpet.v1.ListPinsResponse
+	(*PinInfo)(nil),                    // 54: limpet.v1.PinInfo
+	(*ReleaseRunPinRequest)(nil),       // 55: limpet.v1.ReleaseRunPinRequest
+	(*ReleaseRunPinResponse)(nil),      // 56: limpet.v1.ReleaseRunPinResponse
+	(*MoveRunPinRequest)(nil),          // 57: limpet.v1.MoveRunPinRequest
+	(*MoveRunPinResponse)(nil),         // 58: limpet.v1.MoveRunPinResponse
+	(*ListFiltersRequest)(nil),         // 59: limpet.v1.ListFiltersRequest
+	(*ListFiltersResponse)(nil),        // 60: limpet.v1.ListFiltersResponse
+	(*FilterInfo)(nil),                 // 61: limpet.v1.FilterInfo
+	(*CreateFilterRequest)(nil),        // 62: limpet.v1.CreateFilterRequest
+	(*CreateFilterResponse)(nil),       // 63: limpet.v1.CreateFilterResponse
+	(*DeleteFilterRequest)(nil),        // 64: limpet.v1.DeleteFilterRequest
+	(*DeleteFilterResponse)(nil),       // 65: limpet.v1.DeleteFilterResponse
+	(*ListWebhooksRequest)(nil),        // 66: limpet.v1.ListWebhooksRequest
+	(*ListWebhooksResponse)(nil),       // 67: limpet.v1.ListWebhooksResponse
+	(*WebhookInfo)(nil),                // 68: limpet.v1.WebhookInfo
+	(*CreateWebhookRequest)(nil),       // 69: limpet.v1.CreateWebhookRequest
+	(*CreateWebhookResponse)(nil),      // 70: limpet.v1.CreateWebhookResponse
+	(*DeleteWebhookRequest)(nil),       // 71: limpet.v1.DeleteWebhookRequest
+	(*DeleteWebhookResponse)(nil),      // 72: limpet.v1.DeleteWebhookResponse
+	(*ListSchedulesRequest)(nil),       // 73: limpet.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 74: limpet.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),               // 75: limpet.v1.ScheduleInfo
+	(*CreateScheduleRequest)(nil),      // 76: limpet.v1.CreateScheduleRequest
+	(*CreateScheduleResponse)(nil),     // 77: limpet.v1.CreateScheduleResponse
+	(*SetScheduleRequest)(nil),         // 78: limpet.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),        // 79: limpet.v1.SetScheduleResponse
+	(*DeleteScheduleRequest)(nil),      // 80: limpet.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 81: limpet.v1.DeleteScheduleResponse
+	(*ListRateLimitsRequest)(nil),      // 82: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 83: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 84: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 85: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 86: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 87: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 88: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 89: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 90: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 91: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 92: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 93: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 94: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 95: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 96: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 97: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 98: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 99: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 100: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 101: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 102: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 103: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 104: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 105: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 106: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 107: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 108: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 109: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 110: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 111: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 112: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 113: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 114: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 115: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 116: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 117: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 118: limpet.v1.RestoreSnapshotResponse
+	(*DrainInfo)(nil),                  // 119: limpet.v1.DrainInfo
+	(WorkerMode)(0),                    // 120: limpet.v1.WorkerMode
+	(*TenantLimits)(nil),               // 121: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 122: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 123: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 124: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 125: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 126: limpet.v1.ListLogsRequest
+	(*ExplainRequest)(nil),             // 127: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 128: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 129: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 130: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 131: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 132: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 133: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 134: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 135: limpet.v1.ListLogsResponse
+	(*Explanation)(nil),                // 136: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 137: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 138: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 139: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
-	2,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
-	11,  // 1: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
-	14,  // 2: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
-	11,  // 3: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	118, // 4: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	53,  // 5: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	119, // 6: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	118, // 7: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
-	19,  // 8: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
-	22,  // 9: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
-	20,  // 10: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
-	21,  // 11: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
-	19,  // 12: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	19,  // 13: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	19,  // 14: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	19,  // 15: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	33,  // 16: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
-	33,  // 17: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
-	53,  // 18: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
-	36,  // 19: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
-	37,  // 20: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
-	33,  // 21: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
-	46,  // 22: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	53,  // 23: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	60,  // 24: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	60,  // 25: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	60,  // 26: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	67,  // 27: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	67,  // 28: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	67,  // 29: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	74,  // 30: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	74,  // 31: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	74,  // 32: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	74,  // 33: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	83,  // 34: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	83,  // 35: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	83,  // 36: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	83,  // 37: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	92,  // 38: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	99,  // 39: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	99,  // 40: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	104, // 41: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	120, // 42: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	120, // 43: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	104, // 44: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	120, // 45: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	104, // 46: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	104, // 47: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	113, // 48: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	113, // 49: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 50: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	3,   // 51: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	5,   // 52: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	7,   // 53: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	121, // 54: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	122, // 55: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	123, // 56: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	124, // 57: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	9,   // 58: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	12,  // 59: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	15,  // 60: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	17,  // 61: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	27,  // 62: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	29,  // 63: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	23,  // 64: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	25,  // 65: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	31,  // 66: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	34,  // 67: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	34,  // 68: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	125, // 69: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	38,  // 70: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	40,  // 71: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	42,  // 72: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	44,  // 73: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	47,  // 74: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	49,  // 75: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	51,  // 76: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	54,  // 77: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	56,  // 78: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	126, // 79: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	127, // 80: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	128, // 81: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	129, // 82: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	72,  // 83: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	75,  // 84: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	77,  // 85: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	79,  // 86: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	58,  // 87: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	61,  // 88: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	63,  // 89: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	65,  // 90: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	68,  // 91: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	70,  // 92: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	81,  // 93: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	84,  // 94: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	86,  // 95: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	88,  // 96: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	90,  // 97: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	93,  // 98: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	95,  // 99: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	102, // 100: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	105, // 101: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	107, // 102: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	109, // 103: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	97,  // 104: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	100, // 105: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	111, // 106: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	114, // 107: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	116, // 108: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 109: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	4,   // 110: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	6,   // 111: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	8,   // 112: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	130, // 113: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	131, // 114: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	132, // 115: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	133, // 116: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	10,  // 117: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	13,  // 118: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	16,  // 119: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	18,  // 120: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	28,  // 121: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	30,  // 122: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	24,  // 123: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	26,  // 124: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	32,  // 125: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	35,  // 126: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	35,  // 127: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	134, // 128: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	39,  // 129: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	41,  // 130: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	43,  // 131: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	45,  // 132: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	48,  // 133: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	50,  // 134: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	52,  // 135: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	55,  // 136: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	57,  // 137: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	135, // 138: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	136, // 139: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	137, // 140: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	138, // 141: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	73,  // 142: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	76,  // 143: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	78,  // 144: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	80,  // 145: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	59,  // 146: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	62,  // 147: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	64,  // 148: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	66,  // 149: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	69,  // 150: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	71,  // 151: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	82,  // 152: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	85,  // 153: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	87,  // 154: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	89,  // 155: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	91,  // 156: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	94,  // 157: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	96,  // 158: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	103, // 159: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	106, // 160: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	108, // 161: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	110, // 162: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	98,  // 163: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	101, // 164: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	112, // 165: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	115, // 166: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	117, // 167: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	109, // [109:168] is the sub-list for method output_type
-	50,  // [50:109] is the sub-list for method input_type
-	50,  // [50:50] is the sub-list for extension type_name
-	50,  // [50:50] is the sub-list for extension extendee
-	0,   // [0:50] is the sub-list for field type_name
+	3,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
+	2,   // 1: limpet.v1.GetClusterStatusResponse.limits:type_name -> limpet.v1.LimitUse
+	12,  // 2: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
+	15,  // 3: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
+	12,  // 4: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
+	119, // 5: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	54,  // 6: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
+	120, // 7: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	119, // 8: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	20,  // 9: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
+	23,  // 10: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
+	21,  // 11: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
+	22,  // 12: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
+	20,  // 13: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	20,  // 14: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	20,  // 15: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	20,  // 16: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	34,  // 17: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
+	34,  // 18: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
+	54,  // 19: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
+	37,  // 20: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
+	38,  // 21: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
+	34,  // 22: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
+	47,  // 23: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
+	54,  // 24: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	61,  // 25: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	61,  // 26: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	61,  // 27: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	68,  // 28: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	68,  // 29: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	68,  // 30: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	75,  // 31: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	75,  // 32: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	75,  // 33: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	75,  // 34: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	84,  // 35: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	84,  // 36: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	84,  // 37: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	84,  // 38: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	93,  // 39: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	100, // 40: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	100, // 41: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	105, // 42: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	121, // 43: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	121, // 44: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	105, // 45: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	121, // 46: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	105, // 47: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	105, // 48: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	114, // 49: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	114, // 50: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 51: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	4,   // 52: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	6,   // 53: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	8,   // 54: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	122, // 55: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	123, // 56: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	124, // 57: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	125, // 58: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	10,  // 59: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	13,  // 60: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	16,  // 61: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	18,  // 62: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	28,  // 63: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	30,  // 64: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	24,  // 65: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	26,  // 66: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	32,  // 67: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	35,  // 68: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	35,  // 69: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	126, // 70: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	39,  // 71: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	41,  // 72: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	43,  // 73: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	45,  // 74: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	48,  // 75: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	50,  // 76: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	52,  // 77: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	55,  // 78: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	57,  // 79: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	127, // 80: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	128, // 81: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	129, // 82: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	130, // 83: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	73,  // 84: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	76,  // 85: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	78,  // 86: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	80,  // 87: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	59,  // 88: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	62,  // 89: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	64,  // 90: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	66,  // 91: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	69,  // 92: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	71,  // 93: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	82,  // 94: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	85,  // 95: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	87,  // 96: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	89,  // 97: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	91,  // 98: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	94,  // 99: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	96,  // 100: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	103, // 101: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	106, // 102: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	108, // 103: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	110, // 104: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	98,  // 105: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	101, // 106: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	112, // 107: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	115, // 108: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	117, // 109: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 110: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	5,   // 111: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	7,   // 112: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	9,   // 113: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	131, // 114: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	132, // 115: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	133, // 116: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	134, // 117: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	11,  // 118: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	14,  // 119: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	17,  // 120: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	19,  // 121: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	29,  // 122: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	31,  // 123: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	25,  // 124: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	27,  // 125: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	33,  // 126: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	36,  // 127: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	36,  // 128: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	135, // 129: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	40,  // 130: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	42,  // 131: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	44,  // 132: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	46,  // 133: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	49,  // 134: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	51,  // 135: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	53,  // 136: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	56,  // 137: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	58,  // 138: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	136, // 139: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	137, // 140: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	138, // 141: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	139, // 142: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	74,  // 143: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	77,  // 144: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	79,  // 145: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	81,  // 146: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	60,  // 147: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	63,  // 148: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	65,  // 149: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	67,  // 150: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	70,  // 151: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	72,  // 152: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	83,  // 153: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	86,  // 154: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	88,  // 155: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	90,  // 156: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	92,  // 157: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	95,  // 158: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	97,  // 159: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	104, // 160: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	107, // 161: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	109, // 162: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	111, // 163: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	99,  // 164: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	102, // 165: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	113, // 166: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	116, // 167: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	118, // 168: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	110, // [110:169] is the sub-list for method output_type
+	51,  // [51:110] is the sub-list for method input_type
+	51,  // [51:51] is the sub-list for extension type_name
+	51,  // [51:51] is the sub-list for extension extendee
+	0,   // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -9108,15 +9227,15 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_member_proto_init()
 	file_limpet_v1_overview_proto_init()
 	file_limpet_v1_settings_proto_init()
-	file_limpet_v1_admin_proto_msgTypes[27].OneofWrappers = []any{}
-	file_limpet_v1_admin_proto_msgTypes[77].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[28].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[78].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   118,
+			NumMessages:   119,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

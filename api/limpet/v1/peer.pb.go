@@ -128,7 +128,7 @@ func (x MembershipRequest_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MembershipRequest_Action.Descriptor instead.
 func (MembershipRequest_Action) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{18, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19, 0}
 }
 
 type MembershipAnswer_Fault int32
@@ -185,7 +185,7 @@ func (x MembershipAnswer_Fault) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MembershipAnswer_Fault.Descriptor instead.
 func (MembershipAnswer_Fault) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{20, 0}
 }
 
 type ProbeAnswer_Verdict int32
@@ -240,7 +240,7 @@ func (x ProbeAnswer_Verdict) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeAnswer_Verdict.Descriptor instead.
 func (ProbeAnswer_Verdict) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{21, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{22, 0}
 }
 
 // GossipMeta is the data that each member publishes in gossip. A proof follows it (see internal/gossipnet). Together
@@ -1358,6 +1358,8 @@ type NodeStatusAnswer struct {
 	FormerIds []string `protobuf:"bytes,23,rep,name=former_ids,json=formerIds,proto3" json:"former_ids,omitempty"`
 	// Health of all servers; only sent by the leader.
 	Health []*ServerHealth `protobuf:"bytes,24,rep,name=health,proto3" json:"health,omitempty"`
+	// Use of the limits on the node's memory and connections.
+	Limits []*NodeLimit `protobuf:"bytes,30,rep,name=limits,proto3" json:"limits,omitempty"`
 	// True if the node may have lost data, and takes no part in elections.
 	Abstains bool `protobuf:"varint,40,opt,name=abstains,proto3" json:"abstains,omitempty"`
 	// Warning about the node's data, as words that follow its name; empty if there is none.
@@ -1560,6 +1562,13 @@ func (x *NodeStatusAnswer) GetFormerIds() []string {
 func (x *NodeStatusAnswer) GetHealth() []*ServerHealth {
 	if x != nil {
 		return x.Health
+	}
+	return nil
+}
+
+func (x *NodeStatusAnswer) GetLimits() []*NodeLimit {
+	if x != nil {
+		return x.Limits
 	}
 	return nil
 }
@@ -1785,6 +1794,67 @@ func (x *ProgressAnswer) GetConfirmedIndex() uint64 {
 	return 0
 }
 
+// NodeLimit says how much of a limit of a node is in use.
+type NodeLimit struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Used          int64                  `protobuf:"varint,2,opt,name=used,proto3" json:"used,omitempty"`
+	Max           int64                  `protobuf:"varint,3,opt,name=max,proto3" json:"max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeLimit) Reset() {
+	*x = NodeLimit{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeLimit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeLimit) ProtoMessage() {}
+
+func (x *NodeLimit) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeLimit.ProtoReflect.Descriptor instead.
+func (*NodeLimit) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *NodeLimit) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *NodeLimit) GetUsed() int64 {
+	if x != nil {
+		return x.Used
+	}
+	return 0
+}
+
+func (x *NodeLimit) GetMax() int64 {
+	if x != nil {
+		return x.Max
+	}
+	return 0
+}
+
 // ServerHealth describes how well a server follows the leader.
 type ServerHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1801,7 +1871,7 @@ type ServerHealth struct {
 
 func (x *ServerHealth) Reset() {
 	*x = ServerHealth{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[15]
+	mi := &file_limpet_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1813,7 +1883,7 @@ func (x *ServerHealth) String() string {
 func (*ServerHealth) ProtoMessage() {}
 
 func (x *ServerHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[15]
+	mi := &file_limpet_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1826,7 +1896,7 @@ func (x *ServerHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerHealth.ProtoReflect.Descriptor instead.
 func (*ServerHealth) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ServerHealth) GetName() string {
@@ -1868,7 +1938,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[16]
+	mi := &file_limpet_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1880,7 +1950,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[16]
+	mi := &file_limpet_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1893,7 +1963,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BootstrapRequest) GetNames() []string {
@@ -1921,7 +1991,7 @@ type BootstrapAnswer struct {
 
 func (x *BootstrapAnswer) Reset() {
 	*x = BootstrapAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[17]
+	mi := &file_limpet_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1933,7 +2003,7 @@ func (x *BootstrapAnswer) String() string {
 func (*BootstrapAnswer) ProtoMessage() {}
 
 func (x *BootstrapAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[17]
+	mi := &file_limpet_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1946,7 +2016,7 @@ func (x *BootstrapAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapAnswer.ProtoReflect.Descriptor instead.
 func (*BootstrapAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *BootstrapAnswer) GetPromised() bool {
@@ -1976,7 +2046,7 @@ type MembershipRequest struct {
 
 func (x *MembershipRequest) Reset() {
 	*x = MembershipRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[18]
+	mi := &file_limpet_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1988,7 +2058,7 @@ func (x *MembershipRequest) String() string {
 func (*MembershipRequest) ProtoMessage() {}
 
 func (x *MembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[18]
+	mi := &file_limpet_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2001,7 +2071,7 @@ func (x *MembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipRequest.ProtoReflect.Descriptor instead.
 func (*MembershipRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MembershipRequest) GetAction() MembershipRequest_Action {
@@ -2036,7 +2106,7 @@ type MembershipAnswer struct {
 
 func (x *MembershipAnswer) Reset() {
 	*x = MembershipAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[19]
+	mi := &file_limpet_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2118,7 @@ func (x *MembershipAnswer) String() string {
 func (*MembershipAnswer) ProtoMessage() {}
 
 func (x *MembershipAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[19]
+	mi := &file_limpet_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2131,7 @@ func (x *MembershipAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipAnswer.ProtoReflect.Descriptor instead.
 func (*MembershipAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MembershipAnswer) GetError() string {
@@ -2088,7 +2158,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[20]
+	mi := &file_limpet_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2170,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[20]
+	mi := &file_limpet_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2183,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ProbeRequest) GetMember() string {
@@ -2132,7 +2202,7 @@ type ProbeAnswer struct {
 
 func (x *ProbeAnswer) Reset() {
 	*x = ProbeAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[21]
+	mi := &file_limpet_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2144,7 +2214,7 @@ func (x *ProbeAnswer) String() string {
 func (*ProbeAnswer) ProtoMessage() {}
 
 func (x *ProbeAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[21]
+	mi := &file_limpet_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2157,7 +2227,7 @@ func (x *ProbeAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAnswer.ProtoReflect.Descriptor instead.
 func (*ProbeAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ProbeAnswer) GetVerdict() ProbeAnswer_Verdict {
@@ -2178,7 +2248,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[22]
+	mi := &file_limpet_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2190,7 +2260,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[22]
+	mi := &file_limpet_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2203,7 +2273,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *HistoryRequest) GetId() string {
@@ -2225,7 +2295,7 @@ type HistoryAnswer struct {
 
 func (x *HistoryAnswer) Reset() {
 	*x = HistoryAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[23]
+	mi := &file_limpet_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2307,7 @@ func (x *HistoryAnswer) String() string {
 func (*HistoryAnswer) ProtoMessage() {}
 
 func (x *HistoryAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[23]
+	mi := &file_limpet_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2320,7 @@ func (x *HistoryAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryAnswer.ProtoReflect.Descriptor instead.
 func (*HistoryAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *HistoryAnswer) GetRecord() []byte {
@@ -2357,7 +2427,7 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x05error\x18\x02 \x01(\tR\x05error\"S\n" +
 	"\x11NodeStatusRequest\x12!\n" +
 	"\fwait_instant\x18\x01 \x01(\x03R\vwaitInstant\x12\x1b\n" +
-	"\twith_hash\x18\x02 \x01(\bR\bwithHash\"\xe3\x06\n" +
+	"\twith_hash\x18\x02 \x01(\bR\bwithHash\"\x91\a\n" +
 	"\x10NodeStatusAnswer\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x12\n" +
@@ -2387,7 +2457,8 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"disk_fails\x18\x16 \x01(\bR\tdiskFails\x12\x1d\n" +
 	"\n" +
 	"former_ids\x18\x17 \x03(\tR\tformerIds\x12/\n" +
-	"\x06health\x18\x18 \x03(\v2\x17.limpet.v1.ServerHealthR\x06health\x12\x1a\n" +
+	"\x06health\x18\x18 \x03(\v2\x17.limpet.v1.ServerHealthR\x06health\x12,\n" +
+	"\x06limits\x18\x1e \x03(\v2\x14.limpet.v1.NodeLimitR\x06limits\x12\x1a\n" +
 	"\babstains\x18( \x01(\bR\babstains\x12!\n" +
 	"\fdata_warning\x18) \x01(\tR\vdataWarning\x1a:\n" +
 	"\fServersEntry\x12\x10\n" +
@@ -2413,7 +2484,11 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x06voters\x18\x02 \x03(\tR\x06voters\x12\x1a\n" +
 	"\babstains\x18\x03 \x01(\bR\babstains\x12%\n" +
 	"\x0eremembers_more\x18\x04 \x01(\bR\rremembersMore\x12'\n" +
-	"\x0fconfirmed_index\x18\x05 \x01(\x04R\x0econfirmedIndex\"s\n" +
+	"\x0fconfirmed_index\x18\x05 \x01(\x04R\x0econfirmedIndex\"E\n" +
+	"\tNodeLimit\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04used\x18\x02 \x01(\x03R\x04used\x12\x10\n" +
+	"\x03max\x18\x03 \x01(\x03R\x03max\"s\n" +
 	"\fServerHealth\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aanswers\x18\x02 \x01(\bR\aanswers\x12\x16\n" +
@@ -2474,7 +2549,7 @@ func file_limpet_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_limpet_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_limpet_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_limpet_v1_peer_proto_goTypes = []any{
 	(PeerRefused_Reason)(0),       // 0: limpet.v1.PeerRefused.Reason
 	(MembershipRequest_Action)(0), // 1: limpet.v1.MembershipRequest.Action
@@ -2495,16 +2570,17 @@ var file_limpet_v1_peer_proto_goTypes = []any{
 	(*NodeStatusAnswer)(nil),      // 16: limpet.v1.NodeStatusAnswer
 	(*ProgressReport)(nil),        // 17: limpet.v1.ProgressReport
 	(*ProgressAnswer)(nil),        // 18: limpet.v1.ProgressAnswer
-	(*ServerHealth)(nil),          // 19: limpet.v1.ServerHealth
-	(*BootstrapRequest)(nil),      // 20: limpet.v1.BootstrapRequest
-	(*BootstrapAnswer)(nil),       // 21: limpet.v1.BootstrapAnswer
-	(*MembershipRequest)(nil),     // 22: limpet.v1.MembershipRequest
-	(*MembershipAnswer)(nil),      // 23: limpet.v1.MembershipAnswer
-	(*ProbeRequest)(nil),          // 24: limpet.v1.ProbeRequest
-	(*ProbeAnswer)(nil),           // 25: limpet.v1.ProbeAnswer
-	(*HistoryRequest)(nil),        // 26: limpet.v1.HistoryRequest
-	(*HistoryAnswer)(nil),         // 27: limpet.v1.HistoryAnswer
-	nil,                           // 28: limpet.v1.NodeStatusAnswer.ServersEntry
+	(*NodeLimit)(nil),             // 19: limpet.v1.NodeLimit
+	(*ServerHealth)(nil),          // 20: limpet.v1.ServerHealth
+	(*BootstrapRequest)(nil),      // 21: limpet.v1.BootstrapRequest
+	(*BootstrapAnswer)(nil),       // 22: limpet.v1.BootstrapAnswer
+	(*MembershipRequest)(nil),     // 23: limpet.v1.MembershipRequest
+	(*MembershipAnswer)(nil),      // 24: limpet.v1.MembershipAnswer
+	(*ProbeRequest)(nil),          // 25: limpet.v1.ProbeRequest
+	(*ProbeAnswer)(nil),           // 26: limpet.v1.ProbeAnswer
+	(*HistoryRequest)(nil),        // 27: limpet.v1.HistoryRequest
+	(*HistoryAnswer)(nil),         // 28: limpet.v1.HistoryAnswer
+	nil,                           // 29: limpet.v1.NodeStatusAnswer.ServersEntry
 }
 var file_limpet_v1_peer_proto_depIdxs = []int32{
 	7,  // 0: limpet.v1.PeerFrame.hello:type_name -> limpet.v1.PeerHello
@@ -2515,14 +2591,14 @@ var file_limpet_v1_peer_proto_depIdxs = []int32{
 	14, // 5: limpet.v1.PeerFrame.read_index_answer:type_name -> limpet.v1.ReadIndexAnswer
 	15, // 6: limpet.v1.PeerFrame.node_status_request:type_name -> limpet.v1.NodeStatusRequest
 	16, // 7: limpet.v1.PeerFrame.node_status_answer:type_name -> limpet.v1.NodeStatusAnswer
-	20, // 8: limpet.v1.PeerFrame.bootstrap_request:type_name -> limpet.v1.BootstrapRequest
-	21, // 9: limpet.v1.PeerFrame.bootstrap_answer:type_name -> limpet.v1.BootstrapAnswer
-	22, // 10: limpet.v1.PeerFrame.membership_request:type_name -> limpet.v1.MembershipRequest
-	23, // 11: limpet.v1.PeerFrame.membership_answer:type_name -> limpet.v1.MembershipAnswer
-	24, // 12: limpet.v1.PeerFrame.probe_request:type_name -> limpet.v1.ProbeRequest
-	25, // 13: limpet.v1.PeerFrame.probe_answer:type_name -> limpet.v1.ProbeAnswer
-	26, // 14: limpet.v1.PeerFrame.history_request:type_name -> limpet.v1.HistoryRequest
-	27, // 15: limpet.v1.PeerFrame.history_answer:type_name -> limpet.v1.HistoryAnswer
+	21, // 8: limpet.v1.PeerFrame.bootstrap_request:type_name -> limpet.v1.BootstrapRequest
+	22, // 9: limpet.v1.PeerFrame.bootstrap_answer:type_name -> limpet.v1.BootstrapAnswer
+	23, // 10: limpet.v1.PeerFrame.membership_request:type_name -> limpet.v1.MembershipRequest
+	24, // 11: limpet.v1.PeerFrame.membership_answer:type_name -> limpet.v1.MembershipAnswer
+	25, // 12: limpet.v1.PeerFrame.probe_request:type_name -> limpet.v1.ProbeRequest
+	26, // 13: limpet.v1.PeerFrame.probe_answer:type_name -> limpet.v1.ProbeAnswer
+	27, // 14: limpet.v1.PeerFrame.history_request:type_name -> limpet.v1.HistoryRequest
+	28, // 15: limpet.v1.PeerFrame.history_answer:type_name -> limpet.v1.HistoryAnswer
 	17, // 16: limpet.v1.PeerFrame.progress_report:type_name -> limpet.v1.ProgressReport
 	18, // 17: limpet.v1.PeerFrame.progress_answer:type_name -> limpet.v1.ProgressAnswer
 	6,  // 18: limpet.v1.PeerFrame.traced:type_name -> limpet.v1.PeerTraced
@@ -2530,16 +2606,17 @@ var file_limpet_v1_peer_proto_depIdxs = []int32{
 	10, // 20: limpet.v1.PeerRefused.memory:type_name -> limpet.v1.PeerMemory
 	12, // 21: limpet.v1.PeerVouchers.vouchers:type_name -> limpet.v1.Voucher
 	10, // 22: limpet.v1.PeerVouchers.memory:type_name -> limpet.v1.PeerMemory
-	28, // 23: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
-	19, // 24: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
-	1,  // 25: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
-	2,  // 26: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
-	3,  // 27: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
-	28, // [28:28] is the sub-list for method output_type
-	28, // [28:28] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	29, // 23: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
+	20, // 24: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
+	19, // 25: limpet.v1.NodeStatusAnswer.limits:type_name -> limpet.v1.NodeLimit
+	1,  // 26: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
+	2,  // 27: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
+	3,  // 28: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
+	29, // [29:29] is the sub-list for method output_type
+	29, // [29:29] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_peer_proto_init() }
@@ -2574,7 +2651,7 @@ func file_limpet_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_peer_proto_rawDesc), len(file_limpet_v1_peer_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   25,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

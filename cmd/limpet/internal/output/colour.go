@@ -30,7 +30,7 @@ func statusColour(word string) string {
 		return green
 	case "running", "assigned", "started":
 		return cyan
-	case "cancelled", "skipped", "-":
+	case "cancelled", "skipped", "stopped", "drained", "-":
 		return dim
 	}
 	return ""

@@ -1,6 +1,7 @@
 package output
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -76,3 +77,20 @@ func QueuePlace(q *limpetv1.QueuePlace) string {
 	}
 	return text
 }
+
+// WorkerStatus returns live, suspect, drained, stopped or lost. Nodes of older versions report only the lease.
+func WorkerStatus(w *limpetv1.WorkerInfo) string { return cmp.Or(w.GetStatus(), w.GetLease()) }
+
+// WorkerMode returns the mode of a worker, or "-" if its lease has ended and the mode adds nothing to the status.
+func WorkerMode(w *limpetv1.WorkerInfo) string {
+	if w.GetMode() == "" || w.GetLease() == "lost" && w.GetMode() == "active" || w.GetStatus() == "drained" && w.GetMode() == "draining" {
+		return "-"
+	}
+	if w.GetMode() == "draining" && w.GetDrained() {
+		return "drained"
+	}
+	return w.GetMode()
+}
+
+// PinnedWorkerStatus returns the status of the worker of a pin, followed by its mode if it is paused or draining.
+func PinnedWorkerStatus(p *limpetv1.PinInfo) string { return cmp.Or(p.GetWorkerStatus(), p.GetLease()) }

@@ -201,7 +201,7 @@ func (m Model) matchingRows() (l listContent) {
 	case Workers:
 		l.header = m.header("NAME LEASE MODE NODE SLOTS RUNNING PINS", "SDK LABELS")
 		for _, w := range m.cluster.Workers {
-			add(w.GetId(), m.shortenName(w.GetName()), w.GetLease(), w.GetMode(), orDash(w.GetNode()), slotBar(w, m.width), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")))
+			add(w.GetId(), m.shortenName(w.GetName()), output.WorkerStatus(w), output.WorkerMode(w), orDash(w.GetNode()), slotBar(w, m.width), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")))
 		}
 	case Runs:
 		l.header = m.header("RUN WORKFLOW STATUS STICKY WORKER AGE", "TASKS")
@@ -215,7 +215,7 @@ func (m Model) matchingRows() (l listContent) {
 			if p.GetWhyCode() != "" {
 				why = p.GetWhyCode() + ": " + p.GetWhy()
 			}
-			add(p.GetRunId(), shortenID(p.GetRunId(), m.width), p.GetStrategy(), orDash(m.shortenName(p.GetWorkerName())), p.GetLease(), formatSpan(p.GetAgeSeconds()), why)
+			add(p.GetRunId(), shortenID(p.GetRunId(), m.width), p.GetStrategy(), orDash(m.shortenName(p.GetWorkerName())), output.PinnedWorkerStatus(p), formatSpan(p.GetAgeSeconds()), why)
 		}
 	}
 	return l

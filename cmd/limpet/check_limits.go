@@ -1,0 +1,64 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/internal/seam"
+)
+
+// checkLimits returns a finding for each limit that is nearly reached. The limit of a tenant is never critical, because
+// the cluster continues to serve the other tenants.
+func checkLimits(uses []*limpetv1.LimitUse, at thresholds) (out []finding) {
+	for _, u := range uses {
+		percent := fsm.LimitUse{Used: int(u.GetUsed()), Max: int(u.GetMax())}.Percent()
+		if percent < at.LimitWarning {
+			continue
+		}
+		severity, owner := gradeWarning, cmp.Or(u.GetNode(), "the cluster")
+		if u.GetTenant() != "" {
+			owner = "tenant " + u.GetTenant()
+		} else if percent >= at.LimitCritical {
+			severity = gradeCritical
+		}
+		amount := fmt.Sprintf("%d of %d", u.GetUsed(), u.GetMax())
+		if strings.HasSuffix(u.GetName(), "bytes") {
+			amount = seam.Size(uint64(u.GetUsed())) + " of " + seam.Size(uint64(u.GetMax()))
+		}
+		out = append(out, finding{severity, fmt.Sprintf("%s uses %d%% of the limit %s (%s), above which work is refused; %s",
+			owner, percent, u.GetName(), amount, limitAdvice(u))})
+	}
+	return out
+}
+
+// limitAdvice returns what an operator can do about a limit that is nearly reached.
+func limitAdvice(u *limpetv1.LimitUse) string {
+	switch name := u.GetName(); name {
+	case "max-live-runs", "max-live-bytes":
+		return "add workers, cancel runs, or raise it with `limpet settings set " + name + "=N`"
+	case "live-runs", "live-bytes", "new-runs":
+		return "to raise it, use `" + commandWithValue("limpet tenant set {} --"+name+" N", u.GetTenant()) + "`"
+	case "memory-bytes":
+		return "give the node more memory, or reduce the unfinished runs"
+	case "max-connections":
+		return "raise the setting of the node, or add nodes"
+	case "task-runs":
+		return "add workers, or start fewer or smaller workflows"
+	case "output-bytes":
+		return "let tasks send fewer log lines and less streamed output"
+	case "worker-bytes":
+		return "register fewer workers, or fewer actions and labels"
+	case "open-conditions":
+		return "let fewer tasks wait for the same event, or use cheaper expressions"
+	case "idempotency-keys", "idempotency-key-bytes":
+		return "let idempotency keys expire earlier"
+	case "tokens":
+		return "revoke tokens that are not needed"
+	case "revocations", "revocations-by-id":
+		return "give new tokens a shorter --ttl, and revoke tokens by their text instead of their ID"
+	}
+	return "delete those that are not needed"
+}

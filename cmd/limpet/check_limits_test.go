@@ -1,0 +1,31 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+)
+
+func TestCheckReportsLimitsBeforeTheyAreReached(t *testing.T) {
+	for _, c := range []struct {
+		use   *limpetv1.LimitUse
+		grade grade
+		names string
+	}{
+		{&limpetv1.LimitUse{Name: "max-live-runs", Used: 79, Max: 100}, gradeOK, ""},
+		{&limpetv1.LimitUse{Name: "max-live-runs", Used: 80, Max: 100}, gradeWarning, "80 of 100"},
+		{&limpetv1.LimitUse{Name: "max-live-bytes", Used: 354 << 20, Max: 355 << 20}, gradeCritical, "354.0 MiB of 355.0 MiB"},
+		{&limpetv1.LimitUse{Name: "live-runs", Tenant: "team a", Used: 11, Max: 10}, gradeWarning, "limpet tenant set 'team a' --live-runs"},
+		{&limpetv1.LimitUse{Name: "live-runs", Tenant: "idle"}, gradeOK, ""},
+		{&limpetv1.LimitUse{Name: "memory-bytes", Node: "node-2", Used: 95, Max: 100}, gradeCritical, "node-2"},
+	} {
+		var got finding
+		if found := checkLimits([]*limpetv1.LimitUse{c.use}, thresholds{LimitWarning: 80, LimitCritical: 95}); len(found) > 0 {
+			got = found[0]
+		}
+		if got.Grade != c.grade || !strings.Contains(got.Text, c.names) {
+			t.Errorf("%v: got %v, want %v with %q", c.use, got, c.grade, c.names)
+		}
+	}
+}

@@ -1,0 +1,145 @@
+package check
+
+import (
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/util/annotations"
+)
+
+// seriesList implements [storage.SeriesSet].
+type seriesList struct {
+	current storage.Series
+	rest    []promql.Series
+}
+
+func (l *seriesList) At() storage.Series              { return l.current }
+func (*seriesList) Err() error                        { return nil }
+func (*seriesList) Warnings() annotations.Annotations { return nil }
+
+func (l *seriesList) Next() bool {
+	if len(l.rest) == 0 {
+		return false
+	}
+	l.current, l.rest = promql.NewStorageSeries(l.rest[0]), l.rest[1:]
+	return true
+}
+
+// loadSeries returns a storage in memory. Prometheus's own storage for tests needs the SDKs of several clouds.
+func loadSeries(t *testing.T, text string) storage.Queryable {
+	t.Helper()
+	var all []promql.Series
+	for line := range strings.Lines(text) {
+		metric, values, err := parser.NewParser(parser.Options{}).ParseSeriesDesc(strings.TrimSpace(line))
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := promql.Series{Metric: metric}
+		for minute, v := range values {
+			if !v.Omitted {
+				s.Floats = append(s.Floats, promql.FPoint{T: int64(minute) * time.Minute.Milliseconds(), F: v.Value})
+			}
+		}
+		all = append(all, s)
+	}
+	selectSeries := func(_ bool, _ *storage.SelectHints, matchers ...*labels.Matcher) storage.SeriesSet {
+		return &seriesList{rest: slices.DeleteFunc(slices.Clone(all), func(s promql.Series) bool {
+			return slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(s.Metric.Get(m.Name)) })
+		})}
+	}
+	return &storage.MockQueryable{MockQuerier: &storage.MockQuerier{SelectMockFunction: selectSeries}}
+}
+
+// firingAlerts returns the alerts whose conditions hold after 20 minutes, for as long as each alert requires. series
+// contains a line for each series, with one value a minute, in the format of Prometheus's tests.
+func firingAlerts(t *testing.T, series string) (names []string) {
+	t.Helper()
+	groups, errs := rulefmt.ParseFile("../rules.yaml", false, model.UTF8Validation, parser.NewParser(parser.Options{}), slog.New(slog.DiscardHandler))
+	if len(errs) > 0 {
+		t.Fatal(errs)
+	}
+	data := loadSeries(t, series)
+	engine := promql.NewEngine(promql.EngineOpts{MaxSamples: 100_000, Timeout: time.Minute})
+	end := time.Unix(0, 0).Add(20 * time.Minute)
+	for _, g := range groups.Groups {
+		for _, r := range g.Rules {
+			query, err := engine.NewRangeQuery(t.Context(), data, nil, r.Expr, end.Add(-time.Duration(r.For)), end, 30*time.Second)
+			if err != nil {
+				t.Fatal(err)
+			}
+			matrix, err := query.Exec(t.Context()).Matrix()
+			if err != nil {
+				t.Fatalf("%s: %v", r.Alert, err)
+			}
+			for _, s := range matrix {
+				if len(s.Floats) == int(time.Duration(r.For)/(30*time.Second))+1 {
+					names = append(names, r.Alert)
+				}
+			}
+			query.Close()
+		}
+	}
+	return names
+}
+
+// limit returns the series of a limit of 100, as two nodes report them.
+func limit(scope, name, first, second string) (series string) {
+	for instance, used := range map[string]string{"a": first, "b": second} {
+		labels := fmt.Sprintf(`{job="l",instance=%q,scope=%q,limit=%q}`, instance, scope, name)
+		series += "limpet_limit_used" + labels + " " + used + "\nlimpet_limit_max" + labels + " 100x20\n"
+	}
+	return series
+}
+
+func disk(free, size string) string {
+	return `limpet_disk_free_bytes{job="l",instance="a"} ` + free + "x20\n" + `limpet_disk_size_bytes{job="l",instance="a"} ` + size + "x20"
+}
+
+func TestAlertsFireWhenTheyShould(t *testing.T) {
+	const (
+		elections = `limpet_elections_total{job="l",instance="a"} `
+		ofOther   = "\n" + `limpet_elections_total{job="l",instance="b"} `
+		leases    = `limpet_lease_changes_total{job="l",instance="a",`
+		refusals  = `limpet_refusals_total{job="l",instance="a",code="EXHAUSTED"} `
+	)
+	for name, c := range map[string]struct {
+		series string
+		want   []string
+	}{
+		"a limit has room":              {limit("cluster", "max-live-bytes", "79x20", "79x20"), nil},
+		"a limit is near":               {limit("cluster", "max-live-bytes", "80x20", "80x20"), []string{"LimpetLimitNear"}},
+		"a limit is near for a moment":  {limit("cluster", "max-live-runs", "0x19 90", "0x19 90"), nil},
+		"a limit is almost reached":     {limit("cluster", "max-live-bytes", "99x20", "99x20"), []string{"LimpetLimitNear", "LimpetLimitCritical"}},
+		"a tenant is at its limit":      {limit("tenant", "live-runs", "100x20", "100x20"), []string{"LimpetLimitNear"}},
+		"one node is short of memory":   {limit("node", "memory-bytes", "10x20", "96x20"), []string{"LimpetLimitNear", "LimpetLimitCritical"}},
+		"two nodes have many clients":   {limit("node", "max-connections", "85x20", "90x20"), []string{"LimpetLimitNear", "LimpetLimitNear"}},
+		"the disk has room":             {disk("20", "100"), nil},
+		"the disk fills up":             {disk("19", "100"), []string{"LimpetDiskLow"}},
+		"the disk is almost full":       {disk("4", "100"), []string{"LimpetDiskLow", "LimpetDiskNearlyFull"}},
+		"the size of a disk is unknown": {disk("0", "0"), nil},
+		"calls are refused all along":   {refusals + "0+10x20", []string{"LimpetWorkRefused"}},
+		"a burst of calls is refused":   {refusals + "0x18 500 500", nil},
+		"there are many elections":      {elections + "50+1x20", []string{"LimpetManyElections"}},
+		"a new node learns the term":    {elections + "50x20" + ofOther + "_x15 0 50x4", nil},
+		"an old node returns":           {elections + "50x20" + ofOther + "_x15 7 50x4", nil},
+		"workers are lost":              {leases + `lease="lost",cause="PROCESS_EXITED"} 0x15 5x4`, []string{"LimpetLeasesLost"}},
+		"workers stop":                  {leases + `lease="stopped",cause="PROCESS_EXITED"} 0x15 5x4`, nil},
+		"a node restarts":               {leases + `lease="lost",cause="SILENT"} 5x15 0x4`, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := firingAlerts(t, c.series); !slices.Equal(got, c.want) {
+				t.Errorf("the alerts %v fire, want %v", got, c.want)
+			}
+		})
+	}
+}
