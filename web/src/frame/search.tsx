@@ -77,7 +77,7 @@ async function find(text: string): Promise<Found[]> {
   ]);
   return [
     ...runs.runs.map((r): Found => ({ icon: 'runs', title: r.workflow, note: `${shortId(r.id)} ${r.status.toLowerCase()}`, to: href(['runs', r.id]) })),
-    ...workers.workers.map((w): Found => ({ icon: 'workers', title: w.name, note: w.lease, to: href(['workers', w.id]) })),
+    ...workers.workers.map((w): Found => ({ icon: 'workers', title: w.name, note: w.status ?? w.lease, to: href(['workers', w.id]) })),
     ...workflows.workflows.filter((w) => w.name.toLowerCase().includes(text.toLowerCase())).slice(0, 6)
       .map((w): Found => ({ icon: 'workflows', title: w.name, note: 'workflow', to: href(['workflows', w.name]) })),
     ...screens(text),

@@ -45,3 +45,6 @@ export function skew(workers: WorkerInfo[], pins: PinInfo[]): Skew {
 
 /** Returns the pins to lost workers. Tasks that wait for these workers fail after their schedule timeout. */
 export const orphaned = (pins: PinInfo[]): PinInfo[] => pins.filter((p) => /^(lost|unknown)/.test(p.lease));
+
+/** Returns the status of the worker that a run is pinned to, without its mode. */
+export const workerStatusOf = (p: PinInfo): string => (p.workerStatus || p.lease).split(',')[0] ?? '';

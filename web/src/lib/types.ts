@@ -34,6 +34,8 @@ export interface WorkerInfo {
   id: string;
   name: string;
   lease: string;
+  /** live, suspect, drained, stopped or lost. With the last three, the lease is lost. */
+  status?: string;
   mode: string;
   epoch: Int64;
   node: string;
@@ -70,6 +72,8 @@ export interface PinInfo {
   worker: string;
   workerName: string;
   lease: string;
+  /** Like lease, but with the status of the worker. */
+  workerStatus?: string;
   cause: string;
   ageSeconds: number;
   moves: number;

@@ -23,6 +23,7 @@ const signs: Record<string, [Tone, IconName, string]> = {
   paused: ['wait', 'pause', 'paused'],
   draining: ['wait', 'queue', 'draining'],
   drained: ['idle', 'done', 'drained'],
+  stopped: ['idle', 'power', 'stopped'],
   active: ['ok', 'done', 'active'],
   wait: ['idle', 'waiting', 'Resolves by itself'],
   blocked: ['wait', 'alert', 'Blocked until something changes'],

@@ -3,7 +3,7 @@ import { may } from '../lib/api';
 import { cli } from '../lib/cli';
 import { count, duration, num, plural, shortId } from '../lib/format';
 import { useLive } from '../lib/live';
-import { columns, ofSlots, orphaned, skew, type Column } from '../lib/pins';
+import { columns, ofSlots, orphaned, skew, workerStatusOf, type Column } from '../lib/pins';
 import { reasonLabel } from '../lib/reasons';
 import { href, route, setQuery } from '../lib/route';
 import type { PinInfo } from '../lib/types';
@@ -94,7 +94,7 @@ function Map({ list }: { list: Column[] }) {
             </div>
             <div class="foot">
               <WorkerName id={c.worker} name={c.name} />
-              {c.info ? <><Status value={stateOf(c.info)} /><Slots {...ofSlots(c.info)} /></> : <Status value={c.pins[0]?.lease.split(',')[0] ?? 'lost'} />}
+              {c.info ? <><Status value={stateOf(c.info)} /><Slots {...ofSlots(c.info)} /></> : <Status value={c.pins[0] ? workerStatusOf(c.pins[0]) : 'lost'} />}
               <span class="muted">{plural(c.pins.length + c.more, 'pin')}</span>
             </div>
           </div>

@@ -3,6 +3,7 @@ import { call, may } from '../lib/api';
 import { cli } from '../lib/cli';
 import { clock, duration, errorText, num, plural, pretty, shortId, stamp } from '../lib/format';
 import { useLive } from '../lib/live';
+import { workerStatusOf } from '../lib/pins';
 import { isLoss, isPlanned } from '../lib/reasons';
 import { go, href, route, setQuery } from '../lib/route';
 import type { RunDetails, RunInfo, TaskRun, WorkerInfo } from '../lib/types';
@@ -73,12 +74,13 @@ function Lost({ data: { run, pin, tasks } }: { data: RunDetails }) {
     <section class={`notice alert ${failed || hard ? 'bad' : ''}`} aria-label="Lost worker">
       <Icon name="alert" />
       <div>
-        <p><b>{lost ? `Worker ${name} is lost${hard && lost.waitingTask ? ', and the run waits for it' : ''}.` : 'The run failed because its worker was lost.'}</b>
+        <p><b>{lost ? `Worker ${name} ${{ stopped: 'has stopped', drained: 'has drained' }[workerStatusOf(lost)] ?? 'is lost'}${hard && lost.waitingTask ? ', and the run waits for it' : ''}.` : 'The run failed because its worker was lost.'}</b>
           {lost && lost.failsInSeconds > 0 && <> The task {lost.waitingTask} fails in {duration(lost.failsInSeconds * 1000)}.</>}</p>
         {failed && <p>Replay the run to run all its tasks again on another worker.</p>}
         {lost && !hard && <p>The next task can run on another worker, without the state that {name} had. Replay the run if its tasks need that state.</p>}
         {hard && (
           <ul>
+            {worker?.status === 'drained' && worker.drained && <li><b>Resume</b> <a href={href(['workers', worker.id])}>the worker</a> if its process still runs. The run then continues there.</li>}
             {worker?.identity && <li><b>Restart</b> the worker if its state is on disk. The run then continues there.</li>}
             {may('operate') ? (<>
               <li><b>Move</b> the run if you have copied its state to another worker.</li>
@@ -248,7 +250,7 @@ function PinTab({ data }: { data: RunDetails }) {
     <div class="grid two">
       <Card title="Pin" note={<Sticky value={pin.strategy} />}>
         <Facts rows={[
-          ['Worker', <WorkerName id={pin.worker} name={pin.workerName} />], ['Worker state', pin.lease], ['Reason', pin.cause],
+          ['Worker', <WorkerName id={pin.worker} name={pin.workerName} />], ['Worker state', pin.workerStatus || pin.lease], ['Reason', pin.cause],
           ['Pinned for', duration(pin.ageSeconds * 1000)], ['Moved', plural(pin.moves, 'time')], ['Ran elsewhere', plural(pin.overflows, 'task')],
         ]} />
         {may('operate') && (

@@ -30,13 +30,13 @@ export function Worker({ id }: { id: string }) {
         <>
           <span class="nowrap"><code title={w.id}>{shortId(w.id)}</code><Copy text={w.id} label="Copy ID" /></span>
           <span>{nodeOf(w) ? `connected to ${nodeOf(w)}` : 'not connected'}</span>
-          <span>{w.lease === 'suspect' ? 'disconnected' : w.lease} for <Lasting seconds={w.leaseSeconds} at={at} /></span>
+          <span>{w.lease === 'suspect' ? 'disconnected' : w.status ?? w.lease} for <Lasting seconds={w.leaseSeconds} at={at} /></span>
         </>
       }>
         {may('operate') && <Acts w={w} />}
       </Head>
       {error && <Pending error={error} />}
-      {data.drain && <DrainPanel d={data.drain} at={at} />}
+      {data.drain && w.mode === 'draining' && <DrainPanel d={data.drain} at={at} />}
       {w.quietSeconds > 0 && <p class="notice"><Icon name="info" /> <span>This worker was lost too often. For another <Left seconds={w.quietSeconds} at={at} />, it gets tasks only if no other worker can take them.</span></p>}
       <div class="grid two">
         <Card title="Slots">
@@ -66,6 +66,7 @@ export function Worker({ id }: { id: string }) {
 
 function Acts({ w }: { w: WorkerInfo }) {
   const set = async (mode: string, more: object = {}): Promise<void> => { await call('SetMode', { worker: w.id, mode: `WORKER_MODE_${mode}`, ...more }); };
+  if (w.status === 'stopped' && !w.identity) return null; // it never returns
   if (w.mode !== 'active') {
     return <button type="button" class="primary" onClick={() => ask({ title: `Resume ${w.name}?`, text: 'The worker gets new tasks again.', act: 'Resume', run: () => set('ACTIVE') })}><Icon name="play" size={14} /> Resume</button>;
   }

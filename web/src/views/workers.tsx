@@ -13,10 +13,11 @@ import { WorkerName } from '../ui/worker';
 export interface WorkerPage { workers: WorkerInfo[]; more?: boolean; next?: string }
 
 /**
- * Returns the state of a worker in one word: its mode if an operator has paused or drained it, and otherwise the state
- * of its lease.
+ * Returns the state of a worker in one word: its mode if an operator has paused or drained it, and otherwise its
+ * status.
  */
-export function stateOf(w: Pick<WorkerInfo, 'lease' | 'mode' | 'drained'>): string {
+export function stateOf(w: Pick<WorkerInfo, 'lease' | 'status' | 'mode' | 'drained'>): string {
+  if (w.lease === 'lost' && w.status) return w.status;
   return w.drained ? 'drained' : w.lease === 'live' && w.mode !== 'active' ? w.mode : w.lease;
 }
 
@@ -37,7 +38,7 @@ const columns: Column<WorkerInfo>[] = [
   { title: 'SDK', from: 'wide', class: 'cut', cell: (w) => <span class="muted">{w.sdk || '–'}</span> },
 ];
 
-const leases = [{ id: '', title: 'All' }, { id: 'live', title: 'Live' }, { id: 'suspect', title: 'Disconnected' }, { id: 'lost', title: 'Lost' }, { id: 'draining', title: 'Draining' }];
+const leases = [{ id: '', title: 'All' }, { id: 'live', title: 'Live' }, { id: 'suspect', title: 'Disconnected' }, { id: 'lost', title: 'Lost' }, { id: 'stopped', title: 'Stopped' }, { id: 'draining', title: 'Draining' }];
 
 export function Workers() {
   const { name, state } = route.value.query;
