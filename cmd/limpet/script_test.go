@@ -24,16 +24,28 @@ type emptyObject struct{}
 // startTestNode starts a node with two workers. It returns the address of the node and the path of its admin token.
 func startTestNode(t *testing.T) (addr, tokenFile string) {
 	t.Helper()
-	d := &devcluster.Cluster{Dir: filepath.Join(t.TempDir(), "dev"), Base: 31077, Nodes: 1, Program: os.Args[0]}
+	d := startTestCluster(t, 1)
+	return d.GRPC(0), startTestWorkers(t, d, 0)
+}
+
+func startTestCluster(t *testing.T, nodes int) *devcluster.Cluster {
+	t.Helper()
+	d := &devcluster.Cluster{Dir: filepath.Join(t.TempDir(), "dev"), Base: 31077, Nodes: nodes, Program: os.Args[0]}
 	if _, err := d.Prepare(false); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(d.Stop)
-	formed, err := d.Start(t.Context())
-	if err != nil {
+	if _, err := d.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	c, err := limpet.New(limpet.WithToken(formed.Token), limpet.WithEndpoints(d.GRPC(0)))
+	return d
+}
+
+// startTestWorkers connects the workers that the scripts need to a node. It returns the path of an admin token.
+func startTestWorkers(t *testing.T, d *devcluster.Cluster, node int) (tokenFile string) {
+	t.Helper()
+	tokenFile = d.Path("node-1", "admin.token")
+	c, err := limpet.New(limpet.WithToken(readLine(tokenFile)), limpet.WithEndpoints(d.GRPC(node)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,17 +87,22 @@ func startTestNode(t *testing.T) (addr, tokenFile string) {
 			t.Log(err)
 		}
 	})
-	tokenFile = d.Path("node-1", "admin.token")
 	for live := 0; live < 2; {
-		_, out, _ := runCLI(t, "worker", "list", "--lease", "live", "--no-headers", "--addr", d.GRPC(0), "--token-file", tokenFile)
+		_, out, _ := runCLI(t, "worker", "list", "--lease", "live", "--no-headers", "--addr", d.GRPC(node), "--token-file", tokenFile)
 		live = strings.Count(out, "active")
 	}
-	return d.GRPC(0), tokenFile
+	return tokenFile
 }
 
 // TestScripts runs the commands in testdata/script against a real node. There is a file for each group of commands.
 func TestScripts(t *testing.T) {
 	addr, token := startTestNode(t)
+	runScripts(t, addr, token, testscript.Params{Dir: "testdata/script"})
+}
+
+// runScripts runs the scripts that the parameters name. Their commands use the given address and token file.
+func runScripts(t *testing.T, addr, token string, scripts testscript.Params) {
+	t.Helper()
 	play := func(ts *testscript.TestScript, args []string) int {
 		for flag, value := range map[string]string{"--addr": addr, "--token-file": token} {
 			if !slices.Contains(args, flag) {
@@ -95,7 +112,7 @@ func TestScripts(t *testing.T) {
 		return run(context.Background(), args, stdio{strings.NewReader(""), ts.Stdout(), ts.Stderr()})
 	}
 	testscript.Run(t, testscript.Params{
-		Dir: "testdata/script",
+		Dir: scripts.Dir, Files: scripts.Files,
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			// The line "limpet ARG..." in a script runs this command. The command must succeed.
 			"limpet": func(ts *testscript.TestScript, _ bool, args []string) {
