@@ -45,11 +45,7 @@ func (m *Machine) addWait(c *limpetv1.AddWait) (Result, *Refusal) {
 	}
 	l.Node = x.Node
 	m.st.SetDurableStep(l, x)
-	for i := range x.Conds {
-		if x.Conds[i].Since != 0 {
-			m.offerEarlierEvent(x, i, nil)
-		}
-	}
+	m.offerEarlierEvents(t.Tenant, x)
 	m.checkWait(x)
 	return res, nil
 }
@@ -57,22 +53,24 @@ func (m *Machine) addWait(c *limpetv1.AddWait) (Result, *Refusal) {
 // checkWait ends a wait if one condition of each group is met. x only identifies the step, and may be outdated.
 func (m *Machine) checkWait(x *state.DurableStep) {
 	now, ok := m.st.DurableStep(x.Task, x.Branch, x.Node)
-	if !ok || now.State != state.StepOpen {
-		return
+	if ok && now.State == state.StepOpen && len(unmetGroups(now)) == 0 {
+		n := *now
+		m.endStep(&n, state.StepDone)
 	}
-	met := map[string]bool{} // never iterated, because the order of a map is random
-	for i := range now.Conds {
-		if c := &now.Conds[i]; c.State == state.CondMet {
-			met[c.Group] = true
+}
+
+// unmetGroups returns the set of a wait's groups in which no condition is met.
+func unmetGroups(x *state.DurableStep) map[string]bool {
+	groups := make(map[string]bool, len(x.Conds))
+	for i := range x.Conds {
+		groups[x.Conds[i].Group] = true
+	}
+	for i := range x.Conds {
+		if c := &x.Conds[i]; c.State == state.CondMet {
+			delete(groups, c.Group)
 		}
 	}
-	for i := range now.Conds {
-		if !met[now.Conds[i].Group] {
-			return
-		}
-	}
-	n := *now
-	m.endStep(&n, state.StepDone)
+	return groups
 }
 
 // endStepSleeps is called when a sleep in a step of a durable task is over.
@@ -92,65 +90,142 @@ func (m *Machine) endStepSleeps(x *state.DurableStep) {
 
 // offerEventToSteps checks the waits of durable tasks that wait for an event with this key and scope.
 func (m *Machine) offerEventToSteps(e *state.Event) {
+	var update waitUpdate
 	for _, w := range m.st.StepListeners(e.Tenant, e.Key, e.Scope) {
 		if x, ok := m.st.StepByKey(w.Step); ok {
-			m.offerEvent(x, w.Cond, e)
+			m.offerEvent(&update, x, w.Cond, e)
 		}
 	}
+	m.storeWait(&update)
 }
 
 // offerEvent checks whether an event meets a condition of a step. If the condition has an expression, the leader must
 // evaluate it first. Events after the end of a task run don't count, even if the task runs again later.
-func (m *Machine) offerEvent(x *state.DurableStep, cond int, e *state.Event) {
+func (m *Machine) offerEvent(update *waitUpdate, x *state.DurableStep, cond int, e *state.Event) {
 	t, ok := m.st.TaskRun(x.Task)
 	c := &x.Conds[cond]
 	switch {
 	case !ok || t.Status.Final() || x.State != state.StepOpen || c.State != state.CondOpen:
 	case c.Expression == "":
-		m.meetStepCondition(x, cond, e.ID, e.Payload)
+		m.meetStepCondition(update, x, cond, e.ID, e.Payload)
 	default:
 		m.requestEvaluation(&state.Case{Task: x.Task, Step: x.Position(), Cond: cond, Event: e.ID, Payload: e.Payload, Metadata: e.Metadata})
 	}
 }
 
-// offerEarlierEvent offers a new wait the newest event that was pushed before the wait began. If before is not nil, it
-// offers the newest event that was also pushed before this one. Only events with the same scope count, and only if they
-// were pushed late enough for the condition.
-func (m *Machine) offerEarlierEvent(x *state.DurableStep, cond int, before *state.Event) {
+// offerEarlierEvents offers each condition of a new wait the newest event that was pushed before the wait began. Only events
+// with the same scope count, and only if they were pushed late enough for the condition. It reads the events once for all
+// conditions.
+func (m *Machine) offerEarlierEvents(tenant state.TenantID, x *state.DurableStep) {
+	type name struct{ key, scope string }
+	searching := map[name][]int{} // indexes of conditions; never iterated, because the order of a map is random
+	for i := range x.Conds {
+		if c := &x.Conds[i]; c.Since != 0 {
+			n := name{c.EventKey, c.Scope}
+			searching[n] = append(searching[n], i)
+		}
+	}
+	if len(searching) == 0 {
+		return
+	}
+	found := make([]*state.Event, len(x.Conds))
+	m.st.NewestEventBefore(tenant, x.Seq, func(e *state.Event) bool {
+		n := name{e.Key, e.Scope}
+		searching[n] = slices.DeleteFunc(searching[n], func(i int) bool {
+			if e.Wall >= x.Conds[i].Since {
+				found[i] = e
+			}
+			return found[i] != nil
+		})
+		if len(searching[n]) == 0 {
+			delete(searching, n)
+		}
+		return len(searching) == 0
+	})
+	var update waitUpdate
+	for i, e := range found {
+		if e != nil {
+			m.offerEvent(&update, x, i, e)
+		}
+	}
+	m.storeWait(&update)
+}
+
+// offerEventBefore offers a condition the newest event before one that it has not accepted, by the rules of
+// offerEarlierEvents.
+func (m *Machine) offerEventBefore(update *waitUpdate, x *state.DurableStep, cond int, rejected *state.Event) {
 	c := &x.Conds[cond]
 	t, _ := m.st.TaskRun(x.Task)
-	end := x.Seq
-	if before != nil {
-		end = min(end, before.Seq)
-	}
-	if e, ok := m.st.NewestEventBefore(t.Tenant, end, func(e *state.Event) bool {
+	if e, ok := m.st.NewestEventBefore(t.Tenant, rejected.Seq, func(e *state.Event) bool {
 		return e.Key == c.EventKey && e.Scope == c.Scope && e.Wall >= c.Since
 	}); ok {
-		m.offerEvent(x, cond, e)
+		m.offerEvent(update, x, cond, e)
 	}
 }
 
-// meetStepCondition marks a condition as met by an event, and stores the payload of the event. If there is no room for the
-// payload, the step fails.
-func (m *Machine) meetStepCondition(x *state.DurableStep, cond int, event string, payload []byte) {
-	s := m.st
-	now, ok := s.DurableStep(x.Task, x.Branch, x.Node)
-	if !ok || now.State != state.StepOpen || now.Conds[cond].State != state.CondOpen {
-		return
+// waitUpdate collects the conditions of a wait that one command meets. Storing the wait after each of its conditions would
+// take quadratic time, and stop the cluster for a second. The zero value is empty. Call [Machine.storeWait] at the end.
+type waitUpdate struct {
+	step        *state.DurableStep // the changed copy of the wait, or nil
+	log         state.DurableLog   // a copy whose size includes the new payloads; it is not stored
+	resultSize  int
+	unmetGroups map[string]bool // never iterated, because the order of a map is random
+}
+
+// loadWait makes update refer to the wait that x identifies, and stores the previous wait. It returns false if the wait has
+// ended.
+func (m *Machine) loadWait(update *waitUpdate, x *state.DurableStep) bool {
+	if old := update.step; old != nil && old.Task == x.Task && old.Branch == x.Branch && old.Node == x.Node {
+		return true
 	}
-	old, _ := s.DurableLog(x.Task)
-	l, n := *old, *now
-	if n.Why = checkResultSize(&l, now.ResultSize(), len(payload)); n.Why != nil {
-		m.endStep(&n, state.StepFailed)
-		return
+	m.storeWait(update)
+	now, ok := m.st.DurableStep(x.Task, x.Branch, x.Node)
+	if !ok || now.State != state.StepOpen {
+		return false
 	}
+	l, _ := m.st.DurableLog(x.Task)
+	n := *now
 	n.Conds = slices.Clone(now.Conds)
-	n.Conds[cond].State, n.Conds[cond].Data = state.CondMet, payload
-	s.SetDurableStep(&l, &n)
-	if t, ok := s.TaskRun(x.Task); ok {
-		s.AddWokenRun(event, t.Run)
+	*update = waitUpdate{step: &n, log: *l, resultSize: n.ResultSize(), unmetGroups: unmetGroups(&n)}
+	return true
+}
+
+// storeWait stores the wait of an update, if there is one, and empties the update.
+func (m *Machine) storeWait(update *waitUpdate) {
+	if x := update.step; x != nil {
+		old, _ := m.st.DurableLog(x.Task)
+		l := *old
+		m.st.SetDurableStep(&l, x)
 	}
-	m.checkWait(x)
+	*update = waitUpdate{}
+}
+
+// meetStepCondition marks a condition as met by an event, and keeps the payload of the event. If there is no room for the
+// payload, the step fails. x only identifies the step, and may be outdated.
+func (m *Machine) meetStepCondition(update *waitUpdate, x *state.DurableStep, cond int, event string, payload []byte) {
+	if !m.loadWait(update, x) || update.step.Conds[cond].State != state.CondOpen {
+		return
+	}
+	end := func(how state.StepState, why *cause.Reason) {
+		n := *update.step
+		n.Why = why
+		m.storeWait(update)
+		m.endStep(&n, how)
+	}
+	if why := checkResultSize(&update.log, update.resultSize, len(payload)); why != nil {
+		end(state.StepFailed, why)
+		return
+	}
+	c := &update.step.Conds[cond]
+	c.State, c.Data = state.CondMet, payload
+	update.log.Bytes += len(payload)
+	update.resultSize += len(payload)
+	if t, ok := m.st.TaskRun(x.Task); ok {
+		m.st.AddWokenRun(event, t.Run)
+	}
+	if delete(update.unmetGroups, c.Group); len(update.unmetGroups) == 0 {
+		end(state.StepDone, nil)
+	}
 }
 
 // handleStepVerdict handles the result of an expression that the leader has evaluated for a condition of a step. An
@@ -161,11 +236,11 @@ func (m *Machine) handleStepVerdict(q *state.Case, holds bool) {
 	if !ok {
 		return
 	}
+	var update waitUpdate
 	if holds {
-		m.meetStepCondition(x, q.Cond, q.Event, q.Payload)
-		return
+		m.meetStepCondition(&update, x, q.Cond, q.Event, q.Payload)
+	} else if e, ok := m.st.Event(q.Event); ok && x.Conds[q.Cond].Since != 0 && e.Seq < x.Seq {
+		m.offerEventBefore(&update, x, q.Cond, e)
 	}
-	if e, ok := m.st.Event(q.Event); ok && x.Conds[q.Cond].Since != 0 && e.Seq < x.Seq {
-		m.offerEarlierEvent(x, q.Cond, e)
-	}
+	m.storeWait(&update)
 }

@@ -439,11 +439,11 @@ func (s *State) SetDurableStep(l *DurableLog, x *DurableStep) {
 	old, had := tablesOf(s.View).durableSteps.Set(x.key(), x)
 	before := l.Bytes
 	if had {
-		s.indexStep(old, false)
+		s.indexStep(old, x, false)
 		l.countStep(old, -1)
 	}
 	l.countStep(x, 1)
-	s.indexStep(x, true)
+	s.indexStep(x, old, true)
 	s.SetDurableLog(l)
 	s.countDurableBytes(l.Task, l.Bytes-before)
 }
@@ -465,8 +465,10 @@ func (s *State) countDurableBytes(id TaskRunID, more int) {
 	}
 }
 
-// indexStep adds a step to the indexes if add is true, and otherwise removes it.
-func (s *State) indexStep(x *DurableStep, add bool) {
+// indexStep adds a step to the indexes if add is true, and otherwise removes it. other is the version of the step that x
+// replaces or is replaced by, or nil. Conditions that wait in both versions stay in the index, because a wait can have a
+// thousand conditions, which events meet one at a time.
+func (s *State) indexStep(x, other *DurableStep, add bool) {
 	if x.Order != 0 {
 		updateIndex(&tablesOf(s.View).endedSteps, endedStepKeyOf(x), add)
 	}
@@ -487,10 +489,19 @@ func (s *State) indexStep(x *DurableStep, add bool) {
 		updateIndex(&tablesOf(s.View).stepsOfChildren, childStepKey{x.Child, key}, add)
 	}
 	for i := range x.Conds {
-		if c := &x.Conds[i]; !c.IsSleep() && c.State == CondOpen {
+		if c := &x.Conds[i]; !c.IsSleep() && c.State == CondOpen && !other.waitsFor(i, c.EventKey, c.Scope) {
 			updateIndex(&tablesOf(s.View).stepEvents, stepEventKey{t.Tenant, c.EventKey, c.Scope, key, i}, add)
 		}
 	}
+}
+
+// waitsFor reports whether the condition with an index waits for an event with the given key and scope. x can be nil.
+func (x *DurableStep) waitsFor(cond int, key, scope string) bool {
+	if x == nil || x.State != StepOpen || cond >= len(x.Conds) {
+		return false
+	}
+	c := &x.Conds[cond]
+	return c.State == CondOpen && c.EventKey == key && c.Scope == scope
 }
 
 // deleteDurableLog deletes the log of a task run with its steps, and returns their size.
@@ -500,7 +511,7 @@ func (s *State) deleteDurableLog(t TaskRunID) int {
 		return 0
 	}
 	for _, x := range slices.Collect(s.DurableSteps(t)) {
-		s.indexStep(x, false)
+		s.indexStep(x, nil, false)
 		tablesOf(s.View).durableSteps.Delete(x.key())
 	}
 	tablesOf(s.View).durableLogs.Delete(t)
@@ -530,7 +541,7 @@ func (v View) durableBytes(t TaskRunID) int {
 // complete.
 func (s *State) rebuildDurable() {
 	tablesOf(s.View).durableSteps.Scan(func(_ string, x *DurableStep) bool {
-		s.indexStep(x, true)
+		s.indexStep(x, nil, true)
 		return true
 	})
 	tablesOf(s.View).durableLogs.Scan(func(id TaskRunID, l *DurableLog) bool {

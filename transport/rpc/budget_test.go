@@ -3,6 +3,7 @@ package rpc_test
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -11,6 +12,7 @@ import (
 	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
@@ -255,4 +257,42 @@ func TestOversizedMessageIsRefusedBeforeDecoding(t *testing.T) {
 			t.Errorf("got %v, want InvalidArgument", err)
 		}
 	})
+}
+
+// Every node applies steps outside the budget, and no other command advances meanwhile. So the work for a wait must not grow
+// with the square of its conditions. The test counts allocated bytes, because each copy of the wait allocates.
+func TestEventMeetsManyConditionsInLinearWork(t *testing.T) {
+	const conditions, maxBytes = 1000, 40 << 20
+	for _, eventFirst := range []bool{true, false} {
+		w := newDurableWorker(t, compat.SDKS_GO)
+		w.client.Trigger(t, triggerRequest("agent", `{}`))
+		frame := waitFrame(w.tasks.Next(t).GetTaskRunExternalId(), 1, "")
+		list := frame.GetWaitFor().GetWaitForConditions()
+		list.UserEventConditions = nil
+		for i := range conditions {
+			list.UserEventConditions = append(list.UserEventConditions, &compatv1.UserEventMatchCondition{
+				Base:         &compatv1.BaseMatchCondition{ReadableDataKey: fmt.Sprint("key", i), OrGroupId: fmt.Sprint(i)},
+				UserEventKey: "e", EventScope: new("s"), ConsiderEventsSince: timestamppb.New(time.Unix(1, 0)),
+			})
+		}
+		push := func() {
+			if _, err := w.client.Events.Push(t.Context(), &compat.PushEventRequest{Key: "e", Scope: new("s"), Payload: `{"met":1}`}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		if eventFirst {
+			push()
+		}
+		w.send(frame)
+		if w.next(); !eventFirst {
+			push()
+		}
+		met := strings.Count(string(w.next().GetEntryCompleted().GetPayload()), `{"met":1}`)
+		runtime.ReadMemStats(&after)
+		if used := after.TotalAlloc - before.TotalAlloc; met != conditions || used > maxBytes {
+			t.Errorf("event first %v: %d conditions were met with %d bytes, want %d with at most %d", eventFirst, met, used, conditions, maxBytes)
+		}
+	}
 }
