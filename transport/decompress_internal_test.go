@@ -1,0 +1,46 @@
+package transport
+
+import (
+	"bytes"
+	"io"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"google.golang.org/grpc/encoding"
+
+	"github.com/limpet-dev/limpet/internal/cpubudget"
+)
+
+// uncompressed is a compressor that leaves messages as they are.
+type uncompressed struct{ encoding.Compressor }
+
+func (uncompressed) Decompress(r io.Reader) (io.Reader, error) { return r, nil }
+
+func TestLargeMessagesLeaveRoomForSmallOnes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, finish := newDecompressor(uncompressed{}, 4), make(chan struct{})
+		var read atomic.Int32
+		decompress := func(size int) {
+			r, _ := d.Decompress(bytes.NewReader(make([]byte, size)))
+			_, _ = io.Copy(io.Discard, r)
+			read.Add(1)
+			<-finish
+			_ = r.(io.Closer).Close() //nolint:forcetypeassert // gRPC relies on it too
+		}
+		for range 64 {
+			go decompress(2 * cpubudget.LargePayload)
+		}
+		if synctest.Wait(); read.Load() != 2 {
+			t.Errorf("%d large messages are decompressed at once, want 2", read.Load())
+		}
+		go decompress(100)
+		if synctest.Wait(); read.Load() != 3 {
+			t.Error("a small message waits for the large ones")
+		}
+		close(finish)
+		if synctest.Wait(); read.Load() != 65 {
+			t.Errorf("%d messages were decompressed in the end, want 65", read.Load())
+		}
+	})
+}
