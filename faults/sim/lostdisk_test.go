@@ -194,10 +194,11 @@ func TestNoConfirmedCommandIsLostInAnyOrderOfRestarts(t *testing.T) {
 		}
 		seen := map[string]bool{}
 		for _, order := range permutations(names) {
-			kind := ""
+			var letters []byte
 			for _, name := range order {
-				kind += string(roles[slices.Index(names, name)])
+				letters = append(letters, roles[slices.Index(names, name)])
 			}
+			kind := string(letters)
 			if seen[kind] { // nodes with the same role are equal
 				continue
 			}
