@@ -151,7 +151,7 @@ func (m *Machine) offerEarlierEvents(tenant state.TenantID, x *state.DurableStep
 	m.storeWait(&update)
 }
 
-// offerEventBefore offers a condition the newest event before one that it has not accepted, by the rules of
+// offerEventBefore offers a condition the newest event that was pushed before the rejected event, by the rules of
 // offerEarlierEvents.
 func (m *Machine) offerEventBefore(update *waitUpdate, x *state.DurableStep, cond int, rejected *state.Event) {
 	c := &x.Conds[cond]

@@ -13,6 +13,7 @@ import (
 
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -66,9 +67,9 @@ func (r *decodedRequest) decode(with encoding.CodecV2, data mem.BufferSlice) err
 		return err
 	}
 	if size >= cpubudget.LargePayload {
-		ctx, end, err := r.interceptor.withBudget(r.ctx, auth.Expensive, true)
+		end, err := r.waitForPermit(size)
 		defer end()
-		if err = cmp.Or(err, ctx.Err()); err != nil {
+		if err != nil {
 			return err
 		}
 	}
@@ -77,6 +78,17 @@ func (r *decodedRequest) decode(with encoding.CodecV2, data mem.BufferSlice) err
 	}
 	Warn(r.ctx, r.interceptor.log, unknownFieldWarnings(r.Message)...)
 	return nil
+}
+
+// waitForPermit waits until a large message can be decoded. The caller must call end afterwards, also after an error. The
+// message counts against the memory for waiting messages meanwhile, because nothing else limits the number of patient calls.
+func (r *decodedRequest) waitForPermit(size int) (end func(), err error) {
+	if conn := netlimit.ConnOfCall(r.ctx); conn != nil {
+		waiting := r.interceptor.undecoded
+		defer waiting.removeBytes(conn, waiting.addBytes(conn, size), size)
+	}
+	ctx, end, err := r.interceptor.withBudget(r.ctx, auth.Expensive, true)
+	return end, cmp.Or(err, ctx.Err())
 }
 
 // decodeError returns an error for a message that can't be decoded. It names the field if a string is not valid UTF-8.

@@ -52,6 +52,8 @@ type interceptor struct {
 	maxMessage         int
 	streams            *tokenStreams
 	budget             *cpubudget.Budget
+	// undecoded limits the size of the requests that wait for a permit before the node reads their fields.
+	undecoded *unreadLimiter
 }
 
 // wrapService returns a copy of a service in which all calls go through the interceptor.

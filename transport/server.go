@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/tap"
 
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/gcpace"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -58,6 +59,10 @@ const (
 	// acceptsLargeMessages.
 	maxStreamRequestSize = 64 << 10
 
+	// By default, requests that wait for the budget can use 1/waitingMemoryDivisor of the memory, but at least minWaitingBytes.
+	waitingMemoryDivisor = 8
+	minWaitingBytes      = 256 << 20
+
 	// streamWindow and connWindow limit how many bytes a client can send on a stream and on a connection before the
 	// server reads them. By default, gRPC lets the window of each stream grow up to 16 MiB, even if the client is slow
 	// on purpose. If the server waits for a larger message, gRPC extends the window for this message.
@@ -88,6 +93,9 @@ type ServerConfig struct {
 	MaxMessage int
 	// Budget limits the processor time of expensive calls. If it is nil, the server has its own.
 	Budget *cpubudget.Budget
+	// MaxWaitingBytes limits the total size of the large requests that wait for the budget. 0 means an eighth of the memory,
+	// but at least 256 MiB.
+	MaxWaitingBytes int
 	// OutsideReason returns why this node is no longer part of the cluster, or "" if it still is. If the node was removed,
 	// calls fail and their clients have to use another node. A nil function means that the node is always part of the
 	// cluster.
@@ -126,6 +134,9 @@ func NewServer(cfg ServerConfig) *Server {
 	if cfg.Budget == nil {
 		cfg.Budget = cpubudget.New(cpubudget.Config{})
 	}
+	if cfg.MaxWaitingBytes == 0 {
+		cfg.MaxWaitingBytes = max(minWaitingBytes, int(gcpace.Memory()/waitingMemoryDivisor))
+	}
 	if cfg.OutsideReason == nil {
 		cfg.OutsideReason = func() string { return "" }
 	}
@@ -136,7 +147,7 @@ func NewServer(cfg ServerConfig) *Server {
 		outsideReason: cfg.OutsideReason, waitCaughtUp: cfg.WaitCaughtUp, verifier: cfg.Verifier, metrics: cfg.Metrics,
 		unknownMethodCalls: cfg.Metrics.Method(metrics.Unregistered, true), log: cfg.Logger, maxMessage: cfg.MaxMessage,
 		streams: &tokenStreams{checkToken: cfg.Verifier.CheckValid, byToken: map[credentialID]*credential{}},
-		budget:  cfg.Budget,
+		budget:  cfg.Budget, undecoded: newUnreadLimiter(cfg.MaxWaitingBytes),
 	}
 	creds := insecure.NewCredentials()
 	if cfg.TLS != nil {

@@ -18,7 +18,8 @@ import (
 // have several megabytes, and one connection can have 10,000 calls.
 const maxUnreadBytes = 256 << 20
 
-// unreadLimiter counts the bytes of responses that each connection has not read yet. If there are more than limit bytes
+// unreadLimiter counts the unread bytes of each connection: responses that its client has not read, or requests that
+// the node has not decoded. If there are more than limit bytes
 // in total, it closes a connection: the tenant with the most unread bytes loses its connection with the most unread
 // bytes. See [fairshare].
 type unreadLimiter struct {

@@ -13,7 +13,7 @@ import (
 type Group struct {
 	// Dir is the directory with the files of the group, without the first slash.
 	Dir string
-	// V2 is true for version 2 of control groups, whose files have other names than those of version 1.
+	// V2 is true for version 2 of control groups, which names its files differently from version 1.
 	V2 bool
 }
 

@@ -35,7 +35,7 @@ type budgetEnv struct {
 func newBudgetEnv(t *testing.T) *budgetEnv {
 	t.Helper()
 	budget := cpubudget.New(cpubudget.Config{Processors: 2, MaxWait: time.Millisecond, MaxWaiting: 1})
-	w := newDurableWorkerIn(t, transporttest.New(t, transporttest.Config{Budget: budget}), compat.SDKS_GO)
+	w := newDurableWorkerIn(t, transporttest.New(t, transporttest.Config{Budget: budget, MaxWaitingBytes: 2 << 20}), compat.SDKS_GO)
 	w.client.Trigger(t, triggerRequest("agent", `{}`))
 	return &budgetEnv{w, budget, w.tasks.Next(t)}
 }
@@ -245,6 +245,33 @@ func TestCallsOfWorkersWaitForBudget(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Patient calls are never refused, so their memory needs a limit of its own.
+func TestWaitingRequestsHaveMemoryLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newBudgetEnv(t)
+		node := e.cluster.Nodes[0]
+		greedy := node.ClientWith(t, node.TokenOf(t, e.cluster.AddTenant(t, "other"), auth.RoleWorker))
+		release := e.takePermit()
+		e.send(waitFrame(e.task.GetTaskRunExternalId(), 1, "input.a == 1"))
+		results := make(chan error)
+		for range 3 {
+			go func() {
+				_, err := greedy.Dispatcher.SendStepActionEvent(t.Context(), &compat.StepActionEvent{EventPayload: largeObject(1 << 20)})
+				results <- err
+			}()
+		}
+		if err := <-results; status.Code(err) != codes.Unavailable {
+			t.Errorf("got %v, want Unavailable, because the node closes the connection", err)
+		}
+		release()
+		<-results
+		<-results
+		if r := e.next(); r.GetWaitForAck() == nil {
+			t.Errorf("the step of another tenant is answered with %v, want its position", r)
+		}
+	})
 }
 
 func TestOversizedMessageIsRefusedBeforeDecoding(t *testing.T) {

@@ -56,6 +56,8 @@ type Config struct {
 	Services func(*Node, grpc.ServiceRegistrar)
 	// Budget limits the expensive calls of all nodes together. If it is nil, each node has its own.
 	Budget *cpubudget.Budget
+	// MaxWaitingBytes limits the size of the requests that wait for the budget at a node, or is 0 for the default.
+	MaxWaitingBytes int
 	// Logger may be nil.
 	Logger hclog.Logger
 }

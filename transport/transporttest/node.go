@@ -65,7 +65,7 @@ func newNode(tb testing.TB, c *Cluster, name string) *Node {
 		Backend: n, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage, RedeliverAfter: c.cfg.RedeliverAfter, Wall: c.Wall,
 	})
 	n.server = transport.NewServer(transport.ServerConfig{
-		Verifier: n.Verifier, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage, EndStreams: n.Hub.Shutdown, Budget: c.cfg.Budget,
+		Verifier: n.Verifier, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage, EndStreams: n.Hub.Shutdown, Budget: c.cfg.Budget, MaxWaitingBytes: c.cfg.MaxWaitingBytes,
 		WaitCaughtUp: func(context.Context) { n.CatchUpWaits.Add(1) },
 	})
 	rpc.New(rpc.Config{
