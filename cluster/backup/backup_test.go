@@ -54,8 +54,8 @@ func readBackup(path string) (*state.State, error) {
 	return b.State(state.Stamp{}, 0)
 }
 
-// The release saved this backup from a cluster with paused, pinned and durable runs. The hash is the one that its nodes
-// reported.
+// The release saved this backup from a cluster with paused, pinned and durable runs. Its nodes reported the
+// expected hash.
 func TestBackupOfEarlierReleaseIsRead(t *testing.T) {
 	s, err := readBackup("testdata/711d40b3.backup")
 	if err != nil {

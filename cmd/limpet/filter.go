@@ -57,7 +57,7 @@ func newListFilters(c *client) *cobra.Command {
 		short: "List filters, newest first", limit: &req.Limit,
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.FilterInfo, string, error) {
 			res, err := a.ListFilters(ctx, req)
-			return res.GetFilters(), "", err
+			return res.GetFilters(), limitNote(len(res.GetFilters()), req.GetLimit()), err
 		},
 		emptyText: "no filters found; a workflow without filters is started by every event that triggers it",
 		header:    "ID WORKFLOW SCOPE EXPRESSION PAYLOAD",

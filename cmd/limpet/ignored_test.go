@@ -28,6 +28,8 @@ func TestFlagsWithoutEffect(t *testing.T) {
 		{args: []string{"run", "cancel", "7c1e", "--limit", "3"}, warning: "--limit"},
 		{args: []string{"run", "list", "--token", "a", "--token-file", "b"}, warning: "--token-file"},
 		{args: []string{"explain", "7c1e", "--code", "SLOTS_FULL"}, warning: "--code"},
+		{args: []string{"run", "trigger", "w", "--wait", "--timeout", "5s"}, warning: "--timeout"},
+		{args: []string{"recover", "dir", "--addr", "a:1"}, warning: "--addr"},
 		{args: []string{"explain", "--kind", "run"}, warning: "--kind"},
 		{args: []string{"check", "--node", "--disk-warning", "30"}, warning: "--disk-warning"},
 		{args: []string{"dev", "--demo-runs", "3"}, warning: "--demo-runs"},

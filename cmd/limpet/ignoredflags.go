@@ -33,6 +33,7 @@ type flagCondition struct {
 // flagConditions returns the conditions for the flags of a command, evaluated for the present call.
 func flagConditions(cmd *cobra.Command, args []string) []flagCondition {
 	value := func(name string) string { return strings.ToLower(cmd.Flags().Lookup(name).Value.String()) }
+	local := flagCondition{[]string{"addr", "context", "token", "token-file"}, true, "for this command, which doesn't connect to an existing cluster"}
 	switch strings.TrimPrefix(cmd.CommandPath(), "limpet ") {
 	case "agent":
 		return []flagCondition{
@@ -42,11 +43,16 @@ func flagConditions(cmd *cobra.Command, args []string) []flagCondition {
 	case "check":
 		return []flagCondition{{[]string{"disk-warning", "disk-critical"}, value("node") == "true", "with --node"}}
 	case "dev":
-		return []flagCondition{{[]string{"demo-runs", "demo-step"}, value("demo") == "false", "without --demo"}}
+		return []flagCondition{local, {[]string{"demo-runs", "demo-step"}, value("demo") == "false", "without --demo"}}
+	case "keygen", "recover", "snapshot inspect", "tls cert", "tls init":
+		return []flagCondition{local}
+	case "run trigger", "worker drain":
+		return []flagCondition{{[]string{"timeout"}, value("wait") == "true", "with --wait"}}
 	case "explain":
 		return []flagCondition{{[]string{"code", "limit"}, len(args) > 0, "with an ID"}, {[]string{"kind"}, len(args) == 0, "without an ID"}}
 	case "lab run":
 		return []flagCondition{
+			local,
 			{[]string{"times"}, value("random") == "true", "with --random"},
 			{[]string{"newer"}, !strings.Contains(value("scenario"), "upgrade"), "without the scenario upgrade"},
 		}

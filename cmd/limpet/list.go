@@ -92,3 +92,11 @@ func moreNote(more bool, objects string) string {
 	}
 	return "... more " + objects + " found; to list them, raise --limit"
 }
+
+// limitNote is like moreNote, for lists of which a node doesn't report whether they are complete.
+func limitNote(listed int, limit int32) string {
+	if listed < int(limit) {
+		return ""
+	}
+	return "... the list has reached its limit; to look for more, raise --limit"
+}

@@ -95,7 +95,7 @@ func newListRateLimits(c *client) *cobra.Command {
 		short: "List rate limits, with their remaining units and waiting tasks", limit: &req.Limit,
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.RateLimitInfo, string, error) {
 			res, err := a.ListRateLimits(ctx, req)
-			return res.GetRateLimits(), "", err
+			return res.GetRateLimits(), limitNote(len(res.GetRateLimits()), req.GetLimit()), err
 		},
 		emptyText: "no rate limits found; to create one, use `limpet rate-limit put`, or declare one in a task",
 		header:    "KEY REMAINING LIMIT WINDOW RESETS-AT WAITING-TASKS PAUSED-UNTIL",

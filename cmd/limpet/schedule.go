@@ -133,7 +133,7 @@ func newListSchedules(c *client) *cobra.Command {
 		short: "List schedules, newest first", limit: &req.Limit,
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.ScheduleInfo, string, error) {
 			res, err := a.ListSchedules(ctx, req)
-			return res.GetSchedules(), "", err
+			return res.GetSchedules(), limitNote(len(res.GetSchedules()), req.GetLimit()), err
 		},
 		emptyText: "no schedules found; to create one, use `limpet schedule create`, or declare a cron in a workflow",
 		header:    "ID WORKFLOW SCHEDULE NAME NEXT-RUN LAST-RUN +MISSED",

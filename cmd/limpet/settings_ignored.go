@@ -30,7 +30,7 @@ func variableName(setting string) string {
 var otherVariables = regexp.MustCompile(
 	`^LIMPET_(ADDR|TOKEN|TLS|TLS_(CA|SERVER_NAME|CLIENT_CERT|CLIENT_KEY)|AGENT|IDENTITY|BIN|BUG|PROGRAM|VERSION|DEV_TLS|(LAB|TEST)(_.*)?|(.*_)?(PORT|SERVICE)(_.*)?)$`)
 
-// checkVariableNames warns about each environment variable that looks like a setting, but is none. environ contains
+// checkVariableNames warns about each environment variable that has the prefix of a setting, but an unknown name. environ contains
 // texts of the form NAME=VALUE.
 func (s *settings) checkVariableNames(environ []string) {
 	names := slices.Sorted(maps.Keys(knownSettings()))

@@ -89,7 +89,7 @@ func newListWebhooks(c *client) *cobra.Command {
 		short: "List webhooks by name", limit: &req.Limit,
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.WebhookInfo, string, error) {
 			res, err := a.ListWebhooks(ctx, req)
-			return res.GetWebhooks(), "", err
+			return res.GetWebhooks(), limitNote(len(res.GetWebhooks()), req.GetLimit()), err
 		},
 		emptyText: "no webhooks found; to create one, use `limpet webhook create`",
 		header:    "NAME SOURCE AUTH EVENT-KEY SCOPE PATH",
