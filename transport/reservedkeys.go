@@ -29,7 +29,8 @@ type MetadataUse struct {
 	Version *state.Version
 }
 
-// MetadataWarnings returns a warning for each key of the metadata that is meant for the cluster but has no effect.
+// MetadataWarnings returns a warning for each key of the metadata that is meant for the cluster but has no effect, for
+// up to ten keys.
 func MetadataWarnings(metadata []byte, use MetadataUse) (out []string) {
 	if !bytes.Contains(metadata, []byte("impet")) && !bytes.Contains(metadata, []byte("IMPET")) {
 		return nil
@@ -44,6 +45,9 @@ func MetadataWarnings(metadata []byte, use MetadataUse) (out []string) {
 	})
 	isFromEvent := m[eventIDMetadataKey] != nil
 	for _, key := range keys {
+		if len(out) == maxUnknownParts {
+			break
+		}
 		switch key {
 		case limpetv1.MetadataOnLost:
 			if !isCopied && !isFromEvent && use.Version != nil && use.Version.Sticky != definition.StrategyHard {

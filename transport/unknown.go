@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
-// maxUnknownParts limits the result of [UnknownFields] and [UnknownValues].
+// maxUnknownParts limits the result of [UnknownFields], [UnknownValues] and [MetadataWarnings].
 const maxUnknownParts = 10
 
 // UnknownFields returns the sorted paths of the fields in a request that this build doesn't know, at any depth. A newer

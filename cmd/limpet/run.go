@@ -195,6 +195,9 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 	if r.GetRestarts() > 0 {
 		c.printLine("started again: %s", output.Restarts(r.GetRestarts(), r.GetRestartReason()))
 	}
+	for _, text := range res.GetWarnings() {
+		c.printLine("warning: %s", text)
+	}
 	if key, until := res.GetIdempotencyKey(), res.GetKeyUntilMs(); until != 0 {
 		c.printLine("holds the idempotency key %q until %s", key, time.UnixMilli(until).UTC().Format(time.RFC3339))
 	} else if key != "" {

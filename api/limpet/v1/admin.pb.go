@@ -2770,7 +2770,9 @@ type GetRunResponse struct {
 	// Idempotency key of the run; empty if its workflow has none.
 	IdempotencyKey string `protobuf:"bytes,6,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
 	// Time at which the run stops holding its idempotency key; 0 if it doesn't hold the key.
-	KeyUntilMs    int64 `protobuf:"varint,7,opt,name=key_until_ms,json=keyUntilMs,proto3" json:"key_until_ms,omitempty"`
+	KeyUntilMs int64 `protobuf:"varint,7,opt,name=key_until_ms,json=keyUntilMs,proto3" json:"key_until_ms,omitempty"`
+	// Sentences about keys of the metadata that are meant for the cluster, but have no effect.
+	Warnings      []string `protobuf:"bytes,8,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2852,6 +2854,13 @@ func (x *GetRunResponse) GetKeyUntilMs() int64 {
 		return x.KeyUntilMs
 	}
 	return 0
+}
+
+func (x *GetRunResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type TaskRunInfo struct {
@@ -8410,7 +8419,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0erestart_reason\x18\x10 \x01(\tR\rrestartReason\"7\n" +
 	"\rGetRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
-	"\x06events\x18\x02 \x01(\bR\x06events\"\x87\x02\n" +
+	"\x06events\x18\x02 \x01(\bR\x06events\"\xa3\x02\n" +
 	"\x0eGetRunResponse\x12$\n" +
 	"\x03run\x18\x01 \x01(\v2\x12.limpet.v1.RunInfoR\x03run\x12$\n" +
 	"\x03pin\x18\x02 \x01(\v2\x12.limpet.v1.PinInfoR\x03pin\x12,\n" +
@@ -8419,7 +8428,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\bmetadata\x18\x05 \x01(\tR\bmetadata\x12'\n" +
 	"\x0fidempotency_key\x18\x06 \x01(\tR\x0eidempotencyKey\x12 \n" +
 	"\fkey_until_ms\x18\a \x01(\x03R\n" +
-	"keyUntilMs\"\xb3\x05\n" +
+	"keyUntilMs\x12\x1a\n" +
+	"\bwarnings\x18\b \x03(\tR\bwarnings\"\xb3\x05\n" +
 	"\vTaskRunInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +

@@ -167,6 +167,7 @@ export interface StepInfo {
 export interface RunDetails {
   idempotencyKey?: string;
   keyUntilMs?: Int64;
+  warnings?: string[];
   run: RunInfo;
   pin: PinInfo | null;
   tasks: TaskRun[];

@@ -38,6 +38,7 @@ export function Run({ id }: { id: string }) {
       {error && <Pending error={error} />}
       <Lost data={data} />
       <Restarted run={run} />
+      {data.warnings?.map((text) => <p class="notice" key={text}><Icon name="alert" /><span><b>Warning:</b> {text}</span></p>)}
       <Tabs label="Parts of the run" tabs={tabs} value={tab} onPick={(t) => setQuery({ tab: t === 'steps' ? undefined : t })} />
       {tab === 'steps' && <Steps data={data} />}
       {tab === 'events' && <Events tasks={tasks} />}
