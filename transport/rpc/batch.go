@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/expression"

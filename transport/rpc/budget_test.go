@@ -266,8 +266,11 @@ func TestWaitingRequestsHaveMemoryLimit(t *testing.T) {
 			t.Errorf("got %v, want Unavailable, because the node closes the connection", err)
 		}
 		release()
-		<-results
-		<-results
+		for range 2 {
+			if err := <-results; err == nil {
+				t.Error("a report without a task has succeeded")
+			}
+		}
 		if r := e.next(); r.GetWaitForAck() == nil {
 			t.Errorf("the step of another tenant is answered with %v, want its position", r)
 		}
