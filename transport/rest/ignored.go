@@ -37,7 +37,7 @@ func decodesExactly(body []byte, into any) bool {
 		return false
 	}
 	_, err := in.Token()
-	return err == io.EOF //nolint:errorlint // the decoder returns this value itself
+	return err == io.EOF
 }
 
 // warnOfUnknownMembers warns about the members of a valid JSON object for which the struct that into points to has no

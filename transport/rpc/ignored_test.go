@@ -49,8 +49,8 @@ func wantWarning(t *testing.T, name, got, want string) {
 	}
 }
 
-func workflowV0(name string, change func(*compat.CreateWorkflowVersionOpts)) *compat.PutWorkflowRequest {
-	o := &compat.CreateWorkflowVersionOpts{Name: name, Jobs: []*compat.CreateWorkflowJobOpts{{Steps: []*compat.CreateWorkflowStepOpts{{ReadableId: "a", Action: name + ":a"}}}}}
+func workflowV0(change func(*compat.CreateWorkflowVersionOpts)) *compat.PutWorkflowRequest {
+	o := &compat.CreateWorkflowVersionOpts{Name: "w", Jobs: []*compat.CreateWorkflowJobOpts{{Steps: []*compat.CreateWorkflowStepOpts{{ReadableId: "a", Action: "w:a"}}}}}
 	change(o)
 	return &compat.PutWorkflowRequest{Opts: o}
 }
@@ -85,12 +85,12 @@ func TestWorkflowWithUnknownOptionDoesNotRun(t *testing.T) {
 			r.Tasks[0].WorkerLabels = map[string]*compatv1.DesiredWorkerLabels{"gpu": withField(&compatv1.DesiredWorkerLabels{StrValue: new("a")}, 6)}
 		}),
 		"tasks[0].conditions.(field 4)":    workflowV1("w", func(r v1) { r.Tasks[0].Conditions = withField(&compatv1.TaskConditions{}, 4) }),
-		"opts.jobs[0].steps[0].(field 30)": workflowV0("w", func(o v0) { withField(o.GetJobs()[0].GetSteps()[0], 30) }),
-		"opts.kind = 9":                    workflowV0("w", func(o v0) { o.Kind = new(compat.WorkflowKind(9)) }),
-		"opts.concurrency.limit_strategy = 256": workflowV0("w", func(o v0) {
+		"opts.jobs[0].steps[0].(field 30)": workflowV0(func(o v0) { withField(o.GetJobs()[0].GetSteps()[0], 30) }),
+		"opts.kind = 9":                    workflowV0(func(o v0) { o.Kind = new(compat.WorkflowKind(9)) }),
+		"opts.concurrency.limit_strategy = 256": workflowV0(func(o v0) {
 			o.Concurrency = &compat.WorkflowConcurrencyOpts{Expression: new("input.a"), LimitStrategy: new(compat.ConcurrencyLimitStrategy(256))}
 		}),
-		"concurrency keys without an expression": workflowV0("w", func(o v0) { o.Concurrency = &compat.WorkflowConcurrencyOpts{Action: new("w:key")} }),
+		"concurrency keys without an expression": workflowV0(func(o v0) { o.Concurrency = &compat.WorkflowConcurrencyOpts{Action: new("w:key")} }),
 	} {
 		const name = "w"
 		wantWarning(t, want, warningsOf(t, client, registerMethod(request), request), want)
@@ -116,14 +116,14 @@ func TestWorkflowWithIneffectiveOptionRunsWithWarning(t *testing.T) {
 		{"", workflowV1("w", func(r v1) {
 			r.Tasks[0].Inputs, r.Tasks[0].Conditions, r.InputJsonSchema = "{}", &compatv1.TaskConditions{}, []byte("{}")
 		})},
-		{"", workflowV0("w", func(o v0) { withField(o.GetJobs()[0], 3).Steps[0].Inputs = "null" })},
+		{"", workflowV0(func(o v0) { withField(o.GetJobs()[0], 3).Steps[0].Inputs = "null" })},
 		{"inputs", workflowV1("w", func(r v1) { r.Tasks[0].Inputs = `{"a":1}` })},
 		{"backoff_max_seconds", workflowV1("w", func(r v1) { r.Tasks[0].BackoffMaxSeconds = new(int32(5)) })},
 		{"event_triggers[1]", workflowV1("w", func(r v1) { r.EventTriggers = []string{"a", strings.Repeat("x", 2000)} })},
 		{"limpet.identity", workflowV1("w", func(r v1) {
 			r.Tasks[0].WorkerLabels = map[string]*compatv1.DesiredWorkerLabels{"limpet.identity": {StrValue: new("a")}}
 		})},
-		{"scheduled_triggers", workflowV0("w", func(o v0) { o.ScheduledTriggers = []*timestamppb.Timestamp{{Seconds: 1}} })},
+		{"scheduled_triggers", workflowV0(func(o v0) { o.ScheduledTriggers = []*timestamppb.Timestamp{{Seconds: 1}} })},
 	} {
 		wantWarning(t, c.want, warningsOf(t, client, registerMethod(c.request), c.request), c.want)
 		client.Trigger(t, triggerRequest("w", "{}"))
