@@ -49,7 +49,7 @@ function Summary({ pins, more, s }: { pins: PinInfo[]; more: boolean; s: ReturnT
   return (
     <div class="figures">
       <Figure label="Pinned runs" value={`${count(pins.length)}${more ? '+' : ''}`} note={`${count(hard)} HARD, ${count(pins.length - hard)} SOFT`} />
-      <Figure label="Busiest worker" value={s.ratio ? `${s.ratio.toFixed(1)}×` : '–'} note={s.hottest ? `pins on ${s.hottest.name}, relative to the average` : 'no active worker'} />
+      <Figure label="Busiest worker" value={s.ratio ? `${s.ratio.toFixed(1)}×` : '–'} note={s.hottest ? `pins on ${s.hottest.name}, relative to the average` : 'no pins on active workers'} />
       <Figure label="Waiting for worker" value={count(s.waiting)} note="HARD runs, tied to their worker" />
       <Figure label="Idle slots elsewhere" value={count(s.idle)} note={s.idle ? 'on workers without waiting HARD runs' : 'no HARD run waits for its worker'} />
     </div>
@@ -59,7 +59,7 @@ function Summary({ pins, more, s }: { pins: PinInfo[]; more: boolean; s: ReturnT
 function Orphans({ pins, at }: { pins: PinInfo[]; at: number }) {
   if (!pins.length) return null;
   return (
-    <Card class="flush" title="Runs with a lost worker" note={plural(pins.length, 'run')}>
+    <Card class="flush" title="Runs whose worker is gone" note={plural(pins.length, 'run')}>
       <ul class="orphans">
         {pins.slice(0, 20).map((p) => (
           <li key={p.runId}>

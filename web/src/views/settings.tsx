@@ -31,9 +31,9 @@ export function Settings() {
 const members = (leader: string): Column<NodeInfo>[] => [
   { title: 'Node', class: 'main', cell: (n) => <>{n.name}<small class="muted">{n.http}</small></> },
   { title: 'State', cell: (n) => (n.error ? <span title={n.error}><Status value="lost" label="not responding" /></span> : <Status value="active" label={n.name === leader ? 'leader' : n.state.toLowerCase()} />) },
-  { title: 'Applied log entries', from: 'medium', right: true, cell: (n) => `${count(n.applied)}/${count(n.commit)}` },
+  { title: 'Applied log entries', from: 'medium', right: true, cell: (n) => (n.error ? '–' : `${count(n.applied)}/${count(n.commit)}`) },
   { title: 'State hash', from: 'wide', cell: (n) => <code class="muted">{n.stateHash.slice(0, 12) || '–'}</code> },
-  { title: 'Uptime', from: 'medium', right: true, cell: (n) => duration(num(n.uptimeSeconds) * 1000) },
+  { title: 'Uptime', from: 'medium', right: true, cell: (n) => (n.error ? '–' : duration(num(n.uptimeSeconds) * 1000)) },
   { title: 'Disk free', from: 'wide', right: true, cell: (n) => (n.diskFails ? <Status value="FAILED" label="write error" /> : num(n.diskSize) ? `${bytes(n.diskFree)} of ${bytes(n.diskSize)}` : '–') },
   { title: 'Version', from: 'wide', class: 'cut', cell: (n) => <span class="muted">{n.version}</span> },
   {
