@@ -54,7 +54,9 @@ func TestLimitIsNearlyUsedUpWhenRunsAreRefused(t *testing.T) {
 				other := b.createTenant("other", nil)
 				b.apply(b.tenantWorkflowCommand(other))
 				for range 10 {
-					start(other)
+					if refusal := start(other); refusal != nil {
+						t.Fatal(refusal)
+					}
 				}
 			}
 			accepted := 0

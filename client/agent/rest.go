@@ -121,7 +121,7 @@ func (a *nodeTransport) sendUnlessFrozen(r *http.Request) (*http.Response, error
 func (a *nodeTransport) isFrozen(r *http.Request) bool {
 	ctx, cancel := context.WithTimeout(r.Context(), aliveCheckTimeout)
 	defer cancel()
-	check, err := http.NewRequestWithContext(ctx, http.MethodGet, r.URL.Scheme+"://"+r.URL.Host+"/livez", http.NoBody)
+	check, err := http.NewRequestWithContext(ctx, http.MethodGet, r.URL.Scheme+"://"+r.URL.Host+"/livez", http.NoBody) //nolint:gosec // RoundTrip has set the host to a node of the cluster
 	if err != nil {
 		return false
 	}

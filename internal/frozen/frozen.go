@@ -66,6 +66,7 @@ func (w *Watch) DialOptions(creds credentials.TransportCredentials) []grpc.DialO
 // StreamOption returns the option for a client that can open its streams again at another node.
 func (w *Watch) StreamOption() grpc.DialOption { return grpc.WithChainStreamInterceptor(w.openStream) }
 
+//nolint:revive // gRPC defines the parameters of interceptors
 func (w *Watch) invoke(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	if method != healthv1.Health_Check_FullMethodName {
 		w.calls.Add(1)
@@ -98,7 +99,7 @@ func (w *Watch) openStream(
 // begin starts the timer for a new call, and waits while gRPC connects. There may be no socket to close during that time,
 // so begin itself returns an error if the Watch leaves the node.
 func (w *Watch) begin(ctx context.Context, cc *grpc.ClientConn) error {
-	w.startTimer(cc)
+	w.startTimer(cc) //nolint:contextcheck // the timer serves all calls of the connection
 	if cc.GetState() == connectivity.Ready {
 		return nil
 	}

@@ -57,11 +57,13 @@ func eventFromNews(n *fsm.News) Event {
 			e.Text = worker + " disconnected on its own"
 		}
 	case fsm.LeaseLost:
-		e.Code, e.Text = "LEASE_LOST", worker+" was lost"+why
-		if n.Status == state.WorkerStopped {
+		switch n.Status { //nolint:exhaustive // the other statuses have a lease
+		case state.WorkerStopped:
 			e.Code, e.Text = "WORKER_STOPPED", worker+" stopped"+why
-		} else if n.Status == state.WorkerDrained {
+		case state.WorkerDrained:
 			e.Code, e.Text = "WORKER_DRAINED", worker+" accepts no more tasks"+why
+		default:
+			e.Code, e.Text = "LEASE_LOST", worker+" was lost"+why
 		}
 	case fsm.PinMoved:
 		e.Type, e.Code, e.Kind, e.Subject = Pins, "PIN_MOVED", "run", string(n.Run)
