@@ -15,6 +15,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // gradeAnnotation is the annotation of commands that return a grade as exit code.
@@ -160,7 +161,7 @@ type finding struct {
 // findClusterProblems returns the problems of a cluster, and a summary of its state.
 func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits thresholds) (out []finding, summary string) {
 	var silent, answering []string
-	free := 100
+	free, abstaining := 100, 0
 	// Findings about disks with the names of their nodes. The nodes of a development cluster share a disk, and its
 	// findings must be reported only once.
 	disks := map[finding][]string{}
@@ -174,6 +175,9 @@ func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits threshold
 			out, free = append(out, checkCertificate(n, time.Now())...), min(free, percent)
 			if n.GetVoter() {
 				answering = append(answering, n.GetName())
+			}
+			if n.GetState() == seam.StateAbstaining {
+				abstaining++
 			}
 			if n.GetVoter() && n.GetHealth() != "" && !n.GetHealthy() {
 				out = append(out, finding{gradeWarning, n.GetName() + " is unhealthy: it " + n.GetHealth()})
@@ -190,7 +194,7 @@ func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits threshold
 		out = append(out, finding{gradeCritical, fmt.Sprintf("no quorum: %d of %d nodes answer, and %d are needed; start %s", len(answering), voters, quorum, strings.Join(silent, " and "))})
 	} else if len(silent) > 0 {
 		out = append(out, finding{gradeWarning, fmt.Sprintf("%s %s not answer; the cluster tolerates %s; start %s, or remove %[4]s with `limpet cluster remove`",
-			strings.Join(silent, " and "), plural(len(silent), "does", "do"), describeToleratedFailures(len(answering)-quorum), plural(len(silent), "it", "them"))})
+			strings.Join(silent, " and "), plural(len(silent), "does", "do"), describeToleratedFailures(max(0, len(answering)-abstaining-quorum)), plural(len(silent), "it", "them"))})
 	}
 	if st.GetLeader() == "" {
 		out = append(out, finding{gradeCritical, "no leader: the cluster accepts no changes; /readyz?verbose on each node shows what the node waits for"})

@@ -121,6 +121,7 @@ const (
 	LeaderSettling  Code = "LEADER_SETTLING"
 	NodeUnreachable Code = "NODE_UNREACHABLE"
 	NodeWithoutVote Code = "NODE_WITHOUT_VOTE"
+	NodeAbstains    Code = "NODE_ABSTAINS"
 	DiskFails       Code = "DISK_FAILS"
 )
 

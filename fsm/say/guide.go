@@ -250,6 +250,10 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		Wait, "the node receives the log, but has no vote yet", "the node has answered for 10 s without interruption", diagnosticCommand("limpet cluster status"),
 		"The node joined recently. It gets a vote when its log is up to date.",
 	},
+	cause.NodeAbstains: {
+		Wait, "the node lost data, and does not vote", "a leader has brought the node up to date", diagnosticCommand("limpet cluster status"),
+		"The node started with an empty, incomplete or outdated data directory. It copies the data when the other nodes have a leader. `/readyz?verbose` on the node shows what it waits for.",
+	},
 	cause.DiskFails: {
 		Blocked, "the latest write to the disk of the node failed", "the disk accepts writes again", diagnosticCommand("limpet cluster status"),
 		"Free space on the disk of the node, or replace the disk. The other nodes continue without it.",

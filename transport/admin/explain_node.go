@@ -26,6 +26,8 @@ func explainNodeStatus(st seam.ClusterStatus, n *seam.NodeStatus) *limpetv1.Expl
 	switch {
 	case n.Error != "":
 		add(cause.Because(cause.NodeUnreachable), n.Error, "gossip state: "+n.Gossip)
+	case n.State == seam.StateAbstaining:
+		add(cause.Because(cause.NodeAbstains), fmt.Sprintf("applied log entries: %d", n.Applied))
 	case !n.Voter:
 		add(cause.Because(cause.NodeWithoutVote), fmt.Sprintf("applied log entries: %d", n.Applied))
 	}
@@ -45,7 +47,7 @@ func noQuorumReason(st seam.ClusterStatus) (cause.Reason, string) {
 		if !st.Nodes[i].Voter {
 			continue
 		}
-		if voters++; st.Nodes[i].Error == "" {
+		if voters++; st.Nodes[i].Error == "" && st.Nodes[i].State != seam.StateAbstaining {
 			alive++
 		}
 	}

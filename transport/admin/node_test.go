@@ -104,11 +104,12 @@ func TestExplainNode(t *testing.T) {
 		{Name: "well", State: "leader", Voter: true, Since: 90 * time.Second},
 		{Name: "away", State: "unreachable", Voter: true, Gossip: "dead", Error: "no route", DiskFails: true},
 		{Name: "new", State: "joining", Applied: 7},
+		{Name: "empty", State: seam.StateAbstaining, Voter: true},
 		{Name: "newer", State: "unreachable", Gossip: "left", Error: "refused"},
 		{Name: "full", State: "follower", Voter: true, DiskFails: true},
 	}}}
 	s := admin.New(admin.Config{Backend: node, Hub: b.node.Hub, Now: b.cluster.Wall, Explainer: scheduler.Explainer{}})
-	quorum := explainedReason(cause.Because(cause.NoQuorum), "2 of 3 voting nodes are reachable, and 2 are needed")
+	quorum := explainedReason(cause.Because(cause.NoQuorum), "2 of 4 voting nodes are reachable, and 3 are needed")
 	for _, leader := range []state.NodeID{"well", ""} {
 		node.status.Leader = leader
 		for _, want := range []*limpetv1.Explanation{
@@ -117,6 +118,7 @@ func TestExplainNode(t *testing.T) {
 				explainedReason(cause.Because(cause.NodeUnreachable), "no route", "gossip state: dead"), explainedReason(cause.Because(cause.DiskFails)),
 			}},
 			{Id: "new", State: "joining", StateSeconds: -1, Reasons: []*limpetv1.ExplainedReason{explainedReason(cause.Because(cause.NodeWithoutVote), "applied log entries: 7")}},
+			{Id: "empty", State: seam.StateAbstaining, StateSeconds: -1, Reasons: []*limpetv1.ExplainedReason{explainedReason(cause.Because(cause.NodeAbstains), "applied log entries: 0")}},
 			{Id: "newer", State: "unreachable", StateSeconds: -1, Reasons: []*limpetv1.ExplainedReason{explainedReason(cause.Because(cause.NodeUnreachable), "refused", "gossip state: left")}},
 			{Id: "full", State: "follower", StateSeconds: -1, Reasons: []*limpetv1.ExplainedReason{explainedReason(cause.Because(cause.DiskFails))}},
 		} {
