@@ -24,7 +24,7 @@ func TestNodeWithDeletedFileRepairsItself(t *testing.T) {
 		b.awaitReady()
 		b.awaitEqualStates(3)
 		b.await(maxWait, func() error {
-			if left, _ := filepath.Glob(filepath.Join(b.dirs[name], "incomplete*")); len(left) > 0 {
+			if left, _ := filepath.Glob(filepath.Join(b.dirs[name], "incomplete-*", "reason.txt")); len(left) > 0 {
 				return fmt.Errorf("%v still exists", left)
 			}
 			return nil
@@ -54,7 +54,7 @@ func TestNodesWithDeletedFilesFormNoNewCluster(t *testing.T) {
 			}
 			return nil
 		})
-		if why, _ := n.voter.Explain(); !n.Abstains() || why == "" || len(n.nodes.Servers()) > 0 {
+		if why, _ := n.voter.Explain(false); !n.Abstains() || why == "" || len(n.nodes.Servers()) > 0 {
 			t.Errorf("%s has the servers %v and the reason %q, want a node that waits and says why", name, n.nodes.Servers(), why)
 		}
 	}

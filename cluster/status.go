@@ -159,7 +159,7 @@ func (n *Node) Checks() []seam.Check {
 	if n.storage.IsAbandoned() {
 		disk = logstore.ErrDisk.Error()
 	}
-	incomplete, repair := n.voter.Explain()
+	incomplete, repair := n.voter.Explain(lost == "")
 	return []seam.Check{
 		{Name: "process", Wrong: closing, Next: "use another node until this node is started again"},
 		{Name: "disk", Wrong: disk, Next: "free space on the disk or repair it, then start this node again"},

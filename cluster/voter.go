@@ -106,7 +106,7 @@ func (h voterHost) AllowCandidacy(allow bool) { h.node.group.AllowCandidacy(allo
 
 // DataComplete implements abstain.Host.
 func (h voterHost) DataComplete() {
-	if err := h.node.storage.DeleteAsideFiles(); err != nil {
-		h.node.log.Warn("failed to delete the remains of the incomplete log; this node doesn't need them any more", "error", err)
+	if err := h.node.storage.MarkComplete(); err != nil {
+		h.node.log.Warn("failed to record that the data directory is complete again", "error", err)
 	}
 }

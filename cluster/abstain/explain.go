@@ -24,8 +24,8 @@ func (v *Voter) OtherAbstains(name string) bool {
 }
 
 // FormationObstacle returns why this node must not take part in forming a new cluster now, or "". A node that has just
-// started waits for the longest time between two messages of a leader or a candidate, because a running cluster may have
-// it in its configuration.
+// started waits until a leader or a candidate would usually have called it, because a running cluster may have it in its
+// configuration.
 func (v *Voter) FormationObstacle() string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -40,7 +40,7 @@ func (v *Voter) FormationObstacle() string {
 
 // Explain returns why this node abstains, and the next step for the operator. why is "" if the node doesn't abstain, or
 // if nothing shows that it has belonged to a cluster.
-func (v *Voter) Explain() (why, next string) {
+func (v *Voter) Explain(hasLeader bool) (why, next string) {
 	const wait = "wait until this node has caught up; `limpet cluster status` shows its progress"
 	if !v.Abstains() {
 		return "", wait
@@ -48,7 +48,7 @@ func (v *Voter) Explain() (why, next string) {
 	at := v.host.Position()
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if c := v.confirmation; c != nil {
+	if c := v.confirmation; c != nil && hasLeader {
 		return fmt.Sprintf("this node is copying the data of the cluster, and has %d of %d log entries", min(at.Applied, c.index), c.index), wait
 	}
 	voters, incomplete, silent := v.classifyVoters()
@@ -66,6 +66,9 @@ func (v *Voter) Explain() (why, next string) {
 	}
 	why += "; it does not vote until a leader has brought it up to date"
 	switch {
+	case len(voters) == 0 && at.Last > 0:
+		return why + "; no node with complete data answers",
+			"start the other nodes; if none of them has its data, stop all nodes and run `limpet recover` on this data directory"
 	case len(voters) == 0:
 		return why + "; no node with complete data answers",
 			"start the other nodes; if none of them has its data, start all nodes with empty data directories and run `limpet snapshot restore`"
@@ -118,7 +121,7 @@ func (v *Voter) ExplainNoLeader(voters []string) (why, next string) {
 func canElect(voters, absent int) bool { return voters-absent > voters/2 }
 
 func describeIncomplete(names []string, voters int) string {
-	return fmt.Sprintf("%d of %d nodes lost data and can't vote: %s", len(names), voters, strings.Join(names, ", "))
+	return fmt.Sprintf("%d of %d nodes have incomplete data and can't vote: %s", len(names), voters, strings.Join(names, ", "))
 }
 
 // Warning returns a lasting warning if this process took part in an election with an old copy of its data, or "". The

@@ -74,7 +74,7 @@ func (v *Voter) logReason(logged string) string {
 	if !isWaiting {
 		return logged
 	}
-	why, next := v.Explain()
+	why, next := v.Explain(false)
 	if why != "" && why != logged {
 		v.cfg.Log.Warn(why, "next_step", next)
 	}
@@ -104,7 +104,7 @@ func (v *Voter) startVoting(index uint64, reason string) {
 		v.cfg.Log.Warn("this node can't vote yet, retrying", "error", err)
 		return
 	}
-	v.host.AllowCandidacy(true)
+	v.updateCandidacy()
 	v.host.DataComplete()
 	v.cfg.Log.Info(reason)
 }
@@ -172,7 +172,7 @@ func (v *Voter) sendReport(ctx context.Context, name, addr string) {
 	answer := v.ask(ctx, name, addr, report)
 	switch {
 	case v.recordAnswer(name, report, answer):
-		v.host.AllowCandidacy(false)
+		v.updateCandidacy()
 	case !report.GetNeedsConfirmation() || !v.Abstains():
 	case answer.GetConfirmedIndex() > 0:
 		if err := v.acceptConfirmation(name, confirmation{answer.GetTerm(), answer.GetConfirmedIndex()}); err != nil {

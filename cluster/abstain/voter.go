@@ -54,7 +54,7 @@ type Host interface {
 	// CommitBarrier commits a new, empty entry. It returns the term of the entry and an index that is at least the
 	// entry's. It fails if this node isn't the leader.
 	CommitBarrier(ctx context.Context) (term, index uint64, err error)
-	// AllowCandidacy sets whether Raft starts an election when it has no leader.
+	// AllowCandidacy sets whether Raft starts an election when it has no leader. It must not block.
 	AllowCandidacy(allow bool)
 	// DataComplete is called when the node doesn't abstain: after its start, and after it has caught up.
 	DataComplete()
@@ -78,8 +78,8 @@ type Position struct {
 //  2. It asks the leader for a confirmation. The leader commits a barrier, which this node can't have acknowledged. So
 //     a majority without this node follows that leader. No other leader can have used a forgotten vote, and none can
 //     use one later, because this majority refuses candidates that lack the barrier.
-//  3. It accepts entries from the leaders of the barrier's term and of later terms. Each of them has all committed
-//     entries, so an acknowledgement means again that this node has all of them up to that entry.
+//  3. It accepts entries from the leaders of the barrier's term and of later terms. These leaders have all committed
+//     entries, and this node acknowledges an entry only when it has the leader's whole log up to that entry.
 //  4. When it has applied the barrier, it has every entry for which a leader has counted it, and it votes again.
 //
 // A new cluster has no leader that could confirm its nodes. The node that forms it has the first configuration, and all
@@ -142,8 +142,10 @@ func Open(cfg Config) (*Voter, error) {
 		return nil, err
 	}
 	r.Starts++
+	// An empty node stores nothing before its confirmation. Otherwise, it would still abstain after an earlier release has
+	// filled its directory.
 	v := &Voter{
-		cfg: cfg, record: r, isUnsaved: true, saveLock: make(chan struct{}, 1),
+		cfg: cfg, record: r, isUnsaved: cfg.Term > 0 || !r.Abstains, saveLock: make(chan struct{}, 1),
 		uncompared: map[string]bool{}, peers: map[string]*peerState{}, abstainers: map[string]time.Time{},
 	}
 	if r.Abstains {
@@ -212,8 +214,15 @@ func (v *Voter) FormCluster(bootstrap func() error) error {
 	if err := v.endAbstention(0); err != nil {
 		return err
 	}
-	defer v.host.AllowCandidacy(true) // Raft starts an election at once if it has a configuration by then
+	defer v.updateCandidacy() // Raft starts an election at once if it has a configuration by then
 	return bootstrap()
+}
+
+// updateCandidacy tells Raft whether this node abstains. It holds mu, so that Raft gets the latest value last.
+func (v *Voter) updateCandidacy() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.host.AllowCandidacy(!v.record.Abstains)
 }
 
 // beginAbstention makes a node abstain whose data is an old copy. The caller must hold mu.
@@ -239,7 +248,7 @@ func (v *Voter) acceptConfirmation(leader string, c confirmation) error {
 }
 
 // endAbstention stores that this node has all entries up to index, and then lets it answer all messages of Raft. The
-// caller must allow the candidacy.
+// caller must call updateCandidacy.
 func (v *Voter) endAbstention(index uint64) error {
 	err := v.save(func(r *record) { r.Abstains, r.CaughtUpAt = false, index })
 	if err != nil {

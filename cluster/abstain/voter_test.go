@@ -100,8 +100,14 @@ func TestEmptyNodeFollowsOnlyLeadersSinceItsConfirmation(t *testing.T) {
 			}
 			h.change(func() {})
 			expect("without a leader", noLeader, false)
+			if stored, _ := WasAbstaining(v.cfg.Stable, 9); stored {
+				t.Error("the node would still abstain after an earlier release has filled its directory")
+			}
 			h.change(func() { confirm(h); h.position.Applied = 49 })
 			expect("before the barrier", 5, false)
+			if stored, _ := WasAbstaining(v.cfg.Stable, 5); !stored {
+				t.Error("the node would vote after a restart with a part of the log")
+			}
 			h.change(func() { h.position.Applied = 50 })
 			expect("after the barrier", 0, true)
 		})

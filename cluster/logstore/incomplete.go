@@ -16,8 +16,8 @@ import (
 )
 
 // This file finds out whether files of a data directory were deleted. Raft would take the remaining ones for all that
-// the node ever had. They may be the only copy of some entries, so they are set aside, and deleted only after the node
-// has caught up with a leader.
+// the node ever had. They may be the only copy of some entries, so they are set aside. Only an operator deletes them,
+// because the node can't know whether the cluster that it joins afterwards is the one that wrote them.
 
 const (
 	snapshotFolder = "snapshots"
@@ -28,7 +28,8 @@ const (
 	// subdirectory is movingFolder until all files are in it.
 	asideFolder  = "incomplete"
 	movingFolder = asideFolder + ".moving"
-	// findingFile is the file in such a subdirectory that says which file was missing.
+	// findingFile is the file in such a subdirectory that says which file was missing. It is deleted when the node has
+	// caught up.
 	findingFile = "reason.txt"
 )
 
@@ -68,16 +69,11 @@ func checkSnapshots(stores Stores, snapshots syncsink.Store) error {
 	if err != nil && !IsMissingKey(err) { // earlier releases didn't write the key
 		return fmt.Errorf("read the index of the latest snapshot: %w", err)
 	}
-	list, err := snapshots.List()
+	known, present, err := snapshots.Newest()
 	if err != nil {
 		return fmt.Errorf("list the snapshots: %w", err)
 	}
-	present := uint64(0)
-	for _, meta := range list {
-		if needed = max(needed, meta.Index); snapshots.HasState(meta.ID) {
-			present = max(present, meta.Index)
-		}
-	}
+	needed = max(needed, known)
 	first, err := stores.Logs.FirstIndex()
 	if err != nil {
 		return fmt.Errorf("read the first index of the log: %w", err)
@@ -128,7 +124,7 @@ func finishSettingAside(dir string) error {
 		err = files.SyncDir(dir)
 	}
 	if err == nil {
-		err = files.Move(moving, asidePath(dir, countAsideFolders(dir)+1))
+		err = files.Move(moving, newAsidePath(dir))
 	}
 	if err != nil {
 		return fmt.Errorf("move the files of an incomplete data directory to %q: %w", moving, err)
@@ -136,48 +132,50 @@ func finishSettingAside(dir string) error {
 	return nil
 }
 
-// asidePath returns the path of the subdirectory with the given number, which counts from 1. There are several if a node
-// loses files again before it has caught up.
-func asidePath(dir string, number int) string {
-	return filepath.Join(dir, fmt.Sprintf("%s-%d", asideFolder, number))
+// newAsidePath returns an unused path for a subdirectory with files that were set aside.
+func newAsidePath(dir string) string {
+	for number := 1; ; number++ {
+		path := filepath.Join(dir, fmt.Sprintf("%s-%d", asideFolder, number))
+		if _, err := os.Lstat(path); err != nil {
+			return path
+		}
+	}
 }
 
-func countAsideFolders(dir string) (count int) {
-	for {
-		if _, err := os.Lstat(asidePath(dir, count+1)); err != nil {
-			return count
-		}
-		count++
+// openFindings returns the paths of the findings in dir since the node has last caught up.
+func openFindings(dir string) (paths []string) {
+	names, _ := fs.Glob(os.DirFS(dir), asideFolder+"-*/"+findingFile) // only a bad pattern is an error
+	for _, name := range names {
+		paths = append(paths, filepath.Join(dir, name))
 	}
+	return paths
 }
 
 // readLostFiles returns the value for [Store.LostFiles].
 func readLostFiles(dir string) string {
-	count := countAsideFolders(dir)
-	if count == 0 {
+	paths := openFindings(dir)
+	if len(paths) == 0 {
 		return ""
 	}
-	finding, err := os.ReadFile(filepath.Join(asidePath(dir, count), findingFile))
+	finding, err := os.ReadFile(paths[0])
 	if err != nil {
 		finding = []byte("a file of the data directory was missing")
 	}
-	return fmt.Sprintf("%s, so this node has moved the rest of its log to %q", strings.TrimSpace(string(finding)), asidePath(dir, count))
+	return fmt.Sprintf("%s, so this node has moved the rest of its log to %q", strings.TrimSpace(string(finding)), filepath.Dir(paths[0]))
 }
 
-// LostFiles explains which file of the data directory was missing, and where the remaining files are. It returns "" if no
-// files had been set aside when the store was opened.
+// LostFiles explains which file of the data directory was missing, and where the remaining files are. It returns "" if
+// the node had lost no file when the store was opened, or had caught up since.
 func (s *Store) LostFiles() string { return s.lostFiles }
 
-// DeleteAsideFiles deletes the files that were set aside. The caller must be sure that the stores have all committed
-// entries.
-func (s *Store) DeleteAsideFiles() error {
+// MarkComplete records that the node has caught up after the loss of files.
+func (s *Store) MarkComplete() (err error) {
 	if s.lostFiles == "" {
 		return nil
 	}
-	for number := countAsideFolders(s.dir); number > 0; number-- {
-		if err := os.RemoveAll(asidePath(s.dir, number)); err != nil {
-			return err
-		}
+	for _, path := range openFindings(s.dir) {
+		s.log.Warn("this node no longer needs the rest of its incomplete log; delete it when you have checked the cluster's data", "directory", filepath.Dir(path))
+		err = errors.Join(err, os.Remove(path))
 	}
-	return nil
+	return err
 }

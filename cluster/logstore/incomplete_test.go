@@ -61,6 +61,7 @@ func TestDeletedFilesAreNoticed(t *testing.T) {
 		"newest snapshot, which the log replaces": {5, 25, snapshot(1, ""), true},
 		"older snapshot":                          {15, 25, snapshot(0, ""), true},
 		"state of the older snapshot":             {15, 25, snapshot(0, "state.bin"), true},
+		"metadata of the older snapshot":          {15, 25, snapshot(0, "meta.json"), true},
 		"name of the node":                        {15, 25, file(nameFile), true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -90,7 +91,7 @@ func TestDeletedFilesAreNoticed(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if kept, _ := raftFiles(asidePath(dir, 1)); !c.isComplete && !slices.Equal(kept, remaining) {
+			if kept, _ := raftFiles(filepath.Join(dir, "incomplete-1")); !c.isComplete && !slices.Equal(kept, remaining) {
 				t.Errorf("%v were set aside, want %v", kept, remaining)
 			}
 		})
@@ -102,7 +103,7 @@ func TestSettingAsideContinuesAfterCrash(t *testing.T) {
 	dir := t.TempDir()
 	writeDirectory(t, dir, 1, 5)
 	moving := filepath.Join(dir, movingFolder)
-	if err := errors.Join(os.Mkdir(moving, 0o700), os.Mkdir(asidePath(dir, 1), 0o700), os.WriteFile(filepath.Join(moving, findingFile), []byte("x"), 0o600),
+	if err := errors.Join(os.Mkdir(moving, 0o700), os.Mkdir(filepath.Join(dir, "incomplete-1"), 0o700), os.WriteFile(filepath.Join(moving, findingFile), []byte("x"), 0o600),
 		os.Rename(filepath.Join(dir, "raft.journal.0"), filepath.Join(moving, "raft.journal.0"))); err != nil {
 		t.Fatal(err)
 	}
@@ -111,11 +112,11 @@ func TestSettingAsideContinuesAfterCrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = s.Close() }()
-	if kept, _ := raftFiles(asidePath(dir, 2)); len(kept) != 3 || s.LostFiles() == "" {
+	if kept, _ := raftFiles(filepath.Join(dir, "incomplete-2")); len(kept) != 3 || s.LostFiles() == "" {
 		t.Errorf("%v were set aside with the finding %q, want the log file and the journal", kept, s.LostFiles())
 	}
-	if err := s.DeleteAsideFiles(); err != nil || countAsideFolders(dir) != 0 {
-		t.Errorf("got %v and %d remaining folders", err, countAsideFolders(dir))
+	if err := s.MarkComplete(); err != nil || readLostFiles(dir) != "" {
+		t.Errorf("after the node has caught up: got %v and the finding %q", err, readLostFiles(dir))
 	}
 }
 

@@ -237,8 +237,6 @@ func openComplete(cfg *Config) (*Store, error) {
 	}
 	snapshots, err := syncsink.Open(cfg.Dir, cfg.Snapshots, cfg.Log)
 	switch {
-	case errors.Is(err, syncsink.ErrDamaged) && errors.Is(err, fs.ErrNotExist):
-		err = journal.MissingFileError{Finding: err.Error()}
 	case errors.Is(err, syncsink.ErrDamaged):
 		err = MarkDamaged(err)
 	case err == nil:

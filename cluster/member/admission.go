@@ -11,6 +11,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/levels"
+	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 const (
@@ -195,9 +196,29 @@ func (n *Nodes) grantVote(ctx context.Context, name string) error {
 	defer unlock()
 	for _, s := range n.Servers() {
 		if string(s.ID) == name && s.Suffrage != raft.Voter {
-			n.log.Info("node can vote now", "node", name)
-			return n.cfg.Raft.AddVoter(ctx, s.ID, s.Address)
+			err := n.addVoter(ctx, s)
+			if err == nil {
+				n.log.Info("node can vote now", "node", name)
+			}
+			return err
 		}
 	}
 	return nil
+}
+
+const errAbstains = seam.SentinelError("the node has not caught up yet")
+
+// addVoter gives a server its vote, unless the server abstains. The leader's own view of the server can be from before
+// the loss of its disk, and as the second voter, such a server could never be confirmed.
+func (n *Nodes) addVoter(ctx context.Context, s raft.Server) error {
+	ask, cancel := context.WithTimeout(ctx, verifyTimeout)
+	defer cancel()
+	status, err := n.askStatus(ask, string(s.ID), n.PeerAddrOf(s), &limpetv1.NodeStatusRequest{})
+	switch {
+	case err != nil:
+		return err
+	case status.GetAbstains():
+		return errAbstains
+	}
+	return n.cfg.Raft.AddVoter(ctx, s.ID, s.Address)
 }

@@ -206,9 +206,9 @@ func (n *Nodes) removeServer(ctx context.Context, name string, force bool) error
 		return err
 	}
 	defer unlock()
-	alive := n.reachableNodes(ctx)
+	alive, abstaining := n.reachableNodes(ctx)
 	canVote := maps.Clone(alive)
-	maps.DeleteFunc(canVote, func(other string, _ bool) bool { return n.cfg.Abstentions.OtherAbstains(other) })
+	maps.DeleteFunc(canVote, func(other string, _ bool) bool { return abstaining[other] })
 	if err := checkRemoval(name, n.Servers(), canVote); err != nil {
 		return n.confirmNoNodeError(ctx, err)
 	}
@@ -244,24 +244,24 @@ func (n *Nodes) confirmNoNodeError(ctx context.Context, err error) error {
 	return err
 }
 
-// reachableNodes returns the names of the servers that answer now. Gossip isn't enough, because it needs seconds to
-// notice a dead node, and a removal in that time could cost the quorum.
-func (n *Nodes) reachableNodes(ctx context.Context) map[string]bool {
+// reachableNodes returns the names of the servers that answer now, and of the servers among them that abstain. Gossip
+// isn't enough, because it needs seconds to notice a dead node, and a removal in that time could cost the quorum.
+func (n *Nodes) reachableNodes(ctx context.Context) (alive, abstaining map[string]bool) {
 	ctx, cancel := context.WithTimeout(ctx, reachableTimeout)
 	defer cancel()
 	var all sync.WaitGroup
 	var mu sync.Mutex
-	alive := map[string]bool{n.cfg.Name: true}
+	alive, abstaining = map[string]bool{n.cfg.Name: true}, map[string]bool{}
 	for _, s := range n.Others() {
 		all.Go(func() {
-			_, err := n.askStatus(ctx, string(s.ID), n.PeerAddrOf(s), &limpetv1.NodeStatusRequest{})
+			status, err := n.askStatus(ctx, string(s.ID), n.PeerAddrOf(s), &limpetv1.NodeStatusRequest{})
 			mu.Lock()
 			defer mu.Unlock()
-			alive[string(s.ID)] = err == nil
+			alive[string(s.ID)], abstaining[string(s.ID)] = err == nil, status.GetAbstains()
 		})
 	}
 	all.Wait()
-	return alive
+	return alive, abstaining
 }
 
 // reachableTimeout limits how long reachableNodes waits for answers.

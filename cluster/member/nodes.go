@@ -263,7 +263,7 @@ func (n *Nodes) LeaveGossip() error {
 
 // maintainGossip keeps this node's gossip metadata and the saved id of its cluster up to date, until ctx ends.
 func (n *Nodes) maintainGossip(ctx context.Context) {
-	saved := n.storedClusterID
+	saved, hasWarned := n.storedClusterID, false
 	for range awake.Ticks(ctx, time.Second) {
 		id := n.cfg.View().ClusterID()
 		saved = n.saveClusterID(saved, id)
@@ -272,6 +272,12 @@ func (n *Nodes) maintainGossip(ctx context.Context) {
 		}
 		if id != "" && n.gossip.table.setCluster(id) {
 			n.gossip.publish(func(m *limpetv1.GossipMeta) { m.ClusterId = id })
+		}
+		// While a node is replaced, the cluster has one voter more than expected, which is no reason for a warning.
+		if voters := CountVoters(n.Servers()); !hasWarned && n.cfg.Expect > 0 && voters > n.cfg.Expect+1 {
+			hasWarned = true
+			n.log.Warn("with an empty data directory, this node could form a second cluster: set bootstrap-expect to 0, and list the other nodes in join",
+				"bootstrap_expect", n.cfg.Expect, "voters", voters)
 		}
 		if n.pendingRemoval.expire(n.cfg.Contact, n.cfg.Name, n.Servers()) {
 			n.log.Warn("this node was not removed and stays in the cluster")

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -34,11 +35,19 @@ func (n *Nodes) RunAsOnlyVoter(ctx context.Context, pause, do func(context.Conte
 		return seam.ErrNotLeader
 	}
 	others := slices.DeleteFunc(n.Others(), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
-	alive := n.reachableNodes(ctx)
-	// Dead servers lose their votes first, because a majority of the remaining voters must confirm each step.
-	slices.SortStableFunc(others, func(a, b raft.Server) int {
-		return rankDeadFirst(alive[string(a.ID)]) - rankDeadFirst(alive[string(b.ID)])
-	})
+	alive, abstaining := n.reachableNodes(ctx)
+	// A majority of the remaining voters must confirm each step, so the servers that can't do that lose their votes first.
+	// A server that abstains comes before a dead one, because it can't catch up while every majority needs it.
+	rank := func(s raft.Server) int {
+		switch {
+		case abstaining[string(s.ID)]:
+			return 0
+		case !alive[string(s.ID)]:
+			return 1
+		}
+		return 2
+	}
+	slices.SortStableFunc(others, func(a, b raft.Server) int { return rank(a) - rank(b) })
 	if err := pause(ctx); err != nil {
 		return err
 	}
@@ -51,13 +60,6 @@ func (n *Nodes) RunAsOnlyVoter(ctx context.Context, pause, do func(context.Conte
 	err = do(ctx)
 	n.restoreVotes(ctx, slices.DeleteFunc(others, func(s raft.Server) bool { return !alive[string(s.ID)] }))
 	return err
-}
-
-func rankDeadFirst(alive bool) int {
-	if alive {
-		return 1
-	}
-	return 0
 }
 
 // restoreVotes makes the given servers voters again, each one when it has caught up with the log. It stops after
@@ -73,8 +75,8 @@ func (n *Nodes) restoreVotes(ctx context.Context, to []raft.Server) {
 			if !n.isResponsive(s.ID) || !n.hasRecentLog(s.ID, entriesInFlight) {
 				return false
 			}
-			err := n.cfg.Raft.AddVoter(ctx, s.ID, s.Address)
-			if err != nil {
+			err := n.addVoter(ctx, s)
+			if err != nil && !errors.Is(err, errAbstains) {
 				n.log.Warn("failed to restore the vote of a node, retrying", "node", s.ID, "error", err)
 			}
 			if err == nil {

@@ -28,6 +28,28 @@ func (b *testCluster) voters() string {
 	return strings.Join(names, " ")
 }
 
+// A server that abstains can catch up only while the other voters are a majority without it.
+func TestServerThatAbstainsLosesItsVoteFirstAndGetsItBackLast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		defer b.close()
+		nodes := b.startCluster(3, 1)
+		nodes[2].abstains.Store(true)
+		if err := nodes[0].RunAsOnlyVoter(t.Context(), doNothing, doNothing); err != nil || !slices.Equal(b.demoted, []string{"node-3", "node-2"}) {
+			t.Errorf("got %v after the demotions %v, want node-3 first", err, b.demoted)
+		}
+		time.Sleep(3 * Probation)
+		if got := b.voters(); got != "node-1 node-2" {
+			t.Errorf("while node-3 abstains: got voters %s", got)
+		}
+		nodes[2].abstains.Store(false)
+		time.Sleep(3 * Probation)
+		if got := b.voters(); got != "node-1 node-2 node-3" {
+			t.Errorf("after node-3 has caught up: got voters %s", got)
+		}
+	})
+}
+
 func doNothing(context.Context) error { return nil }
 
 // While only the leader has the new state, no other node may become leader.

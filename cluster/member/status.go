@@ -73,7 +73,7 @@ func (n *Nodes) fillStatuses(list []seam.NodeStatus, answers []nodeAnswer) []sea
 		case !s.Voter:
 			s.State = "joining"
 		case status.GetAbstains():
-			s.State, s.Healthy, s.Health = seam.StateAbstaining, false, "lost data, and can't vote until a leader has brought it up to date"
+			s.State, s.Healthy, s.Health = seam.StateAbstaining, false, "has incomplete data, and can't vote until a leader has brought it up to date"
 		case status.GetDataWarning() != "":
 			s.Healthy, s.Health = false, status.GetDataWarning()
 		}

@@ -317,7 +317,7 @@ func TestFirstNodeOfGrownClusterLosesItsDisk(t *testing.T) {
 		d.crash("n2", "n3")
 		slow.setFault(diskFault{})
 		time.Sleep(settleTime)
-		d.checkWaits("n1", "data", "copying")
+		d.checkWaits("n1", "data", "only a part")
 		d.start("n2", "n3")
 		d.checkRepaired()
 	})
@@ -426,6 +426,25 @@ func TestRemovalDoesNotCountNodeThatAbstains(t *testing.T) {
 			t.Errorf("got %v, want a refusal", err)
 		}
 	})
+}
+
+// As the second voter, a node without data could never be confirmed.
+func TestJoiningNodeThatLosesItsDiskGetsNoVoteBeforeItHasCaughtUp(t *testing.T) {
+	for after := 9 * time.Second; after < 13*time.Second; after += 500 * time.Millisecond {
+		runDiskTest(t, 1, nil, func(d *diskTest) {
+			d.write("n1", 3)
+			d.start("n2")
+			time.Sleep(after)
+			if d.node("n1").Standing().Voters > 1 {
+				return
+			}
+			d.crash("n2")
+			d.setDisk("n2", newDisk())
+			time.Sleep(1800 * time.Millisecond)
+			d.start("n2")
+			d.checkRepaired()
+		})
+	}
 }
 
 // In an idle cluster, a dead follower has the same log as the live one.

@@ -251,7 +251,7 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		"The node joined recently. It gets a vote when its log is up to date.",
 	},
 	cause.NodeAbstains: {
-		Wait, "the node lost data, and does not vote", "a leader has brought the node up to date", diagnosticCommand("limpet cluster status"),
+		Wait, "the node has incomplete data, and does not vote", "a leader has brought the node up to date", diagnosticCommand("limpet cluster status"),
 		"The node started with an empty, incomplete or outdated data directory. It copies the data when the other nodes have a leader. `/readyz?verbose` on the node shows what it waits for.",
 	},
 	cause.DiskFails: {

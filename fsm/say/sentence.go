@@ -94,7 +94,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.LeaderSettling:  {text: "the leader is new, and gives workers {1} more to reconnect"},
 	cause.NodeUnreachable: {text: "the other nodes cannot reach it"},
 	cause.NodeWithoutVote: {text: "it has no vote yet"},
-	cause.NodeAbstains:    {text: "it lost data, and does not vote"},
+	cause.NodeAbstains:    {text: "it has incomplete data, and does not vote"},
 	cause.DiskFails:       {text: "its latest write to the disk failed"},
 
 	cause.RepinnedWhenLost:  {text: "on_lost is repin: {*}"},

@@ -32,8 +32,7 @@ type Store struct {
 }
 
 // Open opens the snapshots in a data directory and removes unfinished ones. It makes the snapshots unreadable for other
-// users, which Raft's own store doesn't. It returns [ErrDamaged] if the metadata of a snapshot is damaged. If the metadata
-// is missing, the error also wraps [fs.ErrNotExist].
+// users, which Raft's own store doesn't. It returns [ErrDamaged] if the metadata of a snapshot is damaged.
 func Open(dir string, retain int, log hclog.Logger) (Store, error) {
 	if _, err := files.RestrictDir(filepath.Join(dir, snapshotDir)); err != nil {
 		return Store{}, fmt.Errorf("open snapshots: %w", err)
@@ -97,10 +96,23 @@ func (s Store) Create(version raft.SnapshotVersion, index, term uint64, configur
 	return out, nil
 }
 
-// HasState reports whether the file with the state of a snapshot exists. Raft also lists snapshots without it.
-func (s Store) HasState(id string) bool {
-	_, err := os.Lstat(filepath.Join(s.Dir, snapshotDir, id, stateFile))
-	return !errors.Is(err, fs.ErrNotExist)
+// Newest returns the highest index of a snapshot that has a directory, and the highest index of a snapshot that still has
+// its files. Both are 0 if there is no such snapshot. Raft's own list includes snapshots without a state.
+func (s Store) Newest() (known, complete uint64, err error) {
+	dir := filepath.Join(s.Dir, snapshotDir)
+	list, err := os.ReadDir(dir)
+	for _, d := range list {
+		var term, index uint64
+		if _, err := fmt.Sscanf(d.Name(), "%d-%d-", &term, &index); err != nil {
+			continue // Raft didn't create this directory
+		}
+		_, stateErr := os.Lstat(filepath.Join(dir, d.Name(), stateFile))
+		_, metaErr := os.Lstat(filepath.Join(dir, d.Name(), metaFile))
+		if known = max(known, index); !errors.Is(errors.Join(stateErr, metaErr), fs.ErrNotExist) {
+			complete = max(complete, index)
+		}
+	}
+	return known, complete, err
 }
 
 // The name of Raft's directory for snapshots, and the suffix of unfinished ones.
@@ -155,8 +167,7 @@ func verifyChecksums(dir string) error {
 		}
 		got, err := metadataChecksum(filepath.Dir(path))
 		switch {
-		case errors.Is(err, fs.ErrNotExist):
-			return fmt.Errorf("%w: %w", ErrDamaged, err)
+		case errors.Is(err, fs.ErrNotExist): // Raft ignores this snapshot, which it may have been deleting at a crash
 		case err != nil:
 			return fmt.Errorf("read the metadata of a snapshot: %w", err)
 		case got != string(want):

@@ -151,8 +151,8 @@ func TestMetadataIsComparedWithItsChecksum(t *testing.T) {
 			raw, err := os.ReadFile(path)
 			return errors.Join(err, os.WriteFile(path, bytes.Replace(raw, []byte(`"Index":7`), []byte(`"Index":8`), 1), 0o600))
 		}, true},
-		"missing metadata":                     {func(dir string) error { return os.Remove(filepath.Join(dir, metaFile)) }, true},
-		"no checksum, from an earlier release": {func(dir string) error { return os.Remove(filepath.Join(dir, checksumFile)) }, false},
+		"missing metadata, which Newest reports": {func(dir string) error { return os.Remove(filepath.Join(dir, metaFile)) }, false},
+		"no checksum, from an earlier release":   {func(dir string) error { return os.Remove(filepath.Join(dir, checksumFile)) }, false},
 	} {
 		store, sink, _ := newTestSink(t)
 		if err := sink.Close(); err != nil {
