@@ -303,7 +303,7 @@ func (x *LimitUse) GetMax() int64 {
 type NodeInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// leader, follower, candidate, joining or unreachable.
+	// leader, follower, candidate, joining, abstaining or unreachable.
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	// True if the node can vote.
 	Voter bool `protobuf:"varint,3,opt,name=voter,proto3" json:"voter,omitempty"`

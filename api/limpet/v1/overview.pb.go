@@ -361,7 +361,7 @@ func (x *RunPoint) GetP95Ms() float64 {
 type NodeOverview struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// leader, follower, candidate, joining or unreachable.
+	// leader, follower, candidate, joining, abstaining or unreachable.
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	Voter bool   `protobuf:"varint,3,opt,name=voter,proto3" json:"voter,omitempty"`
 	Term  uint64 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
