@@ -310,6 +310,7 @@ func stateFeatures() []stateFeature {
 				p.playText("complete " + run + ".a\nsleep 4s")
 			}
 		}, nil},
+		{"a long queue of a worker", (*scenarioPlayer).fillLongQueue, nil},
 		{"remembered requests", do(once), do(once)},
 		{"workflows whose names differ only in case", func(p *scenarioPlayer) {
 			p.applyAll(putDefinition(p.testCluster, newDefinition("Chat", "a")), putDefinition(p.testCluster, newDefinition("chat", "b")))

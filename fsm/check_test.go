@@ -1,6 +1,7 @@
 package fsm_test
 
 import (
+	"fmt"
 	"math"
 	"regexp"
 	"slices"
@@ -28,6 +29,7 @@ func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 	)
 	p.playLines("workflow steps NONE a:durable", "worker waits 4 steps", "trigger durable steps", "wait durable.a event/e", "spawn durable.a child=still", "wait durable.a sleep/1h")
 	p.playLines("trigger woken steps", "wait woken.a event/up", "push up")
+	p.fillLongQueue()
 	p.registerWorkflowForEvent("started", "event")
 	p.apply(pushEvents(&limpetv1.Event{Id: p.nextID(), Key: "nobody listens"}))
 	p.apply(putLogs(), revokeToken(testTenant, p.nextID(), time.Hour), keepToken(p.nextID(), "kept", time.Hour), putSchedules(&limpetv1.ScheduleSpec{Id: p.nextID(), Workflow: "free", Cron: "@daily"}))
@@ -36,6 +38,15 @@ func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 	once := p.nextID()
 	p.apply(putSchedules(&limpetv1.ScheduleSpec{Id: once, Workflow: "free", Due: 1}), fireSchedule(once, 1, 1, 0), putFilter(p.nextID(), "free", "eu", "true", ""))
 	return p
+}
+
+// fillLongQueue pins so many runs to a worker with one slot that its queue is also grouped by requirements.
+func (p *scenarioPlayer) fillLongQueue() {
+	p.t.Helper()
+	p.playLines("workflow queue HARD a", "worker crowded 1 queue")
+	for i := range state.LongQueue + 2 {
+		p.playLines(fmt.Sprintf("trigger queued%d queue desired=crowded", i))
+	}
 }
 
 // Tests of all packages rely on View.Check, so it must report each kind of damaged state.

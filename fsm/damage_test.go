@@ -261,6 +261,7 @@ func damages() []damage {
 	for _, x := range [][2]string{
 		{"heldTasks", "held"},
 		{"parked", "parked"},
+		{"parkedGroups", "grouped"},
 		{"affectedByLoss", "affected by losses"},
 		{"waiting", "waiting"},
 		{"servedHeads", "served classes"},
