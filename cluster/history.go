@@ -31,7 +31,7 @@ func (n *Node) flushHistory() {
 
 // Past returns a finished run that is no longer in the state. id is the id of the run or of one of its task runs. Past
 // searches the history of this node first, then those of the other nodes. If no node has the run, it returns nil
-// without an error. If no majority of the nodes can be reached, the error is [ErrUnavailable].
+// without an error. If a node that may have it can't be reached, the error is [ErrUnavailable].
 func (n *Node) Past(ctx context.Context, who state.TenantID, id string) (*state.Archived, error) {
 	end, err := n.beginHistoryRead(ctx, who, id)
 	defer end()

@@ -9,6 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 const (
@@ -22,7 +23,8 @@ const (
 const maxPastLookups = 100
 
 // Past returns a tenant's finished run that is no longer in the state, and a view in which it can be read. id is the id
-// of the run or of one of its task runs. If the history has no such run, the returned run is nil.
+// of the run or of one of its task runs. If the history has no such run, the returned run is nil. If only nodes that don't
+// answer can have it, the error is a refusal with [fsm.CodeNotFound] that says so.
 func Past(ctx context.Context, b Backend, tenant state.TenantID, id string) (state.View, *state.Archived, error) {
 	view := b.View()
 	var a *state.Archived
@@ -32,6 +34,10 @@ func Past(ctx context.Context, b Backend, tenant state.TenantID, id string) (sta
 	})
 	if _, busy := errors.AsType[*cpubudget.BusyError](err); busy {
 		return view, nil, err
+	}
+	if errors.Is(err, seam.ErrOnlyOnSilentNodes) {
+		return view, nil, NotFound("id", id, "the nodes that answer have no such run, but a node that is down may have it in its history",
+			"check the ID, or try again when all nodes run")
 	}
 	if err != nil {
 		return view, nil, Unavailable("could not search the history for run %q: %v", id, err)

@@ -55,8 +55,9 @@ func NewSearch(store *Store, nodes Nodes) *Search {
 }
 
 // Find returns a finished run by its id, or by the id of one of its task runs. It searches this node first and then the
-// other nodes, in the name of the given tenant. It returns nil without an error if a majority of the nodes has answered and none has the run. It returns
-// [seam.ErrUnavailable] if fewer have answered, or if a node could not read or send the run.
+// other nodes, in the name of the given tenant. It returns nil without an error if no node has the run. It returns
+// [seam.ErrUnavailable] if a node that may have the run doesn't answer, or could not read or send it. If a majority has
+// answered without the run, the error also matches [seam.ErrOnlyOnSilentNodes].
 func (s *Search) Find(ctx context.Context, tenant state.TenantID, id string) (*state.Archived, error) {
 	a, _, err := s.store.Get(id)
 	if a != nil {
@@ -70,8 +71,8 @@ func (s *Search) Find(ctx context.Context, tenant state.TenantID, id string) (*s
 
 // askOtherNodes asks the other nodes for a finished run, one after the other, until one of them has it.
 //
-// A run reaches the history with a log entry that a majority of the nodes has stored. So if a majority doesn't have the
-// run, the search doesn't depend on the nodes that are down.
+// A run is usually in the history of a majority, so the search doesn't wait for nodes that have just been silent. These
+// nodes can still have the only copy, because a node that got a snapshot or lost its disk has gaps in its history.
 func (s *Search) askOtherNodes(ctx context.Context, tenant state.TenantID, id string) (*state.Archived, error) {
 	others := s.nodes.Others()
 	if len(others) == 0 {
@@ -86,6 +87,7 @@ func (s *Search) askOtherNodes(ctx context.Context, tenant state.TenantID, id st
 	responsive, silent := s.splitBySilence(others)
 	for i, n := range slices.Concat(responsive, silent) {
 		if i >= len(responsive) && missing <= 0 {
+			unreached = searchError(n, id, errors.New("it does not answer"))
 			break
 		}
 		answer, err := s.ask(ctx, n, id)
@@ -106,10 +108,13 @@ func (s *Search) askOtherNodes(ctx context.Context, tenant state.TenantID, id st
 			failed = searchError(n, id, err)
 		}
 	}
-	if failed == nil && (missing > 0 || ctx.Err() != nil) {
-		return nil, unreached
+	switch {
+	case failed != nil:
+		return nil, failed
+	case unreached != nil && missing <= 0 && ctx.Err() == nil:
+		return nil, seam.Mark(unreached, seam.ErrOnlyOnSilentNodes)
 	}
-	return nil, failed
+	return nil, unreached
 }
 
 func searchError(n Node, id string, err error) error {

@@ -40,7 +40,7 @@ func openStoreInMemory(t *testing.T) *history.Store {
 	return s
 }
 
-// A run counts as missing only if a majority has answered, and no node has found it.
+// A run counts as missing only if all nodes have answered that they don't have it.
 func TestFindAsksAllNodes(t *testing.T) {
 	has := openStoreInMemory(t)
 	defer func() { _ = has.Close() }()
@@ -62,7 +62,7 @@ func TestFindAsksAllNodes(t *testing.T) {
 		"no node has the run":                 {fakeNodes{"a": none, "b": none}, false, ""},
 		"the second node has the run":         {fakeNodes{"a": none, "b": answer(1 << 20)}, true, ""},
 		"one is unavailable, one has the run": {fakeNodes{"a": say(nil, errors.New("away")), "b": answer(1 << 20)}, true, ""},
-		"one is unavailable, one has no run":  {fakeNodes{"a": say(nil, errors.New("away")), "b": none}, false, ""},
+		"one is unavailable, one has no run":  {fakeNodes{"a": say(nil, errors.New("away")), "b": none}, false, `could not ask node "a"`},
 		"both are unavailable":                {fakeNodes{"a": say(nil, errors.New("away")), "b": say(nil, errors.New("away"))}, false, `could not ask node "b"`},
 		"the only other node is unavailable":  {fakeNodes{"a": say(nil, errors.New("away"))}, false, `could not ask node "a"`},
 		"one has an earlier version":          {fakeNodes{"a": say(nil, nil), "b": none}, false, "does not support this request"},
@@ -77,6 +77,9 @@ func TestFindAsksAllNodes(t *testing.T) {
 			}
 			if c.why == "" && err != nil || c.why != "" && (!errors.Is(err, seam.ErrUnavailable) || !strings.Contains(err.Error(), c.why)) {
 				t.Errorf("got error %v, want %q", err, c.why)
+			}
+			if got := errors.Is(err, seam.ErrOnlyOnSilentNodes); got != (name == "one is unavailable, one has no run") {
+				t.Errorf("got error %v, which says %t that a majority has answered", err, got)
 			}
 		})
 	}
@@ -99,8 +102,8 @@ func TestSearchesAvoidAFrozenNodeForAWhile(t *testing.T) {
 		search := func(times, wantAsked int) {
 			t.Helper()
 			for range times {
-				if a, err := s.Find(t.Context(), "t", "x"); a != nil || err != nil {
-					t.Fatalf("got %v and the error %v, want neither", a, err)
+				if a, err := s.Find(t.Context(), "t", "x"); a != nil || !errors.Is(err, seam.ErrOnlyOnSilentNodes) {
+					t.Fatalf("got %v and the error %v, want ErrOnlyOnSilentNodes", a, err)
 				}
 			}
 			if asked != wantAsked {

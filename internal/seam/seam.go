@@ -25,6 +25,9 @@ const (
 	ErrOverloaded = SentinelError("too many changes are waiting for the cluster")
 	// ErrNoNode means that the cluster has no node with the given name. The call had no effect.
 	ErrNoNode = SentinelError("no such node")
+	// ErrOnlyOnSilentNodes means that a majority of the nodes doesn't have a finished run, and that the others don't
+	// answer. Errors that match it also match [ErrUnavailable].
+	ErrOnlyOnSilentNodes = SentinelError("only nodes that do not answer can have the run")
 	// ErrClosed means that the node is stopping. The call had no effect.
 	ErrClosed = SentinelError("the node is stopping")
 	// ErrNotLeader means that only the leader can do this, and that this node is not the leader.

@@ -160,6 +160,9 @@ func (s *Service) findTaskRun(ctx context.Context, v *state.View, tenant state.T
 		return nil, nil
 	}
 	past, _, err := transport.Past(ctx, s.cfg.Backend, tenant, id)
+	if no, ok := errors.AsType[*fsm.Refusal](err); ok && no.Code == fsm.CodeNotFound {
+		return nil, nil
+	}
 	if err != nil {
 		return nil, err
 	}
