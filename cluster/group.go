@@ -25,8 +25,9 @@ const groupID = 0
 func openStorage(cfg *Config, fatal func(error), log hclog.Logger) (*logstore.Store, error) {
 	return logstore.Open(logstore.Config{
 		Dir: cfg.DataDir, Node: cfg.Name, Private: []string{history.Folder, "admin.token*"}, Snapshots: cfg.Raft.SnapshotRetain,
-		SetAside: len(cfg.Join) > 0, // a node that joins no others may be the only one, and has no source for its data
-		Override: cfg.Stores, Disk: cfg.Disk, Fatal: fatal, Log: log,
+		MemberFile: "admin.token",
+		SetAside:   len(cfg.Join) > 0, // a node that joins no others may be the only one, and has no source for its data
+		Override:   cfg.Stores, Disk: cfg.Disk, Fatal: fatal, Log: log,
 	})
 }
 

@@ -160,6 +160,9 @@ func (n *Node) Checks() []seam.Check {
 		disk = logstore.ErrDisk.Error()
 	}
 	incomplete, repair := n.voter.Explain(lost == "")
+	if incomplete != "" { // the other checks fail for the same reason
+		start, wait = repair, repair
+	}
 	return []seam.Check{
 		{Name: "process", Wrong: closing, Next: "use another node until this node is started again"},
 		{Name: "disk", Wrong: disk, Next: "free space on the disk or repair it, then start this node again"},

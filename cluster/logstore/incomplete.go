@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/raft"
@@ -47,18 +48,21 @@ func raftFiles(dir string) (names []string, err error) {
 	return names, err
 }
 
-// checkLogFile returns a [journal.MissingFileError] if the log file is missing or empty, although a journal or a snapshot
-// exists. A node creates both only after the log file.
-func checkLogFile(dir string) error {
+// checkLogFile returns a [journal.MissingFileError] if the log file is missing or empty, although a journal, a snapshot or
+// memberFile exists. A node creates these only after the log file.
+func checkLogFile(dir, memberFile string) error {
 	path := filepath.Join(dir, logFile)
 	if info, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) && (err != nil || info.Size() > 0) {
 		return nil //nolint:nilerr // opening the file reports the error
 	}
 	names, err := raftFiles(dir)
-	for _, name := range names {
-		if name == snapshotFolder || strings.HasPrefix(name, "raft.journal.") {
-			return journal.MissingFileError{Finding: fmt.Sprintf("the log file %q is missing or empty", path)}
-		}
+	hadLog := slices.ContainsFunc(names, func(name string) bool { return name == snapshotFolder || strings.HasPrefix(name, "raft.journal.") })
+	if memberFile != "" && len(openFindings(dir)) == 0 { // the file stays when the others are set aside
+		_, absent := os.Stat(filepath.Join(dir, memberFile))
+		hadLog = hadLog || absent == nil
+	}
+	if hadLog {
+		return journal.MissingFileError{Finding: fmt.Sprintf("the log file %q is missing or empty", path)}
 	}
 	return err
 }

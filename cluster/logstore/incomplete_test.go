@@ -98,6 +98,25 @@ func TestDeletedFilesAreNoticed(t *testing.T) {
 	}
 }
 
+func TestDirectoryOfMemberWithoutAnyLogIsIncomplete(t *testing.T) {
+	cfg := newConfig(t.TempDir(), "node-1")
+	cfg.MemberFile = "token"
+	if err := os.WriteFile(filepath.Join(cfg.Dir, cfg.MemberFile), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Open(cfg); !errors.Is(err, ErrDamaged) {
+		t.Fatalf("without SetAside: got %v, want ErrDamaged", err)
+	}
+	cfg.SetAside = true
+	s, err := Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Close(); err != nil || s.LostFiles() == "" {
+		t.Errorf("got %v and no finding", err)
+	}
+}
+
 // After a crash in the middle, the files that were not moved yet must not count as a directory of their own.
 func TestSettingAsideContinuesAfterCrash(t *testing.T) {
 	dir := t.TempDir()

@@ -48,6 +48,8 @@ type Config struct {
 	Private []string
 	// Snapshots is the number of snapshots to keep.
 	Snapshots int
+	// MemberFile is the name of a file that the directory has only after the node has been in a cluster. It may be "".
+	MemberFile string
 	// SetAside determines what happens if files of the directory are missing. If it is true, the remaining ones are moved
 	// to a subdirectory, and the stores are empty; see [Store.LostFiles]. Otherwise, Open returns [ErrDamaged].
 	SetAside bool
@@ -217,6 +219,7 @@ func openLocked(cfg *Config) (*Store, error) {
 		if err := setAside(cfg.Dir, missing.Finding); err != nil {
 			return nil, err
 		}
+		cfg.Log.Warn(readLostFiles(cfg.Dir))
 		s, err = openComplete(cfg)
 	}
 	if err != nil {
@@ -228,7 +231,7 @@ func openLocked(cfg *Config) (*Store, error) {
 
 // openComplete opens the log and the snapshots. It returns a [journal.MissingFileError] if one of their files is missing.
 func openComplete(cfg *Config) (*Store, error) {
-	if err := checkLogFile(cfg.Dir); err != nil {
+	if err := checkLogFile(cfg.Dir, cfg.MemberFile); err != nil {
 		return nil, err
 	}
 	s, err := openLog(filepath.Join(cfg.Dir, logFile))

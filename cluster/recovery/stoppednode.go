@@ -102,10 +102,10 @@ func (s *StoppedNode) readLog() error {
 		s.Term, s.Index = entry.Term, entry.Index
 	}
 	if lost := s.store.LostFiles(); s.Index == 0 && lost != "" {
-		return fmt.Errorf("the node has no data to recover: %s", lost)
+		return fmt.Errorf("%s: leave this directory out, and start its node after the recovery", lost)
 	}
 	if s.Index == 0 || len(s.Servers) == 0 {
-		return errors.New("the node was never in a cluster, so it has no data to recover")
+		return errors.New("the directory has no log, because its node is new or has lost its data: leave it out, and start its node after the recovery")
 	}
 	return nil
 }
@@ -148,7 +148,7 @@ func (s *StoppedNode) CheckRecovery(ctx context.Context, others ...*StoppedNode)
 			continue
 		}
 		_ = conn.Close()
-		return fmt.Errorf("%w: a program answers at %s, the peer address of node %q. If it is the node, the node is not lost: stop it, and start all remaining nodes. If they find no leader, stop them and recover from all of them",
+		return fmt.Errorf("%w: a program answers at %s, the peer address of node %q. If it is the node and it has lost its data, stop it until the recovery is done. If it has its data, the node is not lost: start all remaining nodes, and if they find no leader, stop them and recover from all of them",
 			member.ErrRefused, server.Address, server.ID)
 	}
 	return nil

@@ -172,7 +172,7 @@ type MissingFileError struct {
 }
 
 // Error implements error.
-func (e MissingFileError) Error() string { return e.Finding + ": " + ReplaceNode }
+func (e MissingFileError) Error() string { return e.Finding + ": put it back, or " + ReplaceNode }
 
 // Unwrap returns [ErrDamaged].
 func (MissingFileError) Unwrap() error { return ErrDamaged }
