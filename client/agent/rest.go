@@ -80,23 +80,29 @@ func (a *nodeTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		if i == len(hosts)-1 {
 			return a.next.RoundTrip(try)
 		}
-		// A POST request that a node may have received is not repeated, so it must not go to a frozen node.
-		isPost := r.Method == http.MethodPost
-		if isPost && a.isFrozen(try) {
+		// A request that changes something is not repeated once a node may have received it, so it must not go to a
+		// frozen node.
+		if !isSafe(r) && a.isFrozen(try) {
 			continue
 		}
 		res, err := a.sendUnlessFrozen(try)
-		if err == nil || r.Context().Err() != nil || isPost && !failedBeforeSending(err) {
+		if err == nil || r.Context().Err() != nil || !isSafe(r) && !failedBeforeSending(err) {
 			return res, err
 		}
 	}
 	return nil, errors.New("the HTTP address of the nodes is not known yet; try again")
 }
 
+// isSafe reports whether a request only reads. PUT and DELETE can't be repeated either: the second node could answer
+// 404 after a successful DELETE, and the first node could apply its copy after later requests.
+func isSafe(r *http.Request) bool {
+	return r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
+}
+
 // sendUnlessFrozen sends a request, and waits for the answer as long as the node shows that it is alive. It always
-// waits for the answer to a POST request, which no other node may get.
+// waits for the answer to a request that is not safe, because no other node may get that request.
 func (a *nodeTransport) sendUnlessFrozen(r *http.Request) (*http.Response, error) {
-	if r.Method == http.MethodPost {
+	if !isSafe(r) {
 		return a.next.RoundTrip(r)
 	}
 	ctx, giveUp := context.WithCancelCause(r.Context()) // it ends with the program's request, after the body was read

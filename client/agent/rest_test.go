@@ -86,7 +86,10 @@ func TestHTTPRequestsFallBackToOtherNodes(t *testing.T) {
 		{http.MethodGet, map[string]error{"a": broke, "b": away}, []string{"a", "b", "dead"}, ""},
 		{http.MethodPost, map[string]error{"a": away}, []string{"a", "b"}, ""},
 		{http.MethodPost, map[string]error{"a": broke}, []string{"a"}, "reset"}, // no second try, because the first node may have executed the request
-		{http.MethodPut, map[string]error{"a": broke, "b": broke, "dead": away}, []string{"a", "b", "dead"}, "refused"},
+		{http.MethodPut, map[string]error{"a": broke}, []string{"a"}, "reset"},
+		{http.MethodPatch, map[string]error{"a": broke}, []string{"a"}, "reset"},
+		{http.MethodDelete, map[string]error{"a": away, "b": broke}, []string{"a", "b"}, "reset"},
+		{http.MethodGet, map[string]error{"a": broke, "b": broke, "dead": away}, []string{"a", "b", "dead"}, "refused"},
 	} {
 		next := &fakeTransport{errorByHost: c.fails}
 		r, err := http.NewRequestWithContext(t.Context(), c.method, "http://a-node/", strings.NewReader("a run"))
@@ -175,7 +178,9 @@ func (f frozenTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func TestHTTPRequestsLeaveAFrozenNodeAndWaitForASlowOne(t *testing.T) {
 	all := []*limpetv1.MemberNode{{Http: "frozen", Alive: true}, {Http: "slow", Alive: true}, {Http: "last", Alive: true}}
-	for method, want := range map[string][]string{http.MethodPatch: {"frozen", "slow"}, http.MethodPost: {"slow"}} {
+	for method, want := range map[string][]string{
+		http.MethodGet: {"frozen", "slow"}, http.MethodPost: {"slow"}, http.MethodPatch: {"slow"}, http.MethodPut: {"slow"}, http.MethodDelete: {"slow"},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			next, began := frozenTransport{make(chan string, len(all))}, time.Now()
 			r := httptest.NewRequestWithContext(t.Context(), method, "http://a-node/", http.NoBody)
