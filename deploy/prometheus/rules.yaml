@@ -151,7 +151,7 @@ groups:
           summary: "{{ $value }} slots are idle while pinned runs wait for full workers"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetstrandedslots
       - alert: LimpetLeasesLost
-        expr: max by (job, cause) (increase(limpet_lease_changes_total{lease="lost",cause!~"UNSUBSCRIBED|DRAINED|DRAIN_DEADLINE"}[10m])) > 3
+        expr: max by (job, cause) (increase(limpet_workers_lost_total[10m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} workers were lost in 10 minutes: {{ $labels.cause }}"

@@ -100,13 +100,32 @@ func boolValue(yes bool) float64 {
 	return 0
 }
 
-// addLeases adds a metric with the number of workers that have each status.
-func (p metricSink) addLeases(n map[state.WorkerStatus]int) {
-	var values []labeledValue
-	for _, status := range state.WorkerStatuses() {
-		values = append(values, labeledValue{string(status), float64(n[status])})
+// workerCounts contains the numbers of workers by the state of their lease, and by their status.
+type workerCounts struct {
+	byLease  map[state.LeaseState]int
+	byStatus map[state.WorkerStatus]int
+}
+
+func newWorkerCounts() workerCounts {
+	return workerCounts{map[state.LeaseState]int{}, map[state.WorkerStatus]int{}}
+}
+
+func (n workerCounts) add(w *state.Worker) {
+	n.byLease[w.Lease.State]++
+	n.byStatus[w.Status()]++
+}
+
+// addWorkers adds two metrics that each count all workers. Stopped and drained workers have a lost lease.
+func (p metricSink) addWorkers(n workerCounts) {
+	var leases, statuses []labeledValue
+	for _, lease := range []state.LeaseState{state.LeaseLive, state.LeaseSuspect, state.LeaseLost} {
+		leases = append(leases, labeledValue{lease.String(), float64(n.byLease[lease])})
 	}
-	p.addLabeledValues(prometheus.GaugeValue, "limpet_workers", "Registered workers by the state of their lease.", "lease", values...)
+	for _, status := range state.WorkerStatuses() {
+		statuses = append(statuses, labeledValue{string(status), float64(n.byStatus[status])})
+	}
+	p.addLabeledValues(prometheus.GaugeValue, "limpet_workers", "Registered workers by the state of their lease.", "lease", leases...)
+	p.addLabeledValues(prometheus.GaugeValue, "limpet_workers_by_status", "Registered workers by status: live, suspect, drained, stopped or lost.", "status", statuses...)
 }
 
 // addState adds the figures of the replicated state. They are the same on all nodes that have applied the same entries.
@@ -118,11 +137,11 @@ func (p metricSink) addState(view state.View) {
 	p.addLabeledValues(prometheus.GaugeValue, "limpet_task_runs",
 		"Task runs by state: queued (waiting for a worker), parked (waiting for the worker of their pinned run) or held (assigned to a worker).", "state",
 		labeledValue{"held", float64(counts.Held)}, labeledValue{"parked", float64(counts.Parked)}, labeledValue{"queued", float64(counts.Queued)})
-	leases := map[state.WorkerStatus]int{}
+	workers := newWorkerCounts()
 	for w := range view.Workers() {
-		leases[w.Status()]++
+		workers.add(w)
 	}
-	p.addLeases(leases)
+	p.addWorkers(workers)
 	p.addGauge("limpet_pins", "Unfinished runs that are pinned to a worker.", float64(counts.Pins))
 	p.addGauge("limpet_deadlines", "Timeouts and other timers that are set.", float64(counts.Timers))
 	p.addGauge("limpet_open_conditions", "Task conditions that the leader has not evaluated yet.", float64(counts.Cases))

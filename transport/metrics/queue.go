@@ -108,13 +108,13 @@ func collectWorkloadStats(v state.View, tenant state.TenantID) *workloadStats {
 }
 
 // workerStates lists the possible states of a worker that runs are pinned to.
-var workerStates = []string{"active", "drained", "draining", "lost", "paused", "stopped", "suspect", "unknown"} //nolint:gochecknoglobals // a table that is never changed
+var workerStates = []string{"active", "draining", "lost", "paused", "suspect", "unknown"} //nolint:gochecknoglobals // a table that is never changed
 
 func workerState(w *state.Worker) string {
 	if w.Lease.State == state.LeaseLive {
 		return w.Mode.String()
 	}
-	return string(w.Status())
+	return w.Lease.State.String()
 }
 
 // countQueue counts the queued task runs by workflow and reason.

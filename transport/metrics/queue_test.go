@@ -150,7 +150,7 @@ func TestEveryLostLeaseIsCounted(t *testing.T) {
 		own, _ := gather(t, m)
 		got, want := 0.0, 0.0
 		for labels, n := range own["limpet_lease_changes_total"].series {
-			if !strings.HasSuffix(labels, "live") && !strings.HasSuffix(labels, "suspect") {
+			if strings.HasSuffix(labels, "lost") {
 				got += n
 			}
 		}

@@ -30,6 +30,7 @@ const unobservedLossCause = "UNSEEN"
 // so the processing of commands doesn't become slower.
 type stateObserver struct {
 	leaseChanges      *prometheus.CounterVec
+	workerLosses      *prometheus.CounterVec
 	invariantBreaches *prometheus.CounterVec
 	lastLeases        map[state.WorkerID]knownLease
 	comparisonCount   int
@@ -49,18 +50,15 @@ type knownLease struct {
 func (m *Metrics) newStateObserver() *stateObserver {
 	f := &stateObserver{
 		leaseChanges:      m.newCounterVec("limpet_lease_changes_total", "Worker leases that became live, suspect or lost, by cause.", "cause", "lease"),
+		workerLosses:      m.newCounterVec("limpet_workers_lost_total", "Workers that lost their lease without having stopped or drained, by cause.", "cause"),
 		invariantBreaches: m.newCounterVec("limpet_invariant_breaches_total", "Broken invariants that this node found in its own state. Each is a bug.", "invariant"),
 	}
 	for c := cause.Registered; c <= cause.DrainDeadline; c++ {
 		f.leaseChanges.WithLabelValues(c.String(), state.LeaseSuspect.String())
 		f.leaseChanges.WithLabelValues(c.String(), state.LeaseLost.String())
+		f.workerLosses.WithLabelValues(c.String())
 	}
-	for _, c := range []cause.Lease{cause.Unsubscribed, cause.ProcessExited, cause.Drained, cause.DrainDeadline} {
-		f.leaseChanges.WithLabelValues(c.String(), string(state.WorkerStopped))
-	}
-	for _, c := range []cause.Lease{cause.Drained, cause.DrainDeadline} {
-		f.leaseChanges.WithLabelValues(c.String(), string(state.WorkerDrained))
-	}
+	f.workerLosses.WithLabelValues(unobservedLossCause)
 	f.leaseChanges.WithLabelValues(unobservedLossCause, state.LeaseLost.String())
 	f.leaseChanges.WithLabelValues(cause.LeaseNone.String(), state.LeaseLive.String())
 	for _, name := range state.Invariants() {
@@ -134,11 +132,15 @@ func (f *stateObserver) countLeaseChanges(v state.View, wall time.Time) {
 			missed--
 		}
 		f.leaseChanges.WithLabelValues(unobservedLossCause, state.LeaseLost.String()).Add(float64(max(0, missed)))
-		why := w.Lease.Cause
-		if w.Lease.State == state.LeaseLost && w.DiedAfterUnsubscribing() {
-			why = cause.ProcessExited
+		f.workerLosses.WithLabelValues(unobservedLossCause).Add(float64(max(0, missed)))
+		f.leaseChanges.WithLabelValues(w.Lease.Cause.String(), w.Lease.State.String()).Inc()
+		if w.Status() == state.WorkerLost {
+			why := w.Lease.Cause
+			if w.DiedAfterUnsubscribing() {
+				why = cause.ProcessExited
+			}
+			f.workerLosses.WithLabelValues(why.String()).Inc()
 		}
-		f.leaseChanges.WithLabelValues(why.String(), string(w.Status())).Inc()
 	}
 	for id, old := range f.lastLeases {
 		if old.lastComparison != f.comparisonCount {

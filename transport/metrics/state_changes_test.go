@@ -3,6 +3,7 @@ package metrics
 import (
 	"context"
 	"maps"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -131,6 +132,35 @@ func TestOnlyFailedWorkersCountAsLost(t *testing.T) {
 		synctest.Wait()
 		n.endWorker(0, "GO", true)
 		n.endWorker(0, "PYTHON", true) // without the pause of an orderly shutdown
-		n.expectChanges("after two workers have unsubscribed", map[string]float64{"UNSUBSCRIBED stopped": 1, "PROCESS_EXITED lost": 1})
+		n.expectChanges("after two workers have unsubscribed", map[string]float64{"UNSUBSCRIBED lost": 2})
+		own, _ := gather(t, n.metrics)
+		losses := own["limpet_workers_lost_total"].series
+		maps.DeleteFunc(losses, func(_ string, value float64) bool { return value == 0 })
+		if want := map[string]float64{"PROCESS_EXITED": 1}; !maps.Equal(losses, want) {
+			t.Errorf("the lost workers are %v, want %v", losses, want)
+		}
+	})
+}
+
+// Alerts of users select the label value "lost" to find all workers that are gone.
+func TestStoppedWorkerHasALostLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startReplayingNode(t)
+		n.endWorker(0, "GO", true)
+		n.endWorker(0, "GO", false)
+		text, err := Tenant(n.View(), state.TenantID(n.tenant), time.Now())
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range []string{`limpet_workers{lease="lost"} 2`, `limpet_workers_by_status{status="stopped"} 1`, `limpet_workers_by_status{status="lost"} 1`} {
+			if !strings.Contains(text, want+"\n") {
+				t.Errorf("%s is missing in\n%s", want, text)
+			}
+		}
+		for w := range n.View().Workers() {
+			if got := workerState(w); got != "lost" {
+				t.Errorf("runs that are pinned to a %s worker have the label %q, want lost", w.Status(), got)
+			}
+		}
 	})
 }

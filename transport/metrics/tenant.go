@@ -47,11 +47,11 @@ func (t *tenantCollector) Collect(to chan<- prometheus.Metric) {
 	p, used := metricSink(to), t.view.UsageOf(t.id)
 	p.addGauge("limpet_live_runs", "Unfinished runs.", float64(used.Live))
 	p.addGauge("limpet_runs", "Runs in memory, including finished runs.", float64(used.Runs))
-	leases := map[state.WorkerStatus]int{}
+	workers := newWorkerCounts()
 	for _, w := range t.view.WorkersOf(t.id) {
-		leases[w.Status()]++
+		workers.add(w)
 	}
-	p.addLeases(leases)
+	p.addWorkers(workers)
 	if tenant, ok := t.view.Tenant(t.id); ok {
 		p.addLimits(fsm.OwnLimits(t.view, t.now.UnixNano(), tenant))
 	}

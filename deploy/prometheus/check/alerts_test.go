@@ -110,6 +110,7 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 		elections = `limpet_elections_total{job="l",instance="a"} `
 		ofOther   = "\n" + `limpet_elections_total{job="l",instance="b"} `
 		leases    = `limpet_lease_changes_total{job="l",instance="a",`
+		losses    = `limpet_workers_lost_total{job="l",instance="a",`
 		refusals  = `limpet_refusals_total{job="l",instance="a",code="EXHAUSTED"} `
 	)
 	for name, c := range map[string]struct {
@@ -132,9 +133,9 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 		"there are many elections":      {elections + "50+1x20", []string{"LimpetManyElections"}},
 		"a new node learns the term":    {elections + "50x20" + ofOther + "_x15 0 50x4", nil},
 		"an old node returns":           {elections + "50x20" + ofOther + "_x15 7 50x4", nil},
-		"workers are lost":              {leases + `lease="lost",cause="PROCESS_EXITED"} 0x15 5x4`, []string{"LimpetLeasesLost"}},
-		"workers stop":                  {leases + `lease="stopped",cause="PROCESS_EXITED"} 0x15 5x4`, nil},
-		"a node restarts":               {leases + `lease="lost",cause="SILENT"} 5x15 0x4`, nil},
+		"workers are lost":              {losses + `cause="PROCESS_EXITED"} 0x15 5x4`, []string{"LimpetLeasesLost"}},
+		"workers stop":                  {leases + `lease="lost",cause="PROCESS_EXITED"} 0x15 5x4`, nil},
+		"a node restarts":               {losses + `cause="SILENT"} 5x15 0x4`, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := firingAlerts(t, c.series); !slices.Equal(got, c.want) {
