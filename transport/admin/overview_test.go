@@ -229,6 +229,26 @@ func TestListWorkersAndPinsContinueAtCursor(t *testing.T) {
 	wantRefusal(t, err, fsm.CodeInvalid, "cursor", "next")
 }
 
+func TestStateLostSelectsAllWorkersWithoutALease(t *testing.T) {
+	b := newTestCluster(t)
+	client := b.node.Client(t)
+	b.cluster.LoseLease(t, client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "crashed", Actions: []string{"w:w"}}), "silent")
+	id := client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "stopped", Actions: []string{"w:w"}})
+	if _, err := client.Dispatcher.Unsubscribe(t.Context(), &compat.WorkerUnsubscribeRequest{WorkerId: string(id)}); err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string][]string{"lost": {"crashed", "stopped"}, "stopped": {"stopped"}, "failed": {"crashed"}, "drained": nil} {
+		res, err := b.admin.ListWorkers(b.ctx, &limpetv1.ListWorkersRequest{State: name})
+		var got []string
+		for _, w := range res.GetWorkers() {
+			got = append(got, w.GetName())
+		}
+		if slices.Sort(got); err != nil || !slices.Equal(got, want) {
+			t.Errorf("the state %s selects %q (%v), want %q", name, got, err, want)
+		}
+	}
+}
+
 func TestRunHasGraphChildrenAndLog(t *testing.T) {
 	b := newTestCluster(t)
 	client := b.node.Client(t)

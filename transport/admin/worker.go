@@ -29,8 +29,17 @@ func rowLimit(requested int32, fallback int) int {
 // maxListedDrainBlockers limits how many unfinished runs are listed for a draining worker.
 const maxListedDrainBlockers = 100
 
-// workerStates contains the states by which a request can select workers: the worker's status or its mode.
-var workerStates = []string{"live", "suspect", "drained", "stopped", "lost", "active", "paused", "draining"} //nolint:gochecknoglobals // a table that is never changed
+// workerStates contains the states by which a request can select workers.
+var workerStates = []string{"live", "suspect", "lost", "drained", "stopped", "failed", "active", "paused", "draining"} //nolint:gochecknoglobals // a table that is never changed
+
+// hasState reports whether name is the worker's lease, status or mode. "lost" selects every worker without a lease, so
+// the status lost has the name "failed" here.
+func hasState(w *state.Worker, name string) bool {
+	if name == "failed" {
+		return w.Status() == state.WorkerLost
+	}
+	return name == w.Lease.State.String() || name == string(w.Status()) || name == w.StatusMode().String()
+}
 
 // ListWorkers returns the workers of the tenant, sorted by id.
 func (s *Service) ListWorkers(ctx context.Context, r *limpetv1.ListWorkersRequest) (*limpetv1.ListWorkersResponse, error) {
@@ -53,7 +62,7 @@ func (s *Service) ListWorkers(ctx context.Context, r *limpetv1.ListWorkersReques
 		for _, w := range list {
 			at = w.ID
 			switch {
-			case r.GetState() != "" && string(w.Status()) != r.GetState() && w.StatusMode().String() != r.GetState(),
+			case r.GetState() != "" && !hasState(w, r.GetState()),
 				!strings.Contains(strings.ToLower(w.Name), text) && !strings.HasPrefix(string(w.ID), text):
 			case len(out.GetWorkers()) == limit:
 				out.More, out.Next = true, out.GetWorkers()[limit-1].GetId()

@@ -783,7 +783,7 @@ type ListWorkersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Return only workers whose name contains this text, ignoring case, or whose ID begins with it.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// live, suspect, lost, active, paused or draining; empty for all.
+	// live, suspect, lost, active, paused or draining; empty for all. drained, stopped and failed each select a part of lost.
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	// Maximum number of workers; 0 for 10,000.
 	Limit int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`

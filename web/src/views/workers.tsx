@@ -38,7 +38,7 @@ const columns: Column<WorkerInfo>[] = [
   { title: 'SDK', from: 'wide', class: 'cut', cell: (w) => <span class="muted">{w.sdk || '–'}</span> },
 ];
 
-const leases = [{ id: '', title: 'All' }, { id: 'live', title: 'Live' }, { id: 'suspect', title: 'Disconnected' }, { id: 'lost', title: 'Lost' }, { id: 'stopped', title: 'Stopped' }, { id: 'draining', title: 'Draining' }];
+const leases = [{ id: '', title: 'All' }, { id: 'live', title: 'Live' }, { id: 'suspect', title: 'Disconnected' }, { id: 'failed', title: 'Lost' }, { id: 'stopped', title: 'Stopped' }, { id: 'draining', title: 'Draining' }];
 
 export function Workers() {
   const { name, state } = route.value.query;
