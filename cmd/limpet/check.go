@@ -27,9 +27,11 @@ func newCheck(c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "check", Short: "Check the health of the cluster, for Nagios and other monitoring", Args: cobra.NoArgs,
 		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work.\n\n" +
+			"If you set only one of --limit-warning and --limit-critical, the default of the other follows it where necessary.\n\n" +
 			"The exit codes are those of Nagios plugins: 0 OK, 1 warning, 2 critical, 3 unknown.",
 		Annotations: map[string]string{gradeAnnotation: ""},
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			limits.adjustDefaults(cmd.Flags().Changed)
 			if limits.DiskWarning < limits.DiskCritical || limits.DiskCritical < 0 || limits.DiskWarning > 100 {
 				return fmt.Errorf("--disk-warning is %d and --disk-critical is %d: must be percentages from 0 to 100, and --disk-warning must not be the lower one", limits.DiskWarning, limits.DiskCritical)
 			}
@@ -57,6 +59,16 @@ func newCheck(c *client) *cobra.Command {
 	cmd.Flags().IntVar(&limits.LimitWarning, "limit-warning", limits.LimitWarning, "percentage of a limit, such as max-live-bytes, from which the result is a warning")
 	cmd.Flags().IntVar(&limits.LimitCritical, "limit-critical", limits.LimitCritical, "percentage of a limit of the cluster or a node from which the result is critical")
 	return cmd
+}
+
+// adjustDefaults moves a threshold for limits whose flag is not set, so that the warning threshold is never the higher one.
+func (t *thresholds) adjustDefaults(isSet func(flag string) bool) {
+	if !isSet("limit-critical") {
+		t.LimitCritical = min(max(t.LimitCritical, t.LimitWarning), 100)
+	}
+	if !isSet("limit-warning") {
+		t.LimitWarning = max(min(t.LimitWarning, t.LimitCritical), 1)
+	}
 }
 
 // checkNode checks whether a node is ready: the one at the first of the configured addresses.

@@ -59,6 +59,12 @@ func limitAdvice(u *limpetv1.LimitUse) string {
 		return "revoke tokens that are not needed"
 	case "revocations", "revocations-by-id":
 		return "give new tokens a shorter --ttl, and revoke tokens by their text instead of their ID"
+	case "tenants", "filters", "schedules":
+		return "delete " + name + " that are not needed"
+	case "workflow-bytes", "filter-bytes", "schedule-bytes", "webhook-bytes":
+		return "delete " + strings.TrimSuffix(name, "-bytes") + "s that are not needed"
+	case "rate-limits":
+		return "delete rate limits that are not needed"
 	}
-	return "delete those that are not needed"
+	return "reduce the use of this limit"
 }

@@ -17,6 +17,8 @@ func TestCheckReportsLimitsBeforeTheyAreReached(t *testing.T) {
 		{&limpetv1.LimitUse{Name: "max-live-runs", Used: 80, Max: 100}, gradeWarning, "80 of 100"},
 		{&limpetv1.LimitUse{Name: "max-live-bytes", Used: 354 << 20, Max: 355 << 20}, gradeCritical, "354.0 MiB of 355.0 MiB"},
 		{&limpetv1.LimitUse{Name: "live-runs", Tenant: "team a", Used: 11, Max: 10}, gradeWarning, "limpet tenant set 'team a' --live-runs"},
+		{&limpetv1.LimitUse{Name: "schedules", Used: 8, Max: 10}, gradeWarning, "delete schedules"},
+		{&limpetv1.LimitUse{Name: "webhook-bytes", Used: 8, Max: 10}, gradeWarning, "delete webhooks"},
 		{&limpetv1.LimitUse{Name: "live-runs", Tenant: "idle"}, gradeOK, ""},
 		{&limpetv1.LimitUse{Name: "memory-bytes", Node: "node-2", Used: 95, Max: 100}, gradeCritical, "node-2"},
 	} {
@@ -26,6 +28,18 @@ func TestCheckReportsLimitsBeforeTheyAreReached(t *testing.T) {
 		}
 		if got.Grade != c.grade || !strings.Contains(got.Text, c.names) {
 			t.Errorf("%v: got %v, want %v with %q", c.use, got, c.grade, c.names)
+		}
+	}
+}
+
+func TestDefaultThresholdsFollowTheFlags(t *testing.T) {
+	for flag, c := range map[string]struct{ given, want thresholds }{
+		"limit-warning":  {thresholds{LimitWarning: 96, LimitCritical: 95}, thresholds{LimitWarning: 96, LimitCritical: 96}},
+		"limit-critical": {thresholds{LimitWarning: 80, LimitCritical: 70}, thresholds{LimitWarning: 70, LimitCritical: 70}},
+	} {
+		got := c.given
+		if got.adjustDefaults(func(name string) bool { return name == flag }); got != c.want {
+			t.Errorf("with --%s: got %+v, want %+v", flag, got, c.want)
 		}
 	}
 }

@@ -20,7 +20,7 @@ func flagSuggestions() map[string]string {
 	return map[string]string{
 		"worker": "WORKER", "to": "WORKER", "workflow": "WORKFLOW", "context": "CONTEXT",
 		"output": strings.Join(output.Formats(), " "), "on-lost": "wait fail repin restart", "role": "worker read client sdk operate admin",
-		"status": "queued running completed failed cancelled", "lease": strings.Join(workerStatusNames(), " "), "mode": "active paused draining",
+		"status": "queued running completed failed cancelled", "lease": "live suspect lost", "mode": "active paused draining",
 	}
 }
 

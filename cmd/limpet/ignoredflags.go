@@ -41,7 +41,7 @@ func flagConditions(cmd *cobra.Command, args []string) []flagCondition {
 			{[]string{"restart-max"}, value("restart") == "never", "with --restart never"},
 		}
 	case "check":
-		return []flagCondition{{[]string{"disk-warning", "disk-critical"}, value("node") == "true", "with --node"}}
+		return []flagCondition{{[]string{"disk-warning", "disk-critical", "limit-warning", "limit-critical"}, value("node") == "true", "with --node"}}
 	case "dev":
 		return []flagCondition{local, {[]string{"demo-runs", "demo-step"}, value("demo") == "false", "without --demo"}}
 	case "keygen", "recover", "snapshot inspect", "tls cert", "tls init":
@@ -96,11 +96,11 @@ func (c *client) checkIgnoredFlags(cmd *cobra.Command, args []string) error {
 	flags.Visit(func(f *pflag.Flag) {
 		switch {
 		case isNode || strings.TrimSpace(f.Value.String()) != "":
-		case acceptsFile(f) && f.DefValue != "":
+		case isInputOfNewRuns(cmd, f.Name):
 			errs = append(errs, fmt.Errorf("--%s is empty: must be a JSON object, @FILE or -; for no data, use {}", f.Name))
 		case selectsRunsToChange(cmd, f.Name) && f.Name != "status":
 			errs = append(errs, fmt.Errorf("--%s is empty: must have a value, because the command would otherwise select all runs", f.Name))
-		case f.DefValue == "":
+		case f.DefValue == "" || acceptsFile(f):
 			c.warn(fmt.Sprintf("--%s is empty, so it has no effect", f.Name))
 		}
 	})
@@ -108,6 +108,17 @@ func (c *client) checkIgnoredFlags(cmd *cobra.Command, args []string) error {
 		return &exitError{code: exitUsage, err: errors.Join(errs...)}
 	}
 	return nil
+}
+
+// isInputOfNewRuns reports whether a flag contains the input of the runs that a command starts, now or later.
+func isInputOfNewRuns(cmd *cobra.Command, flag string) bool {
+	switch cmd.CommandPath() {
+	case "limpet run trigger", "limpet schedule create":
+		return flag == "input"
+	case "limpet event push":
+		return flag == "payload"
+	}
+	return false
 }
 
 // selectsRunsToChange reports whether a flag belongs to the filter of a command that cancels or replays runs.

@@ -64,12 +64,15 @@ func TestEachPlaceOnTheScreenHasItsOwnValue(t *testing.T) {
 	t.Setenv("LIMPET_TOKEN", "x")
 	var got strings.Builder
 	synctest.Test(t, func(t *testing.T) { // the time must not change, because the output contains ages
-		n, before := &fakeNode{}, ""
+		n, before, workerMode := &fakeNode{}, "", "mode"
 		at := n.start(t)
 		show := func(line []string, format string, truth bool) {
 			n.value = func(f protoreflect.FieldDescriptor) any {
 				if f.Kind() == protoreflect.BoolKind {
 					return truth
+				}
+				if f.FullName() == "limpet.v1.WorkerInfo.mode" {
+					return workerMode
 				}
 				return uniqueValue(f)
 			}
@@ -98,6 +101,9 @@ func TestEachPlaceOnTheScreenHasItsOwnValue(t *testing.T) {
 		show([]string{"explain", "RUN"}, "wide", true)
 		show([]string{"explain", "RUN", "--kind", "worker"}, "wide", true)
 		show([]string{"run", "get", "RUN", "--events"}, "wide", true)
+		workerMode = "draining" // only this mode shows the progress of a drain
+		show([]string{"worker", "get", "DRAINING"}, "wide", true)
+		show([]string{"worker", "get", "DRAINING"}, "wide", false)
 	})
 	got.WriteString(devScreens(t))
 	if *rewriteScreens {

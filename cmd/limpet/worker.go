@@ -242,6 +242,7 @@ func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 	say("actions", strings.Join(w.GetActions(), ", "))
 	say("labels", strings.Join(w.GetLabels(), ", "))
 	say("sdk", w.GetSdk())
+	// A worker also drains to shut down. After it has stopped, its mode is no longer draining, and it can't be resumed.
 	if res.GetDrain() != nil && w.GetMode() == state.ModeDraining.String() {
 		c.printLine("")
 		if err := c.showDrain(res.GetDrain()); err != nil {
@@ -268,10 +269,10 @@ func formatSlots(w *limpetv1.WorkerInfo) string {
 
 // workerFilter contains the flags that select workers.
 type workerFilter struct {
-	lease, mode, node string
-	labels            []string
-	all               bool // also list lost workers that have been replaced by a worker with the same name
-	limit             int32
+	lease, status, mode, node string
+	labels                    []string
+	all                       bool // also list lost workers that have been replaced by a worker with the same name
+	limit                     int32
 }
 
 func newListWorkers(c *client) *cobra.Command {
@@ -280,12 +281,13 @@ func newListWorkers(c *client) *cobra.Command {
 		short: "List workers with their lease, node, slots and pins", limit: &f.limit, check: f.check,
 		long: `List workers with their lease, node, slots and pins.
 
-A worker without a lease is "stopped" if its program shut down, "drained" if an operator drained it, and otherwise "lost".
+The status of a worker with a lost lease is "stopped" if its program shut down, "drained" if an operator drained it, and
+otherwise "lost". The column LEASE shows the status. --lease lost selects all three, and --status selects one.
 
 A worker gets a new ID whenever it starts, and its earlier IDs stay in the list for an hour. Tables omit such a worker if it holds
-no runs and a newer worker has its name, unless you set --all or --lease. Output for programs contains all workers.`,
+no runs and a newer worker has its name, unless you set --all, --lease or --status. Output for programs contains all workers.`,
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.WorkerInfo, string, error) {
-			workers, note, err := f.list(ctx, a, f.all || f.lease != "" || c.isForPrograms())
+			workers, note, err := f.list(ctx, a, f.all || f.lease != "" || f.status != "" || c.isForPrograms())
 			if err == nil && len(workers) == 0 && note == "" {
 				note = c.noWorkersNote()
 			}
@@ -301,7 +303,9 @@ no runs and a newer worker has its name, unless you set --all or --lease. Output
 	}
 	cmd := l.command(c)
 	cmd.Flags().BoolVar(&f.all, "all", false, "also list stopped and lost workers that hold no runs and have been replaced by a worker with the same name")
-	cmd.Flags().StringVar(&f.lease, "lease", "", "list only workers that are "+joinWithOr(workerStatusNames()))
+	cmd.Flags().StringVar(&f.lease, "lease", "", "list only workers whose lease is live, suspect or lost; lost includes stopped and drained workers")
+	cmd.Flags().StringVar(&f.status, "status", "", "list only workers that are "+joinWithOr(workerStatusNames()))
+	_ = cmd.RegisterFlagCompletionFunc("status", cobra.FixedCompletions(workerStatusNames(), cobra.ShellCompDirectiveNoFileComp)) // fails only for an unknown flag
 	cmd.Flags().StringVar(&f.mode, "mode", "", "list only workers that are active, paused or draining")
 	cmd.Flags().StringVar(&f.node, "node", "", "list only workers that are connected to this `node`")
 	cmd.Flags().StringArrayVar(&f.labels, "label", nil, "list only workers with the label `KEY=VALUE`; repeat the flag for more labels")
@@ -332,7 +336,11 @@ func (f *workerFilter) check() error {
 	for _, x := range []struct {
 		flag, value string
 		allowed     []string
-	}{{"--lease", f.lease, workerStatusNames()}, {"--mode", f.mode, []string{"active", "paused", "draining"}}} {
+	}{
+		{"--lease", f.lease, []string{"live", "suspect", "lost"}},
+		{"--status", f.status, workerStatusNames()},
+		{"--mode", f.mode, []string{"active", "paused", "draining"}},
+	} {
 		if x.value != "" && !slices.Contains(x.allowed, strings.ToLower(x.value)) {
 			return &exitError{code: exitUsage, err: fmt.Errorf("%s is %q: must be %s", x.flag, x.value, joinWithOr(x.allowed))}
 		}
@@ -347,7 +355,7 @@ func (f *workerFilter) check() error {
 
 func (f *workerFilter) matches(w *limpetv1.WorkerInfo) bool {
 	like := func(want, have string) bool { return want == "" || strings.EqualFold(want, have) }
-	return like(f.lease, output.WorkerStatus(w)) && like(f.mode, w.GetMode()) && like(f.node, w.GetNode()) &&
+	return like(f.lease, w.GetLease()) && like(f.status, output.WorkerStatus(w)) && like(f.mode, w.GetMode()) && like(f.node, w.GetNode()) &&
 		!slices.ContainsFunc(f.labels, func(l string) bool { return !slices.Contains(w.GetLabels(), l) })
 }
 
