@@ -30,7 +30,7 @@ const (
 	// explanation. The leader raises the level only when all nodes have the same state, so differences that release
 	// 3a6ab9f3 left between the nodes of an upgraded cluster end there. Release 711d40b3 supports no later level.
 	//
-	// Since level 7 the runs of a schedule get the policy for lost workers from its metadata. Stored events have their
+	// Since level 7 the runs of a schedule get the policy for lost workers from its metadata. Events store their
 	// priority, so that a replay keeps it.
 	// The reason for a timeout names the time that really applied, with all extensions. Stored reasons distinguish
 	// workers that have stopped or drained from lost ones.
