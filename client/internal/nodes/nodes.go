@@ -75,6 +75,8 @@ func SplitAddrs(text string) []string {
 
 // Get returns the connection to the current node. It returns ErrClosed after Close, or an error if
 // the address is invalid.
+//
+//nolint:contextcheck,nolintlint // the search for another node belongs to the connection, which outlives the call; contextcheck reads this line itself
 func (s *Set) Get() (*Conn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
