@@ -290,7 +290,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	},
 	cause.CleanupNotHard:    {"workflow {1q} doesn't have the sticky strategy HARD, so several workers can have state of one run", "declare it HARD"},
 	cause.CleanupUnfit:      {"must be a workflow with one task and the sticky strategy HARD", "declare it HARD, and start its workers again"},
-	cause.WorkflowNotSticky: {"workflow {1q} declares no sticky strategy", "declare the child workflow SOFT or HARD, or spawn it without sticky"},
+	cause.WorkflowNotSticky: {"workflow {1q} declares no sticky strategy", "declare the workflow SOFT or HARD, or start the run without a desired worker or the option sticky"},
 	cause.DesiredWorkerUnfit: {
 		"worker {1q} {*}, which workflow {2q} needs",
 		"choose a worker that can run all tasks of the workflow; to run a child beside its parent, register the child workflow on the same worker",

@@ -28,7 +28,7 @@ const (
 	// triggers. Each workflow has its own limit.
 	EventWithoutRun = "an event started no run of a workflow that it triggers"
 	// IgnoredInRequest is the message about a part of a request that has no effect. Each warning has its own limit.
-	IgnoredInRequest = "a request has a part without effect"
+	IgnoredInRequest = "part of a request was ignored"
 	// UnknownWorker is the message about a worker of another cluster. `limpet dev` looks for it in the logs of its
 	// nodes.
 	UnknownWorker = "a worker that is not registered tries to connect; restart its program"
