@@ -14,6 +14,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -247,6 +248,9 @@ func (s *resultSubscription) findUnknownRuns() error {
 			continue
 		}
 		view, a, err := transport.Past(s.ctx, s.cfg.Backend, s.tenant, string(id))
+		if no, ok := transport.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
+			continue // a node that is down may have the run, so the run waits for a later search
+		}
 		if err != nil {
 			s.cfg.Logger.Debug("failed to look up unknown runs, retrying", "runs", len(s.unknownRuns), "error", err)
 			s.searchHelped = false

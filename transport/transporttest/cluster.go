@@ -58,6 +58,8 @@ type Config struct {
 	Budget *cpubudget.Budget
 	// MaxWaitingBytes limits the size of the requests that wait for the budget at a node, or is 0 for the default.
 	MaxWaitingBytes int
+	// HistoryNodeDown reports whether a node that is down may have the run with an ID in its history. It can be nil.
+	HistoryNodeDown func(id string) bool
 	// Logger may be nil.
 	Logger hclog.Logger
 }

@@ -253,7 +253,11 @@ func (n *Node) Barrier(ctx context.Context) error { return n.cluster.awaitLeader
 
 // Past implements [transport.Backend].
 func (n *Node) Past(_ context.Context, _ state.TenantID, id string) (*state.Archived, error) {
-	return n.cluster.findArchived(id), nil
+	a := n.cluster.findArchived(id)
+	if down := n.cluster.cfg.HistoryNodeDown; a == nil && down != nil && down(id) {
+		return nil, seam.ErrOnlyOnSilentNodes
+	}
+	return a, nil
 }
 
 // PastRuns implements [transport.Backend].
