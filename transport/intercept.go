@@ -289,7 +289,7 @@ func (i *interceptor) authenticate(ctx context.Context, method string, need auth
 	if NeedsCaughtUpState(method, need) {
 		i.waitCaughtUp(ctx)
 	}
-	return auth.WithClaims(WithRequestID(ctx, method, claims, Header(ctx, limpetv1.HeaderRequestID)), claims), nil
+	return auth.WithClaims(WithRequestID(withGRPCWarnings(ctx), method, claims, Header(ctx, limpetv1.HeaderRequestID)), claims), nil
 }
 
 // NeedsCaughtUpState reports whether a node that has just started must catch up with the cluster before it serves a call.

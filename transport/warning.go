@@ -3,8 +3,10 @@ package transport
 import (
 	"context"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/hashicorp/go-hclog"
 	"google.golang.org/grpc"
@@ -19,18 +21,64 @@ import (
 // releases accepted such a request, a refusal would stop programs that work today. So the node serves the request, and
 // warns: in the answer for the author of the program, and in its log, because the published SDKs show no headers.
 
-// Some SDKs accept only 8 KB of headers, so one call of [Warn] sends up to maxWarnings texts of maxWarningSize bytes.
+// Some SDKs accept only 8 KB of headers. So one call of [Warn] adds up to maxWarnings texts of maxWarningSize bytes, and
+// an answer contains up to maxWarningsPerAnswer texts, however many messages its stream has received.
 const (
-	maxWarnings    = 4
-	maxWarningSize = 400
+	maxWarnings          = 4
+	maxWarningsPerAnswer = 8
+	maxWarningSize       = 400
 )
 
-// httpHeaderKey is the context key of the headers of an HTTP answer.
-type httpHeaderKey struct{}
+// warningContext is the context of a gRPC call or an HTTP request. It remembers the warnings in the headers of the answer.
+type warningContext struct {
+	context.Context             //nolint:containedctx // the parent; context.WithValue would need a second allocation for each call
+	httpHeader      http.Header // nil for gRPC
+
+	mu    sync.Mutex
+	texts []string
+}
+
+type warningKey struct{}
+
+// Value implements [context.Context].
+func (w *warningContext) Value(key any) any {
+	if key == (warningKey{}) {
+		return w
+	}
+	return w.Context.Value(key)
+}
+
+// add adds a warning to the headers of the answer, unless they already contain it or are full.
+func (w *warningContext) add(ctx context.Context, text string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.texts) == maxWarningsPerAnswer || slices.Contains(w.texts, text) {
+		return
+	}
+	if len(w.texts) == maxWarningsPerAnswer-1 {
+		text = "further warnings are only in the log of the node"
+	}
+	w.texts = append(w.texts, text)
+	if w.httpHeader != nil {
+		w.httpHeader.Add(limpetv1.HeaderWarning, text)
+		return
+	}
+	// This fails for calls within the process, and for streams that have sent their headers. The log has the text.
+	_ = grpc.SetHeader(ctx, metadata.Pairs(limpetv1.HeaderWarning, text))
+}
+
+// withGRPCWarnings returns a context in which [Warn] adds its texts to the headers of a gRPC answer. A call that an HTTP
+// request makes within the process keeps the headers of that request.
+func withGRPCWarnings(ctx context.Context) context.Context {
+	if ctx.Value(warningKey{}) != nil {
+		return ctx
+	}
+	return &warningContext{Context: ctx}
+}
 
 // WithHTTPWarnings returns a context in which [Warn] adds its texts to the headers of an HTTP answer.
 func WithHTTPWarnings(ctx context.Context, answer http.Header) context.Context {
-	return context.WithValue(ctx, httpHeaderKey{}, answer)
+	return &warningContext{Context: ctx, httpHeader: answer}
 }
 
 // Warn reports parts of a request that have no effect. It writes each text to log, which can be nil, and to the header
@@ -44,12 +92,9 @@ func Warn(ctx context.Context, log hclog.Logger, texts ...string) {
 		if log != nil {
 			log.Warn(logs.IgnoredInRequest, "warning", text)
 		}
-		if answer, ok := ctx.Value(httpHeaderKey{}).(http.Header); ok {
-			answer.Add(limpetv1.HeaderWarning, text)
-			continue
+		if answer, ok := ctx.Value(warningKey{}).(*warningContext); ok {
+			answer.add(ctx, text)
 		}
-		// This fails for calls within the process, and for streams that have sent their headers. The log has the text.
-		_ = grpc.SetHeader(ctx, metadata.Pairs(limpetv1.HeaderWarning, text))
 	}
 }
 

@@ -256,3 +256,23 @@ func TestCleanupWorkflowAppliesAfterTheUpgrade(t *testing.T) {
 		}
 	})
 }
+
+// Clients end a stream whose headers are too large.
+func TestWarningsOfStreamAreLimited(t *testing.T) {
+	for fields, want := range map[int]int{1: 1, 150: 8} {
+		synctest.Test(t, func(t *testing.T) {
+			s := subscribe(t, transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t))
+			for i := range 150 {
+				r := &compat.SubscribeToWorkflowRunsRequest{WorkflowRunId: "00000000-0000-4000-8000-000000000001"}
+				if err := s.stream.Send(withField(r, protowire.Number(100+i%fields))); err != nil {
+					t.Fatal(err)
+				}
+			}
+			s.next()
+			header, err := s.stream.Header()
+			if got := header.Get(limpetv1.HeaderWarning); err != nil || len(got) != want {
+				t.Errorf("%d unknown fields: got %d warnings and the error %v, want %d warnings", fields, len(got), err, want)
+			}
+		})
+	}
+}
