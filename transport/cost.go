@@ -16,6 +16,7 @@ import (
 // stop a worker or lose a result. Like the messages of streams, these calls wait for their permits until the caller
 // leaves.
 var essentialCalls = map[string]bool{ //nolint:gochecknoglobals // a table that is never changed
+	"/Dispatcher/Register":             true,
 	"/Dispatcher/SendStepActionEvent":  true,
 	"/Dispatcher/SendBatchActionEvent": true,
 	"/WorkflowService/PutWorkflow":     true,

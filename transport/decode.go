@@ -27,16 +27,29 @@ type decodedRequest struct {
 	ctx         context.Context //nolint:containedctx // the context of the call, which gRPC doesn't pass to the codec
 	interceptor *interceptor
 	maxSize     int // size limit of the message, in bytes
+	turn        readTurn
 }
 
-// decodeRequest decodes a request of up to maxSize bytes into msg. read is the function with which gRPC decodes the next
+// readRules contains the rules for reading the requests of a method.
+type readRules struct {
+	maxSize    int  // size limit of a request, in bytes
+	takesTurns bool // the request waits for a readTurn
+}
+
+// decodeRequest decodes a request into msg. read is the function with which gRPC decodes the next
 // message of the call. If the message can't be decoded, the error names the wrong field.
-func (i *interceptor) decodeRequest(ctx context.Context, msg any, read func(any) error, maxSize int) error {
+func (i *interceptor) decodeRequest(ctx context.Context, msg any, read func(any) error, rules readRules) error {
 	m, ok := msg.(proto.Message)
 	if !ok {
 		return read(msg)
 	}
-	r := &decodedRequest{Message: m, ctx: ctx, interceptor: i, maxSize: maxSize}
+	r := &decodedRequest{Message: m, ctx: ctx, interceptor: i, maxSize: rules.maxSize}
+	defer r.turn.end()
+	if rules.takesTurns {
+		if err := i.waitForTurn(ctx, &r.turn); err != nil {
+			return err
+		}
+	}
 	err := read(r)
 	if err = cmp.Or(r.err, err); err != nil {
 		return err
@@ -87,6 +100,7 @@ func (r *decodedRequest) waitForPermit(size int) (end func(), err error) {
 		waiting := r.interceptor.undecoded
 		defer waiting.removeBytes(conn, waiting.addBytes(conn, size), size)
 	}
+	r.turn.endOnConn()
 	ctx, end, err := r.interceptor.withBudget(r.ctx, auth.Expensive, true)
 	return end, cmp.Or(err, ctx.Err())
 }

@@ -54,6 +54,8 @@ type interceptor struct {
 	budget             *cpubudget.Budget
 	// undecoded limits the size of the requests that wait for a permit before the node reads their fields.
 	undecoded *unreadLimiter
+	// tenantTurns limits how many requests of each tenant the node reads while much of that memory is in use.
+	tenantTurns tenantTurns
 }
 
 // wrapService returns a copy of a service in which all calls go through the interceptor.
@@ -88,6 +90,8 @@ func (i *interceptor) wrapUnary(methodMetrics *metrics.Method, need auth.Permiss
 	if method == reportMethod {
 		maxSize *= readLimitFactor
 	}
+	// Cheap calls, such as heartbeats, must not wait behind large requests. Expensive calls have their permit before they read.
+	rules := readRules{maxSize: maxSize, takesTurns: cost == auth.Sized || cost == auth.Cheap && essential}
 	return func(srv any, ctx context.Context, read func(any) error, _ grpc.UnaryServerInterceptor) (resp any, err error) {
 		growStack()
 		start := time.Now()
@@ -119,7 +123,7 @@ func (i *interceptor) wrapUnary(methodMetrics *metrics.Method, need auth.Permiss
 		if err != nil {
 			return nil, err
 		}
-		resp, err = handler(srv, ctx, func(req any) error { return i.decodeRequest(ctx, req, read, maxSize) }, nil)
+		resp, err = handler(srv, ctx, func(req any) error { return i.decodeRequest(ctx, req, read, rules) }, nil)
 		if err == nil {
 			err = ctx.Err() // don't encode a large response that nobody waits for
 		}
@@ -252,7 +256,7 @@ func (s *streamWithContext) SendMsg(m any) error {
 // RecvMsg receives a message, and returns an error if the message is larger than the limit.
 func (s *streamWithContext) RecvMsg(m any) error {
 	receive := func() error {
-		return s.interceptor.decodeRequest(s.ctxWithoutWork, m, s.ServerStream.RecvMsg, s.rules.maxMessageSize)
+		return s.interceptor.decodeRequest(s.ctxWithoutWork, m, s.ServerStream.RecvMsg, readRules{maxSize: s.rules.maxMessageSize})
 	}
 	if s.rules.bidirectional { // the permit of the stream belongs to the goroutine that sends
 		return receive()

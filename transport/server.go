@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/tap"
 
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/gcpace"
 	"github.com/limpet-dev/limpet/internal/netlimit"
@@ -60,7 +61,7 @@ const (
 	maxStreamRequestSize = 64 << 10
 
 	// By default, requests that wait for the budget can use 1/waitingMemoryDivisor of the memory, but at least minWaitingBytes.
-	waitingMemoryDivisor = 8
+	waitingMemoryDivisor = 4
 	minWaitingBytes      = 256 << 20
 
 	// streamWindow and connWindow limit how many bytes a client can send on a stream and on a connection before the
@@ -93,7 +94,7 @@ type ServerConfig struct {
 	MaxMessage int
 	// Budget limits the processor time of expensive calls. If it is nil, the server has its own.
 	Budget *cpubudget.Budget
-	// MaxWaitingBytes limits the total size of the large requests that wait for the budget. 0 means an eighth of the memory,
+	// MaxWaitingBytes limits the total size of the large requests that wait for the budget. 0 means a quarter of the memory,
 	// but at least 256 MiB.
 	MaxWaitingBytes int
 	// OutsideReason returns why this node is no longer part of the cluster, or "" if it still is. If the node was removed,
@@ -147,12 +148,15 @@ func NewServer(cfg ServerConfig) *Server {
 		outsideReason: cfg.OutsideReason, waitCaughtUp: cfg.WaitCaughtUp, verifier: cfg.Verifier, metrics: cfg.Metrics,
 		unknownMethodCalls: cfg.Metrics.Method(metrics.Unregistered, true), log: cfg.Logger, maxMessage: cfg.MaxMessage,
 		streams: &tokenStreams{checkToken: cfg.Verifier.CheckValid, byToken: map[credentialID]*credential{}},
-		budget:  cfg.Budget, undecoded: newUnreadLimiter(cfg.MaxWaitingBytes),
+		budget:  cfg.Budget, tenantTurns: tenantTurns{byTenant: map[state.TenantID]chan struct{}{}},
+		undecoded: newUnreadLimiter(cfg.MaxWaitingBytes, cfg.Logger,
+			"too many large requests wait for processor time, closed the connection with the most; send less data at once, or give the node more memory"),
 	}
 	creds := insecure.NewCredentials()
 	if cfg.TLS != nil {
 		creds = tlsfiles.ServerCredentials(cfg.TLS, cfg.Logger)
 	}
+	unread := newUnreadLimiter(maxUnreadBytes, cfg.Logger, "too many answers are unread, closed the connection with the most")
 	opts := []grpc.ServerOption{
 		grpc.Creds(netlimit.Credentials(creds)),
 		grpc.UnknownServiceHandler(i.serveUnknownMethod),
@@ -165,7 +169,7 @@ func NewServer(cfg ServerConfig) *Server {
 		grpc.MaxHeaderListSize(maxHeaderSize),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.InTapHandle(onCallHeaders),
-		grpc.ForceServerCodecV2(codec{encoding.GetCodecV2(proto.Name), newUnreadLimiter(maxUnreadBytes)}),
+		grpc.ForceServerCodecV2(codec{encoding.GetCodecV2(proto.Name), unread}),
 	}
 	return &Server{grpc: grpc.NewServer(opts...), interceptor: i, endStreams: cfg.EndStreams, log: cfg.Logger, stopping: make(chan struct{}), localMethods: map[string]localMethod{}}
 }

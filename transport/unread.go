@@ -3,8 +3,10 @@ package transport
 import (
 	"context"
 	"fmt"
+	"net"
 	"sync"
 
+	"github.com/hashicorp/go-hclog"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
@@ -23,8 +25,10 @@ const maxUnreadBytes = 256 << 20
 // in total, it closes a connection: the tenant with the most unread bytes loses its connection with the most unread
 // bytes. See [fairshare].
 type unreadLimiter struct {
-	limit int
-	pool  *fairshare.Pool
+	limit        int
+	pool         *fairshare.Pool
+	log          hclog.Logger
+	closeMessage string // logged for each closed connection
 
 	mu     sync.Mutex
 	byConn map[responseReceiver]*connUnreadBytes
@@ -34,6 +38,7 @@ type unreadLimiter struct {
 type responseReceiver interface {
 	Close() error
 	Closed() bool
+	RemoteAddr() net.Addr
 	Groups() []fairshare.Group
 }
 
@@ -43,8 +48,10 @@ type connUnreadBytes struct {
 	bytes int
 }
 
-func newUnreadLimiter(limit int) *unreadLimiter {
-	return &unreadLimiter{limit: limit, pool: fairshare.New(limit), byConn: map[responseReceiver]*connUnreadBytes{}}
+func newUnreadLimiter(limit int, log hclog.Logger, closeMessage string) *unreadLimiter {
+	return &unreadLimiter{
+		limit: limit, pool: fairshare.New(limit), log: log, closeMessage: closeMessage, byConn: map[responseReceiver]*connUnreadBytes{},
+	}
 }
 
 // response contains a response message and the connection that receives it. gRPC must not compress responses, because
@@ -159,13 +166,18 @@ func (u *unreadLimiter) addBytes(conn responseReceiver, size int) *connUnreadByt
 	d := u.byConn[conn]
 	if d == nil {
 		// conn.Close may block, so it is called in a new goroutine.
-		d = &connUnreadBytes{user: u.pool.Join(func(int) { go func() { _ = conn.Close() }() }, conn.Groups()...)}
+		d = &connUnreadBytes{user: u.pool.Join(func(int) { go u.closeConn(conn) }, conn.Groups()...)}
 		u.byConn[conn] = d
 	}
 	d.bytes += size
 	u.mu.Unlock()
 	d.user.Take(size)
 	return d
+}
+
+func (u *unreadLimiter) closeConn(conn responseReceiver) {
+	u.log.Warn(u.closeMessage, "from", conn.RemoteAddr(), "limit", u.limit)
+	_ = conn.Close()
 }
 
 // forgetClosedConns stops counting the unread answers of closed connections, because gRPC does not report what happens to

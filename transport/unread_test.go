@@ -1,10 +1,12 @@
 package transport
 
 import (
+	"net"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
@@ -17,6 +19,8 @@ import (
 type fakeConn chan struct{}
 
 func (c fakeConn) Close() error { close(c); return nil }
+
+func (fakeConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1} }
 
 func (fakeConn) Groups() []fairshare.Group { return nil }
 
@@ -33,7 +37,8 @@ func (c fakeConn) Closed() bool {
 // connection can have 10,000 calls.
 func TestConnectionWithMostUnreadBytesIsClosed(t *testing.T) {
 	const size = 1 << 20
-	u := newUnreadLimiter(10*size + 1000) // each encoded message is slightly larger than size
+	var logged strings.Builder
+	u := newUnreadLimiter(10*size+1000, hclog.New(&hclog.LoggerOptions{Output: &logged}), "closed") // each encoded message is slightly larger than size
 	c := codec{encoding.GetCodecV2(proto.Name), u}
 	send := func(conn fakeConn) mem.BufferSlice {
 		t.Helper()
@@ -67,6 +72,9 @@ func TestConnectionWithMostUnreadBytesIsClosed(t *testing.T) {
 	case <-time.After(10 * time.Second):
 		t.Fatal("the connection that reads nothing is still open")
 	}
+	if got := logged.String(); strings.Count(got, "from=127.0.0.1:1 ") != 1 {
+		t.Errorf("got the log %q, want one line with the address of the connection", got)
+	}
 	select {
 	case <-good:
 		t.Error("a connection with fewer unread bytes was closed")
@@ -86,7 +94,7 @@ func TestConnectionWithMostUnreadBytesIsClosed(t *testing.T) {
 // closed connections of other clients until it was restarted.
 func TestClosedConnectionsDontCountAsUnread(t *testing.T) {
 	const size = 1 << 20
-	u := newUnreadLimiter(8 * size)
+	u := newUnreadLimiter(8*size, hclog.NewNullLogger(), "closed")
 	for range 100 {
 		gone := make(fakeConn)
 		u.addBytes(gone, size)

@@ -26,12 +26,20 @@ type Conn struct {
 	refusals       atomic.Int32
 	answersLeft    atomic.Int64 // bytes that may be written before the caller shows a valid token, if answersLimited is set
 	answersLimited atomic.Bool
-	calls          atomic.Int64 // running calls
-	unfinished     atomic.Int64 // bytes of unfinished messages
+	calls          atomic.Int64  // running calls
+	unfinished     atomic.Int64  // bytes of unfinished messages
+	reading        chan struct{} // see Reading
 
 	groups      atomic.Pointer[[]fairshare.Group] // groups of the caller; nil until it has shown a valid token
 	shareOfPool *fairshare.User                   // its share of the connections with a valid token; guarded by the pool's lock
 }
+
+// ReadTurns is the capacity of [Conn.Reading].
+const ReadTurns = 8
+
+// Reading returns a semaphore with one value for each request that the server is reading from the connection. Without it,
+// a client that sends many large requests at once would exceed the limit for unfinished messages.
+func (c *Conn) Reading() chan struct{} { return c.reading }
 
 // LimitAnswers limits the bytes that are written to the connection before its caller has shown a valid token. It is
 // needed because the gRPC library answers some invalid calls by itself, with long errors.

@@ -37,7 +37,8 @@ func (l *listener) run() {
 			}
 		}
 		from := origin{l.Addr().String(), strangers.Site(conn.RemoteAddr())}
-		if c := (&Conn{Conn: conn, pool: l.pool, port: l, origin: from, acceptedAt: time.Now()}); l.pool.admit(c) {
+		c := &Conn{Conn: conn, pool: l.pool, port: l, origin: from, acceptedAt: time.Now(), reading: make(chan struct{}, ReadTurns)}
+		if l.pool.admit(c) {
 			l.deliver(c)
 		}
 	}

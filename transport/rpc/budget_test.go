@@ -247,7 +247,62 @@ func TestCallsOfWorkersWaitForBudget(t *testing.T) {
 	}
 }
 
-// Patient calls are never refused, so their memory needs a limit of its own.
+// A burst that is larger than the memory for waiting requests must stay with its senders until the node has time for it.
+func TestBurstOfLargeRequestsWaits(t *testing.T) {
+	const calls, size = 200, 128 << 10
+	for name, workers := range map[string]int{"one worker": 1, "four workers": 4} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				budget := cpubudget.New(cpubudget.Config{Processors: 2})
+				cluster := transporttest.New(t, transporttest.Config{Budget: budget, MaxWaitingBytes: calls * size / 2})
+				e := &budgetEnv{durableWorker: newDurableWorkerIn(t, cluster, compat.SDKS_GO), budget: budget}
+				node := cluster.Nodes[0]
+				other := node.ClientWith(t, node.TokenOf(t, cluster.AddTenant(t, "other"), auth.RoleWorker))
+				clients := []*transporttest.Client{e.client}
+				for len(clients) < workers {
+					clients = append(clients, node.Client(t))
+				}
+				registration := workerRequest()
+				for i := range size / 700 {
+					registration.Actions = append(registration.Actions, fmt.Sprint(strings.Repeat("w", 700), ":", i))
+				}
+				report := &compat.StepActionEvent{EventPayload: largeObject(size)}
+
+				release := e.takePermit()
+				results := make(chan error, calls)
+				for i := range calls {
+					go func() {
+						d := clients[i%workers].Dispatcher
+						if i%3 == 0 {
+							_, err := d.Register(t.Context(), registration)
+							results <- err
+						} else if _, err := d.SendStepActionEvent(t.Context(), report); status.Code(err) != codes.InvalidArgument {
+							results <- fmt.Errorf("got %w, want InvalidArgument for a report without a task", err)
+						} else {
+							results <- nil
+						}
+					}()
+				}
+				synctest.Wait()
+				if len(results) > 0 {
+					t.Errorf("%d calls have ended without a permit", len(results))
+				}
+				if _, err := e.client.Dispatcher.GetVersion(transporttest.Context(t), &compat.GetVersionRequest{}); err != nil {
+					t.Error("a cheap call of the same connection: ", err)
+				}
+				other.Register(t, workerRequest())
+				release()
+				for range calls {
+					if err := <-results; err != nil {
+						t.Fatal(err)
+					}
+				}
+			})
+		})
+	}
+}
+
+// Requests that are already arriving can exceed the memory for waiting requests. Then the node closes a connection.
 func TestWaitingRequestsHaveMemoryLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newBudgetEnv(t)
