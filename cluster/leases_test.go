@@ -143,8 +143,8 @@ func TestWorkerThatNoNodeReachesIsLostImmediately(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustPropose(t, at, newDetachSessionCommand(at))
-	if reason := awaitLostLease(b, at); !strings.Contains(reason, "answers none of 3 nodes") {
-		t.Errorf("got reason %q, want that the process answers none of 3 nodes", reason)
+	if reason := awaitLostLease(b, at); !strings.Contains(reason, "did not answer a ping from 3 nodes") {
+		t.Errorf("got reason %q, want that the process did not answer a ping from 3 nodes", reason)
 	}
 }
 
@@ -206,8 +206,8 @@ func TestWorkerAndLeaderDieTogether(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.kill(string(at.Name()))
-	if reason := awaitLostLease(b, b.follower()); !strings.Contains(reason, "answers none of 2 nodes") {
-		t.Errorf("got reason %q, want that the process answers none of 2 nodes", reason)
+	if reason := awaitLostLease(b, b.follower()); !strings.Contains(reason, "did not answer a ping from 2 nodes") {
+		t.Errorf("got reason %q, want that the process did not answer a ping from 2 nodes", reason)
 	}
 }
 

@@ -61,15 +61,15 @@ func TestProbe(t *testing.T) {
 		words string
 	}{
 		{"one node reaches it", fakeNodes{answers: says{answerSilent, answerAlive, answerLeft}}, Alive, ""},
-		{"no node reaches it any more", fakeNodes{answers: says{answerSilent, answerSilent, answerSilent}}, Gone, "answers none of 3 nodes"},
-		{"no living node reaches it", fakeNodes{answers: says{answerSilent, answerSilent, deadNode}}, Gone, "answers none of 2 nodes"},
+		{"no node reaches it any more", fakeNodes{answers: says{answerSilent, answerSilent, answerSilent}}, Gone, "did not answer a ping from 3 nodes"},
+		{"no living node reaches it", fakeNodes{answers: says{answerSilent, answerSilent, deadNode}}, Gone, "did not answer a ping from 2 nodes"},
 		{"it told one node that it stops", fakeNodes{answers: says{answerSilent, answerLeft, answerUnknown}}, Gone, "reported that it was stopping"},
 		{"no node has ever reached it", fakeNodes{answers: says{answerUnknown, answerUnknown, answerUnknown}}, Unsure, ""},
 		{"a living node doesn't answer", fakeNodes{answers: says{answerSilent, answerSilent, muteNode}}, Unsure, ""},
 		{"one of three nodes is alive", fakeNodes{answers: says{answerSilent, deadNode, deadNode}}, Unsure, ""},
 		{"two of four nodes are alive", fakeNodes{answers: says{answerSilent, answerSilent, deadNode, deadNode}}, Unsure, ""},
 		{"nodes without a vote don't count for the majority", fakeNodes{answers: says{answerSilent, deadNode, deadNode, answerSilent, answerSilent}, nonvoters: 2}, Unsure, ""},
-		{"nodes without a vote don't increase the majority", fakeNodes{answers: says{answerSilent, answerSilent, answerSilent, deadNode, deadNode, deadNode}, nonvoters: 3}, Gone, "answers none of 3 nodes"},
+		{"nodes without a vote don't increase the majority", fakeNodes{answers: says{answerSilent, answerSilent, answerSilent, deadNode, deadNode, deadNode}, nonvoters: 3}, Gone, "did not answer a ping from 3 nodes"},
 		{"a node without a vote reaches it", fakeNodes{answers: says{answerSilent, answerSilent, answerAlive}, nonvoters: 1}, Alive, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
