@@ -202,9 +202,14 @@ func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits threshold
 		out = append(out, finding{f.Grade, fmt.Sprintf(f.Text, strings.Join(disks[f], " and "))})
 	}
 	voters := len(silent) + len(answering)
-	if quorum := voters/2 + 1; len(answering) < quorum {
+	switch quorum := voters/2 + 1; {
+	case abstaining > 0 && voters-abstaining < quorum:
+		out = append(out, finding{gradeCritical, fmt.Sprintf("no quorum: %d of %d nodes have incomplete data; put their data back, or stop all nodes and run `limpet recover` on the complete data directories", abstaining, voters)})
+	case abstaining > 0 && len(answering)-abstaining < quorum && len(silent) > 0 && st.GetLeader() == "":
+		out = append(out, finding{gradeCritical, fmt.Sprintf("no quorum: %d of %d nodes answer and can vote, and %d are needed; start %s", len(answering)-abstaining, voters, quorum, strings.Join(silent, " and "))})
+	case len(answering) < quorum:
 		out = append(out, finding{gradeCritical, fmt.Sprintf("no quorum: %d of %d nodes answer, and %d are needed; start %s", len(answering), voters, quorum, strings.Join(silent, " and "))})
-	} else if len(silent) > 0 {
+	case len(silent) > 0:
 		out = append(out, finding{gradeWarning, fmt.Sprintf("%s %s not answer; the cluster tolerates %s; start %s, or remove %[4]s with `limpet cluster remove`",
 			strings.Join(silent, " and "), plural(len(silent), "does", "do"), describeToleratedFailures(max(0, len(answering)-abstaining-quorum)), plural(len(silent), "it", "them"))})
 	}

@@ -46,6 +46,7 @@ func TestClusterGrades(t *testing.T) {
 		}
 		return n
 	}
+	abstains := func(n *limpetv1.NodeInfo) { n.State = "abstaining" }
 	silent := func(n *limpetv1.NodeInfo) { n.Error, n.Seq, n.StateHash = "refused", 0, "" }
 	for _, c := range []struct {
 		name   string
@@ -57,6 +58,8 @@ func TestClusterGrades(t *testing.T) {
 		{"all is well", [3]func(*limpetv1.NodeInfo){}, nil, gradeOK, "leader a, 3 of 3 nodes answer, 50% free space on the fullest disk"},
 		{"a node is down", [3]func(*limpetv1.NodeInfo){2: silent}, nil, gradeWarning, "c does not answer; the cluster tolerates no further failure; start it"},
 		{"two are down", [3]func(*limpetv1.NodeInfo){1: silent, 2: silent}, nil, gradeCritical, "no quorum: 1 of 3 nodes answer, and 2 are needed; start b and c"},
+		{"one is down, one abstains", [3]func(*limpetv1.NodeInfo){1: abstains, 2: silent}, &limpetv1.GetClusterStatusResponse{}, gradeCritical, "1 of 3 nodes answer and can vote, and 2 are needed; start c"},
+		{"two abstain", [3]func(*limpetv1.NodeInfo){1: abstains, 2: abstains}, &limpetv1.GetClusterStatusResponse{}, gradeCritical, "limpet recover"},
 		{"no leader", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{}, gradeCritical, "no leader"},
 		{"saturated", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", Saturated: true}, gradeWarning, "saturated"},
 		{"a disk fills up", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 19 }}, nil, gradeWarning, "the disk of a has only 19% free"},

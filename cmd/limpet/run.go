@@ -30,9 +30,11 @@ func newRun(c *client) *cobra.Command {
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Workflow = args[0]
-			if onLost != "" {
+			if onLost == "" {
+				cmd.Annotations["metadata."+limpetv1.MetadataOnLost] = limpetv1.MetadataOnLost + " in --metadata"
+			} else {
 				var err error
-				if req.Metadata, err = withOnLost(req.GetMetadata(), onLost); err != nil {
+				if req.Metadata, err = c.withOnLost(req.GetMetadata(), onLost); err != nil {
 					return err
 				}
 			}
@@ -150,8 +152,8 @@ func checkLimit(limit int32) error {
 }
 
 // withOnLost adds the action for lost workers to the metadata of a run, as SDKs do. The metadata is a JSON object or
-// "".
-func withOnLost(metadata, onLost string) (string, error) {
+// "". It warns if the metadata has another action.
+func (c *client) withOnLost(metadata, onLost string) (string, error) {
 	if _, ok := definition.ParseOnLost(onLost); !ok {
 		return "", &exitError{code: exitUsage, err: fmt.Errorf("--on-lost is %q: must be %s", onLost, definition.OnLostWords)}
 	}
@@ -166,6 +168,9 @@ func withOnLost(metadata, onLost string) (string, error) {
 	raw, err := json.Marshal(onLost)
 	if err != nil {
 		return "", fmt.Errorf("--on-lost is %q: %w", onLost, err)
+	}
+	if other, ok := m[limpetv1.MetadataOnLost]; ok && string(other) != string(raw) {
+		c.warn(fmt.Sprintf("%s in --metadata has no effect, because --on-lost is %q", limpetv1.MetadataOnLost, onLost))
 	}
 	m[limpetv1.MetadataOnLost] = raw
 	raw, err = json.Marshal(m)

@@ -38,10 +38,13 @@ func (b *bulkAction) bind(cmd *cobra.Command) {
 		if !cmd.Flags().Changed("limit") {
 			b.limit = math.MaxInt32
 		}
-		if b.hasFilter(cmd) {
-			return cobra.NoArgs(cmd, args)
+		switch {
+		case !b.hasFilter(cmd):
+			return cobra.ExactArgs(1)(cmd, args)
+		case len(args) > 0:
+			return &exitError{code: exitUsage, err: fmt.Errorf("RUN is %q, and there is also a filter: use only one of them", args[0])}
 		}
-		return cobra.ExactArgs(1)(cmd, args)
+		return nil
 	}
 }
 

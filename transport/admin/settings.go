@@ -169,6 +169,9 @@ func (s *Service) ChangeSettings(ctx context.Context, r *limpetv1.ChangeSettings
 	for _, c := range out.GetChanges() {
 		i := slices.IndexFunc(sharedSettings, func(x sharedSetting) bool { return x.name == c.GetName() })
 		c.To = sharedSettings[i].format(&have)
+		if r.GetSettings()[c.GetName()] == automaticMaxLiveBytes { // the leader chooses the number a moment later
+			c.To = automaticMaxLiveBytes
+		}
 	}
 	return out, nil
 }
