@@ -65,8 +65,8 @@ func (v *Voter) Run(ctx context.Context) {
 	}
 }
 
-// logReason logs why this node waits for a confirmation, unless the reason is the one that was logged last. It returns
-// the reason that is logged last afterwards.
+// logReason logs why this node waits for a confirmation, if the reason differs from logged. The caller must pass the result
+// to the next call.
 func (v *Voter) logReason(logged string) string {
 	v.mu.Lock()
 	isWaiting := v.record.Abstains && v.confirmation == nil && time.Since(v.startedAt) >= reportInterval // by then, running nodes have answered

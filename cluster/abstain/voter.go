@@ -64,9 +64,9 @@ type Host interface {
 type Position struct {
 	IsLeader bool
 	Term     uint64
-	// Last is the index of the newest stored entry, Commit of the newest committed one, and Applied of the newest one
-	// that Raft has passed to the state machine.
-	Last, Commit, Applied uint64
+	Last     uint64 // index of the newest stored entry
+	Commit   uint64 // index of the newest committed entry
+	Applied  uint64 // index of the newest entry that Raft has passed to the state machine
 }
 
 // Voter decides whether this node takes part in Raft. Its methods are safe for concurrent use.

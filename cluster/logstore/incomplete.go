@@ -16,8 +16,8 @@ import (
 	"github.com/limpet-dev/limpet/internal/files"
 )
 
-// This file finds out whether files of a data directory were deleted. Raft would take the remaining ones for all that
-// the node ever had. They may be the only copy of some entries, so they are set aside. Only an operator deletes them,
+// This file finds out whether files of a data directory were deleted. Raft would start with the remaining files, and
+// forget entries. These files may be the only copy of other entries, so they are set aside. Only an operator deletes them,
 // because the node can't know whether the cluster that it joins afterwards is the one that wrote them.
 
 const (

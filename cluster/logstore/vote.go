@@ -18,7 +18,7 @@ const (
 	candidateKey = "LastVoteCand"
 )
 
-// voteStore hides for whom an earlier process of the node has voted.
+// voteStore hides the candidate for which an earlier process of the node has voted.
 //
 // Raft stores a vote in two writes: first the term, then the candidate. After a crash between them, the store says that
 // the node has voted in the new term for the candidate of an earlier term. Raft would repeat that vote without comparing
