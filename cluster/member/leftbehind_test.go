@@ -20,7 +20,9 @@ func TestNodesStopAfterClusterWasRecoveredWithoutThem(t *testing.T) {
 	}{
 		"a node of the recovered cluster in gossip": {2, func(b *testCluster, nodes []*testNode, next *testNode) {
 			next.name = "node-9"
+			b.mu.Lock()
 			b.nodes["peer-node-9"] = next
+			b.mu.Unlock()
 			_ = nodes[0].gossip.table.NotifyAlive(gossipNode(next.name, &limpetv1.GossipMeta{ClusterId: "the next one", PeerAddr: "peer-node-9"}))
 		}},
 		"a server that joined the recovered cluster": {3, func(b *testCluster, nodes []*testNode, next *testNode) {

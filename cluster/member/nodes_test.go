@@ -37,10 +37,11 @@ func TestInventedMembersAreNotAddedAndDelayNoOthers(t *testing.T) {
 		// One invented member accepts requests and doesn't answer, and one forwards them to a real node.
 		silent := &testNode{cluster: b, name: "c-mute"}
 		silent.neverAnswers.Store(true)
-		b.nodes["mute"] = silent
 		strange := &testNode{cluster: b, name: "e-strange"} // this invented member belongs to another cluster
 		strange.fixedStatus.Store(&limpetv1.NodeStatusAnswer{ClusterId: "another"})
-		b.nodes["strange"] = strange
+		b.mu.Lock()
+		b.nodes["mute"], b.nodes["strange"] = silent, strange
+		b.mu.Unlock()
 		made := map[string]string{"a-dead": "nowhere", "b-dead": "nowhere else", "c-mute": "mute", "d-relay": "peer-node-2", "e-strange": "strange"}
 		for name, addr := range made {
 			b.addToGossip(name, addr)
