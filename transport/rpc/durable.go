@@ -148,6 +148,9 @@ func (s *durableStream) run(signal *session.EndSignal, ended <-chan error) error
 func (s *durableStream) receive() error {
 	for {
 		r, err := s.stream.Recv()
+		if errors.Is(err, io.EOF) { // the worker sends nothing more, but its queued frames must still take effect
+			s.working.Wait()
+		}
 		if err != nil {
 			return err
 		}
