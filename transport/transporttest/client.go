@@ -79,7 +79,8 @@ func (c *Client) Trigger(tb testing.TB, r *compatv1.TriggerWorkflowRequest) stat
 
 // Stream is the open stream on which a worker receives its task runs.
 type Stream struct {
-	stream grpc.ServerStreamingClient[compat.AssignedAction]
+	*Inbox[*compat.AssignedAction]
+
 	client *Client
 	worker state.WorkerID
 	cancel context.CancelFunc
@@ -103,30 +104,11 @@ func (c *Client) ListenWithContext(ctx context.Context, tb testing.TB, worker st
 		cancel()
 		tb.Fatal(err)
 	}
-	return &Stream{stream: stream, client: c, worker: worker, cancel: cancel}
+	return &Stream{Inbox: NewInbox(stream.Recv), client: c, worker: worker, cancel: cancel}
 }
 
 // Close cancels the stream, as if the worker had disconnected.
 func (s *Stream) Close() { s.cancel() }
-
-// Next waits for the next action for the worker and returns it.
-func (s *Stream) Next(tb testing.TB) *compat.AssignedAction {
-	tb.Helper()
-	a, err := s.stream.Recv()
-	if err != nil {
-		tb.Fatal("wait for an assignment: ", err)
-	}
-	return a
-}
-
-// WaitForEnd waits until the stream ends, and returns its error. It ignores actions that still arrive.
-func (s *Stream) WaitForEnd() error {
-	for {
-		if _, err := s.stream.Recv(); err != nil {
-			return err
-		}
-	}
-}
 
 // Report sends a report about an attempt, as an SDK does.
 func (s *Stream) Report(tb testing.TB, a *compat.AssignedAction, kind compat.StepActionEventType, payload string) {
