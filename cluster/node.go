@@ -162,7 +162,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	return nil
 }
 
-// start starts the goroutines of the node. GOROUTINES.md lists them.
+// start starts the goroutines of the node. GOROUTINES.md says how they end.
 func (n *Node) start() {
 	n.peerPort.SetCluster(n.nodes.ClusterID()) // after an interrupted recovery, only the snapshot contains the cluster's new id
 	n.voter.Start(voterHost{n})

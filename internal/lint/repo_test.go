@@ -82,7 +82,6 @@ func goList(t *testing.T, args ...string) []pkg {
 // source is a Go file of this repository that is neither generated nor a test.
 type source struct {
 	rel  string // path relative to the root, with slashes
-	text []byte
 	file *ast.File
 	fset *token.FileSet
 }
@@ -135,7 +134,7 @@ func parseSource(path, rel string) (source, error) {
 	}
 	fset := token.NewFileSet()
 	file, err := parser.ParseFile(fset, path, text, parser.ParseComments|parser.SkipObjectResolution)
-	return source{rel: rel, text: text, file: file, fset: fset}, err
+	return source{rel: rel, file: file, fset: fset}, err
 }
 
 var wantMark = regexp.MustCompile(`// want ((?:"[^"]*" ?)+)`)
