@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -63,13 +62,17 @@ func run(o *options) error {
 		return err
 	}
 	var all tally
-	for _, su := range suites(o, targets) {
+	selected := suites(o, targets)
+	for _, su := range selected {
 		sum, err := su.run(ctx, o, overlayFile, dir, allowed)
 		if err != nil {
 			return err
 		}
 		fmt.Fprintln(o.out, sum.String(su.name))
 		all.add(sum)
+	}
+	if len(selected) > 1 {
+		fmt.Fprintln(o.out, all.String("all packages"))
 	}
 	if o.minPercentage > 0 && all.efficacy() < o.minPercentage {
 		return fmt.Errorf("tests noticed %.1f %% of the changes, at least %.1f %% are wanted: "+
@@ -100,7 +103,8 @@ func load(o *options) ([]target, error) {
 		if len(pkg.Errors) > 0 {
 			return nil, pkg.Errors[0]
 		}
-		if pkg.Name == "main" || strings.Contains(pkg.PkgPath, "/api/") || len(pkg.GoFiles) == 0 {
+		isTestHelper := strings.HasSuffix(pkg.Name, "test")
+		if pkg.Name == "main" || isTestHelper || strings.Contains(pkg.PkgPath, "/api/") || len(pkg.GoFiles) == 0 {
 			continue
 		}
 		t := target{path: pkg.PkgPath, name: pkg.Name, dir: filepath.Dir(pkg.GoFiles[0])}
@@ -124,32 +128,6 @@ func load(o *options) ([]target, error) {
 	}
 	drawSample(o, targets)
 	return targets, nil
-}
-
-// drawSample selects a random sample of the changes, if the options contain its size.
-func drawSample(o *options, targets []target) {
-	all := 0
-	for _, t := range targets {
-		for _, f := range t.files {
-			all += len(f.sites)
-		}
-	}
-	if o.sampleSize == 0 || o.sampleSize >= all {
-		return
-	}
-	chosen := rand.New(rand.NewPCG(o.seed, o.seed)).Perm(all)[:o.sampleSize] //nolint:gosec // the sample must be repeatable
-	slices.Sort(chosen)
-	n := 0
-	for t := range targets {
-		for f := range targets[t].files {
-			file := &targets[t].files[f]
-			file.sites = slices.DeleteFunc(file.sites, func(site) bool {
-				_, is := slices.BinarySearch(chosen, n)
-				n++
-				return !is
-			})
-		}
-	}
 }
 
 // numberSites assigns a number to each change, and returns the number of changes.
