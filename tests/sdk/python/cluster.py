@@ -16,20 +16,25 @@ from processes import end, is_ours, signal_if_there, start, until
 
 NODES = (1, 2, 3)
 
+_reservations: list[socket.socket] = []
 
-def free_base_port() -> int:
-    """Returns the first of 30 free ports on the loopback address. Each of the three nodes needs ten."""
-    for _ in range(50):
-        # The kernel uses ports above 32768 for outgoing connections.
-        base = 20_000 + 30 * random.randrange(400)
+
+def reserve_ports() -> int:
+    """Returns the first of 30 free ports on the loopback address. Each of the three nodes needs ten.
+
+    This process listens on the port after them until it exits, so that no other test chooses the same ports. They are
+    below the ports of the Go tests and of outgoing connections.
+    """
+    for base in random.sample(range(10_000, 19_000, 40), 50):
         try:
+            _reservations.append(socket.create_server(("127.0.0.1", base + 30)))
             for port in range(base, base + 30):
                 with socket.socket() as probe:
                     probe.bind(("127.0.0.1", port))
         except OSError:
             continue
         return base
-    raise RuntimeError("no 30 free ports in a row between 20000 and 32000")
+    raise RuntimeError("no 30 free ports in a row between 10000 and 19000")
 
 
 class Cluster:
@@ -42,7 +47,7 @@ class Cluster:
         self._data = self._dir / "data"
         self._dir.mkdir(parents=True, exist_ok=True)
         self._starters: list[subprocess.Popen[bytes]] = []
-        self.base_port = free_base_port()
+        self.base_port = reserve_ports()
         atexit.register(self._signal_all, signal.SIGKILL)
         try:
             secure = [f"--tls={kind}"] if (kind := os.environ.get("LIMPET_DEV_TLS")) else []

@@ -4,7 +4,7 @@ import { existsSync, mkdirSync, readFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { promisify } from 'node:util';
 
-import { freeBasePort } from './ports.js';
+import { reservePorts } from './ports.js';
 import { end, isOurs, onExit, running, signalIfThere, start } from './processes.js';
 import { message, sleep, until } from './wait.js';
 
@@ -28,7 +28,7 @@ export class Cluster {
   static async start(binary: string, dir: string): Promise<Cluster> {
     if (!existsSync(binary)) throw new Error(`no ${binary}: build it first (make build)`);
     mkdirSync(dir, { recursive: true });
-    const cluster = new Cluster(resolve(binary), resolve(dir), await freeBasePort());
+    const cluster = new Cluster(resolve(binary), resolve(dir), await reservePorts());
     onExit(() => cluster.#signalAll('SIGKILL'));
     const args = ['dev', '--nodes', '3', '--data-dir', cluster.#data, '--base-port', String(cluster.basePort)];
     if (process.env.LIMPET_DEV_TLS) args.push(`--tls=${process.env.LIMPET_DEV_TLS}`);

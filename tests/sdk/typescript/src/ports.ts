@@ -1,19 +1,32 @@
-import { createServer } from 'node:net';
+import { createServer, type Server } from 'node:net';
 
-const free = (port: number) =>
-  new Promise<boolean>((answer) => {
+/** Listens on a port of the loopback address. Returns undefined if the port is in use. */
+const listen = (port: number) =>
+  new Promise<Server | undefined>((answer) => {
     const server = createServer();
-    server.once('error', () => answer(false));
-    server.listen(port, '127.0.0.1', () => server.close(() => answer(true)));
+    server.once('error', () => answer(undefined));
+    server.listen(port, '127.0.0.1', () => answer(server));
   });
 
-/** Returns the first of 30 free ports on the loopback address. Each of the three nodes needs ten. */
-export async function freeBasePort(): Promise<number> {
+async function isFree(port: number): Promise<boolean> {
+  const server = await listen(port);
+  return server !== undefined && new Promise<boolean>((answer) => server.close(() => answer(true)));
+}
+
+/**
+ * Returns the first of 30 free ports on the loopback address. Each of the three nodes needs ten.
+ *
+ * This process listens on the port after them until it exits, so that no other test chooses the same ports. They are
+ * below the ports of the Go tests and of outgoing connections.
+ */
+export async function reservePorts(): Promise<number> {
   for (let tries = 0; tries < 50; tries++) {
-    // The kernel uses ports above 32768 for outgoing connections.
-    const base = 20_000 + 30 * Math.floor(Math.random() * 400);
+    const base = 10_000 + 40 * Math.floor(Math.random() * 225);
+    const reservation = await listen(base + 30);
+    if (reservation === undefined) continue;
+    reservation.unref();
     const ports = Array.from({ length: 30 }, (_, k) => base + k);
-    if ((await Promise.all(ports.map(free))).every(Boolean)) return base;
+    if ((await Promise.all(ports.map(isFree))).every(Boolean)) return base;
   }
-  throw new Error('no 30 free ports in a row between 20000 and 32000');
+  throw new Error('no 30 free ports in a row between 10000 and 19000');
 }
