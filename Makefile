@@ -60,18 +60,47 @@ run: build ## start a cluster of three nodes on this machine
 demo: build ## kill the leader and a worker while sample runs use them, and check that no state was lost (half a minute)
 	bin/limpet dev --nodes 3 --demo --check
 
-# The Go tests and the SDK suites run side by side, because both often wait.
+# The shell function `part ARGUMENT...` calls make, and goes on if that fails. `results` prints how each part has ended,
+# and fails if one of them has failed.
+define PARTS
+export LIMPET_BIN=$(CURDIR)/bin/limpet
+lines=() status=0
+part() {
+	local began=$$SECONDS result=passed
+	$(MAKE) --no-print-directory "$$@" || { result=FAILED status=1; }
+	lines+=("$$(printf '%s %5d s  make %s' $$result $$((SECONDS - began)) "$$*")")
+}
+results() { printf '%s\n' "" "$${lines[@]}"; return $$status; }
+endef
+
 .PHONY: test
-test: build $(TOOLS)/nfpm@$(NFPM) $(TOOLS)/hatchling@$(HATCHLING) ## run all Go tests, simulated scenarios, and the suites with the published SDKs
-	@export LIMPET_BIN=$(CURDIR)/bin/limpet
-	mkdir -p $(CACHE)
-	status=0
-	echo "the SDK suites run beside the Go tests; their output follows at the end"
-	$(MAKE) --no-print-directory sdk-test > $(CACHE)/sdk-output 2>&1 & sdk=$$!
-	$(MAKE) --no-print-directory go-test || status=1
-	wait $$sdk || status=1
-	cat $(CACHE)/sdk-output
-	exit $$status
+test: build ## run the Go tests, a short simulation, and sticky runs with the Python and TypeScript SDKs while the leader is killed (some minutes)
+	@$(PARTS)
+	part go-test ARGS=--short
+	part sdk-test ARGS=--short
+	results
+
+.PHONY: test-all
+test-all: ## run make test, and then make long-test
+	@$(PARTS)
+	part test
+	part long-test
+	results
+
+# The SDK suites come first, because they install the SDKs that the examples of the pages need.
+.PHONY: long-test
+long-test: build deps $(TOOLS)/nfpm@$(NFPM) $(TOOLS)/hatchling@$(HATCHLING) ## run what make test leaves out: long SDK suites and simulations, the commands of all pages, packages, the race detector, an upgrade
+	@$(PARTS)
+	part sdk-test ARGS=--long
+	part go-test ARGS=--long
+	part deploy-test
+	part race-test
+	if git cat-file -e "$(UPGRADE_FROM)^{commit}" 2>/dev/null; then
+		part upgrade
+	else
+		echo "make upgrade is left out, because this clone lacks the commit $(UPGRADE_FROM) of the latest release"
+	fi
+	results
 
 .PHONY: go-test
 go-test: $(TOOLS)/gotestsum@$(GOTESTSUM) ## run all Go tests, or some of them: ARGS="-run X ./fsm"
@@ -81,7 +110,7 @@ go-test: $(TOOLS)/gotestsum@$(GOTESTSUM) ## run all Go tests, or some of them: A
 race-test: $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the tests of concurrent code with the race detector, or some tests: ARGS="-run X ./cluster"
 	@scripts/go-test.sh --race $(ARGS)
 
-# These tests take long and rarely find an error that `make test` misses.
+# These tests take long and rarely find an error that `make test-all` misses.
 .PHONY: search
 search: sim-test ## run long searches: more scenarios and random cases, and the race detector for packages that make race-test leaves out
 	@CGO_ENABLED=1 go test -race -vet=off -timeout 40m ./cmd/... ./fsm/... ./scheduler/...
@@ -152,11 +181,9 @@ lab-bugs: ## run the fault lab with each deliberate bug until a checker finds it
 	$(CACHE)/lab.test -test.run TestEveryBugIsCaught -test.timeout 3h -judge $(CACHE)/limpet -buggy $(CACHE)/limpet-bugs $(ARGS) -test.v
 
 .PHONY: sdk-test
-sdk-test: ## test a real cluster with the published SDKs
-	@mkdir -p $(CACHE)
-	rm -f $(CACHE)/sdk-counts
-	$(MAKE) --no-print-directory deps
-	scripts/sdk-test.sh
+sdk-test: ## test a real cluster with the published SDKs; ARGS="python/calm" for a part
+	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
+	scripts/sdk-test.sh $(ARGS)
 
 .PHONY: conformance
 conformance: build deps ## test sticky runs and durable tasks with each SDK, also while nodes are killed; TLS=tls or TLS=mtls to connect over TLS
@@ -174,10 +201,6 @@ drill: build ## save a cluster under load, destroy it with all its disks, and re
 
 # The latest release whose nodes don't support the newest level of the rules.
 UPGRADE_FROM ?= 711d40b3
-
-.PHONY: upgrade-from
-upgrade-from:
-	@echo $(UPGRADE_FROM)
 
 .PHONY: upgrade
 upgrade: build ## upgrade a cluster of an older build node by node under load, with one node going back; UPGRADE_FROM=COMMIT for another build
@@ -342,7 +365,7 @@ deps: ## install the Debian packages that tests and generators need (root), or l
 	done
 	python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
 	# protoc needs the standard messages, which are in a package that Debian only recommends.
-	[ -e /usr/include/google/protobuf/timestamp.proto ] || missing+=(libprotobuf-dev)
+	[[ "$(DEBIAN)" != *protoc=* ]] || [ -e /usr/include/google/protobuf/timestamp.proto ] || missing+=(libprotobuf-dev)
 	if [ "$${#missing[@]}" -eq 0 ]; then exit 0; fi
 	if [ "$$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null; then
 		echo "missing, and to be installed by hand (Debian names): $${missing[*]}" >&2

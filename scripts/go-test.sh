@@ -1,66 +1,79 @@
 #!/usr/bin/env bash
-# Runs all Go tests, or the tests that the arguments for `go test` select: scripts/go-test.sh -run Pin ./fsm
-# With --race as the first argument, it enables the race detector and runs the tests of the packages that start goroutines.
-# gotestsum prints the failed tests and writes the numbers of passed, failed and skipped tests to .cache/go-counts, or to
-# .cache/race-counts. `make lint` runs vet.
+# Runs Go tests. No test gets a second try.
+#
+#	scripts/go-test.sh                   all tests
+#	scripts/go-test.sh --short           the tests of `make test`
+#	scripts/go-test.sh --long            the packages that --short leaves out or shortens
+#	scripts/go-test.sh --race            the packages that start goroutines, with the race detector
+#	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; an option above can come first
+#
+# gotestsum prints the failed tests. The numbers of passed, failed and skipped tests are written to .cache/counts.
+# `make lint` runs vet.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+# The tests of these packages start processes or use real time. They run after the other tests, which fill all cores.
+real_time='/(cmd/limpet|tests/.*|faults/lab|client/agent|bench/ceiling)$'
+
+# These packages run the commands of all pages, and build the published packages. They need more tools.
+only_long='/tests/(documents|packages)$'
+
+# These packages take longest. They start first, so that no core is idle at the end.
+slowest='/(fsm|faults/sim|cluster|cmd/limpet|tests/attack|tests/documents)$'
 
 # The race detector makes tests up to ten times slower. It can find nothing in these packages, because they start no
 # goroutines, or because their tests start nodes as separate processes.
 without_race='/(fsm|scheduler|tests|cmd|faults/bugs|faults/lab|internal/lint|internal/mutate|internal/cronexpr)(/|$)'
-
-# The tests of these packages compute for minutes, and none of them depends on real time. They run with a low priority.
-# Otherwise, they would slow down the nodes and workers of other tests until these tests time out.
-computing='/(fsm|scheduler|faults/sim|faults/bugs|internal/lint|internal/cronexpr)(/|$)'
 
 flags=(-json -vet=off -timeout 30m)
 if [ -n "${CI:-}" ]; then flags+=(-shuffle=on); fi # without -shuffle, go test doesn't repeat the tests of unchanged packages
 
 export CGO_ENABLED=0
 name=go
-if [ "${1:-}" = --race ]; then
-	shift
-	export CGO_ENABLED=1
-	name=race
-	flags+=(-race)
-fi
+case ${1:-} in
+--short) name=go-short flags+=(-short) && shift ;;
+--long) name=go-long && shift ;;
+--race) name=go-race flags+=(-race) CGO_ENABLED=1 && shift ;;
+esac
 
-counts=$PWD/.cache/$name-counts
-mkdir -p .cache
-rm -f "$counts" "$counts".*
-
-# run_tests PART NICENESS PACKAGES ARGUMENT...: replaces the current shell with go test, and writes the counts to a file for this
-# part. If PACKAGES is not empty, up to 5 failed tests run once more, alone. The output still shows their first failure. Data
-# races and panics get no second try.
-run_tests() {
-	local again=()
-	[ -z "$3" ] || again=(--packages "$3" --rerun-fails=1 --rerun-fails-max-failures=5 --rerun-fails-run-root-test --rerun-fails-abort-on-data-race)
-	exec nice -n "$2" .tools/bin/gotestsum --format pkgname-and-test-fails --format-hide-empty-pkg --hide-summary=skipped "${again[@]}" \
-		--post-run-command "bash -c 'echo \$((TESTS_TOTAL - TESTS_FAILED - TESTS_SKIPPED)) \$((TESTS_FAILED + TESTS_ERRORS)) \$TESTS_SKIPPED >$counts.$1'" \
-		-- "${flags[@]}" "${@:4}"
+# Prints the packages that the option selects, one in each line.
+selected_packages() {
+	local all
+	all=$(go list ./...)
+	case $name in
+	go) echo "$all" ;;
+	go-short) grep -vE "$only_long" <<<"$all" ;;
+	go-race) grep -vE "$without_race" <<<"$all" ;;
+	go-long)
+		grep -E "$only_long" <<<"$all"
+		go list -f '{{.ImportPath}} {{.Dir}}' ./... | grep -vE "${only_long%$} " | while read -r package dir; do
+			if grep -qsF 'testing.Short()' "$dir"/*_test.go; then echo "$package"; fi
+		done
+		;;
+	esac
 }
 
+# run_tests PART ARGUMENT...: runs go test, and writes the counts to a file for this part.
+run_tests() {
+	.tools/bin/gotestsum --format pkgname-and-test-fails --format-hide-empty-pkg --hide-summary=skipped \
+		--post-run-command "bash -c 'echo \$((TESTS_TOTAL - TESTS_FAILED - TESTS_SKIPPED)) \$((TESTS_FAILED + TESTS_ERRORS)) \$TESTS_SKIPPED >.cache/counts/$name-$1'" \
+		-- "${flags[@]}" "${@:2}" || status=1
+}
+
+mkdir -p .cache/counts
 status=0
 if [ $# -gt 0 ]; then
-	(run_tests selected 0 "" -p 4 "$@") || status=1
-else
-	packages=$(go list ./...)
-	if [ "$name" = race ]; then packages=$(grep -vE "$without_race" <<<"$packages"); fi
-	# shellcheck disable=SC2046 # lists of packages
-	run_tests computing 5 "" -p 2 $(grep -E "$computing" <<<"$packages") &
-	background=$!
-	trap 'kill "$background" 2>/dev/null || true' INT TERM
-	# Many of the other tests wait most of the time, so test more packages at a time than there are cores.
-	# They use real time, and can fail because the machine is busy. So they get a second try.
-	if (run_tests waiting 0 "$(grep -vE "$computing" <<<"$packages" | xargs)" -p 3); then
-		read -r passed _ skipped <"$counts.waiting"
-		echo "$passed 0 $skipped" >"$counts.waiting"
-	else
-		status=1
-	fi
-	wait "$background" || status=1
+	run_tests selected "$@"
+	exit "$status"
 fi
-awk '{ passed += $1; failed += $2; skipped += $3 } END { print passed, failed, skipped }' "$counts".* >"$counts"
-rm "$counts".*
+
+packages=$(selected_packages)
+packages=$(grep -E "$slowest" <<<"$packages" || true; grep -vE "$slowest" <<<"$packages")
+# Tests also wait for the disk or for other processes, so test one more package at a time than there are cores.
+at_a_time=$(($(getconf _NPROCESSORS_ONLN) + 1))
+# shellcheck disable=SC2046 # lists of packages
+run_tests virtual-time -p "$at_a_time" $(grep -vE "$real_time" <<<"$packages")
+# Go can't see everything that these tests depend on, so it must not reuse their results.
+# shellcheck disable=SC2046
+run_tests real-time -p "$at_a_time" -count=1 $(grep -E "$real_time" <<<"$packages")
 exit "$status"

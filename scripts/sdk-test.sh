@@ -1,13 +1,17 @@
 #!/usr/bin/env bash
 # Tests clusters of three nodes on this machine with the published SDKs: the example programs, and tests with many
-# runs while nodes and workers are killed. Usage: scripts/sdk-test.sh [PART ...]. A part selects the steps whose name
-# contains it, for example typescript or leader-kill. With --set-up, the script only installs the SDKs and builds the
-# programs.
+# runs while nodes and workers are killed.
+#
+#	scripts/sdk-test.sh             all steps
+#	scripts/sdk-test.sh --short     the steps of `make test`: sticky runs in Python and TypeScript while the leader is killed
+#	scripts/sdk-test.sh --long      all other steps
+#	scripts/sdk-test.sh PART ...    the steps whose name contains a part, for example typescript or leader-kill
+#	scripts/sdk-test.sh --set-up    only installs the SDKs and builds the programs
 #
 # You need Go, Node 20, npm and Python 3.11 with venv (Debian: nodejs npm python3-venv). LIMPET_BIN is the program to
 # test; by default, the script builds it. LIMPET_DEV_TLS=tls uses TLS for all tests, and mtls also client certificates.
 # The examples are always tested without TLS, with tls and with mtls. The numbers of passed, failed and skipped tests are
-# written to .cache/sdk-counts, and logs to .cache/sdk.
+# written to .cache/counts, and logs to .cache/sdk.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -22,13 +26,14 @@ example_ts=$PWD/examples/typescript
 example_py=$PWD/examples/python
 example_go=$PWD/examples/go
 programs_go=$cache/examples-go
+meet=$logs/examples/meet # the examples and this script leave files here to wait for each other
 
-storms_ts=(calm burst leader-kill follower-kill restart-all)
-storms_py=(calm leader-kill follower-kill)
+storms_ts=(calm burst follower-kill restart-all)
+storms_py=(calm follower-kill)
 quiet=(children hard-timeout) # these need little processor time, so they run at the same time
 step_seconds=300
 
-parts=("$@")
+parts=()
 passed=0 failed=0 skipped=0
 table=()
 started=()   # process IDs of background processes
@@ -85,7 +90,7 @@ node_pids() {
 trap end_all EXIT
 trap 'exit 130' INT TERM HUP
 
-# record NAME STATUS LOG: counts a finished test, and prints its result and its faults.
+# record NAME STATUS LOG: counts a finished test, and prints its result, and its faults if it has failed.
 record() {
 	local line
 	line=$(grep -E '^(kept  |BROKEN|SPREAD) ' "$3" | tail -n 1 | cut -c 1-250 || true)
@@ -93,16 +98,12 @@ record() {
 		passed=$((passed + 1))
 		table+=("pass  $1  $line")
 		say "--- $1: pass"
-	else
-		failed=$((failed + 1))
-		table+=("FAIL  $1  ${line:-status $2}")
-		say "--- $1: FAIL (status $2, log $3)"
+		return 0
 	fi
-	if [ -n "$line" ]; then
-		grep -E '^(kept  |BROKEN|SPREAD|        )' "$3" | cut -c 1-1200
-	else
-		tail -n 12 "$3" | cut -c 1-300
-	fi
+	failed=$((failed + 1))
+	table+=("FAIL  $1  ${line:-status $2}")
+	say "--- $1: FAIL (status $2, log $3)"
+	grep -E '^(BROKEN|SPREAD)' -A 12 "$3" | cut -c 1-1200 || tail -n 12 "$3" | cut -c 1-300
 }
 
 # launch NAME COMMAND...: starts a test in the background. Its output goes to a log file.
@@ -156,7 +157,8 @@ set_up_python() {
 	cat "$storm_py/requirements.txt" "$example_py/requirements.txt" | sha256sum >"$stamp"
 }
 
-# start_example_cluster FLAG...: starts the cluster for the examples, and exports the environment variables for its clients.
+# start_example_cluster NAME FLAG...: starts the cluster for the examples, and exports the environment variables for its
+# clients. If the cluster gets no leader, the test NAME has failed.
 start_example_cluster() {
 	local base
 	data=$logs/examples/data
@@ -164,7 +166,7 @@ start_example_cluster() {
 	mkdir -p "$logs/examples"
 	base=$(free_base_port)
 	example_addr=127.0.0.1:$base
-	"$binary" dev --nodes 3 --data-dir "$data" --base-port "$base" "$@" >"$logs/examples/dev.log" 2>&1 &
+	"$binary" dev --nodes 3 --data-dir "$data" --base-port "$base" "${@:2}" >"$logs/examples/dev.log" 2>&1 &
 	started+=("$!")
 	for _ in $(seq 300); do
 		if [ -e "$data/env" ]; then
@@ -172,22 +174,33 @@ start_example_cluster() {
 			# shellcheck source=/dev/null
 			. "$data/env"
 			set +a
-			LIMPET_TOKEN=$HATCHET_CLIENT_TOKEN "$binary" cluster status -o json --addr "$example_addr" 2>/dev/null |
-				grep -Eq '"leader": *"node-' && return 0
+			[ -z "$(example_leader)" ] || return 0
 		fi
 		sleep 0.1
 	done
-	say "the example cluster has no leader after 30 s:"
-	tail -n 20 "$logs/examples/dev.log"
+	echo "BROKEN  the cluster has no leader after 30 s: $(tail -n 1 "$logs/examples/dev.log")" >>"$logs/examples/dev.log"
+	record "$1" 1 "$logs/examples/dev.log"
+	stop_example_cluster
 	return 1
 }
 
-# Prints the first of 30 free ports. They are below 32768, because the kernel uses higher ports for outgoing connections.
+stop_example_cluster() {
+	end_all
+	unset "${!HATCHET_CLIENT_@}" NODE_EXTRA_CA_CERTS
+}
+
+# Prints the name of the leader of the cluster for the examples, or nothing.
+example_leader() {
+	LIMPET_TOKEN=$HATCHET_CLIENT_TOKEN "$binary" cluster status -o json --addr "$example_addr" 2>/dev/null |
+		sed -nE 's/.*"leader": *"(node-[0-9]+)".*/\1/p' || true
+}
+
+# Prints the first of 30 free ports. The other tests use lower and higher ports.
 free_base_port() {
 	python3 - <<-'PY'
 		import random, socket
 		while True:
-		    base = 20_000 + 30 * random.randrange(400)
+		    base = 19_100 + 30 * random.randrange(30)
 		    try:
 		        for port in range(base, base + 30):
 		            with socket.socket() as probe:
@@ -223,9 +236,10 @@ example() {
 
 # example_with_kill is like example, but starts the runner again after a node was killed.
 example_with_kill() {
-	example "$@"
+	example "$@" || exit
 	touch "$meet/$1"
 	until [ -e "$meet/killed" ]; do sleep 0.1; done
+	grep -qx yes "$meet/killed" || { echo "BROKEN  no node was killed"; exit 1; }
 	"${@:4}" "$3"
 }
 
@@ -236,72 +250,71 @@ go_program() {
 	exec "$programs_go/$1" "${@:2}"
 }
 
+export -f example example_workers example_with_kill go_program
+export binary python example_addr meet programs_go
+
+# launch_example STEP WAY LANGUAGE: starts the example of a language. WAY is example or example_with_kill.
+launch_example() {
+	case $3 in
+	typescript) cd "$example_ts" && launch "$1/$3" bash -c "$2 \"\$@\"" example typescript src/worker.ts src/run.ts node --import tsx ;;
+	python) cd "$example_py" && launch "$1/$3" bash -c "$2 \"\$@\"" example python worker.py run.py "$python" ;;
+	go) launch "$1/$3" bash -c "$2 \"\$@\"" example go worker run bash -c 'go_program "$@"' go ;;
+	esac
+}
+
 run_examples() {
+	local language
 	wanted examples/typescript || wanted examples/python || wanted examples/go || wanted examples/batches || return 0
-	if ! start_example_cluster; then
-		failed=$((failed + 1))
-		table+=("FAIL  examples  no cluster")
-		end_all
-		return 0
-	fi
-	export -f example example_workers go_program
-	export binary python example_addr programs_go
-	cd "$example_ts"
-	step examples/typescript bash -c 'example "$@"' example typescript src/worker.ts src/run.ts node --import tsx
-	cd "$example_py"
-	step examples/python bash -c 'example "$@"' example python worker.py run.py "$python"
-	step examples/go bash -c 'example "$@"' example go worker run bash -c 'go_program "$@"' go
+	start_example_cluster examples || return 0
+	for language in typescript python go; do
+		launch_example examples example "$language"
+		collect
+	done
 	step examples/batches "$python" "$storm_py/batches.py"
-	end_all
+	stop_example_cluster
 }
 
-# Tests the examples with TLS, and then also with client certificates. The Go example gets its own cluster, because one of its
-# workflows has the same name as a workflow of the TypeScript example.
+# Tests the examples with TLS, and then also with client certificates. With these, it also kills the node that the SDKs are
+# connected to. The Go example gets its own cluster, because one of its workflows has the same name as a workflow of the
+# TypeScript example.
 run_tls() {
-	local kind
-	for kind in tls mtls; do
-		if wanted "$kind/typescript" || wanted "$kind/python"; then run_secured "$kind" typescript python; fi
-		if wanted "$kind/go"; then run_secured "$kind" go; fi
-	done
-	unset "${!HATCHET_CLIENT_@}" NODE_EXTRA_CA_CERTS
+	run_together tls --tls=tls none typescript python
+	run_together tls --tls=tls none go
+	run_together mtls --tls=mtls node-1 typescript python
+	run_together mtls --tls=mtls node-1 go
 }
 
-# run_secured KIND EXAMPLE...: tests examples with TLS. KIND is tls or mtls. With mtls, it also kills the node that the SDKs are
-# connected to.
-run_secured() {
-	local kind=$1 name way=example meet=$logs/examples/meet
-	if ! start_example_cluster "--tls=$kind"; then
-		failed=$((failed + 1))
-		table+=("FAIL  $kind  no cluster")
-		end_all
-		return 0
-	fi
+# run_together STEP FLAGS VICTIM LANGUAGE...: tests examples at the same time in a new cluster. VICTIM is the node to kill
+# after their first run: its name, leader or none.
+run_together() {
+	local language any= way=example_with_kill
+	for language in "${@:4}"; do
+		if wanted "$1/$language"; then any=yes; fi
+	done
+	[ -n "$any" ] || return 0
+	# shellcheck disable=SC2086 # a list of flags
+	start_example_cluster "$1" $2 || return 0
 	mkdir "$meet"
-	[ "$kind" = tls ] || way=example_with_kill
-	export -f example example_workers example_with_kill go_program
-	export binary python example_addr meet programs_go
-	for name in "${@:2}"; do
-		case $name in
-		typescript) cd "$example_ts" && launch "$kind/$name" bash -c "$way \"\$@\"" example typescript src/worker.ts src/run.ts node --import tsx ;;
-		python) cd "$example_py" && launch "$kind/$name" bash -c "$way \"\$@\"" example python worker.py run.py "$python" ;;
-		go) launch "$kind/$name" bash -c "$way \"\$@\"" example go worker run bash -c 'go_program "$@"' go ;;
-		esac
-	done
-	[ "$kind" = tls ] || kill_under_examples
+	[ "$3" != none ] || way=example
+	for language in "${@:4}"; do launch_example "$1" "$way" "$language"; done
+	[ "$3" = none ] || kill_under_examples "$3"
 	collect
-	end_all
+	stop_example_cluster
 }
 
-# Waits until each running example has finished its first run, and then kills a node.
+# kill_under_examples VICTIM: waits until each running example has finished its first run or has failed, and then kills a
+# node. If the node can't be killed, the examples fail.
 kill_under_examples() {
-	for _ in $(seq 300); do
-		[ "$(find "$meet" -type f | wc -l)" -ge "${#launched[@]}" ] && break
-		sleep 0.1
+	local test victim=$1
+	for test in "${launched[@]}"; do
+		while [ ! -e "$meet/${test##*/}" ] && kill -0 "${test%% *}" 2>/dev/null; do sleep 0.1; done
 	done
-	kill -s KILL "$(cat "$data/node-1.pid")"
-	touch "$meet/killed"
+	[ "$victim" != leader ] || victim=$(example_leader)
+	if kill -s KILL "$(cat "$data/$victim.pid")"; then echo yes; else echo no; fi >"$meet/result"
+	mv "$meet/result" "$meet/killed"
 }
 
+# set_up SUITE...: installs the SDKs, and builds the programs that the suites need.
 set_up() {
 	local pids=() pid failed=0
 	mkdir -p "$logs"
@@ -309,9 +322,13 @@ set_up() {
 		say "building bin/limpet"
 		CGO_ENABLED=0 go build -trimpath -tags grpcnotrace -ldflags '-s -w' -o bin/limpet ./cmd/limpet & pids+=("$!")
 	fi
-	go build -o "$cache/liveness-harness" ./tests/liveness & pids+=("$!")
-	mkdir -p "$programs_go"
-	go build -C "$example_go" -o "$programs_go/" ./worker ./run & pids+=("$!")
+	if [[ $* == *liveness* ]]; then
+		CGO_ENABLED=0 go build -o "$cache/liveness-harness" ./tests/liveness & pids+=("$!")
+	fi
+	if [[ $* == *examples* ]]; then
+		mkdir -p "$programs_go"
+		CGO_ENABLED=0 go build -C "$example_go" -o "$programs_go/" ./worker ./run & pids+=("$!")
+	fi
 	(set_up_node "$example_ts" && set_up_node "$storm_ts") & pids+=("$!")
 	set_up_python & pids+=("$!")
 	started+=("${pids[@]}")
@@ -338,9 +355,13 @@ liveness() {
 	step "liveness/$1" "$cache/liveness-harness" --bin "$binary" --dir "$logs/liveness" --only "$1" --times "$2" --workers 50 --no-aims
 }
 
-# Each lane is a list of suites that run one after the other. The two lanes run at the same time, because most steps wait for
-# timeouts and restarting nodes. More lanes would need more than two cores.
-lanes=("examples python" "typescript liveness")
+# The sticky workflows of the SDKs' documentation, with their children, run before and after the leader is killed. Then
+# the leader is killed while many HARD and SOFT runs are in progress.
+suite_failover() {
+	run_together failover "" leader typescript python
+	storm_typescript step leader-kill
+	storm_python step leader-kill
+}
 
 suite_examples() {
 	launch check/examples npm --prefix "$example_ts" run --silent check
@@ -384,31 +405,22 @@ run_lane() {
 	done
 }
 
-# Runs up to three failed tests once more. They use real time, and can fail because other tests keep the machine busy. The output
-# still shows their first failure.
-try_again() {
-	local names
-	mapfile -t names < <(awk '$1 == "FAIL" { print $2 }' "$logs"/*.result)
-	[ "${#names[@]}" -eq "$failed" ] && [ "$failed" -le 3 ] || return 0
-	say "second try of ${names[*]}"
-	if LIMPET_BIN=$binary "$root/scripts/sdk-test.sh" "${names[@]}"; then passed=$((passed + failed)) failed=0; fi
-}
-
-main() {
-	local lane suite pid counts
-	rm -f "$cache/sdk-counts" "$logs"/*.result
-	set_up || { say "the set-up failed"; exit 1; }
-
+# run_lanes LANE...: runs lanes at the same time. A lane is a list of suites that run one after the other.
+run_lanes() {
+	local lane pid
 	started=()
-	for lane in "${lanes[@]}"; do
+	for lane in "$@"; do
 		# shellcheck disable=SC2086 # a list of suites
 		(run_lane $lane) & started+=("$!")
 	done
 	for pid in "${started[@]}"; do wait "$pid" || true; done
+}
 
+# summarize NAME SUITE...: prints the results of all steps, and writes their counts. It fails unless all steps have passed.
+summarize() {
+	local suite counts
 	say
-	# shellcheck disable=SC2068 # lists of suites
-	for suite in ${lanes[@]}; do
+	for suite in "${@:2}"; do
 		if [ ! -s "$logs/$suite.result" ]; then
 			say "FAIL  the $suite suite ended before its last step"
 			failed=$((failed + 1))
@@ -418,14 +430,38 @@ main() {
 		passed=$((passed + counts[0])) failed=$((failed + counts[1])) skipped=$((skipped + counts[2]))
 		sed -e 1d -e '/^$/d' "$logs/$suite.result"
 	done
-	[ "$failed" -eq 0 ] || [ "${#parts[@]}" -gt 0 ] || try_again
+	if [ $((passed + failed)) -eq 0 ]; then
+		say "no step has ${parts[*]} in its name; tests/README.md lists the steps"
+		return 2
+	fi
 	say "SDK suites: $passed passed, $failed failed, $skipped skipped"
-	echo "$passed $failed $skipped" >"$cache/sdk-counts"
+	mkdir -p "$cache/counts"
+	echo "$passed $failed $skipped" >"$cache/counts/$1"
 	[ "$failed" -eq 0 ]
 }
 
-if [ "${1:-}" = --set-up ]; then
-	set_up
-	exit
-fi
-main
+main() {
+	# The long suites have two lanes, because most of their steps wait for timeouts and restarting nodes. More lanes would
+	# need more than two cores.
+	local name=sdk short=(failover) long=("examples python" "typescript liveness") suites
+	case ${1:-} in
+	--short) name=sdk-short long=() ;;
+	--long) name=sdk-long short=() ;;
+	--set-up) ;;
+	-*)
+		say "unknown option $1: use --short, --long, --set-up, or parts of the names of steps"
+		exit 2
+		;;
+	*) parts=("$@") ;;
+	esac
+	read -r -a suites <<<"${short[*]} ${long[*]}"
+	set_up "${suites[@]}" || { say "the set-up failed"; exit 1; }
+	[ "${1:-}" != --set-up ] || exit 0
+
+	rm -f "$cache/counts/$name" "$logs"/*.result
+	run_lanes "${short[@]}"
+	run_lanes "${long[@]}"
+	summarize "$name" "${suites[@]}"
+}
+
+main "$@"
