@@ -9,12 +9,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
@@ -345,15 +347,16 @@ func (d *tenantEnv) checkNotStored(r badinput.Request, send func()) {
 		send()
 		return
 	}
-	count := func() int {
-		n, err := badinput.CountVeryLong(d.cluster.View().WriteSnapshot)
+	count := func(view state.View) int {
+		n, err := badinput.CountVeryLong(view.WriteSnapshot)
 		if err != nil {
 			d.t.Fatal(err)
 		}
 		return n
 	}
-	before := count()
-	if send(); count() > before {
+	before := d.cluster.View()
+	send()
+	if after := d.cluster.View(); after.Seq() != before.Seq() && count(after) > count(before) {
 		d.t.Errorf("%s: the state contains the whole value", r.Name)
 	}
 }
@@ -363,45 +366,46 @@ func (d *tenantEnv) checkNotStored(r badinput.Request, send func()) {
 // that names the field, and other callers must not be affected.
 func TestEveryCallHandlesBadInput(t *testing.T) {
 	testkit.SkipSlow(t)
-	d := newClusterEnv(t)
-	calls := 0
-	for _, m := range limpetMethods() {
-		t.Run(string(m.FullName()), func(t *testing.T) {
-			d.t = t
-			d.restoreVictimWorker()
-			kind, err := protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())
-			if err != nil {
-				t.Fatal(err)
-			}
-			msg := kind.New()
-			badinput.Fill(msg, d.validValue)
-			for i, r := range badinput.Requests(msg.Interface()) {
-				var err error
-				d.checkNotStored(r, func() { err = d.call(m, r.Wire) })
-				calls++
-				code := status.Code(err)
-				if negativeCountPattern.MatchString(r.Name) && code != codes.InvalidArgument {
-					t.Errorf("%s: got %v, want InvalidArgument", r.Name, err)
+	testkit.Within(t, 10*time.Millisecond, func(t *testing.T) { // the node waits this long for an unknown run
+		d := newClusterEnv(t)
+		calls := 0
+		for _, m := range limpetMethods() {
+			transporttest.Case(t, string(m.FullName()), func() {
+				d.restoreVictimWorker()
+				kind, err := protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())
+				if err != nil {
+					t.Fatal(err)
 				}
-				if i == 0 && err != nil {
-					t.Logf("error with valid input: %v", err)
+				msg := kind.New()
+				badinput.Fill(msg, d.validValue)
+				for i, r := range badinput.Requests(msg.Interface()) {
+					var err error
+					d.checkNotStored(r, func() { err = d.call(m, r.Wire) })
+					calls++
+					code := status.Code(err)
+					if negativeCountPattern.MatchString(r.Name) && code != codes.InvalidArgument {
+						t.Errorf("%s: got %v, want InvalidArgument", r.Name, err)
+					}
+					if i == 0 && err != nil {
+						t.Logf("error with valid input: %v", err)
+					}
+					if code == codes.Unimplemented && i == 0 && strings.Contains(err.Error(), "is not supported by this version") {
+						return
+					}
+					if fault := findErrorFault(err); fault != "" {
+						t.Errorf("%s: %s", r.Name, fault)
+					}
 				}
-				if code == codes.Unimplemented && i == 0 && strings.Contains(err.Error(), "is not supported by this version") {
-					return
+				if err := d.checkClusterWorks(); err != nil {
+					t.Fatalf("the cluster is broken after these calls: %v", err)
 				}
-				if fault := findErrorFault(err); fault != "" {
-					t.Errorf("%s: %s", r.Name, fault)
-				}
-			}
-			if err := d.checkClusterWorks(); err != nil {
-				t.Fatalf("the cluster is broken after these calls: %v", err)
-			}
-		})
-	}
-	t.Logf("%d calls", calls)
-	if calls < 1000 {
-		t.Errorf("got %d calls, want at least 1000", calls)
-	}
+			})
+		}
+		t.Logf("%d calls", calls)
+		if calls < 1000 {
+			t.Errorf("got %d calls, want at least 1000", calls)
+		}
+	})
 }
 
 // findErrorFault returns what is wrong with the error of a call that may have had invalid input, or "" if the error is
@@ -420,24 +424,38 @@ func findErrorFault(err error) string {
 	return ""
 }
 
+// The fuzzer's bytes are the whole request, or follow a valid request. Then their fields replace the valid ones.
 func FuzzCalls(f *testing.F) {
-	d := newClusterEnv(f)
-	d.restoreVictimWorker()
 	all := limpetMethods()
-	for i, m := range all {
-		kind, err := protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())
-		if err != nil {
-			f.Fatal(err)
-		}
-		msg := kind.New()
-		badinput.Fill(msg, d.validValue)
-		f.Add(uint8(i), badinput.Requests(msg.Interface())[0].Wire)
+	for i := range all {
+		f.Add(uint8(i), true, []byte{})
 	}
-	f.Fuzz(func(t *testing.T, method uint8, wire []byte) {
-		d.t = t
-		m := all[int(method)%len(all)]
-		if fault := findErrorFault(d.call(m, wire)); fault != "" {
-			t.Errorf("%s: %s", m.FullName(), fault)
-		}
+	f.Fuzz(func(t *testing.T, method uint8, afterValid bool, wire []byte) {
+		synctest.Test(t, func(t *testing.T) {
+			d, m := newClusterEnv(t), all[int(method)%len(all)]
+			d.restoreVictimWorker()
+			if afterValid {
+				wire = append(validWire(t, m, d.validValue), wire...)
+			}
+			if fault := findErrorFault(d.call(m, wire)); fault != "" {
+				t.Errorf("%s: %s", m.FullName(), fault)
+			}
+		})
 	})
+}
+
+// validWire returns an encoded request for a method, with the given values.
+func validWire(tb testing.TB, m protoreflect.MethodDescriptor, value badinput.ValidValue) []byte {
+	tb.Helper()
+	kind, err := protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())
+	if err != nil {
+		tb.Fatal(err)
+	}
+	msg := kind.New()
+	badinput.Fill(msg, value)
+	wire, err := proto.Marshal(msg.Interface())
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return wire
 }

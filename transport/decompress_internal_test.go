@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/encoding"
 
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // uncompressed is a compressor that leaves messages as they are.
@@ -18,7 +19,7 @@ type uncompressed struct{ encoding.Compressor }
 func (uncompressed) Decompress(r io.Reader) (io.Reader, error) { return r, nil }
 
 func TestLargeMessagesLeaveRoomForSmallOnes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		d, finish := newDecompressor(uncompressed{}, 4), make(chan struct{})
 		var read atomic.Int32
 		decompress := func(size int) {

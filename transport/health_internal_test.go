@@ -13,6 +13,8 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // healthWatcher is the stream of a client that watches the health.
@@ -35,7 +37,7 @@ func newHealthWatcher(ctx context.Context, port int) *healthWatcher {
 }
 
 func TestHealthWatchReportsChangesAndStop(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, 6*time.Minute, func(t *testing.T) {
 		stopping := make(chan struct{})
 		var ok atomic.Bool
 		ok.Store(true)

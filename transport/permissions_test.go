@@ -16,10 +16,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/reflect/protoregistry"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/badinput"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/admin"
@@ -109,12 +107,7 @@ type reply struct {
 // grpcCall makes a gRPC call as c, with ids that belong to o.
 func (d *tenantEnv) grpcCall(t *testing.T, m protoreflect.MethodDescriptor, c *testCaller, o *objectOwner) reply {
 	t.Helper()
-	kind, err := protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())
-	if err != nil {
-		t.Fatal(err)
-	}
-	msg := kind.New()
-	badinput.Fill(msg, func(f protoreflect.FieldDescriptor) any {
+	wire := validWire(t, m, func(f protoreflect.FieldDescriptor) any {
 		value := d.validValue(f)
 		if text, ok := value.(string); ok && uuid.Validate(text) == nil {
 			return o.replaceID(text)
@@ -125,7 +118,7 @@ func (d *tenantEnv) grpcCall(t *testing.T, m protoreflect.MethodDescriptor, c *t
 	if c.token != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+c.token)
 	}
-	err = callMethod(ctx, d.rawConnWithoutToken, m, badinput.Requests(msg.Interface())[0].Wire)
+	err := callMethod(ctx, d.rawConnWithoutToken, m, wire)
 	st := status.Convert(err)
 	said := reply{permitted, fmt.Sprint(st.Code(), st.Message(), st.Details())}
 	switch st.Code() {
@@ -186,51 +179,65 @@ func (d *tenantEnv) revokeToken(t *testing.T, token string) {
 // objects in its call exist.
 func TestPolicyAppliesToEveryCaller(t *testing.T) {
 	testkit.SkipSlow(t)
-	d := newClusterEnv(t)
-	all := newTestCallers(t, d)
-	cells, let := 0, 0
-	try := func(t *testing.T, call string, say func(*testCaller, *objectOwner) reply) {
-		t.Helper()
-		need := auth.RequiredPermissions(call)
-		for i := range all {
-			c := &all[i]
-			want, texts := c.wantVerdict(need), map[string]string{}
-			for _, o := range objectOwners() {
-				got := say(c, &o)
-				cells++
-				if got.verdict != want {
-					t.Errorf("%s, which needs %s, as %s, with ids of %s: got %s, want %s: %s", call, need, c.name, o.name, got.verdict, want, got.text)
+	var withRealClock []func() // the profilers of the runtime crash in virtual time
+	defer func() {
+		for _, check := range withRealClock {
+			check()
+		}
+	}()
+	outer := t
+	testkit.Within(t, 50*time.Millisecond, func(t *testing.T) { // the only waits are searches for unknown runs, 10 ms each
+		d := newClusterEnv(t)
+		all := newTestCallers(t, d)
+		cells, let := 0, 0
+		try := func(t *testing.T, call string, say func(*testCaller, *objectOwner) reply) {
+			t.Helper()
+			need := auth.RequiredPermissions(call)
+			for i := range all {
+				c := &all[i]
+				want, texts := c.wantVerdict(need), map[string]string{}
+				for _, o := range objectOwners() {
+					got := say(c, &o)
+					cells++
+					if got.verdict != want {
+						t.Errorf("%s, which needs %s, as %s, with ids of %s: got %s, want %s: %s", call, need, c.name, o.name, got.verdict, want, got.text)
+					}
+					texts[got.text] = o.name
 				}
-				texts[got.text] = o.name
-			}
-			if want == permitted {
-				let++
-			} else if len(texts) > 1 {
-				t.Errorf("%s as %s: the answer depends on the owner of the ids: %q", call, c.name, slices.Sorted(maps.Keys(texts)))
+				if want == permitted {
+					let++
+				} else if len(texts) > 1 {
+					t.Errorf("%s as %s: the answer depends on the owner of the ids: %q", call, c.name, slices.Sorted(maps.Keys(texts)))
+				}
 			}
 		}
-	}
-	for _, m := range allMethods() {
-		t.Run(string(m.FullName()), func(t *testing.T) {
-			d.t = t
-			d.restoreVictimWorker()
-			try(t, methodName(m), func(c *testCaller, o *objectOwner) reply { return d.grpcCall(t, m, c, o) })
-		})
-	}
-	page := dashboard.New(dashboard.Config{Node: d.node, Calls: d.node.Server(), Verifier: d.node.Verifier, Now: d.cluster.Wall})
-	defer page.Stop()
-	operators := admin.New(admin.Config{Backend: d.node, Hub: d.node.Hub, Now: time.Now, Explainer: scheduler.Explainer{}})
-	door := rest.New(rest.Config{Backend: d.node, Verifier: d.node.Verifier, Metrics: d.node.Metrics, Dashboard: page, Explain: operators.Explain})
-	for call := range auth.Calls() {
-		if strings.HasPrefix(call, "/") {
-			continue
+		for _, m := range allMethods() {
+			transporttest.Case(t, string(m.FullName()), func() {
+				d.restoreVictimWorker()
+				try(t, methodName(m), func(c *testCaller, o *objectOwner) reply { return d.grpcCall(t, m, c, o) })
+			})
 		}
-		t.Run(call, func(t *testing.T) {
-			try(t, call, func(c *testCaller, o *objectOwner) reply { return d.httpCall(t, door, call, c, o) })
-		})
-	}
-	t.Logf("%d calls by %d callers; %d pairs of a caller and a method are permitted", cells, len(all), let)
-	if cells < 5000 || let == 0 {
-		t.Errorf("got %d calls and %d permitted pairs, want at least 5000 calls and 1 pair", cells, let)
-	}
+		page := dashboard.New(dashboard.Config{Node: d.node, Calls: d.node.Server(), Verifier: d.node.Verifier, Now: d.cluster.Wall})
+		defer page.Stop()
+		operators := admin.New(admin.Config{Backend: d.node, Hub: d.node.Hub, Now: time.Now, Explainer: scheduler.Explainer{}})
+		door := rest.New(rest.Config{Backend: d.node, Verifier: d.node.Verifier, Metrics: d.node.Metrics, Dashboard: page, Explain: operators.Explain})
+		for call := range auth.Calls() {
+			if strings.HasPrefix(call, "/") {
+				continue
+			}
+			if strings.Contains(call, " /debug/") {
+				withRealClock = append(withRealClock, func() {
+					try(outer, call, func(c *testCaller, o *objectOwner) reply { return d.httpCall(outer, door, call, c, o) })
+				})
+				continue
+			}
+			transporttest.Case(t, call, func() {
+				try(t, call, func(c *testCaller, o *objectOwner) reply { return d.httpCall(t, door, call, c, o) })
+			})
+		}
+		t.Logf("%d calls by %d callers; %d pairs of a caller and a method are permitted", cells, len(all), let)
+		if cells < 5000 || let == 0 {
+			t.Errorf("got %d calls and %d permitted pairs, want at least 5000 calls and 1 pair", cells, let)
+		}
+	})
 }

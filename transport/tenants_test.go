@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -20,6 +21,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/limpet-dev/limpet/internal/badinput"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -142,63 +144,64 @@ func (d *tenantEnv) secretNamesAndIDs() []string {
 // another tenant must be the same as for an object that doesn't exist. The test calls all methods, and tries every
 // string field that can identify an object.
 func TestAnswersRevealNothingAboutOtherTenants(t *testing.T) {
-	first := newClusterEnv(t) // the first tenant operates the cluster, so the calls come from another one
-	theirs := newTenantEnv(t, first.cluster, first.cluster.AddTenant(t, "acme-tenant"), "acme-")
-	own := newTenantEnv(t, first.cluster, first.cluster.AddTenant(t, "own-tenant"), "own-")
-	cells, methodsAsked, granted := 0, 0, 0
-	for _, m := range limpetMethods() {
-		t.Run(string(m.FullName()), func(t *testing.T) {
-			theirs.t, own.t = t, t
-			theirs.restoreVictimWorker()
-			kind, err := protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())
-			if err != nil {
-				t.Fatal(err)
-			}
-			// with repeats the valid call with another text in the field at, and returns the answer.
-			with := func(at, text string) string {
-				own.restoreVictimWorker()
-				msg := kind.New()
-				badinput.Fill(msg, own.validValue)
-				for _, l := range stringFields(msg, "") {
-					if l.path == at {
-						l.set(text)
+	testkit.Within(t, 100*time.Millisecond, func(t *testing.T) { // the only waits are searches for unknown runs, 10 ms each
+		first := newClusterEnv(t) // the first tenant operates the cluster, so the calls come from another one
+		theirs := newTenantEnv(t, first.cluster, first.cluster.AddTenant(t, "acme-tenant"), "acme-")
+		own := newTenantEnv(t, first.cluster, first.cluster.AddTenant(t, "own-tenant"), "own-")
+		cells, methodsAsked, granted := 0, 0, 0
+		for _, m := range limpetMethods() {
+			transporttest.Case(t, string(m.FullName()), func() {
+				theirs.restoreVictimWorker()
+				kind, err := protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())
+				if err != nil {
+					t.Fatal(err)
+				}
+				// with repeats the valid call with another text in the field at, and returns the answer.
+				with := func(at, text string) string {
+					own.restoreVictimWorker()
+					msg := kind.New()
+					badinput.Fill(msg, own.validValue)
+					for _, l := range stringFields(msg, "") {
+						if l.path == at {
+							l.set(text)
+						}
+					}
+					got := own.callText(m, msg.Interface())
+					for _, secret := range theirs.secretNamesAndIDs() {
+						if strings.Contains(strings.ReplaceAll(got, text, ""), secret) {
+							t.Errorf("%s = %q: the answer contains %q: %s", at, text, secret, got)
+						}
+					}
+					return got
+				}
+				methodsAsked++
+				usual := with("", "")
+				if !strings.HasPrefix(usual, codes.NotFound.String()) && !strings.HasPrefix(usual, codes.InvalidArgument.String()) && !strings.HasPrefix(usual, codes.Unimplemented.String()) {
+					granted++
+				} else {
+					t.Logf("error with valid input: %s", usual)
+				}
+				sample := kind.New()
+				badinput.Fill(sample, own.validValue)
+				for _, l := range stringFields(sample, "") {
+					for _, name := range theirs.valuesOfTenant(l.field) {
+						foreign, none := with(l.path, name), with(l.path, unknownValue(name))
+						if normalizeAnswer(foreign, name) != normalizeAnswer(none, unknownValue(name)) {
+							t.Errorf("%s = %q of another tenant: got\n%s\nwant the answer for an unknown object:\n%s", l.path, name, foreign, none)
+						}
+						cells++
 					}
 				}
-				got := own.callText(m, msg.Interface())
-				for _, secret := range theirs.secretNamesAndIDs() {
-					if strings.Contains(strings.ReplaceAll(got, text, ""), secret) {
-						t.Errorf("%s = %q: the answer contains %q: %s", at, text, secret, got)
-					}
-				}
-				return got
-			}
-			methodsAsked++
-			usual := with("", "")
-			if !strings.HasPrefix(usual, codes.NotFound.String()) && !strings.HasPrefix(usual, codes.InvalidArgument.String()) && !strings.HasPrefix(usual, codes.Unimplemented.String()) {
-				granted++
-			} else {
-				t.Logf("error with valid input: %s", usual)
-			}
-			sample := kind.New()
-			badinput.Fill(sample, own.validValue)
-			for _, l := range stringFields(sample, "") {
-				for _, name := range theirs.valuesOfTenant(l.field) {
-					foreign, none := with(l.path, name), with(l.path, unknownValue(name))
-					if normalizeAnswer(foreign, name) != normalizeAnswer(none, unknownValue(name)) {
-						t.Errorf("%s = %q of another tenant: got\n%s\nwant the answer for an unknown object:\n%s", l.path, name, foreign, none)
-					}
-					cells++
-				}
-			}
-		})
-	}
-	t.Logf("%d methods, %d of them successful with the tenant's own objects; %d calls with objects of another tenant", methodsAsked, granted, cells)
-	if cells < 300 || granted < 35 {
-		t.Errorf("got %d calls and %d successful methods, want at least 300 and 35", cells, granted)
-	}
-	if err := theirs.checkClusterWorks(); err != nil {
-		t.Errorf("the other tenant is affected: %v", err)
-	}
+			})
+		}
+		t.Logf("%d methods, %d of them successful with the tenant's own objects; %d calls with objects of another tenant", methodsAsked, granted, cells)
+		if cells < 300 || granted < 35 {
+			t.Errorf("got %d calls and %d successful methods, want at least 300 and 35", cells, granted)
+		}
+		if err := theirs.checkClusterWorks(); err != nil {
+			t.Errorf("the other tenant is affected: %v", err)
+		}
+	})
 }
 
 // valuesOfTenant returns values for a field that belong to this tenant: the value for valid calls, and ids of all kinds

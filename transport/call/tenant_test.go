@@ -15,6 +15,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -22,63 +23,65 @@ import (
 )
 
 func TestTenantFindsOnlyItsOwnObjects(t *testing.T) {
-	c := transporttest.New(t, transporttest.Config{})
-	client := c.Nodes[0].Client(t)
-	client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
-	d, ctx := &call.Cluster{Backend: c.Nodes[0], LeaderTimeout: time.Minute, ReadTimeout: time.Minute}, transporttest.Context(t)
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	schedules, err := d.PutSchedules(ctx, c.Tenant, "", &limpetv1.ScheduleSpec{Workflow: "w", Cron: "* * * * *"}, &limpetv1.ScheduleSpec{Workflow: "w", Due: 1 << 62})
-	must(err)
-	if len(schedules) != 2 || schedules[0].Cron == "" || schedules[1].Due != 1<<62 {
-		t.Errorf("got schedules %+v", schedules)
-	}
-	filter, err := d.PutFilter(ctx, c.Tenant, &limpetv1.PutFilter{Workflow: "w", Scope: new("s"), Expression: new("true")})
-	must(err)
-	event := uuid.NewString()
-	c.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PushEvents{PushEvents: &limpetv1.PushEvents{TenantId: string(c.Tenant), Events: []*limpetv1.Event{{Id: event, Key: "k", Payload: []byte("{}")}}}}})
-	must(d.PutRateLimit(ctx, c.Tenant, "", "k", 5, time.Hour))
-	late := c.Wall().Add(time.Hour).UnixNano()
-	for _, until := range []int64{late, late - int64(time.Minute)} {
-		if got, err := d.PauseRateLimit(ctx, c.Tenant, "", "k", until); err != nil || got != late {
-			t.Errorf("a pause until %d ends at %d, %v", until, got, err)
-		}
-	}
-	other := c.AddTenant(t, "other")
-	for name, find := range map[string]func(state.TenantID) (string, error){
-		"schedule": func(t state.TenantID) (string, error) {
-			x, err := d.Schedule(ctx, t, string(schedules[0].ID))
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := transporttest.New(t, transporttest.Config{})
+		client := c.Nodes[0].Client(t)
+		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
+		d, ctx := &call.Cluster{Backend: c.Nodes[0], LeaderTimeout: time.Minute, ReadTimeout: time.Minute}, transporttest.Context(t)
+		must := func(err error) {
+			t.Helper()
 			if err != nil {
-				return "", err
+				t.Fatal(err)
 			}
-			return string(x.ID), nil
-		},
-		"filter": func(t state.TenantID) (string, error) {
-			x, err := d.Filter(ctx, t, string(filter.ID))
-			if err != nil {
-				return "", err
-			}
-			return string(x.ID), nil
-		},
-		"event": func(t state.TenantID) (string, error) {
-			_, x, err := d.Event(ctx, t, "id", event)
-			if err != nil {
-				return "", err
-			}
-			return x.ID, nil
-		},
-	} {
-		if id, err := find(c.Tenant); err != nil || id == "" {
-			t.Errorf("%s: the owner got %q, %v", name, id, err)
 		}
-		if _, err := find(other); !isNotFound(err) {
-			t.Errorf("%s: another tenant got %v, want not found", name, err)
+		schedules, err := d.PutSchedules(ctx, c.Tenant, "", &limpetv1.ScheduleSpec{Workflow: "w", Cron: "* * * * *"}, &limpetv1.ScheduleSpec{Workflow: "w", Due: 1 << 62})
+		must(err)
+		if len(schedules) != 2 || schedules[0].Cron == "" || schedules[1].Due != 1<<62 {
+			t.Errorf("got schedules %+v", schedules)
 		}
-	}
+		filter, err := d.PutFilter(ctx, c.Tenant, &limpetv1.PutFilter{Workflow: "w", Scope: new("s"), Expression: new("true")})
+		must(err)
+		event := uuid.NewString()
+		c.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PushEvents{PushEvents: &limpetv1.PushEvents{TenantId: string(c.Tenant), Events: []*limpetv1.Event{{Id: event, Key: "k", Payload: []byte("{}")}}}}})
+		must(d.PutRateLimit(ctx, c.Tenant, "", "k", 5, time.Hour))
+		late := c.Wall().Add(time.Hour).UnixNano()
+		for _, until := range []int64{late, late - int64(time.Minute)} {
+			if got, err := d.PauseRateLimit(ctx, c.Tenant, "", "k", until); err != nil || got != late {
+				t.Errorf("a pause until %d ends at %d, %v", until, got, err)
+			}
+		}
+		other := c.AddTenant(t, "other")
+		for name, find := range map[string]func(state.TenantID) (string, error){
+			"schedule": func(t state.TenantID) (string, error) {
+				x, err := d.Schedule(ctx, t, string(schedules[0].ID))
+				if err != nil {
+					return "", err
+				}
+				return string(x.ID), nil
+			},
+			"filter": func(t state.TenantID) (string, error) {
+				x, err := d.Filter(ctx, t, string(filter.ID))
+				if err != nil {
+					return "", err
+				}
+				return string(x.ID), nil
+			},
+			"event": func(t state.TenantID) (string, error) {
+				_, x, err := d.Event(ctx, t, "id", event)
+				if err != nil {
+					return "", err
+				}
+				return x.ID, nil
+			},
+		} {
+			if id, err := find(c.Tenant); err != nil || id == "" {
+				t.Errorf("%s: the owner got %q, %v", name, id, err)
+			}
+			if _, err := find(other); !isNotFound(err) {
+				t.Errorf("%s: another tenant got %v, want not found", name, err)
+			}
+		}
+	})
 }
 
 func isNotFound(err error) bool {
@@ -87,41 +90,43 @@ func isNotFound(err error) bool {
 }
 
 func TestTenantInfoReportsUsage(t *testing.T) {
-	c := transporttest.New(t, transporttest.Config{})
-	client, made := c.Nodes[0].Client(t), c.Wall().UnixMilli()
-	client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
-	for i := range 3 {
-		id := uuid.NewString()
-		c.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{TenantId: string(c.Tenant), WorkerId: id, Name: "w", Actions: []string{"w:w"}}}})
-		if i == 0 {
-			c.LoseLease(t, state.WorkerID(id), "gone")
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := transporttest.New(t, transporttest.Config{})
+		client, made := c.Nodes[0].Client(t), c.Wall().UnixMilli()
+		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
+		for i := range 3 {
+			id := uuid.NewString()
+			c.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{TenantId: string(c.Tenant), WorkerId: id, Name: "w", Actions: []string{"w:w"}}}})
+			if i == 0 {
+				c.LoseLease(t, state.WorkerID(id), "gone")
+			}
 		}
-	}
-	client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w"})
-	d := &call.Cluster{Backend: c.Nodes[0], LeaderTimeout: time.Minute, ReadTimeout: time.Minute}
-	ctx := auth.WithClaims(transporttest.Context(t), &auth.Claims{Tenant: c.Tenant})
-	limits := &limpetv1.TenantLimits{LiveRuns: new(int64(1)), LiveBytes: new(int64(2)), NewRuns: new(int64(3))}
-	second, err := d.CreateTenant(ctx, "", "second", limits)
-	if err != nil {
-		t.Fatal(err)
-	}
-	got, err := d.Tenants(ctx)
-	if err != nil || len(got) != 2 {
-		t.Fatal(got, err)
-	}
-	none := &limpetv1.TenantLimits{LiveRuns: new(int64(0)), LiveBytes: new(int64(0)), NewRuns: new(int64(0))}
-	want := []*limpetv1.TenantInfo{
-		{Id: string(c.Tenant), Name: "default", CreatedMs: made, Limits: none, LiveRuns: 1, LiveBytes: got[0].GetLiveBytes(), Workflows: 1, Workers: 2, Operates: true},
-		{Id: second.GetId(), Name: "second", CreatedMs: made, Limits: limits},
-	}
-	if diff := cmp.Diff(want, got, protocmp.Transform()); diff != "" || got[0].GetLiveBytes() == 0 {
-		t.Error(diff)
-	}
-	for _, id := range []string{second.GetId(), uuid.NewString()} {
-		if _, err := d.Tenants(auth.WithClaims(context.Background(), &auth.Claims{Tenant: state.TenantID(id)})); err == nil {
-			t.Error("a tenant that doesn't operate the cluster got the list of tenants")
+		client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w"})
+		d := &call.Cluster{Backend: c.Nodes[0], LeaderTimeout: time.Minute, ReadTimeout: time.Minute}
+		ctx := auth.WithClaims(transporttest.Context(t), &auth.Claims{Tenant: c.Tenant})
+		limits := &limpetv1.TenantLimits{LiveRuns: new(int64(1)), LiveBytes: new(int64(2)), NewRuns: new(int64(3))}
+		second, err := d.CreateTenant(ctx, "", "second", limits)
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
+		got, err := d.Tenants(ctx)
+		if err != nil || len(got) != 2 {
+			t.Fatal(got, err)
+		}
+		none := &limpetv1.TenantLimits{LiveRuns: new(int64(0)), LiveBytes: new(int64(0)), NewRuns: new(int64(0))}
+		want := []*limpetv1.TenantInfo{
+			{Id: string(c.Tenant), Name: "default", CreatedMs: made, Limits: none, LiveRuns: 1, LiveBytes: got[0].GetLiveBytes(), Workflows: 1, Workers: 2, Operates: true},
+			{Id: second.GetId(), Name: "second", CreatedMs: made, Limits: limits},
+		}
+		if diff := cmp.Diff(want, got, protocmp.Transform()); diff != "" || got[0].GetLiveBytes() == 0 {
+			t.Error(diff)
+		}
+		for _, id := range []string{second.GetId(), uuid.NewString()} {
+			if _, err := d.Tenants(auth.WithClaims(context.Background(), &auth.Claims{Tenant: state.TenantID(id)})); err == nil {
+				t.Error("a tenant that doesn't operate the cluster got the list of tenants")
+			}
+		}
+	})
 }
 
 func TestTriggerReportsKeyCollisions(t *testing.T) {

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 	"unicode/utf8"
 
@@ -17,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/trigger"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/inbound"
 )
@@ -223,7 +223,7 @@ func TestBusyNodeDoesNotBlameSender(t *testing.T) {
 	hook := &trigger.Webhook{Key: "input.l.all(x, x == 1) ? 'ones' : 'other'"}
 	call := &inbound.Call{Header: http.Header{}, Body: []byte(`{"l":[` + strings.Repeat("1,", 1000) + `1]}`)}
 	for name, maxWait := range map[string]time.Duration{"the call waits": time.Hour, "the call is refused": time.Second} {
-		synctest.Test(t, func(t *testing.T) {
+		testkit.Within(t, 3*time.Minute, func(t *testing.T) { // after a busy minute, the budget needs two minutes to recover
 			budget := cpubudget.New(cpubudget.Config{Processors: 2, MaxWait: maxWait})
 			other, endOther := budget.Begin(t.Context(), cpubudget.Caller{Tenant: "other"})
 			if err := cpubudget.Acquire(other); err != nil {

@@ -18,12 +18,16 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // busyTime is how long the tests keep a node busy. A call that can be refused waits only for a millisecond.
 const busyTime = 2 * time.Second
+
+// recoveryTime is how long the budget grants no permit after the node was busy for busyTime.
+const recoveryTime = 3500*time.Millisecond + time.Nanosecond
 
 // budgetEnv is a worker with a running durable task, on a node with one permit for expensive work.
 type budgetEnv struct {
@@ -88,7 +92,7 @@ func TestExpensiveStepsWaitForBudget(t *testing.T) {
 		"many children": func(task string) *compatv1.DurableTaskRequest { return children(task, 100, largeObject(1000)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.Within(t, busyTime+recoveryTime, func(t *testing.T) {
 				e := newBudgetEnv(t)
 				release := e.takePermit()
 				e.sleep(e.task, "1h") // a cheap step needs no permit
@@ -105,7 +109,7 @@ func TestExpensiveStepsWaitForBudget(t *testing.T) {
 }
 
 func TestStepsAreCheckedBeforeExpensiveWork(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, busyTime, func(t *testing.T) {
 		e := newBudgetEnv(t)
 		task, node := e.task.GetTaskRunExternalId(), e.cluster.Nodes[0]
 		stranger := func(tenant state.TenantID) *durableWorker {
@@ -142,7 +146,7 @@ func TestStepsAreCheckedBeforeExpensiveWork(t *testing.T) {
 }
 
 func TestStepEndsWhenItsWorkerHasLeft(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, 2*busyTime, func(t *testing.T) {
 		e := newBudgetEnv(t)
 		ctx, leave := context.WithCancel(t.Context())
 		defer leave()
@@ -192,7 +196,7 @@ func TestLargeResultsWaitForBudget(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.Within(t, 5*busyTime, func(t *testing.T) {
 				e := newBudgetEnv(t)
 				e.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
 					InvocationCount: 1, DurableTaskExternalId: e.task.GetTaskRunExternalId(), TriggerOpts: []*compatv1.TriggerWorkflowRequest{triggerRequest("child", "{}")},
@@ -231,7 +235,7 @@ func TestCallsOfWorkersWaitForBudget(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.Within(t, busyTime+recoveryTime, func(t *testing.T) {
 				e := newBudgetEnv(t)
 				release := e.takePermit()
 				go func() {
@@ -252,7 +256,7 @@ func TestBurstOfLargeRequestsWaits(t *testing.T) {
 	const calls, size = 200, 128 << 10
 	for name, workers := range map[string]int{"one worker": 1, "four workers": 4} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
 				budget := cpubudget.New(cpubudget.Config{Processors: 2})
 				cluster := transporttest.New(t, transporttest.Config{Budget: budget, MaxWaitingBytes: calls * size / 2})
 				e := &budgetEnv{durableWorker: newDurableWorkerIn(t, cluster, compat.SDKS_GO), budget: budget}
@@ -304,7 +308,7 @@ func TestBurstOfLargeRequestsWaits(t *testing.T) {
 
 // Requests that are already arriving can exceed the memory for waiting requests. Then the node closes a connection.
 func TestWaitingRequestsHaveMemoryLimit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		e := newBudgetEnv(t)
 		node := e.cluster.Nodes[0]
 		greedy := node.ClientWith(t, node.TokenOf(t, e.cluster.AddTenant(t, "other"), auth.RoleWorker))
@@ -333,7 +337,7 @@ func TestWaitingRequestsHaveMemoryLimit(t *testing.T) {
 }
 
 func TestOversizedMessageIsRefusedBeforeDecoding(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		e := newBudgetEnv(t)
 		defer e.takePermit()()
 		s := subscribe(t, e.client)
@@ -347,37 +351,39 @@ func TestOversizedMessageIsRefusedBeforeDecoding(t *testing.T) {
 // Every node applies steps outside the budget, and no other command advances meanwhile. So the work for a wait must not grow
 // with the square of its conditions. The test counts allocated bytes, because each copy of the wait allocates.
 func TestEventMeetsManyConditionsInLinearWork(t *testing.T) {
-	const conditions, maxBytes = 1000, 40 << 20
-	for _, eventFirst := range []bool{true, false} {
-		w := newDurableWorker(t, compat.SDKS_GO)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		frame := waitFrame(w.tasks.Next(t).GetTaskRunExternalId(), 1, "")
-		list := frame.GetWaitFor().GetWaitForConditions()
-		list.UserEventConditions = nil
-		for i := range conditions {
-			list.UserEventConditions = append(list.UserEventConditions, &compatv1.UserEventMatchCondition{
-				Base:         &compatv1.BaseMatchCondition{ReadableDataKey: fmt.Sprint("key", i), OrGroupId: fmt.Sprint(i)},
-				UserEventKey: "e", EventScope: new("s"), ConsiderEventsSince: timestamppb.New(time.Unix(1, 0)),
-			})
-		}
-		push := func() {
-			if _, err := w.client.Events.Push(t.Context(), &compat.PushEventRequest{Key: "e", Scope: new("s"), Payload: `{"met":1}`}); err != nil {
-				t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		const conditions, maxBytes = 1000, 40 << 20
+		for _, eventFirst := range []bool{true, false} {
+			w := newDurableWorker(t, compat.SDKS_GO)
+			w.client.Trigger(t, triggerRequest("agent", `{}`))
+			frame := waitFrame(w.tasks.Next(t).GetTaskRunExternalId(), 1, "")
+			list := frame.GetWaitFor().GetWaitForConditions()
+			list.UserEventConditions = nil
+			for i := range conditions {
+				list.UserEventConditions = append(list.UserEventConditions, &compatv1.UserEventMatchCondition{
+					Base:         &compatv1.BaseMatchCondition{ReadableDataKey: fmt.Sprint("key", i), OrGroupId: fmt.Sprint(i)},
+					UserEventKey: "e", EventScope: new("s"), ConsiderEventsSince: timestamppb.New(time.Unix(1, 0)),
+				})
+			}
+			push := func() {
+				if _, err := w.client.Events.Push(t.Context(), &compat.PushEventRequest{Key: "e", Scope: new("s"), Payload: `{"met":1}`}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			if eventFirst {
+				push()
+			}
+			w.send(frame)
+			if w.next(); !eventFirst {
+				push()
+			}
+			met := strings.Count(string(w.next().GetEntryCompleted().GetPayload()), `{"met":1}`)
+			runtime.ReadMemStats(&after)
+			if used := after.TotalAlloc - before.TotalAlloc; met != conditions || used > maxBytes {
+				t.Errorf("event first %v: %d conditions were met with %d bytes, want %d with at most %d", eventFirst, met, used, conditions, maxBytes)
 			}
 		}
-		var before, after runtime.MemStats
-		runtime.ReadMemStats(&before)
-		if eventFirst {
-			push()
-		}
-		w.send(frame)
-		if w.next(); !eventFirst {
-			push()
-		}
-		met := strings.Count(string(w.next().GetEntryCompleted().GetPayload()), `{"met":1}`)
-		runtime.ReadMemStats(&after)
-		if used := after.TotalAlloc - before.TotalAlloc; met != conditions || used > maxBytes {
-			t.Errorf("event first %v: %d conditions were met with %d bytes, want %d with at most %d", eventFirst, met, used, conditions, maxBytes)
-		}
-	}
+	})
 }

@@ -10,74 +10,77 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestRunDetailsAndEvents(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	flow := workflowWithTasks("w", "a", "b<a", "c<b")
-	flow.Tasks[0].Retries = 4
-	client.PutWorkflow(t, flow)
-	stream := client.Listen(t, client.Register(t, workerRequest("w:a", "w:b", "w:c")))
-	in := triggerRequest("w", `{"in":1}`)
-	in.AdditionalMetadata = textPointer(`{"b":"c"}`)
-	run := string(client.Trigger(t, in))
-	events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: &run})
-	if err != nil {
-		t.Fatal(err)
-	}
-	first := stream.Next(t)
-	cluster.Advance(time.Second)
-	began := timestamppb.New(cluster.Wall())
-	stream.Started(t, first)
-	cluster.Advance(time.Second)
-	stream.Completed(t, first, `{"out":1}`)
-	second := stream.Next(t)
-	stream.Failed(t, second, "no paper")
-	got, err := client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: run})
-	if err != nil {
-		t.Fatal(err)
-	}
-	third := got.GetTaskRuns()["c"]
-	if diff := cmp.Diff(&compatv1.GetRunDetailsResponse{
-		Input: []byte(`{"in":1}`), Status: compatv1.RunStatus_FAILED, Done: true, AdditionalMetadata: []byte(`{"b":"c"}`), TaskRuns: map[string]*compatv1.TaskRunDetail{
-			"a": {ExternalId: first.GetTaskRunExternalId(), ReadableId: "a", Status: compatv1.RunStatus_COMPLETED, Output: []byte(`{"out":1}`)},
-			"b": {ExternalId: second.GetTaskRunExternalId(), ReadableId: "b", Status: compatv1.RunStatus_FAILED, Error: textPointer("no paper")},
-			"c": {ExternalId: third.GetExternalId(), ReadableId: "c", Status: compatv1.RunStatus_CANCELLED, Error: textPointer(`the parent task "b" ended as FAILED`)},
-		},
-	}, got, protocmp.Transform()); diff != "" {
-		t.Error(diff)
-	}
-	event := func(kind compat.ResourceEventType, at *timestamppb.Timestamp, payload string) {
-		t.Helper()
-		got, err := events.Recv()
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		flow := workflowWithTasks("w", "a", "b<a", "c<b")
+		flow.Tasks[0].Retries = 4
+		client.PutWorkflow(t, flow)
+		stream := client.Listen(t, client.Register(t, workerRequest("w:a", "w:b", "w:c")))
+		in := triggerRequest("w", `{"in":1}`)
+		in.AdditionalMetadata = textPointer(`{"b":"c"}`)
+		run := string(client.Trigger(t, in))
+		events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: &run})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if diff := cmp.Diff(&compat.WorkflowEvent{
-			WorkflowRunId: run, ResourceType: compat.ResourceType_RESOURCE_TYPE_STEP_RUN, ResourceId: first.GetTaskRunExternalId(), EventType: kind, EventTimestamp: at, EventPayload: payload,
-			TaskRetries: new(int32(4)), RetryCount: new(int32(0)),
-		}, got, protocmp.Transform()); diff != "" {
-			t.Error(diff)
-		}
-	}
-	event(compat.ResourceEventType_RESOURCE_EVENT_TYPE_STARTED, began, "")
-	event(compat.ResourceEventType_RESOURCE_EVENT_TYPE_COMPLETED, timestamppb.New(began.AsTime().Add(time.Second)), `{"out":1}`)
-	for {
-		got, err := events.Recv()
+		first := stream.Next(t)
+		cluster.Advance(time.Second)
+		began := timestamppb.New(cluster.Wall())
+		stream.Started(t, first)
+		cluster.Advance(time.Second)
+		stream.Completed(t, first, `{"out":1}`)
+		second := stream.Next(t)
+		stream.Failed(t, second, "no paper")
+		got, err := client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: run})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !got.GetHangup() {
-			continue
-		}
-		if diff := cmp.Diff(&compat.WorkflowEvent{
-			WorkflowRunId: run, ResourceType: compat.ResourceType_RESOURCE_TYPE_WORKFLOW_RUN, ResourceId: run, EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_FAILED,
-			EventTimestamp: timestamppb.New(cluster.Wall()), Hangup: true,
+		third := got.GetTaskRuns()["c"]
+		if diff := cmp.Diff(&compatv1.GetRunDetailsResponse{
+			Input: []byte(`{"in":1}`), Status: compatv1.RunStatus_FAILED, Done: true, AdditionalMetadata: []byte(`{"b":"c"}`), TaskRuns: map[string]*compatv1.TaskRunDetail{
+				"a": {ExternalId: first.GetTaskRunExternalId(), ReadableId: "a", Status: compatv1.RunStatus_COMPLETED, Output: []byte(`{"out":1}`)},
+				"b": {ExternalId: second.GetTaskRunExternalId(), ReadableId: "b", Status: compatv1.RunStatus_FAILED, Error: textPointer("no paper")},
+				"c": {ExternalId: third.GetExternalId(), ReadableId: "c", Status: compatv1.RunStatus_CANCELLED, Error: textPointer(`the parent task "b" ended as FAILED`)},
+			},
 		}, got, protocmp.Transform()); diff != "" {
 			t.Error(diff)
 		}
-		return
-	}
+		event := func(kind compat.ResourceEventType, at *timestamppb.Timestamp, payload string) {
+			t.Helper()
+			got, err := events.Recv()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if diff := cmp.Diff(&compat.WorkflowEvent{
+				WorkflowRunId: run, ResourceType: compat.ResourceType_RESOURCE_TYPE_STEP_RUN, ResourceId: first.GetTaskRunExternalId(), EventType: kind, EventTimestamp: at, EventPayload: payload,
+				TaskRetries: new(int32(4)), RetryCount: new(int32(0)),
+			}, got, protocmp.Transform()); diff != "" {
+				t.Error(diff)
+			}
+		}
+		event(compat.ResourceEventType_RESOURCE_EVENT_TYPE_STARTED, began, "")
+		event(compat.ResourceEventType_RESOURCE_EVENT_TYPE_COMPLETED, timestamppb.New(began.AsTime().Add(time.Second)), `{"out":1}`)
+		for {
+			got, err := events.Recv()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if !got.GetHangup() {
+				continue
+			}
+			if diff := cmp.Diff(&compat.WorkflowEvent{
+				WorkflowRunId: run, ResourceType: compat.ResourceType_RESOURCE_TYPE_WORKFLOW_RUN, ResourceId: run, EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_FAILED,
+				EventTimestamp: timestamppb.New(cluster.Wall()), Hangup: true,
+			}, got, protocmp.Transform()); diff != "" {
+				t.Error(diff)
+			}
+			return
+		}
+	})
 }

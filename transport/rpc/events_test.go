@@ -9,34 +9,37 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // The published engine accepts an empty key in Push, and refuses it in BulkPush.
 func TestEventWithEmptyKey(t *testing.T) {
-	node := transporttest.New(t, transporttest.Config{}).Nodes[0]
-	client := node.Client(t)
-	request := &compat.PushEventRequest{Payload: "{}"}
-	for _, c := range []struct {
-		caller   string
-		headers  []string
-		accepted bool
-	}{
-		{"a published SDK", nil, true},
-		{"a published SDK with an agent", []string{limpetv1.HeaderRequestID, uuid.NewString(), limpetv1.HeaderUserAgent, "grpc-c/29.0.0"}, true},
-		{"a client of Limpet", []string{limpetv1.HeaderRequestID, uuid.NewString()}, false},
-	} {
-		event, err := client.Events.Push(metadata.AppendToOutgoingContext(transporttest.Context(t), c.headers...), request)
-		if !c.accepted {
-			wantStatus(t, err, codes.InvalidArgument, "must not be empty")
-			continue
+	testkit.AtOnce(t, func(t *testing.T) {
+		node := transporttest.New(t, transporttest.Config{}).Nodes[0]
+		client := node.Client(t)
+		request := &compat.PushEventRequest{Payload: "{}"}
+		for _, c := range []struct {
+			caller   string
+			headers  []string
+			accepted bool
+		}{
+			{"a published SDK", nil, true},
+			{"a published SDK with an agent", []string{limpetv1.HeaderRequestID, uuid.NewString(), limpetv1.HeaderUserAgent, "grpc-c/29.0.0"}, true},
+			{"a client of Limpet", []string{limpetv1.HeaderRequestID, uuid.NewString()}, false},
+		} {
+			event, err := client.Events.Push(metadata.AppendToOutgoingContext(transporttest.Context(t), c.headers...), request)
+			if !c.accepted {
+				wantStatus(t, err, codes.InvalidArgument, "must not be empty")
+				continue
+			}
+			if err != nil || event.GetEventId() == "" {
+				t.Fatalf("%s got %v and %v, want an event with an id", c.caller, event, err)
+			}
+			_, err = client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: event.GetEventId()})
+			wantStatus(t, err, codes.NotFound, event.GetEventId())
 		}
-		if err != nil || event.GetEventId() == "" {
-			t.Fatalf("%s got %v and %v, want an event with an id", c.caller, event, err)
-		}
-		_, err = client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: event.GetEventId()})
-		wantStatus(t, err, codes.NotFound, event.GetEventId())
-	}
-	_, err := client.Events.BulkPush(transporttest.Context(t), &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{request}})
-	wantStatus(t, err, codes.InvalidArgument, "must not be empty")
+		_, err := client.Events.BulkPush(transporttest.Context(t), &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{request}})
+		wantStatus(t, err, codes.InvalidArgument, "must not be empty")
+	})
 }

@@ -11,6 +11,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -36,59 +37,67 @@ func newRunInHistory(t *testing.T) (*transporttest.Cluster, *transporttest.Clien
 }
 
 func TestResultOfRunInHistory(t *testing.T) {
-	cluster, client, run := newRunInHistory(t)
-	want := map[string]string{"w": `{"text":"hello"}`}
-	for _, n := range cluster.Nodes {
-		if diff := cmp.Diff(want, resultsByTask(subscribe(t, n.Client(t), run).next())); diff != "" {
-			t.Errorf("node %s: %s", n.Name(), diff)
+	testkit.Within(t, 2*searchDelay, func(t *testing.T) {
+		cluster, client, run := newRunInHistory(t)
+		want := map[string]string{"w": `{"text":"hello"}`}
+		for _, n := range cluster.Nodes {
+			if diff := cmp.Diff(want, resultsByTask(subscribe(t, n.Client(t), run).next())); diff != "" {
+				t.Errorf("node %s: %s", n.Name(), diff)
+			}
 		}
-	}
-	details, err := client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: string(run)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !details.GetDone() || string(details.GetTaskRuns()["w"].GetOutput()) != want["w"] {
-		t.Errorf("got details %v", details)
-	}
-}
-
-// If each result waited for unknownRunInterval, the stream of this test would time out.
-func TestResultsFromHistoryDoNotWait(t *testing.T) {
-	_, client, run := newRunInHistory(t)
-	results := subscribe(t, client)
-	for range 100 {
-		results.sendRunID(run)
-		if got := resultsByTask(results.next())["w"]; got != `{"text":"hello"}` {
-			t.Fatalf("got the result %q", got)
-		}
-	}
-}
-
-func TestEventsOfRunInHistory(t *testing.T) {
-	_, client, run := newRunInHistory(t)
-	stream, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
-		WorkflowRunId: new(string(run)),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for {
-		e, err := stream.Recv()
+		details, err := client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: string(run)})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if e.GetHangup() {
-			return
+		if !details.GetDone() || string(details.GetTaskRuns()["w"].GetOutput()) != want["w"] {
+			t.Errorf("got details %v", details)
 		}
-	}
+	})
+}
+
+// Only the first result waits for the search.
+func TestResultsFromHistoryDoNotWait(t *testing.T) {
+	testkit.Within(t, searchDelay, func(t *testing.T) {
+		_, client, run := newRunInHistory(t)
+		results := subscribe(t, client)
+		for range 100 {
+			results.sendRunID(run)
+			if got := resultsByTask(results.next())["w"]; got != `{"text":"hello"}` {
+				t.Fatalf("got the result %q", got)
+			}
+		}
+	})
+}
+
+func TestEventsOfRunInHistory(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		_, client, run := newRunInHistory(t)
+		stream, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
+			WorkflowRunId: new(string(run)),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for {
+			e, err := stream.Recv()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if e.GetHangup() {
+				return
+			}
+		}
+	})
 }
 
 func TestRunInHistoryIsNotReplayed(t *testing.T) {
-	_, client, run := newRunInHistory(t)
-	_, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{ExternalIds: []string{string(run)}})
-	wantStatus(t, err, codes.FailedPrecondition, "moved to the history")
-	got, err := client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{ExternalIds: []string{string(run)}})
-	if err != nil || len(got.GetCancelledTasks()) != 0 {
-		t.Errorf("cancelling a run in the history returned %v, %v", got, err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		_, client, run := newRunInHistory(t)
+		_, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{ExternalIds: []string{string(run)}})
+		wantStatus(t, err, codes.FailedPrecondition, "moved to the history")
+		got, err := client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{ExternalIds: []string{string(run)}})
+		if err != nil || len(got.GetCancelledTasks()) != 0 {
+			t.Errorf("cancelling a run in the history returned %v, %v", got, err)
+		}
+	})
 }

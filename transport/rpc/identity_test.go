@@ -14,6 +14,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -65,120 +66,128 @@ func (p workerProcess) reportExit(id state.WorkerID) {
 }
 
 func TestRestartedWorkerKeepsItsID(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
-	one := workerProcess{t, cluster.Nodes[0].Client(t), "p1"}
-	two := workerProcess{t, cluster.Nodes[1].Client(t), "p2"}
-	one.client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := one.requireWorkerID(one.register("gpu-1", "g1"))
-	if _, err := one.listen(id); err != nil {
-		t.Fatal(err)
-	}
-	run := one.client.Trigger(t, triggerRequest("w", `{}`))
-	one.reportExit(id)
-	one.reportExit(id) // the same exit can be reported twice
-	if got := two.requireWorkerID(two.register("gpu-1", "g1")); got != id {
-		t.Fatalf("the second process got worker id %s, want %s", got, id)
-	}
-	stream, err := two.listen(id)
-	if err != nil {
-		t.Fatal(err)
-	}
-	a, err := stream.Recv()
-	if err != nil || a.GetWorkflowRunId() != string(run) || a.GetRetryCount() != 1 {
-		t.Fatalf("got order %v and error %v, want attempt 1 of run %s", a, err, run)
-	}
-	w, _ := cluster.View().Worker(id)
-	if w.Lease.Epoch != 2 || w.Member != "member-p2" || w.Identity != "gpu-1" {
-		t.Errorf("got worker %+v", w)
-	}
-	// The second process has taken over the worker. So all calls of the first process fail, with an error that tells it
-	// to stop.
-	zombie, err := one.client.Dispatcher.ListenV2(one.ctx(), &compat.WorkerListenRequest{WorkerId: string(id)})
-	if err == nil {
-		_, err = zombie.Recv()
-	}
-	wantStatus(t, err, codes.FailedPrecondition, "newer process")
-	_, err = one.client.Dispatcher.Heartbeat(one.ctx(), &compat.HeartbeatRequest{WorkerId: string(id)})
-	wantStatus(t, err, codes.FailedPrecondition, "newer process")
-	if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseLive {
-		t.Errorf("the first process ended the lease of the second: %s", w.Lease.Reason)
-	}
-}
-
-func TestRegistrationWaitsForIdentity(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{RegisterTimeout: transporttest.Timeout})
-	one := workerProcess{t, cluster.Nodes[0].Client(t), "p1"}
-	two := workerProcess{t, cluster.Nodes[0].Client(t), "p2"}
-	id := one.requireWorkerID(one.register("gpu-1", ""))
-	if _, err := one.listen(id); err != nil {
-		t.Fatal(err)
-	}
-	got := make(chan state.WorkerID, 1)
-	go func() {
-		id, err := two.register("gpu-1", "")
-		if err != nil {
-			t.Error(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
+		one := workerProcess{t, cluster.Nodes[0].Client(t), "p1"}
+		two := workerProcess{t, cluster.Nodes[1].Client(t), "p2"}
+		one.client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := one.requireWorkerID(one.register("gpu-1", "g1"))
+		if _, err := one.listen(id); err != nil {
+			t.Fatal(err)
 		}
-		got <- id
-	}()
-	select {
-	case <-got:
-		t.Fatal("two processes got the same identity")
-	case <-time.After(200 * time.Millisecond): // the registration must wait until the first process has exited, so no result is expected within this time
-	}
-	one.reportExit(id)
-	if second := <-got; second != id {
-		t.Errorf("the second process got worker id %s, want %s", second, id)
-	}
-}
-
-func TestRegistrationTimesOut(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{RegisterTimeout: time.Nanosecond})
-	one := workerProcess{t, cluster.Nodes[0].Client(t), "p1"}
-	id := one.requireWorkerID(one.register("gpu-1", ""))
-	if _, err := one.listen(id); err != nil {
-		t.Fatal(err)
-	}
-	_, err := workerProcess{t, one.client, "p2"}.register("gpu-1", "")
-	wantStatus(t, err, codes.Unavailable, "gpu-1", "lease is live")
-	_, err = workerProcess{t, one.client, "p3"}.register(" ", "")
-	wantStatus(t, err, codes.InvalidArgument, limpetv1.LabelIdentity, "must not be empty")
-}
-
-func TestNewGenerationGetsNewWorkerID(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	one := workerProcess{t, cluster.Nodes[0].Client(t), "p1"}
-	id := one.requireWorkerID(one.register("gpu-1", "g1"))
-	one.reportExit(id)
-	two := workerProcess{t, one.client, "p2"}
-	if got := two.requireWorkerID(two.register("gpu-1", "g2")); got == id {
-		t.Error("a worker with another generation got the old worker id")
-	}
-}
-
-func TestRepeatedRequestIDAppliesOnce(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
-	first, second := cluster.Nodes[0].Client(t), cluster.Nodes[1].Client(t)
-	first.PutWorkflow(t, oneTaskWorkflow("w"))
-	ctx := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderRequestID, "5b2ad1be-0000-7000-8000-000000000001")
-	call := func(c *transporttest.Client) string {
-		res, err := c.Workflows.TriggerWorkflow(ctx, &compatv1.TriggerWorkflowRequest{Name: "w", Input: "{}"})
+		run := one.client.Trigger(t, triggerRequest("w", `{}`))
+		one.reportExit(id)
+		one.reportExit(id) // the same exit can be reported twice
+		if got := two.requireWorkerID(two.register("gpu-1", "g1")); got != id {
+			t.Fatalf("the second process got worker id %s, want %s", got, id)
+		}
+		stream, err := two.listen(id)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return res.GetWorkflowRunId()
-	}
-	if a, b := call(first), call(second); a != b {
-		t.Errorf("repeating a call through another node started runs %s and %s", a, b)
-	}
-	if n := cluster.View().Counts().Runs; n != 1 {
-		t.Errorf("got %d runs, want 1", n)
-	}
-	// The same request id in a call of another method is a different request.
-	if _, err := second.Events.Push(ctx, &compat.PushEventRequest{Key: "k", Payload: "{}"}); err != nil {
-		t.Fatal(err)
-	}
-	first.Register(t, workerRequest("w:w"))
+		a, err := stream.Recv()
+		if err != nil || a.GetWorkflowRunId() != string(run) || a.GetRetryCount() != 1 {
+			t.Fatalf("got order %v and error %v, want attempt 1 of run %s", a, err, run)
+		}
+		w, _ := cluster.View().Worker(id)
+		if w.Lease.Epoch != 2 || w.Member != "member-p2" || w.Identity != "gpu-1" {
+			t.Errorf("got worker %+v", w)
+		}
+		// The second process has taken over the worker. So all calls of the first process fail, with an error that tells it
+		// to stop.
+		zombie, err := one.client.Dispatcher.ListenV2(one.ctx(), &compat.WorkerListenRequest{WorkerId: string(id)})
+		if err == nil {
+			_, err = zombie.Recv()
+		}
+		wantStatus(t, err, codes.FailedPrecondition, "newer process")
+		_, err = one.client.Dispatcher.Heartbeat(one.ctx(), &compat.HeartbeatRequest{WorkerId: string(id)})
+		wantStatus(t, err, codes.FailedPrecondition, "newer process")
+		if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseLive {
+			t.Errorf("the first process ended the lease of the second: %s", w.Lease.Reason)
+		}
+	})
+}
+
+func TestRegistrationWaitsForIdentity(t *testing.T) {
+	const wait, interval = 5 * time.Second, 50 * time.Millisecond // the node checks the identity once in each interval
+	testkit.Within(t, 2*(wait+interval), func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{RegisterTimeout: transporttest.Timeout})
+		one := workerProcess{t, cluster.Nodes[0].Client(t), "p1"}
+		id := one.requireWorkerID(one.register("gpu-1", ""))
+		if _, err := one.listen(id); err != nil {
+			t.Fatal(err)
+		}
+		for _, next := range []workerProcess{{t, one.client, "p2"}, {t, one.client, "p3"}} {
+			registration := transporttest.Start(func() (state.WorkerID, error) { return next.register("gpu-1", "") })
+			time.Sleep(wait)
+			registration.WantWaiting(t)
+			one.reportExit(id)
+			testkit.TakesBetween(t, 0, interval, func() {
+				if got := next.requireWorkerID(registration.Wait()); got != id {
+					t.Errorf("the process %s got worker id %s, want %s", next.incarnation, got, id)
+				}
+			})
+			if _, err := next.listen(id); err != nil {
+				t.Fatal(err)
+			}
+			one = next
+		}
+	})
+}
+
+func TestRegistrationTimesOut(t *testing.T) {
+	testkit.Within(t, 50*time.Millisecond, func(t *testing.T) { // the node checks the identity at this interval
+		cluster := transporttest.New(t, transporttest.Config{RegisterTimeout: time.Nanosecond})
+		one := workerProcess{t, cluster.Nodes[0].Client(t), "p1"}
+		id := one.requireWorkerID(one.register("gpu-1", ""))
+		if _, err := one.listen(id); err != nil {
+			t.Fatal(err)
+		}
+		_, err := workerProcess{t, one.client, "p2"}.register("gpu-1", "")
+		wantStatus(t, err, codes.Unavailable, "gpu-1", "lease is live")
+		_, err = workerProcess{t, one.client, "p3"}.register(" ", "")
+		wantStatus(t, err, codes.InvalidArgument, limpetv1.LabelIdentity, "must not be empty")
+	})
+}
+
+func TestNewGenerationGetsNewWorkerID(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		one := workerProcess{t, cluster.Nodes[0].Client(t), "p1"}
+		id := one.requireWorkerID(one.register("gpu-1", "g1"))
+		one.reportExit(id)
+		two := workerProcess{t, one.client, "p2"}
+		if got := two.requireWorkerID(two.register("gpu-1", "g2")); got == id {
+			t.Error("a worker with another generation got the old worker id")
+		}
+	})
+}
+
+func TestRepeatedRequestIDAppliesOnce(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
+		first, second := cluster.Nodes[0].Client(t), cluster.Nodes[1].Client(t)
+		first.PutWorkflow(t, oneTaskWorkflow("w"))
+		ctx := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderRequestID, "5b2ad1be-0000-7000-8000-000000000001")
+		call := func(c *transporttest.Client) string {
+			res, err := c.Workflows.TriggerWorkflow(ctx, &compatv1.TriggerWorkflowRequest{Name: "w", Input: "{}"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return res.GetWorkflowRunId()
+		}
+		if a, b := call(first), call(second); a != b {
+			t.Errorf("repeating a call through another node started runs %s and %s", a, b)
+		}
+		if n := cluster.View().Counts().Runs; n != 1 {
+			t.Errorf("got %d runs, want 1", n)
+		}
+		// The same request id in a call of another method is a different request.
+		if _, err := second.Events.Push(ctx, &compat.PushEventRequest{Key: "k", Payload: "{}"}); err != nil {
+			t.Fatal(err)
+		}
+		first.Register(t, workerRequest("w:w"))
+	})
 }
 
 // incarnationCredentials adds the incarnation of a worker process to every call of a client, as the agent does.
@@ -193,64 +202,68 @@ func (i incarnationCredentials) GetRequestMetadata(context.Context, ...string) (
 func (incarnationCredentials) RequireTransportSecurity() bool { return false }
 
 func TestDrainWorker(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client, stranger := cluster.Nodes[0].Client(t, grpc.WithPerRPCCredentials(incarnationCredentials("p1"))), cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	stream := client.Listen(t, id)
-	client.Trigger(t, triggerRequest("w", `{}`))
-	a := stream.Next(t)
-	stream.Started(t, a)
-	drain := func() *limpetv1.DrainInfo {
-		res, err := limpetv1.NewMemberClient(client.Conn).DrainWorker(transporttest.Context(t), &limpetv1.DrainWorkerRequest{
-			WorkerId: string(id), DeadlineMs: 30000, Reason: "stopping",
-		})
-		if err != nil {
-			t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client, stranger := cluster.Nodes[0].Client(t, grpc.WithPerRPCCredentials(incarnationCredentials("p1"))), cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		stream := client.Listen(t, id)
+		client.Trigger(t, triggerRequest("w", `{}`))
+		a := stream.Next(t)
+		stream.Started(t, a)
+		drain := func() *limpetv1.DrainInfo {
+			res, err := limpetv1.NewMemberClient(client.Conn).DrainWorker(transporttest.Context(t), &limpetv1.DrainWorkerRequest{
+				WorkerId: string(id), DeadlineMs: 30000, Reason: "stopping",
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return res.GetDrain()
 		}
-		return res.GetDrain()
-	}
-	d := drain()
-	if d.GetDrained() || len(d.GetBlockers()) != 1 || d.GetBlockers()[0].GetTask() != "w" || d.GetDeadlineSeconds() != 30 {
-		t.Errorf("got drain %v", d)
-	}
-	stream.Completed(t, a, "{}")
-	if d = drain(); !d.GetDrained() || len(d.GetBlockers()) != 0 {
-		t.Errorf("got drain %v after the last task", d)
-	}
-	if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseLost {
-		t.Errorf("got lease %s, want lost", w.Lease.State)
-	}
-	_, err := limpetv1.NewMemberClient(client.Conn).DrainWorker(transporttest.Context(t), &limpetv1.DrainWorkerRequest{WorkerId: "x"})
-	wantStatus(t, err, codes.InvalidArgument, "worker_id", "UUID")
-	// Only operators can drain the workers of other processes.
-	_, err = limpetv1.NewMemberClient(stranger.Conn).DrainWorker(transporttest.Context(t), &limpetv1.DrainWorkerRequest{WorkerId: string(id)})
-	wantStatus(t, err, codes.InvalidArgument, "limpet-incarnation", "limpet worker drain")
-	other := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderIncarnation, "another")
-	_, err = limpetv1.NewMemberClient(stranger.Conn).DrainWorker(other, &limpetv1.DrainWorkerRequest{WorkerId: string(id)})
-	wantStatus(t, err, codes.FailedPrecondition, "a newer process has replaced this one")
-	_, err = limpetv1.NewMemberClient(client.Conn).ReportExit(transporttest.Context(t), &limpetv1.ReportExitRequest{WorkerId: string(id)})
-	wantStatus(t, err, codes.InvalidArgument, "incarnation")
+		d := drain()
+		if d.GetDrained() || len(d.GetBlockers()) != 1 || d.GetBlockers()[0].GetTask() != "w" || d.GetDeadlineSeconds() != 30 {
+			t.Errorf("got drain %v", d)
+		}
+		stream.Completed(t, a, "{}")
+		if d = drain(); !d.GetDrained() || len(d.GetBlockers()) != 0 {
+			t.Errorf("got drain %v after the last task", d)
+		}
+		if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseLost {
+			t.Errorf("got lease %s, want lost", w.Lease.State)
+		}
+		_, err := limpetv1.NewMemberClient(client.Conn).DrainWorker(transporttest.Context(t), &limpetv1.DrainWorkerRequest{WorkerId: "x"})
+		wantStatus(t, err, codes.InvalidArgument, "worker_id", "UUID")
+		// Only operators can drain the workers of other processes.
+		_, err = limpetv1.NewMemberClient(stranger.Conn).DrainWorker(transporttest.Context(t), &limpetv1.DrainWorkerRequest{WorkerId: string(id)})
+		wantStatus(t, err, codes.InvalidArgument, "limpet-incarnation", "limpet worker drain")
+		other := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderIncarnation, "another")
+		_, err = limpetv1.NewMemberClient(stranger.Conn).DrainWorker(other, &limpetv1.DrainWorkerRequest{WorkerId: string(id)})
+		wantStatus(t, err, codes.FailedPrecondition, "a newer process has replaced this one")
+		_, err = limpetv1.NewMemberClient(client.Conn).ReportExit(transporttest.Context(t), &limpetv1.ReportExitRequest{WorkerId: string(id)})
+		wantStatus(t, err, codes.InvalidArgument, "incarnation")
+	})
 }
 
 func TestOnLostMetadata(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	start := func(metadata string) error {
-		_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), &compatv1.TriggerWorkflowRequest{
-			Name: "w", Input: "{}", AdditionalMetadata: &metadata,
-		})
-		return err
-	}
-	if err := start(`{"limpet.on_lost":"Repin"}`); err != nil {
-		t.Fatal(err)
-	}
-	for r := range cluster.View().Runs(true) {
-		if r.OnLost != definition.OnLostRepin {
-			t.Errorf("got on_lost %q", r.OnLost)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		start := func(metadata string) error {
+			_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), &compatv1.TriggerWorkflowRequest{
+				Name: "w", Input: "{}", AdditionalMetadata: &metadata,
+			})
+			return err
 		}
-	}
-	wantStatus(t, start(`{"limpet.on_lost":"later"}`), codes.InvalidArgument, "limpet.on_lost", "later", "wait, fail, repin or restart")
-	wantStatus(t, start(`{"limpet.on_lost":3}`), codes.InvalidArgument, "limpet.on_lost", "wait, fail, repin or restart")
+		if err := start(`{"limpet.on_lost":"Repin"}`); err != nil {
+			t.Fatal(err)
+		}
+		for r := range cluster.View().Runs(true) {
+			if r.OnLost != definition.OnLostRepin {
+				t.Errorf("got on_lost %q", r.OnLost)
+			}
+		}
+		wantStatus(t, start(`{"limpet.on_lost":"later"}`), codes.InvalidArgument, "limpet.on_lost", "later", "wait, fail, repin or restart")
+		wantStatus(t, start(`{"limpet.on_lost":3}`), codes.InvalidArgument, "limpet.on_lost", "wait, fail, repin or restart")
+	})
 }

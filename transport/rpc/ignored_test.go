@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -22,6 +21,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -70,64 +70,68 @@ func registerMethod(request proto.Message) string {
 
 // An unknown option may forbid something, for example to run a task twice. So its workflow must not run without it.
 func TestWorkflowWithUnknownOptionDoesNotRun(t *testing.T) {
-	type (
-		v0 = *compat.CreateWorkflowVersionOpts
-		v1 = *compatv1.CreateWorkflowVersionRequest
-	)
-	client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
-	for want, request := range map[string]proto.Message{
-		"tasks[0].max_reassignments_allowed": workflowV1("w", func(r v1) { withField(r.GetTasks()[0], 17) }),
-		"requires_auth":                      workflowV1("w", func(r v1) { withField(r, 16) }),
-		"on_failure_task.(field 40)": workflowV1("w", func(r v1) {
-			r.OnFailureTask = withField(&compatv1.CreateTaskOpts{ReadableId: "f", Action: "w:f"}, 40)
-		}),
-		`tasks[0].worker_labels["gpu"].(field 6)`: workflowV1("w", func(r v1) {
-			r.Tasks[0].WorkerLabels = map[string]*compatv1.DesiredWorkerLabels{"gpu": withField(&compatv1.DesiredWorkerLabels{StrValue: new("a")}, 6)}
-		}),
-		"tasks[0].conditions.(field 4)":    workflowV1("w", func(r v1) { r.Tasks[0].Conditions = withField(&compatv1.TaskConditions{}, 4) }),
-		"opts.jobs[0].steps[0].(field 30)": workflowV0(func(o v0) { withField(o.GetJobs()[0].GetSteps()[0], 30) }),
-		"opts.kind = 9":                    workflowV0(func(o v0) { o.Kind = new(compat.WorkflowKind(9)) }),
-		"opts.concurrency.limit_strategy = 256": workflowV0(func(o v0) {
-			o.Concurrency = &compat.WorkflowConcurrencyOpts{Expression: new("input.a"), LimitStrategy: new(compat.ConcurrencyLimitStrategy(256))}
-		}),
-		"concurrency keys without an expression": workflowV0(func(o v0) { o.Concurrency = &compat.WorkflowConcurrencyOpts{Action: new("w:key")} }),
-	} {
-		const name = "w"
-		wantWarning(t, want, warningsOf(t, client, registerMethod(request), request), want)
-		_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest(name, "{}"))
-		if status.Code(err) != codes.Unimplemented || !strings.Contains(status.Convert(err).Message(), want) {
-			t.Errorf("%s: starting a run returned %v, want Unimplemented with the option", want, err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		type (
+			v0 = *compat.CreateWorkflowVersionOpts
+			v1 = *compatv1.CreateWorkflowVersionRequest
+		)
+		client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
+		for want, request := range map[string]proto.Message{
+			"tasks[0].max_reassignments_allowed": workflowV1("w", func(r v1) { withField(r.GetTasks()[0], 17) }),
+			"requires_auth":                      workflowV1("w", func(r v1) { withField(r, 16) }),
+			"on_failure_task.(field 40)": workflowV1("w", func(r v1) {
+				r.OnFailureTask = withField(&compatv1.CreateTaskOpts{ReadableId: "f", Action: "w:f"}, 40)
+			}),
+			`tasks[0].worker_labels["gpu"].(field 6)`: workflowV1("w", func(r v1) {
+				r.Tasks[0].WorkerLabels = map[string]*compatv1.DesiredWorkerLabels{"gpu": withField(&compatv1.DesiredWorkerLabels{StrValue: new("a")}, 6)}
+			}),
+			"tasks[0].conditions.(field 4)":    workflowV1("w", func(r v1) { r.Tasks[0].Conditions = withField(&compatv1.TaskConditions{}, 4) }),
+			"opts.jobs[0].steps[0].(field 30)": workflowV0(func(o v0) { withField(o.GetJobs()[0].GetSteps()[0], 30) }),
+			"opts.kind = 9":                    workflowV0(func(o v0) { o.Kind = new(compat.WorkflowKind(9)) }),
+			"opts.concurrency.limit_strategy = 256": workflowV0(func(o v0) {
+				o.Concurrency = &compat.WorkflowConcurrencyOpts{Expression: new("input.a"), LimitStrategy: new(compat.ConcurrencyLimitStrategy(256))}
+			}),
+			"concurrency keys without an expression": workflowV0(func(o v0) { o.Concurrency = &compat.WorkflowConcurrencyOpts{Action: new("w:key")} }),
+		} {
+			const name = "w"
+			wantWarning(t, want, warningsOf(t, client, registerMethod(request), request), want)
+			_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest(name, "{}"))
+			if status.Code(err) != codes.Unimplemented || !strings.Contains(status.Convert(err).Message(), want) {
+				t.Errorf("%s: starting a run returned %v, want Unimplemented with the option", want, err)
+			}
+			client.PutWorkflow(t, oneTaskWorkflow(name))
+			client.Trigger(t, triggerRequest(name, "{}")) // without the option, the workflow runs again
 		}
-		client.PutWorkflow(t, oneTaskWorkflow(name))
-		client.Trigger(t, triggerRequest(name, "{}")) // without the option, the workflow runs again
-	}
+	})
 }
 
 func TestWorkflowWithIneffectiveOptionRunsWithWarning(t *testing.T) {
-	type (
-		v0 = *compat.CreateWorkflowVersionOpts
-		v1 = *compatv1.CreateWorkflowVersionRequest
-	)
-	client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
-	for _, c := range []struct {
-		want    string
-		request proto.Message
-	}{
-		{"", workflowV1("w", func(r v1) {
-			r.Tasks[0].Inputs, r.Tasks[0].Conditions, r.InputJsonSchema = "{}", &compatv1.TaskConditions{}, []byte("{}")
-		})},
-		{"", workflowV0(func(o v0) { withField(o.GetJobs()[0], 3).Steps[0].Inputs = "null" })},
-		{"inputs", workflowV1("w", func(r v1) { r.Tasks[0].Inputs = `{"a":1}` })},
-		{"backoff_max_seconds", workflowV1("w", func(r v1) { r.Tasks[0].BackoffMaxSeconds = new(int32(5)) })},
-		{"event_triggers[1]", workflowV1("w", func(r v1) { r.EventTriggers = []string{"a", strings.Repeat("x", 2000)} })},
-		{"limpet.identity", workflowV1("w", func(r v1) {
-			r.Tasks[0].WorkerLabels = map[string]*compatv1.DesiredWorkerLabels{"limpet.identity": {StrValue: new("a")}}
-		})},
-		{"scheduled_triggers", workflowV0(func(o v0) { o.ScheduledTriggers = []*timestamppb.Timestamp{{Seconds: 1}} })},
-	} {
-		wantWarning(t, c.want, warningsOf(t, client, registerMethod(c.request), c.request), c.want)
-		client.Trigger(t, triggerRequest("w", "{}"))
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		type (
+			v0 = *compat.CreateWorkflowVersionOpts
+			v1 = *compatv1.CreateWorkflowVersionRequest
+		)
+		client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
+		for _, c := range []struct {
+			want    string
+			request proto.Message
+		}{
+			{"", workflowV1("w", func(r v1) {
+				r.Tasks[0].Inputs, r.Tasks[0].Conditions, r.InputJsonSchema = "{}", &compatv1.TaskConditions{}, []byte("{}")
+			})},
+			{"", workflowV0(func(o v0) { withField(o.GetJobs()[0], 3).Steps[0].Inputs = "null" })},
+			{"inputs", workflowV1("w", func(r v1) { r.Tasks[0].Inputs = `{"a":1}` })},
+			{"backoff_max_seconds", workflowV1("w", func(r v1) { r.Tasks[0].BackoffMaxSeconds = new(int32(5)) })},
+			{"event_triggers[1]", workflowV1("w", func(r v1) { r.EventTriggers = []string{"a", strings.Repeat("x", 2000)} })},
+			{"limpet.identity", workflowV1("w", func(r v1) {
+				r.Tasks[0].WorkerLabels = map[string]*compatv1.DesiredWorkerLabels{"limpet.identity": {StrValue: new("a")}}
+			})},
+			{"scheduled_triggers", workflowV0(func(o v0) { o.ScheduledTriggers = []*timestamppb.Timestamp{{Seconds: 1}} })},
+		} {
+			wantWarning(t, c.want, warningsOf(t, client, registerMethod(c.request), c.request), c.want)
+			client.Trigger(t, triggerRequest("w", "{}"))
+		}
+	})
 }
 
 // lockedBuffer collects the log of a node.
@@ -137,107 +141,117 @@ type lockedBuffer struct {
 }
 
 func TestEveryWayToStartRunsWarnsAboutMetadata(t *testing.T) {
-	var log lockedBuffer
-	cluster := transporttest.New(t, transporttest.Config{Logger: hclog.New(&hclog.LoggerOptions{Output: &log.Buffer, Mutex: &log.Mutex})})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, workflowV1("w", func(r *compatv1.CreateWorkflowVersionRequest) { r.Sticky = new(compatv1.StickyStrategy_HARD) }))
-	for text, want := range map[string]string{
-		`{"limpet.onlost":"fail"}`:                    "did you mean limpet.on_lost?",
-		`{"Limpet.On_Lost":"fail"}`:                   "did you mean limpet.on_lost?",
-		`{"limpet_on_lost":"fail"}`:                   "did you mean limpet.on_lost?",
-		`{"limpet.größe":"1"}`:                        `limpet.gr\u00f6\u00dfe`,
-		`{"limpet.missed":"skip"}`:                    "only for crons",
-		`{"limpet.on_lost":"fail"}`:                   "",
-		`{"limpets":"3","note":"limpet.onlost is 1"}`: "",
-	} {
-		run, event := &compatv1.TriggerWorkflowRequest{Name: "w", AdditionalMetadata: &text}, &compat.PushEventRequest{Key: "e", AdditionalMetadata: &text}
-		for method, request := range map[string]proto.Message{
-			compat.WorkflowService_TriggerWorkflow_FullMethodName:     run,
-			compat.WorkflowService_BulkTriggerWorkflow_FullMethodName: &compat.BulkTriggerWorkflowRequest{Workflows: []*compatv1.TriggerWorkflowRequest{run, run}},
-			compatv1.AdminService_TriggerWorkflowRun_FullMethodName:   &compatv1.TriggerWorkflowRunRequest{WorkflowName: "w", AdditionalMetadata: []byte(text)},
-			compat.EventsService_Push_FullMethodName:                  event,
-			compat.EventsService_BulkPush_FullMethodName:              &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{event, event}},
-			compat.WorkflowService_ScheduleWorkflow_FullMethodName: &compat.ScheduleWorkflowRequest{
-				Name: "w", AdditionalMetadata: &text, Schedules: []*timestamppb.Timestamp{timestamppb.New(cluster.Wall().Add(time.Hour))},
-			},
+	testkit.AtOnce(t, func(t *testing.T) {
+		var log lockedBuffer
+		cluster := transporttest.New(t, transporttest.Config{Logger: hclog.New(&hclog.LoggerOptions{Output: &log.Buffer, Mutex: &log.Mutex})})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, workflowV1("w", func(r *compatv1.CreateWorkflowVersionRequest) { r.Sticky = new(compatv1.StickyStrategy_HARD) }))
+		for text, want := range map[string]string{
+			`{"limpet.onlost":"fail"}`:                    "did you mean limpet.on_lost?",
+			`{"Limpet.On_Lost":"fail"}`:                   "did you mean limpet.on_lost?",
+			`{"limpet_on_lost":"fail"}`:                   "did you mean limpet.on_lost?",
+			`{"limpet.größe":"1"}`:                        `limpet.gr\u00f6\u00dfe`,
+			`{"limpet.missed":"skip"}`:                    "only for crons",
+			`{"limpet.on_lost":"fail"}`:                   "",
+			`{"limpets":"3","note":"limpet.onlost is 1"}`: "",
 		} {
-			wantWarning(t, method+" "+text, warningsOf(t, client, method, request), want)
+			run, event := &compatv1.TriggerWorkflowRequest{Name: "w", AdditionalMetadata: &text}, &compat.PushEventRequest{Key: "e", AdditionalMetadata: &text}
+			for method, request := range map[string]proto.Message{
+				compat.WorkflowService_TriggerWorkflow_FullMethodName:     run,
+				compat.WorkflowService_BulkTriggerWorkflow_FullMethodName: &compat.BulkTriggerWorkflowRequest{Workflows: []*compatv1.TriggerWorkflowRequest{run, run}},
+				compatv1.AdminService_TriggerWorkflowRun_FullMethodName:   &compatv1.TriggerWorkflowRunRequest{WorkflowName: "w", AdditionalMetadata: []byte(text)},
+				compat.EventsService_Push_FullMethodName:                  event,
+				compat.EventsService_BulkPush_FullMethodName:              &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{event, event}},
+				compat.WorkflowService_ScheduleWorkflow_FullMethodName: &compat.ScheduleWorkflowRequest{
+					Name: "w", AdditionalMetadata: &text, Schedules: []*timestamppb.Timestamp{timestamppb.New(cluster.Wall().Add(time.Hour))},
+				},
+			} {
+				wantWarning(t, method+" "+text, warningsOf(t, client, method, request), want)
+			}
 		}
-	}
-	client.PutWorkflow(t, oneTaskWorkflow("loose"))
-	loose := &compatv1.TriggerWorkflowRequest{Name: "loose", AdditionalMetadata: new(`{"limpet.on_lost":"fail"}`)}
-	wantWarning(t, "not HARD", warningsOf(t, client, compat.WorkflowService_TriggerWorkflow_FullMethodName, loose), "is not HARD")
-	log.Lock()
-	defer log.Unlock()
-	if !strings.Contains(log.String(), "limpet.onlost") {
-		t.Errorf("the log has no warning:\n%s", log.String())
-	}
+		client.PutWorkflow(t, oneTaskWorkflow("loose"))
+		loose := &compatv1.TriggerWorkflowRequest{Name: "loose", AdditionalMetadata: new(`{"limpet.on_lost":"fail"}`)}
+		wantWarning(t, "not HARD", warningsOf(t, client, compat.WorkflowService_TriggerWorkflow_FullMethodName, loose), "is not HARD")
+		log.Lock()
+		defer log.Unlock()
+		if !strings.Contains(log.String(), "limpet.onlost") {
+			t.Errorf("the log has no warning:\n%s", log.String())
+		}
+	})
 }
 
 func TestLabelsWithoutEffectCauseWarnings(t *testing.T) {
-	client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
-	labels := func(key, value string) map[string]*compat.WorkerLabels {
-		return map[string]*compat.WorkerLabels{key: {StrValue: &value}}
-	}
-	r := workerRequest("w:w")
-	r.Labels = labels("limpet.identiy", "a")
-	wantWarning(t, "registration", warningsOf(t, client, compat.Dispatcher_Register_FullMethodName, r), "did you mean limpet.identity?")
-	r.Labels = labels("limpet.identity", "a")
-	id := client.Register(t, r)
-	for _, c := range []struct{ key, value, want string }{
-		{"limpet.identity", "a", ""},
-		{"gpu", "b", ""},
-		{"limpet.identity", "b", `stays "a"`},
-		{"limpet.generation", "2", `stays ""`},
-		{"limpet.generations", "2", "did you mean limpet.generation?"},
-	} {
-		request := &compat.UpsertWorkerLabelsRequest{WorkerId: string(id), Labels: labels(c.key, c.value)}
-		wantWarning(t, c.key, warningsOf(t, client, compat.Dispatcher_UpsertWorkerLabels_FullMethodName, request), c.want)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
+		labels := func(key, value string) map[string]*compat.WorkerLabels {
+			return map[string]*compat.WorkerLabels{key: {StrValue: &value}}
+		}
+		r := workerRequest("w:w")
+		r.Labels = labels("limpet.identiy", "a")
+		wantWarning(t, "registration", warningsOf(t, client, compat.Dispatcher_Register_FullMethodName, r), "did you mean limpet.identity?")
+		r.Labels = labels("limpet.identity", "a")
+		id := client.Register(t, r)
+		for _, c := range []struct{ key, value, want string }{
+			{"limpet.identity", "a", ""},
+			{"gpu", "b", ""},
+			{"limpet.identity", "b", `stays "a"`},
+			{"limpet.generation", "2", `stays ""`},
+			{"limpet.generations", "2", "did you mean limpet.generation?"},
+		} {
+			request := &compat.UpsertWorkerLabelsRequest{WorkerId: string(id), Labels: labels(c.key, c.value)}
+			wantWarning(t, c.key, warningsOf(t, client, compat.Dispatcher_UpsertWorkerLabels_FullMethodName, request), c.want)
+		}
+	})
 }
 
 func TestUnknownFieldsOfOtherRequestsCauseWarnings(t *testing.T) {
-	client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	bulk := &compat.BulkTriggerWorkflowRequest{Workflows: []*compatv1.TriggerWorkflowRequest{triggerRequest("w", "{}"), withField(triggerRequest("w", "{}"), 50)}}
-	wantWarning(t, "runs", warningsOf(t, client, compat.WorkflowService_BulkTriggerWorkflow_FullMethodName, bulk), "workflows[1].(field 50)")
-	wantWarning(t, "event", warningsOf(t, client, compat.EventsService_Push_FullMethodName, withField(&compat.PushEventRequest{Key: "e"}, 50)), "(field 50)")
-	wantWarning(t, "worker", warningsOf(t, client, compat.Dispatcher_Register_FullMethodName, withField(workerRequest("w:w"), 50)), "(field 50)")
+	testkit.AtOnce(t, func(t *testing.T) {
+		client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		bulk := &compat.BulkTriggerWorkflowRequest{Workflows: []*compatv1.TriggerWorkflowRequest{triggerRequest("w", "{}"), withField(triggerRequest("w", "{}"), 50)}}
+		wantWarning(t, "runs", warningsOf(t, client, compat.WorkflowService_BulkTriggerWorkflow_FullMethodName, bulk), "workflows[1].(field 50)")
+		wantWarning(t, "event", warningsOf(t, client, compat.EventsService_Push_FullMethodName, withField(&compat.PushEventRequest{Key: "e"}, 50)), "(field 50)")
+		wantWarning(t, "worker", warningsOf(t, client, compat.Dispatcher_Register_FullMethodName, withField(workerRequest("w:w"), 50)), "(field 50)")
+	})
 }
 
 // If the unknown condition were ignored, the call would cancel all runs.
 func TestFilterWithUnknownConditionIsRefused(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Trigger(t, triggerRequest("w", "{}"))
-	_, err := client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{Filter: withField(&compatv1.TasksFilter{}, 9)})
-	if r, _ := cluster.View().Run(id); status.Code(err) != codes.InvalidArgument || r.Status.Final() {
-		t.Errorf("got %v and a run that is %s, want InvalidArgument and an unfinished run", err, r.Status)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Trigger(t, triggerRequest("w", "{}"))
+		_, err := client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{Filter: withField(&compatv1.TasksFilter{}, 9)})
+		if r, _ := cluster.View().Run(id); status.Code(err) != codes.InvalidArgument || r.Status.Final() {
+			t.Errorf("got %v and a run that is %s, want InvalidArgument and an unfinished run", err, r.Status)
+		}
+	})
 }
 
 func TestReplayedEventKeepsItsPriority(t *testing.T) {
-	for level, want := range map[int32][]int32{6: {1, 3}, 7: {3, 3}} {
-		cluster := transporttest.New(t, transporttest.Config{Level: level})
-		client, ctx := cluster.Nodes[0].Client(t), transporttest.Context(t)
-		client.PutWorkflow(t, workflowV1("w", func(r *compatv1.CreateWorkflowVersionRequest) { r.EventTriggers = []string{"e"} }))
-		event, err := client.Events.Push(ctx, &compat.PushEventRequest{Key: "e", Priority: new(int32(3))})
-		if err == nil {
-			_, err = client.Events.ReplaySingleEvent(ctx, &compat.ReplayEventRequest{EventId: event.GetEventId()})
+	testkit.AtOnce(t, func(t *testing.T) {
+		for level, want := range map[int32][]int32{6: {1, 3}, 7: {3, 3}} {
+			cluster := transporttest.New(t, transporttest.Config{Level: level})
+			client, ctx := cluster.Nodes[0].Client(t), transporttest.Context(t)
+			client.PutWorkflow(t, workflowV1("w", func(r *compatv1.CreateWorkflowVersionRequest) { r.EventTriggers = []string{"e"} }))
+			event, err := client.Events.Push(ctx, &compat.PushEventRequest{Key: "e", Priority: new(int32(3))})
+			if err == nil {
+				_, err = client.Events.ReplaySingleEvent(ctx, &compat.ReplayEventRequest{EventId: event.GetEventId()})
+			}
+			var got []int32
+			for r := range cluster.View().Runs(true) {
+				got = append(got, r.Priority)
+			}
+			if slices.Sort(got); err != nil || !slices.Equal(got, want) {
+				t.Errorf("level %d: got the priorities %v and %v, want %v", level, got, err, want)
+			}
 		}
-		var got []int32
-		for r := range cluster.View().Runs(true) {
-			got = append(got, r.Priority)
-		}
-		if slices.Sort(got); err != nil || !slices.Equal(got, want) {
-			t.Errorf("level %d: got the priorities %v and %v, want %v", level, got, err, want)
-		}
-	}
+	})
 }
 
 func TestCleanupWorkflowAppliesAfterTheUpgrade(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, time.Minute+2*time.Second, func(t *testing.T) {
 		cluster := transporttest.New(t, transporttest.Config{Level: 5})
 		client := cluster.Nodes[0].Client(t)
 		hard := func(r *compatv1.CreateWorkflowVersionRequest) { r.Sticky = new(compatv1.StickyStrategy_HARD) }
@@ -260,7 +274,7 @@ func TestCleanupWorkflowAppliesAfterTheUpgrade(t *testing.T) {
 // Clients end a stream whose headers are too large.
 func TestWarningsOfStreamAreLimited(t *testing.T) {
 	for fields, want := range map[int]int{1: 1, 150: 8} {
-		synctest.Test(t, func(t *testing.T) {
+		testkit.Within(t, searchDelay, func(t *testing.T) {
 			s := subscribe(t, transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t))
 			for i := range 150 {
 				r := &compat.SubscribeToWorkflowRunsRequest{WorkflowRunId: "00000000-0000-4000-8000-000000000001"}

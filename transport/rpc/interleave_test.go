@@ -12,6 +12,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -82,7 +83,7 @@ func TestChangeDuringReadIsNotMissed(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			for read, fired := 1, true; fired; read++ {
-				synctest.Test(t, func(t *testing.T) {
+				testkit.AtOnce(t, func(t *testing.T) {
 					cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
 					s := newRemoteTaskCluster(t, cluster)
 					fired = false
@@ -130,7 +131,7 @@ func completeTask(s *remoteTaskCluster) { s.stream.Completed(s.t, s.task, `{"n":
 // In an earlier build, a stream kept the runs that it had answered in its list of awaited runs. So a client with one
 // stream for all results filled the memory of the node.
 func TestAnsweredRunIsNoLongerWatched(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
 		s := newRemoteTaskCluster(t, cluster)
 		sub, woken := subscribe(t, s.localClient, s.run), false
@@ -162,7 +163,7 @@ func TestAnsweredRunIsNoLongerWatched(t *testing.T) {
 // A client may subscribe to a run shortly before this node learns of it. The subscription must then wait until the run
 // ends.
 func TestSubscribeBeforeNodeKnowsRun(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, 5*time.Second, func(t *testing.T) {
 		cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
 		s := newRemoteTaskCluster(t, cluster)
 		late := state.RunID(uuid.NewString())

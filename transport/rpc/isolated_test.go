@@ -10,6 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -43,7 +44,7 @@ func TestIsolationEndsWaitingStreams(t *testing.T) {
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.Within(t, time.Second, func(t *testing.T) {
 				cluster := transporttest.New(t, transporttest.Config{})
 				node := cluster.Nodes[0]
 				client := node.Client(t)

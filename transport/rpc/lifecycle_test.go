@@ -21,6 +21,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -32,365 +33,385 @@ func unimplementedMethods() []string {
 }
 
 func TestUnimplementedMethods(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	asked := 0
-	for _, svc := range []grpc.ServiceDesc{
-		compat.Dispatcher_ServiceDesc, compat.WorkflowService_ServiceDesc, compat.EventsService_ServiceDesc,
-		compatv1.AdminService_ServiceDesc, compatv1.V1Dispatcher_ServiceDesc,
-	} {
-		check := func(name string, err error) {
-			asked++
-			method := "/" + svc.ServiceName + "/" + name
-			if got := status.Code(err) == codes.Unimplemented; got != slices.Contains(unimplementedMethods(), method) {
-				t.Errorf("%s returned %v", method, err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		asked := 0
+		for _, svc := range []grpc.ServiceDesc{
+			compat.Dispatcher_ServiceDesc, compat.WorkflowService_ServiceDesc, compat.EventsService_ServiceDesc,
+			compatv1.AdminService_ServiceDesc, compatv1.V1Dispatcher_ServiceDesc,
+		} {
+			check := func(name string, err error) {
+				asked++
+				method := "/" + svc.ServiceName + "/" + name
+				if got := status.Code(err) == codes.Unimplemented; got != slices.Contains(unimplementedMethods(), method) {
+					t.Errorf("%s returned %v", method, err)
+				}
+			}
+			for _, m := range svc.Methods {
+				check(m.MethodName, client.Conn.Invoke(transporttest.Context(t), "/"+svc.ServiceName+"/"+m.MethodName, &emptypb.Empty{}, &emptypb.Empty{}))
+			}
+			for i := range svc.Streams {
+				s, err := client.Conn.NewStream(transporttest.Context(t), &svc.Streams[i], "/"+svc.ServiceName+"/"+svc.Streams[i].StreamName)
+				if err == nil {
+					_ = s.SendMsg(&emptypb.Empty{})
+					_ = s.CloseSend()
+					err = s.RecvMsg(&emptypb.Empty{})
+				}
+				check(svc.Streams[i].StreamName, err)
 			}
 		}
-		for _, m := range svc.Methods {
-			check(m.MethodName, client.Conn.Invoke(transporttest.Context(t), "/"+svc.ServiceName+"/"+m.MethodName, &emptypb.Empty{}, &emptypb.Empty{}))
+		if asked != 36 {
+			t.Errorf("checked %d methods, want 36", asked)
 		}
-		for i := range svc.Streams {
-			s, err := client.Conn.NewStream(transporttest.Context(t), &svc.Streams[i], "/"+svc.ServiceName+"/"+svc.Streams[i].StreamName)
-			if err == nil {
-				_ = s.SendMsg(&emptypb.Empty{})
-				_ = s.CloseSend()
-				err = s.RecvMsg(&emptypb.Empty{})
-			}
-			check(svc.Streams[i].StreamName, err)
-		}
-	}
-	if asked != 36 {
-		t.Errorf("checked %d methods, want 36", asked)
-	}
+	})
 }
 
 func TestChunksArriveInOrder(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
-	one, two := cluster.Nodes[0].Client(t), cluster.Nodes[1].Client(t)
-	one.PutWorkflow(t, oneTaskWorkflow("w"))
-	stream := one.Listen(t, one.Register(t, workerRequest("w:w")))
-	in := triggerRequest("w", "{}")
-	in.AdditionalMetadata = textPointer(`{"session":"s1"}`)
-	byMeta, err := two.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
-		AdditionalMetaKey: textPointer("session"), AdditionalMetaValue: textPointer("s1"),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := byMeta.Header(); err != nil {
-		t.Fatal(err)
-	}
-	run := one.Trigger(t, in)
-	one.Trigger(t, triggerRequest("w", "{}")) // this run lacks the metadata, so the subscription by metadata must not report it
-	a := stream.Next(t)
-	for a.GetWorkflowRunId() != string(run) {
-		a = stream.Next(t)
-	}
-	stream.Started(t, a)
-	byRun, err := two.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: textPointer(string(run))})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, index := range []int64{1, 0, 3, 2, 2} {
-		_, err := two.Events.PutStreamEvent(transporttest.Context(t), &compat.PutStreamEventRequest{
-			TaskRunExternalId: a.GetTaskRunExternalId(), EventIndex: new(index), Message: []byte{byte('a' + index)},
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
+		one, two := cluster.Nodes[0].Client(t), cluster.Nodes[1].Client(t)
+		one.PutWorkflow(t, oneTaskWorkflow("w"))
+		stream := one.Listen(t, one.Register(t, workerRequest("w:w")))
+		in := triggerRequest("w", "{}")
+		in.AdditionalMetadata = textPointer(`{"session":"s1"}`)
+		byMeta, err := two.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
+			AdditionalMetaKey: textPointer("session"), AdditionalMetaValue: textPointer("s1"),
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	stream.Completed(t, a, `{"n":1}`)
-	want := []string{"STARTED ", "STREAM a", "STREAM b", "STREAM c", "STREAM d", `COMPLETED {"n":1}`, "COMPLETED  hangup"}
-	for name, s := range map[string]compat.Dispatcher_SubscribeToWorkflowEventsClient{"by run": byRun, "by metadata": byMeta} {
-		var got []string
-		for len(got) < len(want) {
-			e, err := s.Recv()
+		if _, err := byMeta.Header(); err != nil {
+			t.Fatal(err)
+		}
+		run := one.Trigger(t, in)
+		one.Trigger(t, triggerRequest("w", "{}")) // this run lacks the metadata, so the subscription by metadata must not report it
+		a := stream.Next(t)
+		for a.GetWorkflowRunId() != string(run) {
+			a = stream.Next(t)
+		}
+		stream.Started(t, a)
+		byRun, err := two.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: textPointer(string(run))})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, index := range []int64{1, 0, 3, 2, 2} {
+			_, err := two.Events.PutStreamEvent(transporttest.Context(t), &compat.PutStreamEventRequest{
+				TaskRunExternalId: a.GetTaskRunExternalId(), EventIndex: new(index), Message: []byte{byte('a' + index)},
+			})
 			if err != nil {
-				t.Fatal(name, got, err)
+				t.Fatal(err)
 			}
-			line := strings.TrimPrefix(e.GetEventType().String(), "RESOURCE_EVENT_TYPE_") + " " + e.GetEventPayload()
-			if e.GetHangup() {
-				line += " hangup"
+		}
+		stream.Completed(t, a, `{"n":1}`)
+		want := []string{"STARTED ", "STREAM a", "STREAM b", "STREAM c", "STREAM d", `COMPLETED {"n":1}`, "COMPLETED  hangup"}
+		for name, s := range map[string]compat.Dispatcher_SubscribeToWorkflowEventsClient{"by run": byRun, "by metadata": byMeta} {
+			var got []string
+			for len(got) < len(want) {
+				e, err := s.Recv()
+				if err != nil {
+					t.Fatal(name, got, err)
+				}
+				line := strings.TrimPrefix(e.GetEventType().String(), "RESOURCE_EVENT_TYPE_") + " " + e.GetEventPayload()
+				if e.GetHangup() {
+					line += " hangup"
+				}
+				got = append(got, line)
 			}
-			got = append(got, line)
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("%s: %s", name, diff)
+			}
 		}
-		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("%s: %s", name, diff)
+		if _, err := byRun.Recv(); err != io.EOF { //nolint:errorlint // gRPC returns io.EOF itself, and never wraps it
+			t.Errorf("the stream ended with %v after the end of the run, want EOF", err)
 		}
-	}
-	if _, err := byRun.Recv(); err != io.EOF { //nolint:errorlint // gRPC returns io.EOF itself, and never wraps it
-		t.Errorf("the stream ended with %v after the end of the run, want EOF", err)
-	}
+	})
 }
 
 func TestRetryRestartsChunks(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	flow := oneTaskWorkflow("w")
-	flow.Tasks[0].Retries = 1
-	client.PutWorkflow(t, flow)
-	stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-	run := client.Trigger(t, triggerRequest("w", "{}"))
-	for _, text := range []string{"first", "second"} {
-		a := stream.Next(t)
-		_, err := client.Events.PutStreamEvent(transporttest.Context(t), &compat.PutStreamEventRequest{
-			TaskRunExternalId: a.GetTaskRunExternalId(), EventIndex: new(int64(0)), Message: []byte(text),
-		})
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		flow := oneTaskWorkflow("w")
+		flow.Tasks[0].Retries = 1
+		client.PutWorkflow(t, flow)
+		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		run := client.Trigger(t, triggerRequest("w", "{}"))
+		for _, text := range []string{"first", "second"} {
+			a := stream.Next(t)
+			_, err := client.Events.PutStreamEvent(transporttest.Context(t), &compat.PutStreamEventRequest{
+				TaskRunExternalId: a.GetTaskRunExternalId(), EventIndex: new(int64(0)), Message: []byte(text),
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if text == "first" {
+				stream.Failed(t, a, "boom")
+			} else {
+				stream.Completed(t, a, "{}")
+			}
+		}
+		events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: textPointer(string(run))})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if text == "first" {
-			stream.Failed(t, a, "boom")
-		} else {
-			stream.Completed(t, a, "{}")
+		var got []string
+		for {
+			e, err := events.Recv()
+			if err != nil {
+				break
+			}
+			if e.GetEventType() == compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM {
+				got = append(got, e.GetEventPayload())
+			}
 		}
-	}
-	events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: textPointer(string(run))})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var got []string
-	for {
-		e, err := events.Recv()
-		if err != nil {
-			break
+		if diff := cmp.Diff([]string{"first", "second"}, got); diff != "" {
+			t.Error(diff)
 		}
-		if e.GetEventType() == compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM {
-			got = append(got, e.GetEventPayload())
-		}
-	}
-	if diff := cmp.Diff([]string{"first", "second"}, got); diff != "" {
-		t.Error(diff)
-	}
+	})
 }
 
 // If an event wakes no task, the answer to the push must show users the reason.
 func TestPushReportsTheTasksThatWaitedForTheKey(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	event := func(key, expression string, scope *string) *compatv1.UserEventMatchCondition {
-		return &compatv1.UserEventMatchCondition{
-			Base:         &compatv1.BaseMatchCondition{ReadableDataKey: key, Action: compatv1.Action_QUEUE, OrGroupId: key, Expression: expression},
-			UserEventKey: key, EventScope: scope,
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		event := func(key, expression string, scope *string) *compatv1.UserEventMatchCondition {
+			return &compatv1.UserEventMatchCondition{
+				Base:         &compatv1.BaseMatchCondition{ReadableDataKey: key, Action: compatv1.Action_QUEUE, OrGroupId: key, Expression: expression},
+				UserEventKey: key, EventScope: scope,
+			}
 		}
-	}
-	want := map[string]string{}
-	for _, c := range []struct {
-		name, result string
-		waits        []*compatv1.UserEventMatchCondition
-	}{
-		{"any", "WOKEN the task is QUEUED", []*compatv1.UserEventMatchCondition{event("paid", "", nil)}},
-		{"large", "WOKEN the task is QUEUED", []*compatv1.UserEventMatchCondition{event("paid", "input.sum > 5", nil)}},
-		{"huge", `NO_MATCH "input.sum > 50" is not true for this event`, []*compatv1.UserEventMatchCondition{event("paid", "input.sum > 50", nil)}},
-		{"scoped", `OTHER_SCOPE the task waits for the scope "eu"`, []*compatv1.UserEventMatchCondition{event("paid", "", textPointer("eu"))}},
-		{"both", `MATCHED the task still waits for the event "sent"`, []*compatv1.UserEventMatchCondition{event("paid", "", nil), event("sent", "", nil)}},
-		{"other", "", []*compatv1.UserEventMatchCondition{event("sent", "", nil)}},
-	} {
-		flow := oneTaskWorkflow(c.name)
-		flow.Tasks[0].Conditions = &compatv1.TaskConditions{UserEventConditions: c.waits}
-		client.PutWorkflow(t, flow)
-		if run := client.Trigger(t, triggerRequest(c.name, "{}")); c.result != "" {
-			want[string(run)] = c.result
+		want := map[string]string{}
+		for _, c := range []struct {
+			name, result string
+			waits        []*compatv1.UserEventMatchCondition
+		}{
+			{"any", "WOKEN the task is QUEUED", []*compatv1.UserEventMatchCondition{event("paid", "", nil)}},
+			{"large", "WOKEN the task is QUEUED", []*compatv1.UserEventMatchCondition{event("paid", "input.sum > 5", nil)}},
+			{"huge", `NO_MATCH "input.sum > 50" is not true for this event`, []*compatv1.UserEventMatchCondition{event("paid", "input.sum > 50", nil)}},
+			{"scoped", `OTHER_SCOPE the task waits for the scope "eu"`, []*compatv1.UserEventMatchCondition{event("paid", "", textPointer("eu"))}},
+			{"both", `MATCHED the task still waits for the event "sent"`, []*compatv1.UserEventMatchCondition{event("paid", "", nil), event("sent", "", nil)}},
+			{"other", "", []*compatv1.UserEventMatchCondition{event("sent", "", nil)}},
+		} {
+			flow := oneTaskWorkflow(c.name)
+			flow.Tasks[0].Conditions = &compatv1.TaskConditions{UserEventConditions: c.waits}
+			client.PutWorkflow(t, flow)
+			if run := client.Trigger(t, triggerRequest(c.name, "{}")); c.result != "" {
+				want[string(run)] = c.result
+			}
 		}
-	}
-	ask := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderNoRun, limpetv1.NoRunAll)
-	var header metadata.MD
-	if _, err := client.Events.Push(ask, &compat.PushEventRequest{Key: "paid", Payload: `{"sum":9}`}, grpc.Header(&header)); err != nil {
-		t.Fatal(err)
-	}
-	for _, raw := range header.Get(limpetv1.HeaderEventListener) {
-		l := &limpetv1.EventListener{}
-		if err := proto.Unmarshal([]byte(raw), l); err != nil {
+		ask := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderNoRun, limpetv1.NoRunAll)
+		var header metadata.MD
+		if _, err := client.Events.Push(ask, &compat.PushEventRequest{Key: "paid", Payload: `{"sum":9}`}, grpc.Header(&header)); err != nil {
 			t.Fatal(err)
 		}
-		if got := l.GetOutcome() + " " + l.GetMessage(); want[l.GetRunId()] == "" || !strings.HasPrefix(got, want[l.GetRunId()]) {
-			t.Errorf("workflow %s: got %q, want %q", l.GetWorkflow(), got, want[l.GetRunId()])
+		for _, raw := range header.Get(limpetv1.HeaderEventListener) {
+			l := &limpetv1.EventListener{}
+			if err := proto.Unmarshal([]byte(raw), l); err != nil {
+				t.Fatal(err)
+			}
+			if got := l.GetOutcome() + " " + l.GetMessage(); want[l.GetRunId()] == "" || !strings.HasPrefix(got, want[l.GetRunId()]) {
+				t.Errorf("workflow %s: got %q, want %q", l.GetWorkflow(), got, want[l.GetRunId()])
+			}
+			delete(want, l.GetRunId())
 		}
-		delete(want, l.GetRunId())
-	}
-	if len(want) > 0 {
-		t.Errorf("missing results: %v", want)
-	}
+		if len(want) > 0 {
+			t.Errorf("missing results: %v", want)
+		}
+	})
 }
 
 func TestAnEventMeetsAConditionAndStartsARun(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	flow := workflowWithTasks("w", "a")
-	flow.Tasks[0].Conditions = &compatv1.TaskConditions{UserEventConditions: []*compatv1.UserEventMatchCondition{{
-		Base:         &compatv1.BaseMatchCondition{ReadableDataKey: "paid", Action: compatv1.Action_QUEUE, OrGroupId: "g", Expression: "input.sum > 5"},
-		UserEventKey: "order:paid",
-	}}}
-	client.PutWorkflow(t, flow)
-	started := oneTaskWorkflow("byevent")
-	started.EventTriggers = []string{"order:paid"}
-	client.PutWorkflow(t, started)
-	stream := client.Listen(t, client.Register(t, workerRequest("w:a", "byevent:byevent")))
-	run := client.Trigger(t, triggerRequest("w", "{}"))
-	e, err := client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "order:paid", Payload: `{"sum":9}`})
-	if err != nil {
-		t.Fatal(err)
-	}
-	seen := map[string]*compat.AssignedAction{}
-	for range 2 {
-		a := stream.Next(t)
-		seen[a.GetActionId()] = a
-	}
-	if a := seen["w:a"]; a.GetWorkflowRunId() != string(run) || !strings.Contains(a.GetActionPayload(), `"triggers":{"filter_payload":null,"paid":{"sum":9}}`) {
-		t.Errorf("the waiting task got order %v", a)
-	}
-	if a := seen["byevent:byevent"]; a.GetTriggeringEventExternalId() != e.GetEventId() || a.GetTriggeringEventKey() != "order:paid" ||
-		!strings.Contains(a.GetActionPayload(), `"input":{"sum":9}`) {
-		t.Errorf("the task that the event started got order %v", a)
-	}
-	again, err := client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: e.GetEventId()})
-	if err != nil || again.GetPayload() != `{"sum":9}` {
-		t.Error(again, err)
-	}
-	if a := stream.Next(t); a.GetActionId() != "byevent:byevent" {
-		t.Errorf("pushing the event again started %v", a)
-	}
-	_, err = client.Events.BulkPush(transporttest.Context(t), &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{{Key: "x"}, {Key: "y", Payload: "nonsense"}}})
-	wantStatus(t, err, codes.InvalidArgument, "events[1].payload")
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		flow := workflowWithTasks("w", "a")
+		flow.Tasks[0].Conditions = &compatv1.TaskConditions{UserEventConditions: []*compatv1.UserEventMatchCondition{{
+			Base:         &compatv1.BaseMatchCondition{ReadableDataKey: "paid", Action: compatv1.Action_QUEUE, OrGroupId: "g", Expression: "input.sum > 5"},
+			UserEventKey: "order:paid",
+		}}}
+		client.PutWorkflow(t, flow)
+		started := oneTaskWorkflow("byevent")
+		started.EventTriggers = []string{"order:paid"}
+		client.PutWorkflow(t, started)
+		stream := client.Listen(t, client.Register(t, workerRequest("w:a", "byevent:byevent")))
+		run := client.Trigger(t, triggerRequest("w", "{}"))
+		e, err := client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "order:paid", Payload: `{"sum":9}`})
+		if err != nil {
+			t.Fatal(err)
+		}
+		seen := map[string]*compat.AssignedAction{}
+		for range 2 {
+			a := stream.Next(t)
+			seen[a.GetActionId()] = a
+		}
+		if a := seen["w:a"]; a.GetWorkflowRunId() != string(run) || !strings.Contains(a.GetActionPayload(), `"triggers":{"filter_payload":null,"paid":{"sum":9}}`) {
+			t.Errorf("the waiting task got order %v", a)
+		}
+		if a := seen["byevent:byevent"]; a.GetTriggeringEventExternalId() != e.GetEventId() || a.GetTriggeringEventKey() != "order:paid" ||
+			!strings.Contains(a.GetActionPayload(), `"input":{"sum":9}`) {
+			t.Errorf("the task that the event started got order %v", a)
+		}
+		again, err := client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: e.GetEventId()})
+		if err != nil || again.GetPayload() != `{"sum":9}` {
+			t.Error(again, err)
+		}
+		if a := stream.Next(t); a.GetActionId() != "byevent:byevent" {
+			t.Errorf("pushing the event again started %v", a)
+		}
+		_, err = client.Events.BulkPush(transporttest.Context(t), &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{{Key: "x"}, {Key: "y", Payload: "nonsense"}}})
+		wantStatus(t, err, codes.InvalidArgument, "events[1].payload")
+	})
 }
 
 func TestReplayByIDAndFilter(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-	in := triggerRequest("w", "{}")
-	in.AdditionalMetadata = textPointer(`{"k":"v"}`)
-	run := client.Trigger(t, in)
-	stream.Failed(t, stream.Next(t), "boom")
-	for attempt, r := range []*compatv1.ReplayTasksRequest{
-		{ExternalIds: []string{string(run)}},
-		{Filter: &compatv1.TasksFilter{Since: timestamppb.New(time.Unix(0, 0)), Statuses: []string{"FAILED"}, AdditionalMetadata: []string{"k:v"}}},
-	} {
-		got, err := client.Admin.ReplayTasks(transporttest.Context(t), r)
-		if err != nil || !slices.Equal(got.GetReplayedTasks(), []string{string(run)}) {
-			t.Fatal(got, err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		in := triggerRequest("w", "{}")
+		in.AdditionalMetadata = textPointer(`{"k":"v"}`)
+		run := client.Trigger(t, in)
+		stream.Failed(t, stream.Next(t), "boom")
+		for attempt, r := range []*compatv1.ReplayTasksRequest{
+			{ExternalIds: []string{string(run)}},
+			{Filter: &compatv1.TasksFilter{Since: timestamppb.New(time.Unix(0, 0)), Statuses: []string{"FAILED"}, AdditionalMetadata: []string{"k:v"}}},
+		} {
+			got, err := client.Admin.ReplayTasks(transporttest.Context(t), r)
+			if err != nil || !slices.Equal(got.GetReplayedTasks(), []string{string(run)}) {
+				t.Fatal(got, err)
+			}
+			a := stream.Next(t)
+			if int(a.GetRetryCount()) != attempt+1 {
+				t.Errorf("replay %d has attempt number %d", attempt, a.GetRetryCount())
+			}
+			stream.Failed(t, a, "boom")
 		}
-		a := stream.Next(t)
-		if int(a.GetRetryCount()) != attempt+1 {
-			t.Errorf("replay %d has attempt number %d", attempt, a.GetRetryCount())
-		}
-		stream.Failed(t, a, "boom")
-	}
-	_, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{})
-	wantStatus(t, err, codes.InvalidArgument, "either external_ids or filter")
+		_, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{})
+		wantStatus(t, err, codes.InvalidArgument, "either external_ids or filter")
+	})
 }
 
 // In an earlier build, a replay of all runs since yesterday also restarted the unfinished ones.
 func TestReplayByFilterSkipsUnfinishedRuns(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-	ended := client.Trigger(t, triggerRequest("w", "{}"))
-	stream.Completed(t, stream.Next(t), "{}")
-	works := client.Trigger(t, triggerRequest("w", "{}"))
-	stream.Started(t, stream.Next(t))
-	for _, c := range []struct {
-		states []string
-		want   state.RunID
-	}{{nil, ended}, {[]string{"RUNNING"}, works}} {
-		got, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{
-			Filter: &compatv1.TasksFilter{Since: timestamppb.New(time.Unix(0, 0)), Statuses: c.states},
-		})
-		if err != nil || !slices.Equal(got.GetReplayedTasks(), []string{string(c.want)}) {
-			t.Errorf("with states %q, replayed %v, %v; want %s", c.states, got, err, c.want)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		ended := client.Trigger(t, triggerRequest("w", "{}"))
+		stream.Completed(t, stream.Next(t), "{}")
+		works := client.Trigger(t, triggerRequest("w", "{}"))
+		stream.Started(t, stream.Next(t))
+		for _, c := range []struct {
+			states []string
+			want   state.RunID
+		}{{nil, ended}, {[]string{"RUNNING"}, works}} {
+			got, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{
+				Filter: &compatv1.TasksFilter{Since: timestamppb.New(time.Unix(0, 0)), Statuses: c.states},
+			})
+			if err != nil || !slices.Equal(got.GetReplayedTasks(), []string{string(c.want)}) {
+				t.Errorf("with states %q, replayed %v, %v; want %s", c.states, got, err, c.want)
+			}
 		}
-	}
+	})
 }
 
 func TestRefreshTimeoutReleaseSlotAndLogs(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	w := workerRequest("w:w")
-	w.SlotConfig = map[string]int32{"default": 1}
-	stream := client.Listen(t, client.Register(t, w))
-	client.Trigger(t, triggerRequest("w", "{}"))
-	a := stream.Next(t)
-	stream.Started(t, a)
-	id := a.GetTaskRunExternalId()
-	got, err := client.Dispatcher.RefreshTimeout(transporttest.Context(t), &compat.RefreshTimeoutRequest{TaskRunExternalId: id, IncrementTimeoutBy: "1h"})
-	if left := got.GetTimeoutAt().AsTime().Sub(time.Unix(0, cluster.View().Wall())); err != nil || left < time.Hour || left > 2*time.Hour {
-		t.Error(left, err)
-	}
-	_, err = client.Dispatcher.RefreshTimeout(transporttest.Context(t), &compat.RefreshTimeoutRequest{TaskRunExternalId: id, IncrementTimeoutBy: "soon"})
-	wantStatus(t, err, codes.InvalidArgument, "increment_timeout_by")
-	other := client.Trigger(t, triggerRequest("w", "{}"))
-	if _, err := client.Dispatcher.ReleaseSlot(transporttest.Context(t), &compat.ReleaseSlotRequest{TaskRunExternalId: id}); err != nil {
-		t.Fatal(err)
-	}
-	if b := stream.Next(t); b.GetWorkflowRunId() != string(other) {
-		t.Errorf("got order %v for the free slot", b)
-	}
-	for _, text := range []string{"one", "two"} {
-		_, err := client.Events.PutLog(transporttest.Context(t), &compat.PutLogRequest{TaskRunExternalId: id, Message: text, Level: textPointer("INFO"), TaskRetryCount: new(int32(0))})
-		if err != nil {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		w := workerRequest("w:w")
+		w.SlotConfig = map[string]int32{"default": 1}
+		stream := client.Listen(t, client.Register(t, w))
+		client.Trigger(t, triggerRequest("w", "{}"))
+		a := stream.Next(t)
+		stream.Started(t, a)
+		id := a.GetTaskRunExternalId()
+		got, err := client.Dispatcher.RefreshTimeout(transporttest.Context(t), &compat.RefreshTimeoutRequest{TaskRunExternalId: id, IncrementTimeoutBy: "1h"})
+		if left := got.GetTimeoutAt().AsTime().Sub(time.Unix(0, cluster.View().Wall())); err != nil || left < time.Hour || left > 2*time.Hour {
+			t.Error(left, err)
+		}
+		_, err = client.Dispatcher.RefreshTimeout(transporttest.Context(t), &compat.RefreshTimeoutRequest{TaskRunExternalId: id, IncrementTimeoutBy: "soon"})
+		wantStatus(t, err, codes.InvalidArgument, "increment_timeout_by")
+		other := client.Trigger(t, triggerRequest("w", "{}"))
+		if _, err := client.Dispatcher.ReleaseSlot(transporttest.Context(t), &compat.ReleaseSlotRequest{TaskRunExternalId: id}); err != nil {
 			t.Fatal(err)
 		}
-	}
-	var lines []string
-	for l := range cluster.View().Logs(state.TaskRunID(id)) {
-		lines = append(lines, l.Level+" "+l.Message)
-	}
-	if diff := cmp.Diff([]string{"INFO one", "INFO two"}, lines); diff != "" {
-		t.Error(diff)
-	}
+		if b := stream.Next(t); b.GetWorkflowRunId() != string(other) {
+			t.Errorf("got order %v for the free slot", b)
+		}
+		for _, text := range []string{"one", "two"} {
+			_, err := client.Events.PutLog(transporttest.Context(t), &compat.PutLogRequest{TaskRunExternalId: id, Message: text, Level: textPointer("INFO"), TaskRetryCount: new(int32(0))})
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		var lines []string
+		for l := range cluster.View().Logs(state.TaskRunID(id)) {
+			lines = append(lines, l.Level+" "+l.Message)
+		}
+		if diff := cmp.Diff([]string{"INFO one", "INFO two"}, lines); diff != "" {
+			t.Error(diff)
+		}
+	})
 }
 
 func TestChildInheritsMetadata(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("p"))
-	client.PutWorkflow(t, oneTaskWorkflow("c"))
-	stream := client.Listen(t, client.Register(t, workerRequest("p:p", "c:c")))
-	in := triggerRequest("p", "{}")
-	in.AdditionalMetadata = textPointer(`{"tenant":"x","own":"parent","hatchet__secret":"1"}`)
-	client.Trigger(t, in)
-	a := stream.Next(t)
-	child := triggerRequest("c", "{}")
-	child.ParentId, child.ParentTaskRunExternalId = textPointer(a.GetWorkflowRunId()), textPointer(a.GetTaskRunExternalId())
-	child.ChildIndex, child.AdditionalMetadata = new(int32(0)), textPointer(`{"own":"child"}`)
-	client.Trigger(t, child)
-	got := map[string]string{}
-	if err := json.Unmarshal([]byte(stream.Next(t).GetAdditionalMetadata()), &got); err != nil {
-		t.Fatal(err)
-	}
-	want := map[string]string{
-		"tenant": "x", "own": "child",
-		"hatchet__parent_workflow_run_id": a.GetWorkflowRunId(), "hatchet__parent_step_run_id": a.GetTaskRunExternalId(),
-	}
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Error(diff)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("p"))
+		client.PutWorkflow(t, oneTaskWorkflow("c"))
+		stream := client.Listen(t, client.Register(t, workerRequest("p:p", "c:c")))
+		in := triggerRequest("p", "{}")
+		in.AdditionalMetadata = textPointer(`{"tenant":"x","own":"parent","hatchet__secret":"1"}`)
+		client.Trigger(t, in)
+		a := stream.Next(t)
+		child := triggerRequest("c", "{}")
+		child.ParentId, child.ParentTaskRunExternalId = textPointer(a.GetWorkflowRunId()), textPointer(a.GetTaskRunExternalId())
+		child.ChildIndex, child.AdditionalMetadata = new(int32(0)), textPointer(`{"own":"child"}`)
+		client.Trigger(t, child)
+		got := map[string]string{}
+		if err := json.Unmarshal([]byte(stream.Next(t).GetAdditionalMetadata()), &got); err != nil {
+			t.Fatal(err)
+		}
+		want := map[string]string{
+			"tenant": "x", "own": "child",
+			"hatchet__parent_workflow_run_id": a.GetWorkflowRunId(), "hatchet__parent_step_run_id": a.GetTaskRunExternalId(),
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Error(diff)
+		}
+	})
 }
 
 func TestTypeScriptFetchesLargeResultsOverHTTP(t *testing.T) {
-	const limit = 2000
-	cluster := transporttest.New(t, transporttest.Config{MaxMessage: limit})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, workflowWithTasks("w", "a", "b"))
-	stream := client.Listen(t, client.Register(t, workerRequest("w:a", "w:b")))
-	run := client.Trigger(t, triggerRequest("w", "{}"))
-	for range 2 {
-		stream.Completed(t, stream.Next(t), `{"text":"`+strings.Repeat("x", 1500)+`"}`)
-	}
-	sub := subscribe(t, cluster.Nodes[0].Client(t, grpc.WithUserAgent("grpc-node-js/1.14.0")), run)
-	if e, err := sub.stream.Recv(); err != nil || len(e.GetResults()) != 0 || e.GetWorkflowRunId() != string(run) {
-		t.Errorf("the TypeScript SDK got %v, %v, want no results", e, err)
-	}
-	errs := 0
-	for _, r := range subscribe(t, client, run).next().GetResults() {
-		if strings.Contains(r.GetError(), "is left out") {
-			errs++
+	testkit.AtOnce(t, func(t *testing.T) {
+		const limit = 2000
+		cluster := transporttest.New(t, transporttest.Config{MaxMessage: limit})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, workflowWithTasks("w", "a", "b"))
+		stream := client.Listen(t, client.Register(t, workerRequest("w:a", "w:b")))
+		run := client.Trigger(t, triggerRequest("w", "{}"))
+		for range 2 {
+			stream.Completed(t, stream.Next(t), `{"text":"`+strings.Repeat("x", 1500)+`"}`)
 		}
-	}
-	if errs != 1 {
-		t.Errorf("another SDK got %d errors for results that are left out, want 1", errs)
-	}
+		sub := subscribe(t, cluster.Nodes[0].Client(t, grpc.WithUserAgent("grpc-node-js/1.14.0")), run)
+		if e, err := sub.stream.Recv(); err != nil || len(e.GetResults()) != 0 || e.GetWorkflowRunId() != string(run) {
+			t.Errorf("the TypeScript SDK got %v, %v, want no results", e, err)
+		}
+		errs := 0
+		for _, r := range subscribe(t, client, run).next().GetResults() {
+			if strings.Contains(r.GetError(), "is left out") {
+				errs++
+			}
+		}
+		if errs != 1 {
+			t.Errorf("another SDK got %d errors for results that are left out, want 1", errs)
+		}
+	})
 }

@@ -11,49 +11,54 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // If the sender of a log line gives no attempt or time, the line gets the current attempt and the current time.
 func TestLogLineAttemptAndTime(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	flow := oneTaskWorkflow("w")
-	flow.Tasks[0].Retries = 1
-	client.PutWorkflow(t, flow)
-	stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-	client.Trigger(t, triggerRequest("w", "{}"))
-	first := stream.Next(t)
-	stream.Started(t, first)
-	stream.Failed(t, first, "again")
-	stream.Started(t, stream.Next(t))
-	at, before := time.Unix(1_000_000_000, 7), time.Now()
-	for _, r := range []*compat.PutLogRequest{
-		{Message: "late", TaskRetryCount: new(int32(0)), CreatedAt: timestamppb.New(at)},
-		{Message: "now", Metadata: `{"n":1}`},
-	} {
-		r.TaskRunExternalId = first.GetTaskRunExternalId()
-		if _, err := client.Events.PutLog(transporttest.Context(t), r); err != nil {
-			t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		flow := oneTaskWorkflow("w")
+		flow.Tasks[0].Retries = 1
+		client.PutWorkflow(t, flow)
+		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		client.Trigger(t, triggerRequest("w", "{}"))
+		first := stream.Next(t)
+		stream.Started(t, first)
+		stream.Failed(t, first, "again")
+		stream.Started(t, stream.Next(t))
+		at, before := time.Unix(1_000_000_000, 7), time.Now()
+		for _, r := range []*compat.PutLogRequest{
+			{Message: "late", TaskRetryCount: new(int32(0)), CreatedAt: timestamppb.New(at)},
+			{Message: "now", Metadata: `{"n":1}`},
+		} {
+			r.TaskRunExternalId = first.GetTaskRunExternalId()
+			if _, err := client.Events.PutLog(transporttest.Context(t), r); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	var got []string
-	for line := range cluster.View().Logs(state.TaskRunID(first.GetTaskRunExternalId())) {
-		when := "at another time"
-		if line.Wall == at.UnixNano() {
-			when = "then"
-		} else if line.Wall >= before.UnixNano() {
-			when = "just now"
+		var got []string
+		for line := range cluster.View().Logs(state.TaskRunID(first.GetTaskRunExternalId())) {
+			when := "at another time"
+			if line.Wall == at.UnixNano() {
+				when = "then"
+			} else if line.Wall >= before.UnixNano() {
+				when = "just now"
+			}
+			got = append(got, fmt.Sprint(line.Message, " ", line.Attempt, " ", when, " ", string(line.Metadata)))
 		}
-		got = append(got, fmt.Sprint(line.Message, " ", line.Attempt, " ", when, " ", string(line.Metadata)))
-	}
-	if want := []string{"late 0 then {}", `now 1 just now {"n":1}`}; !slices.Equal(got, want) {
-		t.Errorf("got lines %q, want %q", got, want)
-	}
+		if want := []string{"late 0 then {}", `now 1 just now {"n":1}`}; !slices.Equal(got, want) {
+			t.Errorf("got lines %q, want %q", got, want)
+		}
+	})
 }
 
 func TestReplayUnknownEvent(t *testing.T) {
-	client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
-	_, err := client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: "0190d3a4-0000-7000-8000-00000000000a"})
-	wantStatus(t, err, codes.NotFound, "no such event")
+	testkit.AtOnce(t, func(t *testing.T) {
+		client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
+		_, err := client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: "0190d3a4-0000-7000-8000-00000000000a"})
+		wantStatus(t, err, codes.NotFound, "no such event")
+	})
 }

@@ -3,6 +3,7 @@ package rpc_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 	"google.golang.org/grpc/codes"
@@ -15,6 +16,10 @@ import (
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// A stream of results waits for searchDelay before it first searches for runs that its node doesn't know, and for
+// searchInterval before further searches.
+const searchDelay, searchInterval = 10 * time.Millisecond, 500 * time.Millisecond
 
 // oneTaskWorkflow returns a workflow with one task, whose action is "<name>:<name>".
 func oneTaskWorkflow(name string) *compatv1.CreateWorkflowVersionRequest {

@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -141,64 +142,66 @@ func workerCalls() []workerCall {
 // The test makes each call as the worker itself, as another worker with the same token, with another token, and as an
 // operator. Operators have separate calls for the same purposes.
 func TestOnlyWorkerCanActForItself(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
-	here, there := cluster.Nodes[0], cluster.Nodes[1]
-	same, other, operator := there.Client(t), there.ClientWith(t, there.Token(t, auth.RoleSDK)), there.ClientWith(t, there.Token(t, auth.RoleAdmin))
-	for _, incarnation := range []string{"", "p1"} {
-		for _, d := range workerCalls() {
-			for _, c := range []struct {
-				name   string
-				client *transporttest.Client
-				says   string // incarnation that the caller sends; "id" stands for the id of the worker
-				let    bool
-			}{
-				{"the holder", same, incarnation, !d.needsIncarnation || incarnation != ""},
-				// Calls without secret ids from the message that started the task are protected only by the token,
-				// which both workers have.
-				{"another worker with the token", same, "", incarnation == "" && !d.sendsProof && !d.needsIncarnation || d.tokenSuffices},
-				{"another incarnation with the token", same, "p2", false},
-				{"another token", other, "", false},
-				{"the public id as incarnation", other, "id", false},
-				{"an operator", operator, "", false},
-			} {
-				name := d.name + " of a published SDK by " + c.name
-				if incarnation != "" {
-					name = d.name + " of an agent by " + c.name
-				}
-				t.Run(name, func(t *testing.T) {
-					v := newTestWorker(t, here, incarnation)
-					by := testCaller{Client: c.client, incarnation: c.says, knownMessage: v.startMessage}
-					if c.says == "id" {
-						by.incarnation = string(v.worker)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
+		here, there := cluster.Nodes[0], cluster.Nodes[1]
+		same, other, operator := there.Client(t), there.ClientWith(t, there.Token(t, auth.RoleSDK)), there.ClientWith(t, there.Token(t, auth.RoleAdmin))
+		for _, incarnation := range []string{"", "p1"} {
+			for _, d := range workerCalls() {
+				for _, c := range []struct {
+					name   string
+					client *transporttest.Client
+					says   string // incarnation that the caller sends; "id" stands for the id of the worker
+					let    bool
+				}{
+					{"the holder", same, incarnation, !d.needsIncarnation || incarnation != ""},
+					// Calls without secret ids from the message that started the task are protected only by the token,
+					// which both workers have.
+					{"another worker with the token", same, "", incarnation == "" && !d.sendsProof && !d.needsIncarnation || d.tokenSuffices},
+					{"another incarnation with the token", same, "p2", false},
+					{"another token", other, "", false},
+					{"the public id as incarnation", other, "id", false},
+					{"an operator", operator, "", false},
+				} {
+					name := d.name + " of a published SDK by " + c.name
+					if incarnation != "" {
+						name = d.name + " of an agent by " + c.name
 					}
-					if c.name != "the holder" {
-						id := v.startMessage.GetTaskRunExternalId() // the only id that other callers can find out
-						by.knownMessage = &compat.AssignedAction{TaskRunExternalId: id, JobId: id, JobRunId: id, TaskId: id}
-					}
-					before, task, vouched := workerState(t, cluster, v)
-					err := d.call(by.ctx(t), by, v)
-					if c.let {
-						if err != nil {
-							t.Errorf("the call was refused: %v", err)
+					transporttest.Case(t, name, func() {
+						v := newTestWorker(t, here, incarnation)
+						by := testCaller{Client: c.client, incarnation: c.says, knownMessage: v.startMessage}
+						if c.says == "id" {
+							by.incarnation = string(v.worker)
 						}
-						return
-					}
-					switch status.Code(err) {
-					case codes.PermissionDenied, codes.FailedPrecondition, codes.Unavailable, codes.InvalidArgument:
-					default:
-						t.Errorf("the call returned %v", err)
-					}
-					after, taskAfter, vouchedAfter := workerState(t, cluster, v)
-					if before != after || task != taskAfter || vouched != vouchedAfter {
-						t.Errorf("the refused call changed\n%+v\n%+v to\n%+v\n%+v", before, task, after, taskAfter)
-					}
-				})
+						if c.name != "the holder" {
+							id := v.startMessage.GetTaskRunExternalId() // the only id that other callers can find out
+							by.knownMessage = &compat.AssignedAction{TaskRunExternalId: id, JobId: id, JobRunId: id, TaskId: id}
+						}
+						before, task, vouched := workerState(t, cluster, v)
+						err := d.call(by.ctx(t), by, v)
+						if c.let {
+							if err != nil {
+								t.Errorf("the call was refused: %v", err)
+							}
+							return
+						}
+						switch status.Code(err) {
+						case codes.PermissionDenied, codes.FailedPrecondition, codes.Unavailable, codes.InvalidArgument:
+						default:
+							t.Errorf("the call returned %v", err)
+						}
+						after, taskAfter, vouchedAfter := workerState(t, cluster, v)
+						if before != after || task != taskAfter || vouched != vouchedAfter {
+							t.Errorf("the refused call changed\n%+v\n%+v to\n%+v\n%+v", before, task, after, taskAfter)
+						}
+					})
+				}
 			}
 		}
-	}
-	if n := transporttest.MetricValue(t, there.Metrics, `limpet_refusals_total{code="DENIED"}`); n == 0 {
-		t.Error("the refusals are not in the metric")
-	}
+		if n := transporttest.MetricValue(t, there.Metrics, `limpet_refusals_total{code="DENIED"}`); n == 0 {
+			t.Error("the refusals are not in the metric")
+		}
+	})
 }
 
 // newTestWorker registers a worker for its own workflow, and starts a run whose task is assigned to it.

@@ -14,6 +14,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -21,50 +22,54 @@ import (
 // In an earlier build, clients that followed all runs were not told when the node restored a snapshot, so they missed
 // the changes in it. They waited for runs that had already ended.
 func TestFollowerIsToldOfMissedChanges(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
-		AdditionalMetaKey: textPointer("team"), AdditionalMetaValue: textPointer("red"),
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
+			AdditionalMetaKey: textPointer("team"), AdditionalMetaValue: textPointer("red"),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := events.Header(); err != nil { // the headers arrive when the subscription is active
+			t.Fatal(err)
+		}
+		cluster.Nodes[0].Hub.Reset()
+		_, err = events.Recv()
+		wantStatus(t, err, codes.Unavailable, "subscribe again")
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := events.Header(); err != nil { // the headers arrive when the subscription is active
-		t.Fatal(err)
-	}
-	cluster.Nodes[0].Hub.Reset()
-	_, err = events.Recv()
-	wantStatus(t, err, codes.Unavailable, "subscribe again")
 }
 
 // A node sends a command again if it gets no result. Subscribers must not receive the chunk twice, even if the SDK has
 // sent no index.
 func TestRepeatedCommandStoresChunkOnce(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{RepeatCommands: true})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-	client.Trigger(t, triggerRequest("w", "{}"))
-	id := stream.Next(t).GetTaskRunExternalId()
-	for _, r := range []*compat.PutStreamEventRequest{{Message: []byte("a")}, {Message: []byte("a")}, {Message: []byte("b"), EventIndex: new(int64(2))}} {
-		r.TaskRunExternalId = id
-		if _, err := client.Events.PutStreamEvent(transporttest.Context(t), r); err != nil {
-			t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{RepeatCommands: true})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		client.Trigger(t, triggerRequest("w", "{}"))
+		id := stream.Next(t).GetTaskRunExternalId()
+		for _, r := range []*compat.PutStreamEventRequest{{Message: []byte("a")}, {Message: []byte("a")}, {Message: []byte("b"), EventIndex: new(int64(2))}} {
+			r.TaskRunExternalId = id
+			if _, err := client.Events.PutStreamEvent(transporttest.Context(t), r); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	var got []string
-	for c := range cluster.View().Chunks(state.TaskRunID(id), 0, 0) {
-		got = append(got, string(c.Message))
-	}
-	if want := []string{"a", "a", "b"}; !slices.Equal(got, want) {
-		t.Errorf("the stored chunks are %q, want %q", got, want)
-	}
+		var got []string
+		for c := range cluster.View().Chunks(state.TaskRunID(id), 0, 0) {
+			got = append(got, string(c.Message))
+		}
+		if want := []string{"a", "a", "b"}; !slices.Equal(got, want) {
+			t.Errorf("the stored chunks are %q, want %q", got, want)
+		}
+	})
 }
 
 // A chunk of a task's output waits a limited time for the chunk before it, which may arrive through another node.
 func TestMissingChunkDelaysLaterOnes(t *testing.T) {
 	const patience, look = 5 * time.Second, 500 * time.Millisecond
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, patience+look, func(t *testing.T) {
 		s := newRemoteTaskCluster(t, transporttest.New(t, transporttest.Config{Nodes: 2}))
 		events, err := s.localClient.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: textPointer(string(s.run))})
 		if err != nil {
@@ -121,60 +126,62 @@ func TestMissingChunkDelaysLaterOnes(t *testing.T) {
 
 // A subscriber gets the events of each attempt. If a run is replayed, it ends a second time.
 func TestFollowerGetsEventsOfEachAttempt(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	flow := oneTaskWorkflow("w")
-	flow.Tasks[0].Retries = 1
-	client.PutWorkflow(t, flow)
-	stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-	events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
-		AdditionalMetaKey: textPointer("team"), AdditionalMetaValue: textPointer("red"),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := events.Header(); err != nil { // the headers arrive when the subscription is active
-		t.Fatal(err)
-	}
-	tells := func(want ...string) {
-		t.Helper()
-		for _, line := range want {
-			e, err := events.Recv()
-			if err != nil {
-				t.Fatalf("waiting for %s: %v", line, err)
-			}
-			got := strings.TrimPrefix(e.GetEventType().String(), "RESOURCE_EVENT_TYPE_")
-			if e.GetHangup() {
-				got = "the end"
-			}
-			if got != line {
-				t.Fatalf("got event %s, want %s", got, line)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		flow := oneTaskWorkflow("w")
+		flow.Tasks[0].Retries = 1
+		client.PutWorkflow(t, flow)
+		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
+			AdditionalMetaKey: textPointer("team"), AdditionalMetaValue: textPointer("red"),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := events.Header(); err != nil { // the headers arrive when the subscription is active
+			t.Fatal(err)
+		}
+		tells := func(want ...string) {
+			t.Helper()
+			for _, line := range want {
+				e, err := events.Recv()
+				if err != nil {
+					t.Fatalf("waiting for %s: %v", line, err)
+				}
+				got := strings.TrimPrefix(e.GetEventType().String(), "RESOURCE_EVENT_TYPE_")
+				if e.GetHangup() {
+					got = "the end"
+				}
+				if got != line {
+					t.Fatalf("got event %s, want %s", got, line)
+				}
 			}
 		}
-	}
-	r := triggerRequest("w", "{}")
-	r.AdditionalMetadata = textPointer(`{"team":"red"}`)
-	run := client.Trigger(t, r)
-	attempt := func() *compat.AssignedAction {
-		t.Helper()
-		a := stream.Next(t)
-		stream.Started(t, a)
-		tells("STARTED")
-		return a
-	}
-	stream.Failed(t, attempt(), "no paper")
-	stream.Completed(t, attempt(), "{}")
-	tells("COMPLETED", "the end")
-	if _, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{ExternalIds: []string{string(run)}}); err != nil {
-		t.Fatal(err)
-	}
-	stream.Completed(t, attempt(), "{}")
-	tells("COMPLETED", "the end")
+		r := triggerRequest("w", "{}")
+		r.AdditionalMetadata = textPointer(`{"team":"red"}`)
+		run := client.Trigger(t, r)
+		attempt := func() *compat.AssignedAction {
+			t.Helper()
+			a := stream.Next(t)
+			stream.Started(t, a)
+			tells("STARTED")
+			return a
+		}
+		stream.Failed(t, attempt(), "no paper")
+		stream.Completed(t, attempt(), "{}")
+		tells("COMPLETED", "the end")
+		if _, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{ExternalIds: []string{string(run)}}); err != nil {
+			t.Fatal(err)
+		}
+		stream.Completed(t, attempt(), "{}")
+		tells("COMPLETED", "the end")
+	})
 }
 
 // If a replayed run ends again before its subscriber has seen the replay, the subscriber still gets the second end.
 func TestFollowerGetsEndOfShortReplay(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		var run state.RunID // the scheduler cancels this run as soon as it is queued, before the node notifies subscribers
 		cluster := transporttest.New(t, transporttest.Config{Decide: func(v state.View, now state.Instant) []fsm.Command {
 			if r, ok := v.Run(run); ok && !r.Status.Final() {
@@ -219,7 +226,7 @@ func TestFollowerGetsEndOfShortReplay(t *testing.T) {
 
 // A client that follows runs by metadata gets no events of another tenant's runs with the same metadata.
 func TestFollowerGetsOnlyItsTenantsRuns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		cluster := transporttest.New(t, transporttest.Config{})
 		node := cluster.Nodes[0]
 		own, other := node.Client(t), node.ClientWith(t, node.TokenOf(t, cluster.AddTenant(t, "other"), auth.RoleSDK))

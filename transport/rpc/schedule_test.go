@@ -12,47 +12,50 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestScheduleWorkflow(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("p"))
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	stream := client.Listen(t, client.Register(t, workerRequest("p:p")))
-	in := triggerRequest("p", "{}")
-	in.AdditionalMetadata = textPointer(`{"team":"red"}`)
-	parent := client.Trigger(t, in)
-	task := stream.Next(t).GetTaskRunExternalId()
-	times := []*timestamppb.Timestamp{timestamppb.New(cluster.Wall().Add(time.Hour)), timestamppb.New(cluster.Wall().Add(2 * time.Hour))}
-	r := &compat.ScheduleWorkflowRequest{
-		Name: "w", Schedules: times, Input: `{"a":1}`, AdditionalMetadata: textPointer(`{"b":"c"}`), Priority: new(int32(2)), ParentId: textPointer(string(parent)), ParentTaskRunExternalId: &task,
-	}
-	got, err := client.Workflows.ScheduleWorkflow(transporttest.Context(t), r)
-	if err != nil || len(got.GetScheduledWorkflows()) != 2 {
-		t.Fatal(got, err)
-	}
-	view := cluster.View()
-	flow, _ := view.Workflow(cluster.Tenant, "w")
-	version, _ := view.Version(flow.Latest)
-	made := timestamppb.New(time.Unix(0, version.CreatedWall))
-	want := &compat.WorkflowVersion{Id: string(version.ID), WorkflowId: string(flow.ID), Order: 1, CreatedAt: made, UpdatedAt: made}
-	for i, at := range times {
-		id := got.GetScheduledWorkflows()[i].GetId()
-		want.ScheduledWorkflows = append(want.ScheduledWorkflows, &compat.ScheduledWorkflow{Id: id, TriggerAt: at})
-		x, _ := view.Schedule(state.ScheduleID(id))
-		if x.Due != at.AsTime().UnixNano() || x.Workflow != flow.ID || string(x.Input) != `{"a":1}` || x.Priority != 2 || x.ParentRun != parent || string(x.ParentTaskRun) != task {
-			t.Errorf("got schedule %+v", x)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("p"))
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		stream := client.Listen(t, client.Register(t, workerRequest("p:p")))
+		in := triggerRequest("p", "{}")
+		in.AdditionalMetadata = textPointer(`{"team":"red"}`)
+		parent := client.Trigger(t, in)
+		task := stream.Next(t).GetTaskRunExternalId()
+		times := []*timestamppb.Timestamp{timestamppb.New(cluster.Wall().Add(time.Hour)), timestamppb.New(cluster.Wall().Add(2 * time.Hour))}
+		r := &compat.ScheduleWorkflowRequest{
+			Name: "w", Schedules: times, Input: `{"a":1}`, AdditionalMetadata: textPointer(`{"b":"c"}`), Priority: new(int32(2)), ParentId: textPointer(string(parent)), ParentTaskRunExternalId: &task,
 		}
-		if text := string(x.Metadata); !strings.Contains(text, `"b":"c"`) || !strings.Contains(text, `"team":"red"`) {
-			t.Errorf("got metadata %s", text)
+		got, err := client.Workflows.ScheduleWorkflow(transporttest.Context(t), r)
+		if err != nil || len(got.GetScheduledWorkflows()) != 2 {
+			t.Fatal(got, err)
 		}
-	}
-	if diff := cmp.Diff(want, got, protocmp.Transform()); diff != "" {
-		t.Error(diff)
-	}
-	r.Schedules = nil
-	_, err = client.Workflows.ScheduleWorkflow(transporttest.Context(t), r)
-	wantStatus(t, err, codes.InvalidArgument, "schedules", "at least one time")
+		view := cluster.View()
+		flow, _ := view.Workflow(cluster.Tenant, "w")
+		version, _ := view.Version(flow.Latest)
+		made := timestamppb.New(time.Unix(0, version.CreatedWall))
+		want := &compat.WorkflowVersion{Id: string(version.ID), WorkflowId: string(flow.ID), Order: 1, CreatedAt: made, UpdatedAt: made}
+		for i, at := range times {
+			id := got.GetScheduledWorkflows()[i].GetId()
+			want.ScheduledWorkflows = append(want.ScheduledWorkflows, &compat.ScheduledWorkflow{Id: id, TriggerAt: at})
+			x, _ := view.Schedule(state.ScheduleID(id))
+			if x.Due != at.AsTime().UnixNano() || x.Workflow != flow.ID || string(x.Input) != `{"a":1}` || x.Priority != 2 || x.ParentRun != parent || string(x.ParentTaskRun) != task {
+				t.Errorf("got schedule %+v", x)
+			}
+			if text := string(x.Metadata); !strings.Contains(text, `"b":"c"`) || !strings.Contains(text, `"team":"red"`) {
+				t.Errorf("got metadata %s", text)
+			}
+		}
+		if diff := cmp.Diff(want, got, protocmp.Transform()); diff != "" {
+			t.Error(diff)
+		}
+		r.Schedules = nil
+		_, err = client.Workflows.ScheduleWorkflow(transporttest.Context(t), r)
+		wantStatus(t, err, codes.InvalidArgument, "schedules", "at least one time")
+	})
 }

@@ -2,6 +2,7 @@ package rpc_test
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -11,365 +12,393 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestReconnectedWorkerGetsUnstartedTasks(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
-	first, second := cluster.Nodes[0].Client(t), cluster.Nodes[1].Client(t)
-	first.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := first.Register(t, workerRequest("w:w"))
-	stream := first.Listen(t, id)
-	started := first.Trigger(t, triggerRequest("w", `{"n":1}`))
-	a := stream.Next(t)
-	stream.Started(t, a)
-	waiting := first.Trigger(t, triggerRequest("w", `{"n":2}`))
-	stream.Next(t)
+	testkit.Within(t, transporttest.DefaultRedeliverAfter, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
+		first, second := cluster.Nodes[0].Client(t), cluster.Nodes[1].Client(t)
+		first.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := first.Register(t, workerRequest("w:w"))
+		stream := first.Listen(t, id)
+		started := first.Trigger(t, triggerRequest("w", `{"n":1}`))
+		a := stream.Next(t)
+		stream.Started(t, a)
+		waiting := first.Trigger(t, triggerRequest("w", `{"n":2}`))
+		stream.Next(t)
 
-	again := second.Listen(t, id)
-	b := again.Next(t)
-	if b.GetWorkflowRunId() != string(waiting) || b.GetRetryCount() != 0 {
-		t.Errorf("run %s was sent again, want %s", b.GetWorkflowRunId(), waiting)
-	}
-	wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "newer stream")
-	third := first.Trigger(t, triggerRequest("w", `{"n":3}`))
-	if c := again.Next(t); c.GetWorkflowRunId() != string(third) {
-		t.Errorf("run %s was sent, want %s", c.GetWorkflowRunId(), third)
-	}
-	// The worker reports the end of the first task through the new node.
-	again.Completed(t, a, "{}")
-	if r, _ := cluster.View().Run(started); r.Status != state.Completed {
-		t.Errorf("got run in state %s", r.Status)
-	}
+		again := second.Listen(t, id)
+		b := again.Next(t)
+		if b.GetWorkflowRunId() != string(waiting) || b.GetRetryCount() != 0 {
+			t.Errorf("run %s was sent again, want %s", b.GetWorkflowRunId(), waiting)
+		}
+		wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "newer stream")
+		third := first.Trigger(t, triggerRequest("w", `{"n":3}`))
+		if c := again.Next(t); c.GetWorkflowRunId() != string(third) {
+			t.Errorf("run %s was sent, want %s", c.GetWorkflowRunId(), third)
+		}
+		// The worker reports the end of the first task through the new node.
+		again.Completed(t, a, "{}")
+		if r, _ := cluster.View().Run(started); r.Status != state.Completed {
+			t.Errorf("got run in state %s", r.Status)
+		}
+	})
 }
 
 func TestStartedTaskIsNotRedelivered(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{Nodes: 2, RedeliverAfter: time.Hour})
-	first, second := cluster.Nodes[0].Client(t), cluster.Nodes[1].Client(t)
-	first.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := first.Register(t, workerRequest("w:w"))
-	stream := first.Listen(t, id)
-	first.Trigger(t, triggerRequest("w", `{"n":1}`))
-	a := stream.Next(t)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{Nodes: 2, RedeliverAfter: time.Hour})
+		first, second := cluster.Nodes[0].Client(t), cluster.Nodes[1].Client(t)
+		first.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := first.Register(t, workerRequest("w:w"))
+		stream := first.Listen(t, id)
+		first.Trigger(t, triggerRequest("w", `{"n":1}`))
+		a := stream.Next(t)
 
-	again := second.Listen(t, id)
-	again.Started(t, a) // the worker has started the task before it connected to the other node, and reports this only now
-	next := first.Trigger(t, triggerRequest("w", `{"n":2}`))
-	if b := again.Next(t); b.GetWorkflowRunId() != string(next) {
-		t.Errorf("run %s was sent, want %s", b.GetWorkflowRunId(), next)
-	}
+		again := second.Listen(t, id)
+		again.Started(t, a) // the worker has started the task before it connected to the other node, and reports this only now
+		next := first.Trigger(t, triggerRequest("w", `{"n":2}`))
+		if b := again.Next(t); b.GetWorkflowRunId() != string(next) {
+			t.Errorf("run %s was sent, want %s", b.GetWorkflowRunId(), next)
+		}
+	})
 }
 
 func TestNewerStreamReplacesOldOne(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	old := client.Listen(t, id)
-	now := client.Listen(t, id)
-	wantStatus(t, old.WaitForEnd(), codes.Unavailable, "newer stream")
-	run := client.Trigger(t, triggerRequest("w", "{}"))
-	if a := now.Next(t); a.GetWorkflowRunId() != string(run) {
-		t.Errorf("got order %v", a)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		old := client.Listen(t, id)
+		now := client.Listen(t, id)
+		wantStatus(t, old.WaitForEnd(), codes.Unavailable, "newer stream")
+		run := client.Trigger(t, triggerRequest("w", "{}"))
+		if a := now.Next(t); a.GetWorkflowRunId() != string(run) {
+			t.Errorf("got order %v", a)
+		}
+	})
 }
 
 func TestIsolatedNodeEndsStreams(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	node := cluster.Nodes[0]
-	client := node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	stream := client.Listen(t, id)
-	s := subscribe(t, client, client.Trigger(t, triggerRequest("w", "{}")))
-	stream.Next(t)
-	s.waitUntilServed()
+	testkit.Within(t, transporttest.DefaultRedeliverAfter, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		node := cluster.Nodes[0]
+		client := node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		stream := client.Listen(t, id)
+		s := subscribe(t, client, client.Trigger(t, triggerRequest("w", "{}")))
+		stream.Next(t)
+		s.waitUntilServed()
 
-	node.Hub.SetIsolated(true)
-	wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "majority")
-	_, err := s.stream.Recv()
-	wantStatus(t, err, codes.Unavailable, "majority")
-	refused, err := client.Dispatcher.ListenV2(transporttest.Context(t), &compat.WorkerListenRequest{WorkerId: string(id)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, err = refused.Recv()
-	wantStatus(t, err, codes.Unavailable, "majority")
+		node.Hub.SetIsolated(true)
+		wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "majority")
+		_, err := s.stream.Recv()
+		wantStatus(t, err, codes.Unavailable, "majority")
+		refused, err := client.Dispatcher.ListenV2(transporttest.Context(t), &compat.WorkerListenRequest{WorkerId: string(id)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = refused.Recv()
+		wantStatus(t, err, codes.Unavailable, "majority")
 
-	node.Hub.SetIsolated(false)
-	if a := client.Listen(t, id).Next(t); a.GetTaskName() != "w" {
-		t.Errorf("got order %v", a)
-	}
+		node.Hub.SetIsolated(false)
+		if a := client.Listen(t, id).Next(t); a.GetTaskName() != "w" {
+			t.Errorf("got order %v", a)
+		}
+	})
 }
 
 func TestStoppingNodeEndsStreams(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	node := cluster.Nodes[0]
-	client := node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	stream := client.Listen(t, id)
-	s := subscribe(t, client, client.Trigger(t, triggerRequest("w", "{}")))
-	stream.Next(t)
-	s.waitUntilServed()
-	node.Stop()
-	wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "shutting down")
-	_, err := s.stream.Recv()
-	wantStatus(t, err, codes.Unavailable, "shutting down")
-	if err := node.Hub.Close(transporttest.Context(t)); err != nil {
-		t.Fatal(err)
-	}
-	if w, _ := cluster.View().Worker(id); w.Lease.State == state.LeaseLive {
-		t.Errorf("the lease is still %s", w.Lease.State)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		node := cluster.Nodes[0]
+		client := node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		stream := client.Listen(t, id)
+		s := subscribe(t, client, client.Trigger(t, triggerRequest("w", "{}")))
+		stream.Next(t)
+		s.waitUntilServed()
+		node.Stop()
+		wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "shutting down")
+		_, err := s.stream.Recv()
+		wantStatus(t, err, codes.Unavailable, "shutting down")
+		if err := node.Hub.Close(transporttest.Context(t)); err != nil {
+			t.Fatal(err)
+		}
+		if w, _ := cluster.View().Worker(id); w.Lease.State == state.LeaseLive {
+			t.Errorf("the lease is still %s", w.Lease.State)
+		}
+	})
 }
 
 func TestBrokenStreamSuspectsLease(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	node := cluster.Nodes[0]
-	client := node.Client(t)
-	id := client.Register(t, workerRequest("w:w"))
-	stream := client.Listen(t, id)
-	stream.Close()
-	_ = stream.WaitForEnd()
-	// The client has closed its stream, but the server may not have noticed this yet. Stopping the node and closing its
-	// hub waits until the end of the stream was reported.
-	node.Stop()
-	if err := node.Hub.Close(transporttest.Context(t)); err != nil {
-		t.Fatal(err)
-	}
-	if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseSuspect {
-		t.Errorf("got lease %s, want suspect", w.Lease.State)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		node := cluster.Nodes[0]
+		client := node.Client(t)
+		id := client.Register(t, workerRequest("w:w"))
+		stream := client.Listen(t, id)
+		stream.Close()
+		synctest.Wait()
+		if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseSuspect {
+			t.Errorf("got lease %s, want suspect", w.Lease.State)
+		}
+	})
 }
 
 func TestSuspectedSessionReattaches(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	node := cluster.Nodes[0]
-	client := node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	stream := client.Listen(t, id)
-	cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SuspectSessions{
-		SuspectSessions: &limpetv1.SuspectSessions{Node: string(node.Name()), Reason: "the node is gone", Why: fsm.ReasonToProto(cause.Quote("the node is gone"))},
-	}})
-	client.Trigger(t, triggerRequest("w", "{}"))
-	stream.Next(t)
-	if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseLive {
-		t.Errorf("got lease %s, want live", w.Lease.State)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		node := cluster.Nodes[0]
+		client := node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		stream := client.Listen(t, id)
+		cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SuspectSessions{
+			SuspectSessions: &limpetv1.SuspectSessions{Node: string(node.Name()), Reason: "the node is gone", Why: fsm.ReasonToProto(cause.Quote("the node is gone"))},
+		}})
+		client.Trigger(t, triggerRequest("w", "{}"))
+		stream.Next(t)
+		if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseLive {
+			t.Errorf("got lease %s, want live", w.Lease.State)
+		}
+	})
 }
 
 func TestStaleLossIsRefusedAfterReattach(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	node := cluster.Nodes[0]
-	client := node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	stream := client.Listen(t, id)
-	judged, _ := cluster.View().Worker(id) // the old lease, from which a leader may have concluded that the worker is lost
-	cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SuspectSessions{
-		SuspectSessions: &limpetv1.SuspectSessions{Node: string(node.Name()), Reason: "the node is gone", Why: fsm.ReasonToProto(cause.Quote("the node is gone"))},
-	}})
-	client.Trigger(t, triggerRequest("w", "{}"))
-	stream.Next(t)
-	res := cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
-		WorkerId: string(id), Epoch: judged.Lease.Epoch, Session: string(judged.Lease.Session), Reason: "no heartbeat", Why: fsm.ReasonToProto(cause.Quote("no heartbeat")),
-	}}})
-	if w, _ := cluster.View().Worker(id); res.Refusal == nil || w.Lease.State != state.LeaseLive {
-		t.Errorf("got lease %s and refusal %v, want a live lease and a refusal", w.Lease.State, res.Refusal)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		node := cluster.Nodes[0]
+		client := node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		stream := client.Listen(t, id)
+		judged, _ := cluster.View().Worker(id) // the old lease, from which a leader may have concluded that the worker is lost
+		cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SuspectSessions{
+			SuspectSessions: &limpetv1.SuspectSessions{Node: string(node.Name()), Reason: "the node is gone", Why: fsm.ReasonToProto(cause.Quote("the node is gone"))},
+		}})
+		client.Trigger(t, triggerRequest("w", "{}"))
+		stream.Next(t)
+		res := cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
+			WorkerId: string(id), Epoch: judged.Lease.Epoch, Session: string(judged.Lease.Session), Reason: "no heartbeat", Why: fsm.ReasonToProto(cause.Quote("no heartbeat")),
+		}}})
+		if w, _ := cluster.View().Worker(id); res.Refusal == nil || w.Lease.State != state.LeaseLive {
+			t.Errorf("got lease %s and refusal %v, want a live lease and a refusal", w.Lease.State, res.Refusal)
+		}
+	})
 }
 
 // If a node is wrongly considered dead, it keeps the streams of draining workers, which still have tasks to finish.
 func TestDrainingWorkerKeepsStreamOfSuspectedNode(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	node := cluster.Nodes[0]
-	client := node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	stream := client.Listen(t, id)
-	run := client.Trigger(t, triggerRequest("w", "{}"))
-	stream.Started(t, stream.Next(t))
-	client.Trigger(t, triggerRequest("w", "{}")) // give the worker a second task, so that its drain isn't complete when the first one ends
-	stream.Started(t, stream.Next(t))
-	w, _ := cluster.View().Worker(id)
-	cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
-		TenantId: string(w.Tenant), WorkerId: string(id), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING,
-	}}})
-	cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SuspectSessions{
-		SuspectSessions: &limpetv1.SuspectSessions{Node: string(node.Name()), Reason: "the node is gone", Why: fsm.ReasonToProto(cause.Quote("the node is gone"))},
-	}})
-	cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
-		TenantId: string(w.Tenant), Ids: []string{string(run)},
-	}}})
-	// A message on the stream shows that the stream is still open.
-	if a := stream.Next(t); a.GetActionType() != compat.ActionType_CANCEL_STEP_RUN || a.GetWorkflowRunId() != string(run) {
-		t.Errorf("got order %v", a)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		node := cluster.Nodes[0]
+		client := node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		stream := client.Listen(t, id)
+		run := client.Trigger(t, triggerRequest("w", "{}"))
+		stream.Started(t, stream.Next(t))
+		client.Trigger(t, triggerRequest("w", "{}")) // give the worker a second task, so that its drain isn't complete when the first one ends
+		stream.Started(t, stream.Next(t))
+		w, _ := cluster.View().Worker(id)
+		cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
+			TenantId: string(w.Tenant), WorkerId: string(id), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING,
+		}}})
+		cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SuspectSessions{
+			SuspectSessions: &limpetv1.SuspectSessions{Node: string(node.Name()), Reason: "the node is gone", Why: fsm.ReasonToProto(cause.Quote("the node is gone"))},
+		}})
+		cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
+			TenantId: string(w.Tenant), Ids: []string{string(run)},
+		}}})
+		// A message on the stream shows that the stream is still open.
+		if a := stream.Next(t); a.GetActionType() != compat.ActionType_CANCEL_STEP_RUN || a.GetWorkflowRunId() != string(run) {
+			t.Errorf("got order %v", a)
+		}
+	})
 }
 
 // When the last task of a draining worker ends, the worker's lease ends too. In an earlier build, the worker was not
 // told to cancel this task, and continued to work on it.
 func TestDrainedWorkerGetsLastCancel(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	stream := client.Listen(t, id)
-	client.Trigger(t, triggerRequest("w", "{}"))
-	a := stream.Next(t)
-	stream.Started(t, a)
-	w, _ := cluster.View().Worker(id)
-	cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
-		TenantId: string(w.Tenant), WorkerId: string(id), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING,
-	}}})
-	cluster.Advance(61 * time.Second)
-	if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseLost {
-		t.Fatalf("the lease is %s, so the worker has not drained", w.Lease.State)
-	}
-	if order := stream.Next(t); order.GetActionType() != compat.ActionType_CANCEL_STEP_RUN || order.GetTaskRunExternalId() != a.GetTaskRunExternalId() {
-		t.Errorf("got order %v, want one to cancel the task", order)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		stream := client.Listen(t, id)
+		client.Trigger(t, triggerRequest("w", "{}"))
+		a := stream.Next(t)
+		stream.Started(t, a)
+		w, _ := cluster.View().Worker(id)
+		cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
+			TenantId: string(w.Tenant), WorkerId: string(id), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING,
+		}}})
+		cluster.Advance(61 * time.Second)
+		if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseLost {
+			t.Fatalf("the lease is %s, so the worker has not drained", w.Lease.State)
+		}
+		if order := stream.Next(t); order.GetActionType() != compat.ActionType_CANCEL_STEP_RUN || order.GetTaskRunExternalId() != a.GetTaskRunExternalId() {
+			t.Errorf("got order %v, want one to cancel the task", order)
+		}
+	})
 }
 
 func TestLostLeaseEndsStream(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	stream := client.Listen(t, id)
-	run := client.Trigger(t, triggerRequest("w", "{}"))
-	a := stream.Next(t)
-	stream.Started(t, a)
-	w, _ := cluster.View().Worker(id)
-	res := cluster.LoseLease(t, id, "not heard of")
-	if res.Refusal != nil {
-		t.Fatal(res.Refusal)
-	}
-	wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "not heard of")
-	// The worker is still alive. It connects again, gets a new lease, and receives the next attempt of the task run.
-	again := client.Listen(t, id)
-	b := again.Next(t)
-	if b.GetWorkflowRunId() != string(run) || b.GetRetryCount() <= a.GetRetryCount() {
-		t.Errorf("got order %v", b)
-	}
-	if now, _ := cluster.View().Worker(id); now.Lease.Epoch <= w.Lease.Epoch {
-		t.Errorf("got epoch %d after %d", now.Lease.Epoch, w.Lease.Epoch)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		stream := client.Listen(t, id)
+		run := client.Trigger(t, triggerRequest("w", "{}"))
+		a := stream.Next(t)
+		stream.Started(t, a)
+		w, _ := cluster.View().Worker(id)
+		res := cluster.LoseLease(t, id, "not heard of")
+		if res.Refusal != nil {
+			t.Fatal(res.Refusal)
+		}
+		wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "not heard of")
+		// The worker is still alive. It connects again, gets a new lease, and receives the next attempt of the task run.
+		again := client.Listen(t, id)
+		b := again.Next(t)
+		if b.GetWorkflowRunId() != string(run) || b.GetRetryCount() <= a.GetRetryCount() {
+			t.Errorf("got order %v", b)
+		}
+		if now, _ := cluster.View().Worker(id); now.Lease.Epoch <= w.Lease.Epoch {
+			t.Errorf("got epoch %d after %d", now.Lease.Epoch, w.Lease.Epoch)
+		}
+	})
 }
 
 func TestUnsubscribedWorkerStaysGone(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	stream := client.Listen(t, id)
-	client.Trigger(t, triggerRequest("w", "{}"))
-	a := stream.Next(t)
-	if _, err := client.Dispatcher.Unsubscribe(transporttest.Context(t), &compat.WorkerUnsubscribeRequest{WorkerId: string(id)}); err != nil {
-		t.Fatal(err)
-	}
-	stream.Completed(t, a, "{}") // the task ends after the worker has unsubscribed
-	stream.Close()
-	_ = stream.WaitForEnd()
-	cluster.Nodes[0].Stop()
-	if err := cluster.Nodes[0].Hub.Close(transporttest.Context(t)); err != nil {
-		t.Fatal(err)
-	}
-	if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseLost || w.Lease.Epoch != 1 {
-		t.Errorf("got lease %s with epoch %d, want lost with epoch 1", w.Lease.State, w.Lease.Epoch)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		stream := client.Listen(t, id)
+		client.Trigger(t, triggerRequest("w", "{}"))
+		a := stream.Next(t)
+		if _, err := client.Dispatcher.Unsubscribe(transporttest.Context(t), &compat.WorkerUnsubscribeRequest{WorkerId: string(id)}); err != nil {
+			t.Fatal(err)
+		}
+		stream.Completed(t, a, "{}") // the task ends after the worker has unsubscribed
+		stream.Close()
+		_ = stream.WaitForEnd()
+		cluster.Nodes[0].Stop()
+		if err := cluster.Nodes[0].Hub.Close(transporttest.Context(t)); err != nil {
+			t.Fatal(err)
+		}
+		if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseLost || w.Lease.Epoch != 1 {
+			t.Errorf("got lease %s with epoch %d, want lost with epoch 1", w.Lease.State, w.Lease.Epoch)
+		}
+	})
 }
 
 func TestCallsWaitForLeader(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	stream := client.Listen(t, id)
-	client.Trigger(t, triggerRequest("w", "{}"))
-	a := stream.Next(t)
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		stream := client.Listen(t, id)
+		client.Trigger(t, triggerRequest("w", "{}"))
+		a := stream.Next(t)
 
-	cluster.SetLeader(false)
-	if _, err := client.Dispatcher.Heartbeat(transporttest.Context(t), &compat.HeartbeatRequest{WorkerId: string(id)}); err != nil {
-		t.Errorf("a heartbeat without a leader failed: %v", err)
-	}
-	done := make(chan error, 2)
-	go func() {
-		_, err := client.Dispatcher.SendStepActionEvent(transporttest.Context(t), &compat.StepActionEvent{
-			TaskRunExternalId: a.GetTaskRunExternalId(), JobRunId: a.GetJobRunId(), RetryCount: new(a.GetRetryCount()),
-			EventType: compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, EventPayload: "{}",
-		})
-		done <- err
-	}()
-	go func() {
-		_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("w", "{}"))
-		done <- err
-	}()
-	cluster.SetLeader(true)
-	for range 2 {
-		if err := <-done; err != nil {
-			t.Error(err)
+		cluster.SetLeader(false)
+		if _, err := client.Dispatcher.Heartbeat(transporttest.Context(t), &compat.HeartbeatRequest{WorkerId: string(id)}); err != nil {
+			t.Errorf("a heartbeat without a leader failed: %v", err)
 		}
-	}
-	stream.Next(t)
+		done := make(chan error, 2)
+		go func() {
+			_, err := client.Dispatcher.SendStepActionEvent(transporttest.Context(t), &compat.StepActionEvent{
+				TaskRunExternalId: a.GetTaskRunExternalId(), JobRunId: a.GetJobRunId(), RetryCount: new(a.GetRetryCount()),
+				EventType: compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, EventPayload: "{}",
+			})
+			done <- err
+		}()
+		go func() {
+			_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("w", "{}"))
+			done <- err
+		}()
+		transporttest.WantNow(t, "both calls wait", func() bool { return len(done) == 0 })
+		cluster.SetLeader(true)
+		for range 2 {
+			if err := <-done; err != nil {
+				t.Error(err)
+			}
+		}
+		stream.Next(t)
+	})
 }
 
 func TestCallsWithoutLeaderTimeOut(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{LeaderTimeout: 10 * time.Millisecond})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	cluster.SetLeader(false)
-	_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("w", "{}"))
-	wantStatus(t, err, codes.Unavailable, "start workflow w: the cluster did not confirm the change")
-	// Without the cluster, the node can't check whether a worker exists, so it must not send the worker away.
-	const unknown = "0190d3a4-0000-7000-8000-00000000000a"
-	if _, err := client.Dispatcher.Heartbeat(transporttest.Context(t), &compat.HeartbeatRequest{WorkerId: unknown}); err != nil {
-		t.Error(err)
-	}
-	stream, err := client.Dispatcher.ListenV2(transporttest.Context(t), &compat.WorkerListenRequest{WorkerId: unknown})
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, err = stream.Recv()
-	wantStatus(t, err, codes.Unavailable, "cannot confirm")
+	testkit.Within(t, 30*time.Millisecond, func(t *testing.T) { // three calls wait for 10 ms each
+		cluster := transporttest.New(t, transporttest.Config{LeaderTimeout: 10 * time.Millisecond})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		cluster.SetLeader(false)
+		_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("w", "{}"))
+		wantStatus(t, err, codes.Unavailable, "start workflow w: the cluster did not confirm the change")
+		// Without the cluster, the node can't check whether a worker exists, so it must not send the worker away.
+		const unknown = "0190d3a4-0000-7000-8000-00000000000a"
+		if _, err := client.Dispatcher.Heartbeat(transporttest.Context(t), &compat.HeartbeatRequest{WorkerId: unknown}); err != nil {
+			t.Error(err)
+		}
+		stream, err := client.Dispatcher.ListenV2(transporttest.Context(t), &compat.WorkerListenRequest{WorkerId: unknown})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = stream.Recv()
+		wantStatus(t, err, codes.Unavailable, "cannot confirm")
+	})
 }
 
 func TestSubscriptionSurvivesReset(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	node := cluster.Nodes[0]
-	client := node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-	run := client.Trigger(t, triggerRequest("w", "{}"))
-	s := subscribe(t, client, run)
-	a := stream.Next(t)
-	node.Hub.Reset()
-	stream.Completed(t, a, `{"n":1}`)
-	node.Hub.Reset()
-	if got := resultsByTask(s.next())["w"]; got != `{"n":1}` {
-		t.Errorf("got result %q", got)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		node := cluster.Nodes[0]
+		client := node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		run := client.Trigger(t, triggerRequest("w", "{}"))
+		s := subscribe(t, client, run)
+		a := stream.Next(t)
+		node.Hub.Reset()
+		stream.Completed(t, a, `{"n":1}`)
+		node.Hub.Reset()
+		if got := resultsByTask(s.next())["w"]; got != `{"n":1}` {
+			t.Errorf("got result %q", got)
+		}
+	})
 }
 
 func TestOldListenCountsAsHeartbeat(t *testing.T) {
-	cluster := transporttest.New(t, transporttest.Config{})
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	id := client.Register(t, workerRequest("w:w"))
-	stream, err := client.Dispatcher.Listen(transporttest.Context(t), &compat.WorkerListenRequest{WorkerId: string(id)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := stream.Header(); err != nil {
-		t.Fatal(err)
-	}
-	if cluster.Nodes[0].HeartbeatCount(id) == 0 {
-		t.Error("the stream did not count as a heartbeat")
-	}
-	run := client.Trigger(t, triggerRequest("w", "{}"))
-	if a, err := stream.Recv(); err != nil || a.GetWorkflowRunId() != string(run) {
-		t.Errorf("got %v, %v from the stream", a, err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := transporttest.New(t, transporttest.Config{})
+		client := cluster.Nodes[0].Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		id := client.Register(t, workerRequest("w:w"))
+		stream, err := client.Dispatcher.Listen(transporttest.Context(t), &compat.WorkerListenRequest{WorkerId: string(id)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := stream.Header(); err != nil {
+			t.Fatal(err)
+		}
+		if cluster.Nodes[0].HeartbeatCount(id) == 0 {
+			t.Error("the stream did not count as a heartbeat")
+		}
+		run := client.Trigger(t, triggerRequest("w", "{}"))
+		if a, err := stream.Recv(); err != nil || a.GetWorkflowRunId() != string(run) {
+			t.Errorf("got %v, %v from the stream", a, err)
+		}
+	})
 }

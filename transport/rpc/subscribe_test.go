@@ -3,17 +3,17 @@ package rpc_test
 import (
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/google/uuid"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestRunsOnSilentNodeDoNotDelayOtherRuns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, searchDelay+searchInterval, func(t *testing.T) {
 		const silentRuns = 200
 		var allNodesRun atomic.Bool
 		other := uuid.NewString()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -27,56 +29,64 @@ func openCall(ctx context.Context, tb testing.TB, conn *grpc.ClientConn, method 
 }
 
 func TestTokenIsCheckedBeforeMessage(t *testing.T) {
-	node := transporttest.New(t, transporttest.Config{}).Nodes[0]
-	for token, want := range map[string]string{"": "missing token", "a.b": "malformed token"} {
-		conn := node.Dial(t, token)
-		for _, method := range []string{"/Dispatcher/Heartbeat", "/Dispatcher/ListenV2", "/Dispatcher/SubscribeToWorkflowRuns", "/Dispatcher/None"} {
-			err := openCall(transporttest.Context(t), t, conn, method).RecvMsg(&compat.HeartbeatResponse{})
-			if status.Code(err) != codes.Unauthenticated || !strings.Contains(err.Error(), want) {
-				t.Errorf("%s with the token %q: %v, want Unauthenticated with %q", method, token, err, want)
+	testkit.AtOnce(t, func(t *testing.T) {
+		node := transporttest.New(t, transporttest.Config{}).Nodes[0]
+		for token, want := range map[string]string{"": "missing token", "a.b": "malformed token"} {
+			conn := node.Dial(t, token)
+			for _, method := range []string{"/Dispatcher/Heartbeat", "/Dispatcher/ListenV2", "/Dispatcher/SubscribeToWorkflowRuns", "/Dispatcher/None"} {
+				err := openCall(transporttest.Context(t), t, conn, method).RecvMsg(&compat.HeartbeatResponse{})
+				if status.Code(err) != codes.Unauthenticated || !strings.Contains(err.Error(), want) {
+					t.Errorf("%s with the token %q: %v, want Unauthenticated with %q", method, token, err, want)
+				}
 			}
 		}
-	}
+	})
 }
 
 func TestConnectionsAreCountedByToken(t *testing.T) {
-	node := transporttest.New(t, transporttest.Config{}).Nodes[0]
-	for _, token := range []string{node.Token(t, auth.RoleSDK), "a.b", ""} {
-		_, _ = compat.NewDispatcherClient(node.Dial(t, token)).GetVersion(transporttest.Context(t), &compat.GetVersionRequest{})
-	}
-	if c := node.Connections.Counts(); c.Open != 3 || c.Unauthenticated != 2 {
-		t.Errorf("got %d connections, %d of them without a valid token; want 3 and 2", c.Open, c.Unauthenticated)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		node := transporttest.New(t, transporttest.Config{}).Nodes[0]
+		for _, token := range []string{node.Token(t, auth.RoleSDK), "a.b", ""} {
+			_, _ = compat.NewDispatcherClient(node.Dial(t, token)).GetVersion(transporttest.Context(t), &compat.GetVersionRequest{})
+		}
+		if c := node.Connections.Counts(); c.Open != 3 || c.Unauthenticated != 2 {
+			t.Errorf("got %d connections, %d of them without a valid token; want 3 and 2", c.Open, c.Unauthenticated)
+		}
+	})
 }
 
 func TestUnknownMethodNamesAreNotStored(t *testing.T) {
-	node := transporttest.New(t, transporttest.Config{}).Nodes[0]
-	for _, token := range []string{"", node.Token(t, auth.RoleSDK)} {
-		conn := node.Dial(t, token)
-		for i := range 50 {
-			method := fmt.Sprintf("/MadeUp%d/%s", i, strings.Repeat("x", 10_000))
-			if err := openCall(transporttest.Context(t), t, conn, method).RecvMsg(&compat.HeartbeatResponse{}); len(err.Error()) > 1000 {
-				t.Fatalf("got an error of %d bytes", len(err.Error()))
+	testkit.Within(t, 5*time.Second, func(t *testing.T) { // each read from a connection without a token waits for a millisecond
+		node := transporttest.New(t, transporttest.Config{}).Nodes[0]
+		for _, token := range []string{"", node.Token(t, auth.RoleSDK)} {
+			conn := node.Dial(t, token)
+			for i := range 50 {
+				method := fmt.Sprintf("/MadeUp%d/%s", i, strings.Repeat("x", 10_000))
+				if err := openCall(transporttest.Context(t), t, conn, method).RecvMsg(&compat.HeartbeatResponse{}); len(err.Error()) > 1000 {
+					t.Fatalf("got an error of %d bytes", len(err.Error()))
+				}
 			}
 		}
-	}
-	if page := transporttest.MetricsText(t, node.Metrics); strings.Contains(page, "MadeUp") {
-		t.Errorf("an invented name is in\n%s", page)
-	}
-	for _, code := range []string{"Unauthenticated", "Unimplemented"} {
-		if n := transporttest.MetricValue(t, node.Metrics, `limpet_calls_total{code="`+code+`",method="unregistered"}`); n != 50 {
-			t.Errorf("got %v calls that ended with %s, want 50", n, code)
+		if page := transporttest.MetricsText(t, node.Metrics); strings.Contains(page, "MadeUp") {
+			t.Errorf("an invented name is in\n%s", page)
 		}
-	}
+		for _, code := range []string{"Unauthenticated", "Unimplemented"} {
+			if n := transporttest.MetricValue(t, node.Metrics, `limpet_calls_total{code="`+code+`",method="unregistered"}`); n != 50 {
+				t.Errorf("got %v calls that ended with %s, want 50", n, code)
+			}
+		}
+	})
 }
 
 func TestHeaderSizeIsLimited(t *testing.T) {
-	node := transporttest.New(t, transporttest.Config{}).Nodes[0]
-	client := node.Client(t)
-	for size, ok := range map[int]bool{30 << 10: true, 100 << 10: false} {
-		ctx := metadata.AppendToOutgoingContext(transporttest.Context(t), "x-large", strings.Repeat("x", size))
-		if _, err := client.Dispatcher.GetVersion(ctx, &compat.GetVersionRequest{}); (err == nil) != ok {
-			t.Errorf("headers of %d bytes: %v", size, err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		node := transporttest.New(t, transporttest.Config{}).Nodes[0]
+		client := node.Client(t)
+		for size, ok := range map[int]bool{30 << 10: true, 100 << 10: false} {
+			ctx := metadata.AppendToOutgoingContext(transporttest.Context(t), "x-large", strings.Repeat("x", size))
+			if _, err := client.Dispatcher.GetVersion(ctx, &compat.GetVersionRequest{}); (err == nil) != ok {
+				t.Errorf("headers of %d bytes: %v", size, err)
+			}
 		}
-	}
+	})
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -33,7 +34,7 @@ func newNodeAtWaitLimit(t *testing.T) (node *transporttest.Node, runs []state.Ru
 
 // Each run id needs a few hundred bytes on the node, and a caller can have thousands of streams with 100,000 ids each.
 func TestStreamWithMostRunsIsEvicted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		_, runs, fair, most := newNodeAtWaitLimit(t)
 		fair.sendRunID(runs[1])
 		_, err := most.stream.Recv()
@@ -47,7 +48,7 @@ func TestStreamWithMostRunsIsEvicted(t *testing.T) {
 
 // If the client doesn't read, its stream can't end and release its memory, so the node closes the connection.
 func TestUnreadEvictedStreamLosesConnection(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
 		node, runs, fair, most := newNodeAtWaitLimit(t)
 		for range 300 { // more answers than the stream can buffer
 			most.sendRunID(state.RunID(strings.Repeat("no run", 30)))

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -47,7 +47,7 @@ func (s *stream) receivedBatchMessages(runsByBatch map[string]string) (got []str
 // The node starts a batch with one message. It can only cancel the whole batch, because a worker can't give up a single
 // member.
 func TestBatchIsSentAsOneMessage(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		b.putWorkflow(&limpetv1.WorkflowDefinition{Name: "many", Tasks: []*limpetv1.TaskDefinition{{Name: "m", Action: "w:w", Batch: &limpetv1.Batch{MaxSize: 3}}}})
 		s, known := b.listen(b.registerWorker(&limpetv1.RegisterWorker{})), map[string]string{}
@@ -82,7 +82,7 @@ func TestBatchIsSentAsOneMessage(t *testing.T) {
 
 // Older versions accepted texts that are not valid UTF-8. Such texts can't be sent.
 func TestInvalidBatchMemberFailsAlone(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		b.putWorkflow(&limpetv1.WorkflowDefinition{Name: "many", Tasks: []*limpetv1.TaskDefinition{{Name: "m", Action: "w:w", Batch: &limpetv1.Batch{MaxSize: 3}}}})
 		s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{}))

@@ -9,6 +9,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -18,7 +19,7 @@ import (
 // one tenant slowed down the calls of all other clients.
 func TestChangeNotifiesOnlyItsFollowers(t *testing.T) {
 	const idle = 1000
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		other := b.cluster.AddTenant(t, "other")
 		var all []*session.Watcher

@@ -12,6 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -36,7 +37,7 @@ func changedRuns(w *session.Watcher) string {
 
 func TestWatcherIsNotifiedOfItsRuns(t *testing.T) {
 	effect := func(kind fsm.EffectKind, id string) []fsm.Effect { return []fsm.Effect{{Kind: kind, ID: id}} }
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		for _, c := range []struct {
 			name          string
@@ -75,7 +76,7 @@ func TestWatcherIsNotifiedOfItsRuns(t *testing.T) {
 }
 
 func TestIsolatedNodeRefusesStreams(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		w := b.registerWorker(&limpetv1.RegisterWorker{})
 		admits := func(when string, want bool) {
@@ -117,7 +118,7 @@ func TestIsolatedNodeRefusesStreams(t *testing.T) {
 // A node that stops reports the end of its workers' streams to the cluster, if it can do so in time.
 func TestCloseWaitsForReportedEnds(t *testing.T) {
 	for _, leader := range []bool{true, false} {
-		synctest.Test(t, func(t *testing.T) {
+		testkit.Within(t, 2*time.Second, func(t *testing.T) {
 			b := newTestNode(t, session.Config{})
 			w := b.registerWorker(&limpetv1.RegisterWorker{})
 			b.listen(w)
@@ -140,7 +141,7 @@ func TestCloseWaitsForReportedEnds(t *testing.T) {
 
 // If a session is still sending a task when the hub is closed, the end of the session must be reported too.
 func TestCloseWaitsForOpenSessions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		w := b.registerWorker(&limpetv1.RegisterWorker{})
 		b.openStream(session.Stream{Worker: w, Send: func(*compat.AssignedAction) error {
@@ -161,7 +162,7 @@ func TestCloseWaitsForOpenSessions(t *testing.T) {
 // If the report that a stream has ended fails, the node repeats it after a pause.
 func TestFailedEndReportIsRepeated(t *testing.T) {
 	const pause = 200 * time.Millisecond
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, 2*pause, func(t *testing.T) {
 		b := newTestNode(t, session.Config{Backend: &failingNode{maxFailures: 2, shouldFail: func(c fsm.Command) bool { return c.GetDetachSession() != nil }}})
 		w := b.registerWorker(&limpetv1.RegisterWorker{})
 		b.listen(w).end()

@@ -12,13 +12,14 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
 // TestLateDetachKeepsNewStream ends the stream of a worker while the node can't report this to the cluster. The
 // report arrives only after the worker has opened a second stream. The lease must stay with the second stream.
 func TestLateDetachKeepsNewStream(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
 		b := newTestNode(t, session.Config{Backend: &failingNode{maxFailures: 10, shouldFail: func(c fsm.Command) bool { return c.GetDetachSession() != nil }}})
 		w := b.registerWorker(&limpetv1.RegisterWorker{})
 		first := b.listen(w)
@@ -50,7 +51,7 @@ func TestLateDetachKeepsNewStream(t *testing.T) {
 // attempt that was cancelled.
 func TestLateAndRepeatedNotifications(t *testing.T) {
 	for seed := range uint64(8) {
-		synctest.Test(t, func(t *testing.T) {
+		testkit.AtOnce(t, func(t *testing.T) {
 			chance := rand.New(rand.NewPCG(seed, 6))
 			b := newTestNode(t, session.Config{})
 			w := b.registerWorker(&limpetv1.RegisterWorker{})

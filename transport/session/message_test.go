@@ -3,7 +3,6 @@ package session_test
 import (
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -16,6 +15,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -87,7 +87,7 @@ func TestTaskPayload(t *testing.T) {
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
 				b := newTestNode(t, session.Config{})
 				s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{Sdk: "GO"}))
 				def := proto.CloneOf(c.def)
@@ -107,7 +107,7 @@ func TestTaskPayload(t *testing.T) {
 
 // If several filters select an event, it starts a run for each of them, with the payload of that filter.
 func TestTaskGetsFilterPayload(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{}))
 		b.putWorkflow(&limpetv1.WorkflowDefinition{
@@ -135,7 +135,7 @@ func TestTaskGetsFilterPayload(t *testing.T) {
 
 // The message that starts a task contains the origin of its run: a caller, an event or a parent.
 func TestStartMessageContainsOriginOfRun(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{}))
 		b.putWorkflow(&limpetv1.WorkflowDefinition{Name: "heard", EventTriggers: []string{"order:made"}, Tasks: []*limpetv1.TaskDefinition{{Name: "h", Action: "w:w"}}})
@@ -209,12 +209,12 @@ func TestTooLargeTaskFails(t *testing.T) {
 		return b, s
 	}
 	size := 0
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		_, s := give(t, 0, nil)
 		size = proto.Size(s.next())
 	})
 	for limit, fits := range map[int]bool{size: true, size - 1: false, len(input): false, len(input) - 1: false} {
-		synctest.Test(t, func(t *testing.T) {
+		testkit.AtOnce(t, func(t *testing.T) {
 			b, s := give(t, limit, nil)
 			if a := s.next(); (a != nil) != fits {
 				t.Errorf("with an order of %d bytes and a limit of %d, the worker got %v", size, limit, a)
@@ -227,7 +227,7 @@ func TestTooLargeTaskFails(t *testing.T) {
 			s.wantMessages("start b 0")
 		})
 	}
-	synctest.Test(t, func(t *testing.T) { // if the cluster can't store that the task has failed, the stream ends, so that the next stream tries again
+	testkit.AtOnce(t, func(t *testing.T) { // if the cluster can't store that the task has failed, the stream ends, so that the next stream tries again
 		_, s := give(t, len(input), &failingNode{maxFailures: 1, shouldFail: func(c fsm.Command) bool { return c.GetReportFailed() != nil }})
 		s.wantEnd("which cannot be delivered: no quorum")
 	})
@@ -238,7 +238,7 @@ func TestTaskWithInvalidUTF8Fails(t *testing.T) {
 	for what, spec := range map[string]*limpetv1.RunSpec{
 		"its input": {Input: []byte("{\"n\":\"J\xfcrg\"}")}, "its metadata": {Input: []byte("{}"), Metadata: []byte("{\"n\":\"J\xfcrg\"}")},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		testkit.AtOnce(t, func(t *testing.T) {
 			b := newTestNode(t, session.Config{})
 			s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{}))
 			spec.Workflow = "again"

@@ -2,9 +2,9 @@ package session_test
 
 import (
 	"testing"
-	"testing/synctest"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -25,7 +25,7 @@ func TestParentOutputIsAdaptedToSDK(t *testing.T) {
 	} {
 		for sdk, want := range map[string]string{"PYTHON": want.python, "typescript": want.typescript, "go": want.golang} {
 			t.Run(sdk+" "+output, func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
+				testkit.AtOnce(t, func(t *testing.T) {
 					b := newTestNode(t, session.Config{})
 					s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{Sdk: sdk}))
 					b.putWorkflow(&limpetv1.WorkflowDefinition{Name: "x", Tasks: []*limpetv1.TaskDefinition{{Name: "a", Action: "w:w"}, {Name: "b", Action: "w:w", Parents: []string{"a"}}}})

@@ -19,6 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -27,7 +28,7 @@ import (
 // In an earlier build, a session forgot which tasks it had sent when the cluster wrongly considered its node dead. So
 // it sent them again, and workers ran them twice. It also didn't tell workers to cancel tasks.
 func TestReattachedSessionRepeatsNoMessages(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		w := b.registerWorker(&limpetv1.RegisterWorker{})
 		s := b.listen(w)
@@ -80,7 +81,7 @@ func TestWorkerIsToldToCancelEndedAttempts(t *testing.T) {
 		{"not started, Ruby", "w", "ruby", func(b *testNode) { b.cluster.Advance(waits) }, []string{"start a 1"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
 				b := newTestNode(t, session.Config{})
 				s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{Sdk: c.sdk}))
 				b.startRun("a", c.workflow)
@@ -109,7 +110,7 @@ func TestRedeliveryWaitsForStartReport(t *testing.T) {
 		{"RedeliverAfter is set", 0, 7 * time.Second, 7 * time.Second},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.Within(t, c.wait, func(t *testing.T) {
 				b := newTestNode(t, session.Config{RedeliverAfter: c.given})
 				w := b.registerWorker(&limpetv1.RegisterWorker{})
 				first := b.listen(w)
@@ -142,7 +143,7 @@ func TestRedeliveryWaitsForStartReport(t *testing.T) {
 // If an earlier stream may have delivered an attempt, the new stream waits before it sends this attempt again. The next
 // attempt of the same task run must not wait.
 func TestNewAttemptIsSentAtOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{RedeliverAfter: time.Hour})
 		w := b.registerWorker(&limpetv1.RegisterWorker{})
 		b.listen(w)
@@ -170,7 +171,7 @@ func TestReplacedStreamEndsWithUnavailable(t *testing.T) {
 		{"the node stops", func(b *testNode, _ state.WorkerID) { b.hub.Shutdown("gone fishing") }, "gone fishing", state.LeaseSuspect},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
 				b := newTestNode(t, session.Config{})
 				w := b.registerWorker(&limpetv1.RegisterWorker{})
 				s := b.listen(w)
@@ -232,7 +233,7 @@ func TestLeavingWorkerCanCloseItsStream(t *testing.T) {
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.Within(t, patience, func(t *testing.T) {
 				b, w, s := leave(t)
 				if err := s.endError(); err != nil {
 					t.Fatalf("the stream ended with %v when the worker left", err)
@@ -245,7 +246,7 @@ func TestLeavingWorkerCanCloseItsStream(t *testing.T) {
 
 // A draining worker keeps its tasks, even if the cluster wrongly considers its node dead.
 func TestDrainingWorkerKeepsItsStream(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		w := b.registerWorker(&limpetv1.RegisterWorker{})
 		s := b.listen(w)
@@ -271,7 +272,7 @@ func TestDrainingWorkerKeepsItsStream(t *testing.T) {
 // Older SDKs send no heartbeats. Their open stream counts as one.
 func TestOpenStreamCountsAsHeartbeat(t *testing.T) {
 	for _, vouches := range []bool{true, false} {
-		synctest.Test(t, func(t *testing.T) {
+		testkit.Within(t, 4*4*time.Second, func(t *testing.T) {
 			b := newTestNode(t, session.Config{})
 			w := b.registerWorker(&limpetv1.RegisterWorker{})
 			b.openStream(session.Stream{Worker: w, IsHeartbeat: vouches})
@@ -292,7 +293,7 @@ func TestOpenStreamCountsAsHeartbeat(t *testing.T) {
 
 // A caller that is not the worker must not end the worker's stream.
 func TestOtherProcessGetsNoStream(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		w := b.registerWorker(&limpetv1.RegisterWorker{Identity: "gpu-1", Incarnation: "one"})
 		s := b.openStream(session.Stream{Worker: w, Caller: state.Caller{Incarnation: "one"}})
@@ -311,7 +312,7 @@ func TestOtherProcessGetsNoStream(t *testing.T) {
 
 func TestNewStreamWaitsForLeader(t *testing.T) {
 	const hold = 10 * time.Second
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, hold, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		w := b.registerWorker(&limpetv1.RegisterWorker{})
 		b.cluster.SetLeader(false)
@@ -353,7 +354,7 @@ func TestEndOfStreamIsReported(t *testing.T) {
 		{"during an outage", patience + time.Second, false, func(_ *testNode, s *stream) { s.end() }, ""}, // the node gives up before there is a leader again, and the lease expires
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.Within(t, c.outage, func(t *testing.T) {
 				b := newTestNode(t, session.Config{})
 				w := b.registerWorker(&limpetv1.RegisterWorker{})
 				s := b.listen(w)
@@ -377,7 +378,7 @@ func TestEndOfStreamIsReported(t *testing.T) {
 // After a node has restored a snapshot, it doesn't know which workers have changed. So all sessions compare the tasks
 // of their workers with those that they have sent.
 func TestSessionsCatchUpAfterSnapshot(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{}))
 		hub := b.hub
@@ -393,7 +394,7 @@ func TestSessionsCatchUpAfterSnapshot(t *testing.T) {
 
 // The duration of a dispatch includes the time that the worker takes to read the message.
 func TestDispatchTimeIncludesSending(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		const takes = 3 * time.Second
 		b := newTestNode(t, session.Config{})
 		w := b.registerWorker(&limpetv1.RegisterWorker{})
@@ -411,7 +412,7 @@ func TestDispatchTimeIncludesSending(t *testing.T) {
 
 // If several tasks are cancelled at once, the worker gets a message for each of them.
 func TestAllCancelledTasksAreSent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{}))
 		var ids, want []string
@@ -430,7 +431,7 @@ func TestAllCancelledTasksAreSent(t *testing.T) {
 // The session compares its attempts with the state in the order of their ids. Attempts can begin and end at any place
 // of this order.
 func TestAttemptsBeginAndEndInAnyOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{}))
 		for _, name := range []string{"3", "1", "5", "2", "4"} {

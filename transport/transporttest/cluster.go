@@ -31,6 +31,9 @@ import (
 // entryInterval is how far each log entry advances the cluster's clock.
 const entryInterval = time.Millisecond
 
+// DefaultRedeliverAfter is the shortest possible delay, because most tests don't want to wait for a redelivery.
+const DefaultRedeliverAfter = time.Nanosecond
+
 // Config configures a cluster. The zero value results in one node.
 type Config struct {
 	// Nodes is the number of nodes. The default is 1.
@@ -44,7 +47,7 @@ type Config struct {
 	// RegisterTimeout is how long a registration waits for the worker's identity, or 0 for the default.
 	RegisterTimeout time.Duration
 	// RedeliverAfter is how long a new session waits before it repeats task runs that an earlier session may have
-	// delivered. By default, it does not wait.
+	// delivered. 0 means [DefaultRedeliverAfter].
 	RedeliverAfter time.Duration
 	// MaxAwaitedRuns limits the number of runs whose results the streams of a node can wait for, or 0 for the default.
 	MaxAwaitedRuns int
@@ -96,7 +99,7 @@ func New(tb testing.TB, cfg Config) *Cluster {
 		cfg.Decide = FirstFit
 	}
 	if cfg.RedeliverAfter == 0 {
-		cfg.RedeliverAfter = time.Nanosecond
+		cfg.RedeliverAfter = DefaultRedeliverAfter
 	}
 	if cfg.Level == 0 {
 		cfg.Level = state.NewestLevel

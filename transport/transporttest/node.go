@@ -64,9 +64,13 @@ func newNode(tb testing.TB, c *Cluster, name string) *Node {
 	n.Hub = session.NewHub(session.Config{
 		Backend: n, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage, RedeliverAfter: c.cfg.RedeliverAfter, Wall: c.Wall,
 	})
+	handlers, buffer := 4, 32<<10 // tests start thousands of nodes, so these are small
+	if _, isBenchmark := tb.(*testing.B); isBenchmark {
+		handlers, buffer = 0, 1<<20
+	}
 	n.server = transport.NewServer(transport.ServerConfig{
 		Verifier: n.Verifier, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage, EndStreams: n.Hub.Shutdown, Budget: c.cfg.Budget, MaxWaitingBytes: c.cfg.MaxWaitingBytes,
-		WaitCaughtUp: func(context.Context) { n.CatchUpWaits.Add(1) },
+		WaitCaughtUp: func(context.Context) { n.CatchUpWaits.Add(1) }, HandlerGoroutines: handlers,
 	})
 	rpc.New(rpc.Config{
 		Backend: n, Hub: n.Hub, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage,
@@ -75,7 +79,6 @@ func newNode(tb testing.TB, c *Cluster, name string) *Node {
 	if c.cfg.Services != nil {
 		c.cfg.Services(n, n.server)
 	}
-	const buffer = 1 << 20
 	n.listener = bufconn.Listen(buffer)
 	served := make(chan error, 1)
 	go func() { served <- n.server.Serve(n.Connections.Listener(n.listener)) }()

@@ -114,3 +114,16 @@ func (in *Inbox[T]) WaitForEnd() error {
 		}
 	}
 }
+
+// Case runs one of several cases that share a cluster, because t.Run is not allowed in virtual time. If the case causes
+// the first failure of the test, Case logs its name.
+func Case(tb testing.TB, name string, run func()) {
+	tb.Helper()
+	hadFailed := tb.Failed()
+	defer func() {
+		if tb.Failed() && !hadFailed {
+			tb.Logf("the first failure is in the case %q", name)
+		}
+	}()
+	run()
+}
