@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -16,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/admin"
@@ -42,7 +44,10 @@ func newTestCluster(t *testing.T) *testCluster {
 // level is the number of these rules. 0 means the newest ones.
 func newTestClusterAt(t *testing.T, level int32) *testCluster {
 	t.Helper()
-	c := transporttest.New(t, transporttest.Config{Level: level})
+	c := transporttest.New(t, transporttest.Config{Level: level, Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
+		limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: n.Wall, Explainer: scheduler.Explainer{}}))
+	}})
+	synctest.Wait() // a server must not be stopped before it has started
 	n := c.Nodes[0]
 	return &testCluster{
 		cluster: c, node: n, admin: admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: c.Wall, Explainer: scheduler.Explainer{}}),
@@ -82,294 +87,319 @@ func wantRefusal(t *testing.T, err error, code fsm.Code, field, part string) {
 }
 
 func TestDrainListsBlockersAndIsAudited(t *testing.T) {
-	b := newTestCluster(t)
-	id, run := b.startHardRun(t)
-	set, err := b.admin.SetMode(b.ctx, &limpetv1.SetModeRequest{
-		Worker: "gpu-1", Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, DeadlineMs: 20_000, Reason: "kernel",
-	})
-	if err != nil || set.GetWorkerId() != string(id) || len(set.GetDrain().GetBlockers()) != 1 || set.GetDrain().GetBlockers()[0].GetRunId() != string(run) {
-		t.Fatalf("drain: %v, %v", set, err)
-	}
-	got, err := b.admin.GetWorker(b.ctx, &limpetv1.GetWorkerRequest{Worker: string(id)[:13]})
-	w := got.GetWorker()
-	if err != nil || w.GetMode() != "draining" || w.GetIdentity() != "gpu-1" || len(w.GetLabels()) != 1 || w.GetLabels()[0] != "gpu=a100" || len(got.GetPins()) != 1 {
-		t.Errorf("got worker %v, error %v", got, err)
-	}
-	if d := got.GetDrain(); d.GetDrained() || d.GetDeadlineSeconds() < 19 || d.GetEtaSeconds() < 19 || d.GetEtaSeconds() > 20 {
-		t.Errorf("got drain %v", d)
-	}
-	b.cluster.Advance(21 * time.Second)
-	for _, name := range []string{string(id), "gpu-1"} { // a lost worker must also be found by its name
-		if got, err = b.admin.GetWorker(b.ctx, &limpetv1.GetWorkerRequest{Worker: name}); err != nil || !got.GetDrain().GetDrained() {
-			t.Errorf("worker %s after the deadline of its drain: got %v, error %v", name, got, err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		id, run := b.startHardRun(t)
+		set, err := b.admin.SetMode(b.ctx, &limpetv1.SetModeRequest{
+			Worker: "gpu-1", Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, DeadlineMs: 20_000, Reason: "kernel",
+		})
+		if err != nil || set.GetWorkerId() != string(id) || len(set.GetDrain().GetBlockers()) != 1 || set.GetDrain().GetBlockers()[0].GetRunId() != string(run) {
+			t.Fatalf("drain: %v, %v", set, err)
 		}
-	}
-	acts, err := b.admin.ListAudit(b.ctx, &limpetv1.ListAuditRequest{})
-	if err != nil || len(acts.GetActs()) == 0 {
-		t.Fatalf("audit: %v, %v", acts, err)
-	}
-	if a := acts.GetActs()[len(acts.GetActs())-1]; a.GetActor() != "token t-1" || a.GetAction() != "worker drain" || a.GetReason() != "kernel" || a.GetTarget() != string(id) {
-		t.Errorf("got audit entry %v", a)
-	}
+		got, err := b.admin.GetWorker(b.ctx, &limpetv1.GetWorkerRequest{Worker: string(id)[:13]})
+		w := got.GetWorker()
+		if err != nil || w.GetMode() != "draining" || w.GetIdentity() != "gpu-1" || len(w.GetLabels()) != 1 || w.GetLabels()[0] != "gpu=a100" || len(got.GetPins()) != 1 {
+			t.Errorf("got worker %v, error %v", got, err)
+		}
+		if d := got.GetDrain(); d.GetDrained() || d.GetDeadlineSeconds() < 19 || d.GetEtaSeconds() < 19 || d.GetEtaSeconds() > 20 {
+			t.Errorf("got drain %v", d)
+		}
+		b.cluster.Advance(21 * time.Second)
+		for _, name := range []string{string(id), "gpu-1"} { // a lost worker must also be found by its name
+			if got, err = b.admin.GetWorker(b.ctx, &limpetv1.GetWorkerRequest{Worker: name}); err != nil || !got.GetDrain().GetDrained() {
+				t.Errorf("worker %s after the deadline of its drain: got %v, error %v", name, got, err)
+			}
+		}
+		acts, err := b.admin.ListAudit(b.ctx, &limpetv1.ListAuditRequest{})
+		if err != nil || len(acts.GetActs()) == 0 {
+			t.Fatalf("audit: %v, %v", acts, err)
+		}
+		if a := acts.GetActs()[len(acts.GetActs())-1]; a.GetActor() != "token t-1" || a.GetAction() != "worker drain" || a.GetReason() != "kernel" || a.GetTarget() != string(id) {
+			t.Errorf("got audit entry %v", a)
+		}
+	})
 }
 
 // Two lost workers have the same name: one that was drained, and one that has died. The name must select the drained
 // worker. In an earlier build, `worker drain NAME` worked, but then `worker resume NAME` found both workers and failed.
 func TestNameSelectsDrainedBeforeLostWorker(t *testing.T) {
-	b := newTestCluster(t)
-	register := func() state.WorkerID {
-		return b.node.Client(t).Register(t, &compat.WorkerRegisterRequest{WorkerName: "gpu-2", Actions: []string{"w:w"}})
-	}
-	means := func(id state.WorkerID, when string) {
-		t.Helper()
-		got, err := b.admin.GetWorker(b.ctx, &limpetv1.GetWorkerRequest{Worker: "gpu-2"})
-		if err != nil || got.GetWorker().GetId() != string(id) {
-			t.Errorf("%s: got worker %v, error %v; want %s", when, got.GetWorker().GetId(), err, id)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		register := func() state.WorkerID {
+			return b.node.Client(t).Register(t, &compat.WorkerRegisterRequest{WorkerName: "gpu-2", Actions: []string{"w:w"}})
 		}
-	}
-	b.cluster.LoseLease(t, register(), "not heard of")
-	drained := register()
-	means(drained, "one worker lost, one registered")
-	if _, err := b.admin.SetMode(b.ctx, &limpetv1.SetModeRequest{Worker: "gpu-2", Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING}); err != nil {
-		t.Fatal(err)
-	}
-	b.cluster.LoseLease(t, drained, "not heard of")
-	means(drained, "one worker lost, one drained")
-	means(register(), "a new worker registered")
+		means := func(id state.WorkerID, when string) {
+			t.Helper()
+			got, err := b.admin.GetWorker(b.ctx, &limpetv1.GetWorkerRequest{Worker: "gpu-2"})
+			if err != nil || got.GetWorker().GetId() != string(id) {
+				t.Errorf("%s: got worker %v, error %v; want %s", when, got.GetWorker().GetId(), err, id)
+			}
+		}
+		b.cluster.LoseLease(t, register(), "not heard of")
+		drained := register()
+		means(drained, "one worker lost, one registered")
+		if _, err := b.admin.SetMode(b.ctx, &limpetv1.SetModeRequest{Worker: "gpu-2", Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING}); err != nil {
+			t.Fatal(err)
+		}
+		b.cluster.LoseLease(t, drained, "not heard of")
+		means(drained, "one worker lost, one drained")
+		means(register(), "a new worker registered")
+	})
 }
 
 // A worker gets a new id whenever it starts, but keeps its name. In an earlier build, `worker resume NAME` returned an
 // error if the worker had been lost several times, because the name matched several lost workers.
 func TestNameSelectsNewestLostWorker(t *testing.T) {
-	b := newTestCluster(t)
-	lose := func(mode limpetv1.WorkerMode) (id state.WorkerID) {
-		id = b.node.Client(t).Register(t, &compat.WorkerRegisterRequest{WorkerName: "gpu-2", Actions: []string{"w:w"}})
-		if _, err := b.admin.SetMode(b.ctx, &limpetv1.SetModeRequest{Worker: string(id), Mode: mode}); err != nil {
-			t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		lose := func(mode limpetv1.WorkerMode) (id state.WorkerID) {
+			id = b.node.Client(t).Register(t, &compat.WorkerRegisterRequest{WorkerName: "gpu-2", Actions: []string{"w:w"}})
+			if _, err := b.admin.SetMode(b.ctx, &limpetv1.SetModeRequest{Worker: string(id), Mode: mode}); err != nil {
+				t.Fatal(err)
+			}
+			b.cluster.LoseLease(t, id, "not heard of")
+			b.cluster.Advance(time.Second)
+			return id
 		}
-		b.cluster.LoseLease(t, id, "not heard of")
-		b.cluster.Advance(time.Second)
-		return id
-	}
-	active, paused := limpetv1.WorkerMode_WORKER_MODE_ACTIVE, limpetv1.WorkerMode_WORKER_MODE_PAUSED
-	for _, c := range []struct {
-		name string
-		mode limpetv1.WorkerMode
-	}{{"lost", active}, {"lost while paused", paused}} {
-		lose(c.mode)
-		newest := lose(c.mode)
-		got, err := b.admin.SetMode(b.ctx, &limpetv1.SetModeRequest{Worker: "gpu-2", Mode: active})
-		if err != nil || got.GetWorkerId() != string(newest) {
-			t.Errorf("%s: got worker %v, error %v; want %s", c.name, got.GetWorkerId(), err, newest)
+		active, paused := limpetv1.WorkerMode_WORKER_MODE_ACTIVE, limpetv1.WorkerMode_WORKER_MODE_PAUSED
+		for _, c := range []struct {
+			name string
+			mode limpetv1.WorkerMode
+		}{{"lost", active}, {"lost while paused", paused}} {
+			lose(c.mode)
+			newest := lose(c.mode)
+			got, err := b.admin.SetMode(b.ctx, &limpetv1.SetModeRequest{Worker: "gpu-2", Mode: active})
+			if err != nil || got.GetWorkerId() != string(newest) {
+				t.Errorf("%s: got worker %v, error %v; want %s", c.name, got.GetWorkerId(), err, newest)
+			}
+			if _, err := b.admin.SetMode(b.ctx, &limpetv1.SetModeRequest{Worker: string(newest), Mode: c.mode}); err != nil {
+				t.Fatal(err)
+			}
 		}
-		if _, err := b.admin.SetMode(b.ctx, &limpetv1.SetModeRequest{Worker: string(newest), Mode: c.mode}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	_, err := b.admin.GetWorker(b.ctx, &limpetv1.GetWorkerRequest{Worker: "0"}) // the ids of all workers begin with 0
-	wantRefusal(t, err, fsm.CodeInvalid, "worker", "matches several workers")
+		_, err := b.admin.GetWorker(b.ctx, &limpetv1.GetWorkerRequest{Worker: "0"}) // the ids of all workers begin with 0
+		wantRefusal(t, err, fsm.CodeInvalid, "worker", "matches several workers")
+	})
 }
 
 func TestSetModeRefusesInvalidRequests(t *testing.T) {
-	b := newTestCluster(t)
-	b.registerWorker(t, "a")
-	draining, paused := limpetv1.WorkerMode_WORKER_MODE_DRAINING, limpetv1.WorkerMode_WORKER_MODE_PAUSED
-	for _, c := range []struct {
-		name  string
-		r     *limpetv1.SetModeRequest
-		code  fsm.Code
-		field string
-		part  string
-	}{
-		{"unknown worker", &limpetv1.SetModeRequest{Worker: "b", Mode: draining}, fsm.CodeNotFound, "worker", "limpet worker list"},
-		{"no worker", &limpetv1.SetModeRequest{Mode: draining}, fsm.CodeNotFound, "worker", ""},
-		{"negative deadline", &limpetv1.SetModeRequest{Worker: "a", Mode: draining, DeadlineMs: -1}, fsm.CodeInvalid, "deadline", "must not be negative"},
-		{"deadline without drain", &limpetv1.SetModeRequest{Worker: "a", Mode: paused, DeadlineMs: 1000}, fsm.CodeInvalid, "deadline", "only allowed when a worker is drained"},
-		{"unknown mode", &limpetv1.SetModeRequest{Worker: "a", Mode: 9}, fsm.CodeInvalid, "mode", "must be active, paused or draining"},
-	} {
-		t.Run(c.name, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.registerWorker(t, "a")
+		draining, paused := limpetv1.WorkerMode_WORKER_MODE_DRAINING, limpetv1.WorkerMode_WORKER_MODE_PAUSED
+		for _, c := range []struct {
+			name  string
+			r     *limpetv1.SetModeRequest
+			code  fsm.Code
+			field string
+			part  string
+		}{
+			{"unknown worker", &limpetv1.SetModeRequest{Worker: "b", Mode: draining}, fsm.CodeNotFound, "worker", "limpet worker list"},
+			{"no worker", &limpetv1.SetModeRequest{Mode: draining}, fsm.CodeNotFound, "worker", ""},
+			{"negative deadline", &limpetv1.SetModeRequest{Worker: "a", Mode: draining, DeadlineMs: -1}, fsm.CodeInvalid, "deadline", "must not be negative"},
+			{"deadline without drain", &limpetv1.SetModeRequest{Worker: "a", Mode: paused, DeadlineMs: 1000}, fsm.CodeInvalid, "deadline", "only allowed when a worker is drained"},
+			{"unknown mode", &limpetv1.SetModeRequest{Worker: "a", Mode: 9}, fsm.CodeInvalid, "mode", "must be active, paused or draining"},
+		} {
+			t.Log(c.name)
 			_, err := b.admin.SetMode(b.ctx, c.r)
 			wantRefusal(t, err, c.code, c.field, c.part)
-		})
-	}
+		}
+	})
 }
 
 func TestListWorkflowsShowsPolicy(t *testing.T) {
-	b := newTestCluster(t)
-	b.startHardRun(t)
-	_, err := b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "w", OnLost: "FAIL"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	got, err := b.admin.ListWorkflows(b.ctx, &limpetv1.ListWorkflowsRequest{})
-	if err != nil || len(got.GetWorkflows()) != 1 {
-		t.Fatal(got, err)
-	}
-	if w := got.GetWorkflows()[0]; w.GetName() != "w" && w.GetName() != "W" || w.GetSticky() != "HARD" || w.GetOnLost() != "fail" || w.GetTasks() != 1 || w.GetWorkers() != 1 {
-		t.Errorf("got workflow %v", w)
-	}
-	_, err = b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "w", OnLost: "no"})
-	wantRefusal(t, err, fsm.CodeInvalid, "on_lost", "must be wait, fail, repin or restart")
-	_, err = b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "none", OnLost: "fail"})
-	wantRefusal(t, err, fsm.CodeNotFound, "workflow", "limpet workflow list")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.startHardRun(t)
+		_, err := b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "w", OnLost: "FAIL"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := b.admin.ListWorkflows(b.ctx, &limpetv1.ListWorkflowsRequest{})
+		if err != nil || len(got.GetWorkflows()) != 1 {
+			t.Fatal(got, err)
+		}
+		if w := got.GetWorkflows()[0]; w.GetName() != "w" && w.GetName() != "W" || w.GetSticky() != "HARD" || w.GetOnLost() != "fail" || w.GetTasks() != 1 || w.GetWorkers() != 1 {
+			t.Errorf("got workflow %v", w)
+		}
+		_, err = b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "w", OnLost: "no"})
+		wantRefusal(t, err, fsm.CodeInvalid, "on_lost", "must be wait, fail, repin or restart")
+		_, err = b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "none", OnLost: "fail"})
+		wantRefusal(t, err, fsm.CodeNotFound, "workflow", "limpet workflow list")
+	})
 }
 
 // If a node doesn't answer a call, the command line and the agent repeat the call at another node. This must not start
 // a second run.
 func TestRepeatedTriggerStartsOneRun(t *testing.T) {
-	c := transporttest.New(t, transporttest.Config{Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
-		limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now}))
-	}})
-	n := c.Nodes[0]
-	n.Client(t).PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
-	operator := limpetv1.NewAdminClient(n.Dial(t, n.Token(t, auth.RoleAdmin)))
-	ctx := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderRequestID, "0190d3a4-0000-7000-8000-00000000000a")
-	first, err := operator.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: "w"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	again, err := operator.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: "w"})
-	if err != nil || again.GetId() != first.GetId() {
-		t.Errorf("got run %s from the first call and %s from the second, error %v", first.GetId(), again.GetId(), err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := transporttest.New(t, transporttest.Config{Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
+			limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now}))
+		}})
+		n := c.Nodes[0]
+		n.Client(t).PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
+		operator := limpetv1.NewAdminClient(n.Dial(t, n.Token(t, auth.RoleAdmin)))
+		ctx := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderRequestID, "0190d3a4-0000-7000-8000-00000000000a")
+		first, err := operator.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: "w"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		again, err := operator.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: "w"})
+		if err != nil || again.GetId() != first.GetId() {
+			t.Errorf("got run %s from the first call and %s from the second, error %v", first.GetId(), again.GetId(), err)
+		}
+	})
 }
 
 func TestDeleteWorkflow(t *testing.T) {
-	b := newTestCluster(t)
-	b.node.Client(t).PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "W", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
-	got, err := b.admin.DeleteWorkflow(b.ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "w"})
-	if err != nil || got.GetWorkflow().GetVersions() != 1 {
-		t.Fatalf("%v, %v", got, err)
-	}
-	_, err = b.admin.DeleteWorkflow(b.ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "w"})
-	wantRefusal(t, err, fsm.CodeNotFound, "workflow", "limpet workflow list")
-	audit, err := b.admin.ListAudit(b.ctx, &limpetv1.ListAuditRequest{})
-	if err != nil || len(audit.GetActs()) == 0 || audit.GetActs()[0].GetAction() != "workflow delete" {
-		t.Errorf("got audit log %v, error %v", audit, err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.node.Client(t).PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "W", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
+		got, err := b.admin.DeleteWorkflow(b.ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "w"})
+		if err != nil || got.GetWorkflow().GetVersions() != 1 {
+			t.Fatalf("%v, %v", got, err)
+		}
+		_, err = b.admin.DeleteWorkflow(b.ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "w"})
+		wantRefusal(t, err, fsm.CodeNotFound, "workflow", "limpet workflow list")
+		audit, err := b.admin.ListAudit(b.ctx, &limpetv1.ListAuditRequest{})
+		if err != nil || len(audit.GetActs()) == 0 || audit.GetActs()[0].GetAction() != "workflow delete" {
+			t.Errorf("got audit log %v, error %v", audit, err)
+		}
+	})
 }
 
 func TestTriggerSetsOnLostPolicy(t *testing.T) {
-	b := newTestCluster(t)
-	b.startHardRun(t)
-	res, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", Metadata: `{"limpet.on_lost":"repin"}`})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if r, _ := b.cluster.View().Run(state.RunID(res.GetId())); r.OnLost != definition.OnLostRepin {
-		t.Errorf("got policy %s, want repin", r.OnLost)
-	}
-	_, err = b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", Metadata: `{"limpet.on_lost":7}`})
-	wantRefusal(t, err, fsm.CodeInvalid, "metadata.limpet.on_lost", "must be wait, fail, repin or restart")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.startHardRun(t)
+		res, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", Metadata: `{"limpet.on_lost":"repin"}`})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if r, _ := b.cluster.View().Run(state.RunID(res.GetId())); r.OnLost != definition.OnLostRepin {
+			t.Errorf("got policy %s, want repin", r.OnLost)
+		}
+		_, err = b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", Metadata: `{"limpet.on_lost":7}`})
+		wantRefusal(t, err, fsm.CodeInvalid, "metadata.limpet.on_lost", "must be wait, fail, repin or restart")
+	})
 }
 
 func TestMovePinNeedsReasonAndNoRunningTask(t *testing.T) {
-	b := newTestCluster(t)
-	_, run := b.startHardRun(t)
-	b.node.Client(t).Listen(t, b.registerWorker(t, "gpu-2"))
-	_, err := b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run), Worker: "gpu-2"})
-	wantRefusal(t, err, fsm.CodeInvalid, "reason", "must not be empty")
-	_, err = b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run), Worker: "gpu-2", Reason: "x"})
-	wantRefusal(t, err, fsm.CodeConflict, "run_id", "a task of the run is on its worker")
-	_, err = b.admin.ReleaseRunPin(b.ctx, &limpetv1.ReleaseRunPinRequest{RunId: string(run), Reason: ""})
-	wantRefusal(t, err, fsm.CodeInvalid, "reason", "must not be empty")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		_, run := b.startHardRun(t)
+		b.node.Client(t).Listen(t, b.registerWorker(t, "gpu-2"))
+		_, err := b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run), Worker: "gpu-2"})
+		wantRefusal(t, err, fsm.CodeInvalid, "reason", "must not be empty")
+		_, err = b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run), Worker: "gpu-2", Reason: "x"})
+		wantRefusal(t, err, fsm.CodeConflict, "run_id", "a task of the run is on its worker")
+		_, err = b.admin.ReleaseRunPin(b.ctx, &limpetv1.ReleaseRunPinRequest{RunId: string(run), Reason: ""})
+		wantRefusal(t, err, fsm.CodeInvalid, "reason", "must not be empty")
+	})
 }
 
 func TestListRunsByStatus(t *testing.T) {
-	b := newTestCluster(t)
-	b.startHardRun(t)
-	for status, runs := range map[string]int{"": 1, "running": 1, "RUNNING": 1, "failed": 0, "queued, running": 1, "queued,failed": 0} {
-		if got, err := b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Status: status}); err != nil || len(got.GetRuns()) != runs {
-			t.Errorf("status %q: got %d runs, error %v; want %d runs", status, len(got.GetRuns()), err, runs)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.startHardRun(t)
+		for status, runs := range map[string]int{"": 1, "running": 1, "RUNNING": 1, "failed": 0, "queued, running": 1, "queued,failed": 0} {
+			if got, err := b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Status: status}); err != nil || len(got.GetRuns()) != runs {
+				t.Errorf("status %q: got %d runs, error %v; want %d runs", status, len(got.GetRuns()), err, runs)
+			}
 		}
-	}
-	_, err := b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Status: "queued,bogus"})
-	wantRefusal(t, err, fsm.CodeInvalid, "status", `status "bogus": must be one of queued, running, completed, failed, cancelled`)
+		_, err := b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Status: "queued,bogus"})
+		wantRefusal(t, err, fsm.CodeInvalid, "status", `status "bogus": must be one of queued, running, completed, failed, cancelled`)
+	})
 }
 
 func TestTriggerFindsDesiredWorker(t *testing.T) {
-	b := newTestCluster(t)
-	id, _ := b.startHardRun(t)
-	client := b.node.Client(t)
-	twins := make([]string, 2)
-	for i := range twins {
-		twin := client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "twin", Actions: []string{"w:w"}})
-		client.Listen(t, twin)
-		twins[i] = string(twin)
-	}
-	for _, name := range []string{"gpu-1", string(id), string(id)[:35]} {
-		res, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", DesiredWorker: name})
-		if err != nil {
-			t.Errorf("%q: %v", name, err)
-			continue
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		id, _ := b.startHardRun(t)
+		client := b.node.Client(t)
+		twins := make([]string, 2)
+		for i := range twins {
+			twin := client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "twin", Actions: []string{"w:w"}})
+			client.Listen(t, twin)
+			twins[i] = string(twin)
 		}
-		if p, ok := b.cluster.View().Pin(state.RunID(res.GetId())); !ok || p.Worker != id || p.Cause != state.PinDesired {
-			t.Errorf("%q: got pin %+v", name, p)
+		for _, name := range []string{"gpu-1", string(id), string(id)[:35]} {
+			res, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", DesiredWorker: name})
+			if err != nil {
+				t.Errorf("%q: %v", name, err)
+				continue
+			}
+			if p, ok := b.cluster.View().Pin(state.RunID(res.GetId())); !ok || p.Worker != id || p.Cause != state.PinDesired {
+				t.Errorf("%q: got pin %+v", name, p)
+			}
 		}
-	}
-	_, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", DesiredWorker: "nobody"})
-	wantRefusal(t, err, fsm.CodeNotFound, "worker", "limpet worker list")
-	_, err = b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", DesiredWorker: "twin"})
-	for _, twin := range twins {
-		wantRefusal(t, err, fsm.CodeInvalid, "worker", twin)
-	}
+		_, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", DesiredWorker: "nobody"})
+		wantRefusal(t, err, fsm.CodeNotFound, "worker", "limpet worker list")
+		_, err = b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", DesiredWorker: "twin"})
+		for _, twin := range twins {
+			wantRefusal(t, err, fsm.CodeInvalid, "worker", twin)
+		}
+	})
 }
 
 // A program gets a new ID whenever it starts, so a lost worker without an identity never returns. Its name must not
 // select it for a run. Callers with an ID, such as SDKs, can still do so.
 func TestNameOfLostWorkerIsRefusedForRuns(t *testing.T) {
-	b := newTestCluster(t)
-	kept, run := b.startHardRun(t)
-	client := b.node.Client(t)
-	register := func() state.WorkerID {
-		return client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "agent-1", Actions: []string{"w:w"}})
-	}
-	trigger := func(worker string) (state.WorkerID, error) {
-		res, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", DesiredWorker: worker})
-		p, ok := b.cluster.View().Pin(state.RunID(res.GetId()))
-		if !ok {
-			return "", err
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		kept, run := b.startHardRun(t)
+		client := b.node.Client(t)
+		register := func() state.WorkerID {
+			return client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "agent-1", Actions: []string{"w:w"}})
 		}
-		return p.Worker, err
-	}
-	lost := register()
-	client.Listen(t, lost)
-	b.cluster.LoseLease(t, lost, "not heard of")
-	b.cluster.Advance(12 * time.Second)
-	_, err := trigger("agent-1")
-	wantRefusal(t, err, fsm.CodeConflict, "worker", "was lost 12s ago")
-	if got, err := trigger(string(lost)); err != nil || got != lost {
-		t.Errorf("the ID of the lost worker: got a pin to %s, error %v", got, err)
-	}
-
-	disconnected, live := register(), register()
-	client.Listen(t, live)
-	for _, name := range []string{"agent-1", string(live)} {
-		if got, err := trigger(name); err != nil || got != live {
-			t.Errorf("%s: got a pin to %s, error %v; want the connected worker %s, not %s", name, got, err, live, disconnected)
+		trigger := func(worker string) (state.WorkerID, error) {
+			res, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", DesiredWorker: worker})
+			p, ok := b.cluster.View().Pin(state.RunID(res.GetId()))
+			if !ok {
+				return "", err
+			}
+			return p.Worker, err
 		}
-	}
+		lost := register()
+		client.Listen(t, lost)
+		b.cluster.LoseLease(t, lost, "not heard of")
+		b.cluster.Advance(12 * time.Second)
+		_, err := trigger("agent-1")
+		wantRefusal(t, err, fsm.CodeConflict, "worker", "was lost 12s ago")
+		if got, err := trigger(string(lost)); err != nil || got != lost {
+			t.Errorf("the ID of the lost worker: got a pin to %s, error %v", got, err)
+		}
 
-	b.cluster.LoseLease(t, kept, "not heard of")
-	if got, err := trigger("gpu-1"); err != nil || got != kept {
-		t.Errorf("a worker with an identity can return: got a pin to %s, error %v", got, err)
-	}
-	_, err = b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run), Worker: string(lost), Reason: "test"})
-	wantRefusal(t, err, fsm.CodeConflict, "worker", "ago; suitable workers: agent-1 ("+string(live)+")")
+		disconnected, live := register(), register()
+		client.Listen(t, live)
+		for _, name := range []string{"agent-1", string(live)} {
+			if got, err := trigger(name); err != nil || got != live {
+				t.Errorf("%s: got a pin to %s, error %v; want the connected worker %s, not %s", name, got, err, live, disconnected)
+			}
+		}
+
+		b.cluster.LoseLease(t, kept, "not heard of")
+		if got, err := trigger("gpu-1"); err != nil || got != kept {
+			t.Errorf("a worker with an identity can return: got a pin to %s, error %v", got, err)
+		}
+		_, err = b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run), Worker: string(lost), Reason: "test"})
+		wantRefusal(t, err, fsm.CodeConflict, "worker", "ago; suitable workers: agent-1 ("+string(live)+")")
+	})
 }
 
 func TestMovePinSuggestsWorkers(t *testing.T) {
-	b := newTestCluster(t)
-	_, run := b.startHardRun(t)
-	_, err := b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run)})
-	wantRefusal(t, err, fsm.CodeInvalid, "worker", "no other live worker can execute the tasks of this run")
-	client := b.node.Client(t)
-	would := b.registerWorker(t, "gpu-2")
-	client.Listen(t, would)
-	client.Listen(t, client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "other", Actions: []string{"x:x"}}))
-	_, err = b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run)})
-	wantRefusal(t, err, fsm.CodeInvalid, "worker", "must name the worker that takes over the run; suitable workers: gpu-2 ("+string(would)+")")
-	if strings.Contains(err.Error(), "other") || strings.Contains(err.Error(), "gpu-1") {
-		t.Errorf("the error names an unsuitable worker: %v", err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		_, run := b.startHardRun(t)
+		_, err := b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run)})
+		wantRefusal(t, err, fsm.CodeInvalid, "worker", "no other live worker can execute the tasks of this run")
+		client := b.node.Client(t)
+		would := b.registerWorker(t, "gpu-2")
+		client.Listen(t, would)
+		client.Listen(t, client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "other", Actions: []string{"x:x"}}))
+		_, err = b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run)})
+		wantRefusal(t, err, fsm.CodeInvalid, "worker", "must name the worker that takes over the run; suitable workers: gpu-2 ("+string(would)+")")
+		if strings.Contains(err.Error(), "other") || strings.Contains(err.Error(), "gpu-1") {
+			t.Errorf("the error names an unsuitable worker: %v", err)
+		}
+	})
 }

@@ -9,90 +9,97 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/timeline"
 )
 
 func TestRunEventsOfEachAttempt(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w", Retries: 1}}})
-	stream := client.Listen(t, b.registerWorker(t, "gpu-1"))
-	res, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", Metadata: `{"a":"b","hatchet__event_id":"x"}`})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if r, _ := b.cluster.View().Run(state.RunID(res.GetId())); string(r.Metadata) != `{"a":"b"}` {
-		t.Errorf("got metadata %s", r.Metadata)
-	}
-	stream.Failed(t, stream.Next(t), "no paper")
-	stream.Completed(t, stream.Next(t), `{}`)
-	got, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: res.GetId(), Events: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var codes []string
-	for _, e := range got.GetTasks()[0].GetEvents() {
-		codes = append(codes, e.GetCode())
-		if e.GetCode() == "FAILED" && (e.GetError() != "no paper" || e.GetCause() != "TASK_FAILED" || e.GetWorkerName() != "gpu-1" || e.GetAttempt() != 0) {
-			t.Errorf("got event %v for the failure", e)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w", Retries: 1}}})
+		stream := client.Listen(t, b.registerWorker(t, "gpu-1"))
+		res, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", Metadata: `{"a":"b","hatchet__event_id":"x"}`})
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	if got, want := strings.Join(codes, " "), "QUEUED ASSIGNED STARTED FAILED RETRYING QUEUED ASSIGNED STARTED COMPLETED"; got != want {
-		t.Errorf("got events %s, want %s", got, want)
-	}
-	if got, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: res.GetId()}); err != nil || len(got.GetTasks()[0].GetEvents()) != 0 {
-		t.Errorf("request without events: got %v, error %v", got, err)
-	}
+		if r, _ := b.cluster.View().Run(state.RunID(res.GetId())); string(r.Metadata) != `{"a":"b"}` {
+			t.Errorf("got metadata %s", r.Metadata)
+		}
+		stream.Failed(t, stream.Next(t), "no paper")
+		stream.Completed(t, stream.Next(t), `{}`)
+		got, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: res.GetId(), Events: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var codes []string
+		for _, e := range got.GetTasks()[0].GetEvents() {
+			codes = append(codes, e.GetCode())
+			if e.GetCode() == "FAILED" && (e.GetError() != "no paper" || e.GetCause() != "TASK_FAILED" || e.GetWorkerName() != "gpu-1" || e.GetAttempt() != 0) {
+				t.Errorf("got event %v for the failure", e)
+			}
+		}
+		if got, want := strings.Join(codes, " "), "QUEUED ASSIGNED STARTED FAILED RETRYING QUEUED ASSIGNED STARTED COMPLETED"; got != want {
+			t.Errorf("got events %s, want %s", got, want)
+		}
+		if got, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: res.GetId()}); err != nil || len(got.GetTasks()[0].GetEvents()) != 0 {
+			t.Errorf("request without events: got %v, error %v", got, err)
+		}
+	})
 }
 
 func TestAuditEntriesAreEvents(t *testing.T) {
-	b := newTestCluster(t)
-	var want []*limpetv1.ClusterEvent
-	for _, c := range []struct{ action, target, reason, code, text, kind string }{
-		{"worker drain", "w-1", "kernel", "WORKER_DRAIN", "token t: worker drain w-1: kernel", "worker"},
-		{"pin move", "r-1", "", "PIN_MOVE", "token t: pin move r-1", "run"},
-		{"run cancel", "r-2", "", "RUN_CANCEL", "token t: run cancel r-2", "run"},
-		{"cluster remove", "n-1", "forced", "CLUSTER_REMOVE", "token t: cluster remove n-1: forced", "node"},
-		{"cluster transfer-leader", "", "", "CLUSTER_TRANSFER-LEADER", "token t: cluster transfer-leader", "node"},
-		{"workflow delete", "w", "", "WORKFLOW_DELETE", "token t: workflow delete w", ""},
-	} {
-		b.cluster.Advance(time.Second)
-		b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RecordAct{RecordAct: &limpetv1.RecordAct{
-			TenantId: string(b.cluster.Tenant), Actor: "token t", Action: c.action, Target: c.target, Reason: c.reason,
-		}}})
-		want = append([]*limpetv1.ClusterEvent{{
-			Seq: uint64(b.cluster.View().Seq()), AtMs: b.cluster.Wall().UnixMilli(), Type: "act", Code: c.code, Text: c.text, Kind: c.kind, Subject: c.target,
-		}}, want...)
-	}
-	got, err := b.admin.ListEvents(b.ctx, &limpetv1.ListEventsRequest{Types: []string{"act"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	wantMessage(t, "the list", got, &limpetv1.ListEventsResponse{Events: want})
-	_, err = b.admin.ListEvents(b.ctx, &limpetv1.ListEventsRequest{Types: []string{"act", "acts"}})
-	wantRefusal(t, err, fsm.CodeInvalid, "types", "must be one of")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		var want []*limpetv1.ClusterEvent
+		for _, c := range []struct{ action, target, reason, code, text, kind string }{
+			{"worker drain", "w-1", "kernel", "WORKER_DRAIN", "token t: worker drain w-1: kernel", "worker"},
+			{"pin move", "r-1", "", "PIN_MOVE", "token t: pin move r-1", "run"},
+			{"run cancel", "r-2", "", "RUN_CANCEL", "token t: run cancel r-2", "run"},
+			{"cluster remove", "n-1", "forced", "CLUSTER_REMOVE", "token t: cluster remove n-1: forced", "node"},
+			{"cluster transfer-leader", "", "", "CLUSTER_TRANSFER-LEADER", "token t: cluster transfer-leader", "node"},
+			{"workflow delete", "w", "", "WORKFLOW_DELETE", "token t: workflow delete w", ""},
+		} {
+			b.cluster.Advance(time.Second)
+			b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RecordAct{RecordAct: &limpetv1.RecordAct{
+				TenantId: string(b.cluster.Tenant), Actor: "token t", Action: c.action, Target: c.target, Reason: c.reason,
+			}}})
+			want = append([]*limpetv1.ClusterEvent{{
+				Seq: uint64(b.cluster.View().Seq()), AtMs: b.cluster.Wall().UnixMilli(), Type: "act", Code: c.code, Text: c.text, Kind: c.kind, Subject: c.target,
+			}}, want...)
+		}
+		got, err := b.admin.ListEvents(b.ctx, &limpetv1.ListEventsRequest{Types: []string{"act"}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantMessage(t, "the list", got, &limpetv1.ListEventsResponse{Events: want})
+		_, err = b.admin.ListEvents(b.ctx, &limpetv1.ListEventsRequest{Types: []string{"act", "acts"}})
+		wantRefusal(t, err, fsm.CodeInvalid, "types", "must be one of")
+	})
 }
 
 func TestEventsAreSorted(t *testing.T) {
-	b := newTestCluster(t)
-	line := timeline.New(b.cluster.Wall)
-	at := b.cluster.Wall().UnixNano()
-	line.RecordEntry(state.Stamp{Wall: at}, nil, []fsm.News{
-		{Kind: fsm.LeaseLost, Seq: 1001, Wall: at, Tenant: b.cluster.Tenant, Worker: "w"},
-		{Kind: fsm.PinMoved, Seq: 1002, Wall: at, Tenant: b.cluster.Tenant, Run: "r"},
-		{Kind: fsm.LeaseLive, Seq: 1003, Wall: at, Tenant: b.cluster.Tenant, Worker: "w"},
-		{Kind: fsm.PinReleased, Seq: 1003, Wall: at + 1, Tenant: b.cluster.Tenant, Run: "r"},
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		line := timeline.New(b.cluster.Wall)
+		at := b.cluster.Wall().UnixNano()
+		line.RecordEntry(state.Stamp{Wall: at}, nil, []fsm.News{
+			{Kind: fsm.LeaseLost, Seq: 1001, Wall: at, Tenant: b.cluster.Tenant, Worker: "w"},
+			{Kind: fsm.PinMoved, Seq: 1002, Wall: at, Tenant: b.cluster.Tenant, Run: "r"},
+			{Kind: fsm.LeaseLive, Seq: 1003, Wall: at, Tenant: b.cluster.Tenant, Worker: "w"},
+			{Kind: fsm.PinReleased, Seq: 1003, Wall: at + 1, Tenant: b.cluster.Tenant, Run: "r"},
+		})
+		got, err := admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: b.cluster.Wall, Timeline: line}).ListEvents(b.ctx, &limpetv1.ListEventsRequest{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var codes []string
+		for _, e := range got.GetEvents() {
+			codes = append(codes, e.GetCode())
+		}
+		if got, want := strings.Join(codes, " "), "PIN_RELEASED LEASE_LIVE PIN_MOVED LEASE_LOST"; got != want {
+			t.Errorf("got events %s, want %s", got, want)
+		}
 	})
-	got, err := admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: b.cluster.Wall, Timeline: line}).ListEvents(b.ctx, &limpetv1.ListEventsRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var codes []string
-	for _, e := range got.GetEvents() {
-		codes = append(codes, e.GetCode())
-	}
-	if got, want := strings.Join(codes, " "), "PIN_RELEASED LEASE_LIVE PIN_MOVED LEASE_LOST"; got != want {
-		t.Errorf("got events %s, want %s", got, want)
-	}
 }

@@ -16,6 +16,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // createObjects creates one object of each kind that the admin service lists with a limit: a run, a rate limit, a
@@ -50,37 +51,38 @@ func (b *testCluster) createObjects(t *testing.T, tenant state.TenantID, i int) 
 // This test calls each list method of the admin service that accepts a limit, with and without filters. It tries all
 // limits from 1 to one more than the number of rows. The lists must not contain rows of the other tenant.
 func TestLimitReturnsFirstRows(t *testing.T) {
-	b := newTestCluster(t)
-	other := b.cluster.AddTenant(t, "other")
-	for i := range 6 {
-		b.createObjects(t, other, i)
-		b.createObjects(t, b.cluster.Tenant, i)
-	}
-	lists := map[string][]proto.Message{ // the first request for each list selects all rows, and the others select half of them
-		"ListSchedules":  {&limpetv1.ListSchedulesRequest{}, &limpetv1.ListSchedulesRequest{Kind: "cron"}, &limpetv1.ListSchedulesRequest{Workflow: "FLOW-1"}},
-		"ListFilters":    {&limpetv1.ListFiltersRequest{}, &limpetv1.ListFiltersRequest{Scope: "even"}, &limpetv1.ListFiltersRequest{Workflow: "flow-1"}},
-		"ListRateLimits": {&limpetv1.ListRateLimitsRequest{}, &limpetv1.ListRateLimitsRequest{Search: "odd"}},
-		"ListWebhooks":   {&limpetv1.ListWebhooksRequest{}},
-		"ListAudit":      {&limpetv1.ListAuditRequest{}},
-		"ListEvents":     {&limpetv1.ListEventsRequest{Types: []string{"act"}}},
-		"ListRuns":       {&limpetv1.ListRunsRequest{}, &limpetv1.ListRunsRequest{Workflow: "flow-1"}},
-	}
-	elsewhere := []string{"ListWorkers", "ListPins", "ListWaiting", "ListLogs", "ListSteps"} // other tests check the limits of these methods
-	service := reflect.ValueOf(b.admin)
-	for method := range service.Type().Methods() {
-		if !strings.HasPrefix(method.Name, "List") || method.Type.NumIn() != 3 || slices.Contains(elsewhere, method.Name) {
-			continue
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		other := b.cluster.AddTenant(t, "other")
+		for i := range 6 {
+			b.createObjects(t, other, i)
+			b.createObjects(t, b.cluster.Tenant, i)
 		}
-		request, ok := reflect.TypeAssert[proto.Message](reflect.New(method.Type.In(2).Elem()))
-		if !ok || request.ProtoReflect().Descriptor().Fields().ByName("limit") == nil {
-			continue
+		lists := map[string][]proto.Message{ // the first request for each list selects all rows, and the others select half of them
+			"ListSchedules":  {&limpetv1.ListSchedulesRequest{}, &limpetv1.ListSchedulesRequest{Kind: "cron"}, &limpetv1.ListSchedulesRequest{Workflow: "FLOW-1"}},
+			"ListFilters":    {&limpetv1.ListFiltersRequest{}, &limpetv1.ListFiltersRequest{Scope: "even"}, &limpetv1.ListFiltersRequest{Workflow: "flow-1"}},
+			"ListRateLimits": {&limpetv1.ListRateLimitsRequest{}, &limpetv1.ListRateLimitsRequest{Search: "odd"}},
+			"ListWebhooks":   {&limpetv1.ListWebhooksRequest{}},
+			"ListAudit":      {&limpetv1.ListAuditRequest{}},
+			"ListEvents":     {&limpetv1.ListEventsRequest{Types: []string{"act"}}},
+			"ListRuns":       {&limpetv1.ListRunsRequest{}, &limpetv1.ListRunsRequest{Workflow: "flow-1"}},
 		}
-		requests := lists[method.Name]
-		if requests == nil {
-			t.Errorf("method %s is missing in this test: add it to lists", method.Name)
-			continue
-		}
-		t.Run(method.Name, func(t *testing.T) {
+		elsewhere := []string{"ListWorkers", "ListPins", "ListWaiting", "ListLogs", "ListSteps"} // other tests check the limits of these methods
+		service := reflect.ValueOf(b.admin)
+		for method := range service.Type().Methods() {
+			if !strings.HasPrefix(method.Name, "List") || method.Type.NumIn() != 3 || slices.Contains(elsewhere, method.Name) {
+				continue
+			}
+			request, ok := reflect.TypeAssert[proto.Message](reflect.New(method.Type.In(2).Elem()))
+			if !ok || request.ProtoReflect().Descriptor().Fields().ByName("limit") == nil {
+				continue
+			}
+			requests := lists[method.Name]
+			if requests == nil {
+				t.Errorf("method %s is missing in this test: add it to lists", method.Name)
+				continue
+			}
+			t.Log(method.Name)
 			call := service.MethodByName(method.Name)
 			whole, _ := callListMethod(b.ctx, t, call, requests[0], 1000)
 			if len(whole) < 6 {
@@ -101,8 +103,8 @@ func TestLimitReturnsFirstRows(t *testing.T) {
 					}
 				}
 			}
-		})
-	}
+		}
+	})
 }
 
 // callListMethod calls a list method of the service with the given limit, and returns the rows. The result more is the value

@@ -11,97 +11,102 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport"
 )
 
 func TestRunInHistoryCanBeRead(t *testing.T) {
-	b := newTestCluster(t)
-	_, live := b.startHardRun(t)
-	client := b.node.Client(t)
-	run := client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w", Input: `{"a":1}`})
-	if _, err := b.admin.CancelRun(b.ctx, &limpetv1.CancelRunRequest{Id: string(run)}); err != nil {
-		t.Fatal(err)
-	}
-	b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
-		Settings: &limpetv1.Settings{RetentionAge: 1, ExecutionTimeout: int64(time.Hour)},
-	}}})
-	b.cluster.Advance(14 * time.Second)
-	if _, ok := b.cluster.View().Run(run); !ok {
-		t.Fatal("the run left the state within 15 s of its end")
-	}
-	b.cluster.Advance(2 * time.Second)
-	if _, ok := b.cluster.View().Run(run); ok {
-		t.Fatal("the finished run is still in the state")
-	}
-	got, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: string(run)})
-	if err != nil || got.GetRun().GetStatus() != "CANCELLED" || got.GetInput() != `{"a":1}` || len(got.GetTasks()) != 1 {
-		t.Errorf("got run %v, error %v", got, err)
-	}
-	waited, err := b.admin.WaitRun(b.ctx, &limpetv1.GetRunRequest{Id: string(run)})
-	if err != nil || waited.GetRun().GetStatus() != "CANCELLED" {
-		t.Errorf("WaitRun: got %v, error %v", waited, err)
-	}
-	list, err := b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{})
-	if err != nil || len(list.GetRuns()) != 2 || list.GetRuns()[0].GetId() != string(live) || list.GetRuns()[1].GetId() != string(run) {
-		t.Errorf("got list %v, error %v", list, err)
-	}
-	if list, err = b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Limit: 1}); err != nil || len(list.GetRuns()) != 1 || !list.GetMore() {
-		t.Errorf("list with limit 1: got %v, error %v", list, err)
-	}
-	_, err = b.admin.CancelRun(b.ctx, &limpetv1.CancelRunRequest{Id: string(run)})
-	if code := status.Code(transport.Status(err)); code != codes.FailedPrecondition {
-		t.Errorf("CancelRun: got %v: %v, want FailedPrecondition", code, err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		_, live := b.startHardRun(t)
+		client := b.node.Client(t)
+		run := client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w", Input: `{"a":1}`})
+		if _, err := b.admin.CancelRun(b.ctx, &limpetv1.CancelRunRequest{Id: string(run)}); err != nil {
+			t.Fatal(err)
+		}
+		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
+			Settings: &limpetv1.Settings{RetentionAge: 1, ExecutionTimeout: int64(time.Hour)},
+		}}})
+		b.cluster.Advance(14 * time.Second)
+		if _, ok := b.cluster.View().Run(run); !ok {
+			t.Fatal("the run left the state within 15 s of its end")
+		}
+		b.cluster.Advance(2 * time.Second)
+		if _, ok := b.cluster.View().Run(run); ok {
+			t.Fatal("the finished run is still in the state")
+		}
+		got, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: string(run)})
+		if err != nil || got.GetRun().GetStatus() != "CANCELLED" || got.GetInput() != `{"a":1}` || len(got.GetTasks()) != 1 {
+			t.Errorf("got run %v, error %v", got, err)
+		}
+		waited, err := b.admin.WaitRun(b.ctx, &limpetv1.GetRunRequest{Id: string(run)})
+		if err != nil || waited.GetRun().GetStatus() != "CANCELLED" {
+			t.Errorf("WaitRun: got %v, error %v", waited, err)
+		}
+		list, err := b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{})
+		if err != nil || len(list.GetRuns()) != 2 || list.GetRuns()[0].GetId() != string(live) || list.GetRuns()[1].GetId() != string(run) {
+			t.Errorf("got list %v, error %v", list, err)
+		}
+		if list, err = b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Limit: 1}); err != nil || len(list.GetRuns()) != 1 || !list.GetMore() {
+			t.Errorf("list with limit 1: got %v, error %v", list, err)
+		}
+		_, err = b.admin.CancelRun(b.ctx, &limpetv1.CancelRunRequest{Id: string(run)})
+		if code := status.Code(transport.Status(err)); code != codes.FailedPrecondition {
+			t.Errorf("CancelRun: got %v: %v, want FailedPrecondition", code, err)
+		}
+	})
 }
 
 // In an earlier build, a failed run in the history could not be replayed while it held its idempotency key. The error
 // told the user to start the workflow again, and the new run was refused because of the key.
 func TestReplayFromHistoryKeepsIdempotencyKey(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{
-		Name: "pay", Idempotency: &compatv1.IdempotencyConfig{Expression: "input.id", TtlMs: time.Hour.Milliseconds()},
-		Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "pay", Action: "pay:pay"}},
-	})
-	order := &limpetv1.TriggerRunRequest{Workflow: "pay", Input: `{"id":"a"}`, Metadata: `{"by":"ada"}`, Priority: 3}
-	first, err := b.admin.TriggerRun(b.ctx, order)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := b.admin.CancelRun(b.ctx, &limpetv1.CancelRunRequest{Id: first.GetId()}); err != nil {
-		t.Fatal(err)
-	}
-	b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
-		Settings: &limpetv1.Settings{RetentionAge: 1, ExecutionTimeout: int64(time.Hour)},
-	}}})
-	b.cluster.Advance(16 * time.Second)
-	if _, ok := b.cluster.View().Run(state.RunID(first.GetId())); ok {
-		t.Fatal("the run is still in memory")
-	}
-	if _, err = b.admin.TriggerRun(b.ctx, order); err == nil || !strings.Contains(err.Error(), "limpet run release-key "+first.GetId()) {
-		t.Errorf("second run with the same key: got error %v, want a refusal that names the command", err)
-	}
-	again, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: first.GetId()})
-	if err != nil || again.GetNewRun() == "" || len(again.GetTaskRuns()) != 1 {
-		t.Fatalf("ReplayRun: got %v, error %v", again, err)
-	}
-	old, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: first.GetId()})
-	if err != nil || old.GetIdempotencyKey() != "a" || old.GetKeyUntilMs() != 0 {
-		t.Errorf("old run: got %v, error %v", old, err)
-	}
-	now, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: again.GetNewRun()})
-	if err != nil || now.GetInput() != old.GetInput() || now.GetMetadata() != old.GetMetadata() || now.GetIdempotencyKey() != "a" || now.GetKeyUntilMs() == 0 {
-		t.Errorf("new run: got %v, error %v", now, err)
-	}
-	for _, r := range []*limpetv1.ReleaseKeyRequest{{}, {Run: first.GetId(), Key: "a"}, {Run: first.GetId()}, {Key: "b"}, {Run: "x"}} {
-		if _, err := b.admin.ReleaseKey(b.ctx, r); err == nil {
-			t.Errorf("%v was accepted", r)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{
+			Name: "pay", Idempotency: &compatv1.IdempotencyConfig{Expression: "input.id", TtlMs: time.Hour.Milliseconds()},
+			Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "pay", Action: "pay:pay"}},
+		})
+		order := &limpetv1.TriggerRunRequest{Workflow: "pay", Input: `{"id":"a"}`, Metadata: `{"by":"ada"}`, Priority: 3}
+		first, err := b.admin.TriggerRun(b.ctx, order)
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	if got, err := b.admin.ReleaseKey(b.ctx, &limpetv1.ReleaseKeyRequest{Run: again.GetNewRun()[:35]}); err != nil || got.GetKey() != "a" || got.GetRun() != again.GetNewRun() {
-		t.Errorf("ReleaseKey: got %v, error %v", got, err)
-	}
-	if _, err = b.admin.TriggerRun(b.ctx, order); err != nil {
-		t.Errorf("new run after the key was released: %v", err)
-	}
+		if _, err := b.admin.CancelRun(b.ctx, &limpetv1.CancelRunRequest{Id: first.GetId()}); err != nil {
+			t.Fatal(err)
+		}
+		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
+			Settings: &limpetv1.Settings{RetentionAge: 1, ExecutionTimeout: int64(time.Hour)},
+		}}})
+		b.cluster.Advance(16 * time.Second)
+		if _, ok := b.cluster.View().Run(state.RunID(first.GetId())); ok {
+			t.Fatal("the run is still in memory")
+		}
+		if _, err = b.admin.TriggerRun(b.ctx, order); err == nil || !strings.Contains(err.Error(), "limpet run release-key "+first.GetId()) {
+			t.Errorf("second run with the same key: got error %v, want a refusal that names the command", err)
+		}
+		again, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: first.GetId()})
+		if err != nil || again.GetNewRun() == "" || len(again.GetTaskRuns()) != 1 {
+			t.Fatalf("ReplayRun: got %v, error %v", again, err)
+		}
+		old, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: first.GetId()})
+		if err != nil || old.GetIdempotencyKey() != "a" || old.GetKeyUntilMs() != 0 {
+			t.Errorf("old run: got %v, error %v", old, err)
+		}
+		now, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: again.GetNewRun()})
+		if err != nil || now.GetInput() != old.GetInput() || now.GetMetadata() != old.GetMetadata() || now.GetIdempotencyKey() != "a" || now.GetKeyUntilMs() == 0 {
+			t.Errorf("new run: got %v, error %v", now, err)
+		}
+		for _, r := range []*limpetv1.ReleaseKeyRequest{{}, {Run: first.GetId(), Key: "a"}, {Run: first.GetId()}, {Key: "b"}, {Run: "x"}} {
+			if _, err := b.admin.ReleaseKey(b.ctx, r); err == nil {
+				t.Errorf("%v was accepted", r)
+			}
+		}
+		if got, err := b.admin.ReleaseKey(b.ctx, &limpetv1.ReleaseKeyRequest{Run: again.GetNewRun()[:35]}); err != nil || got.GetKey() != "a" || got.GetRun() != again.GetNewRun() {
+			t.Errorf("ReleaseKey: got %v, error %v", got, err)
+		}
+		if _, err = b.admin.TriggerRun(b.ctx, order); err != nil {
+			t.Errorf("new run after the key was released: %v", err)
+		}
+	})
 }

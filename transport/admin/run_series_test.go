@@ -11,6 +11,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // startRunWaitingForEvent starts a run of a workflow whose second task waits for an event, and completes its first task.
@@ -42,94 +43,100 @@ func (b *testCluster) pushEvent(t *testing.T, key string) string {
 }
 
 func TestWaitingRunsAndTheirEvents(t *testing.T) {
-	b := newTestCluster(t)
-	run := b.startRunWaitingForEvent(t)
-	waiting := func() *limpetv1.ListRunsResponse {
-		t.Helper()
-		got, err := b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Status: "waiting,failed"})
-		if err != nil {
-			t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		run := b.startRunWaitingForEvent(t)
+		waiting := func() *limpetv1.ListRunsResponse {
+			t.Helper()
+			got, err := b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Status: "waiting,failed"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return got
 		}
-		return got
-	}
-	got := waiting()
-	if len(got.GetRuns()) != 1 || got.GetRuns()[0].GetWaitsFor() != "CONDITIONS_PENDING" || got.GetRuns()[0].GetWaitsDetail() != "event approved" {
-		t.Errorf("got waiting runs %v, want one that waits for the event approved", got)
-	}
-	asked, approved := b.pushEvent(t, "asked"), b.pushEvent(t, "approved")
-	if got = waiting(); len(got.GetRuns()) != 0 {
-		t.Errorf("got waiting runs %v after the event, want none", got)
-	}
-	events, err := b.admin.ListEvents(b.ctx, &limpetv1.ListEventsRequest{Types: []string{"push"}})
-	if err != nil || len(events.GetEvents()) != 2 {
-		t.Fatal(events, err)
-	}
-	for i, want := range []struct{ id, key, outcome string }{{approved, "approved", "WOKE"}, {asked, "asked", "STARTED"}} {
-		e := events.GetEvents()[i]
-		if e.GetSubject() != want.id || e.GetText() != want.key || e.GetPayload() != `{"order":1}` || len(e.GetEffects()) != 1 {
-			t.Fatalf("got event %v, want %v", e, want)
+		got := waiting()
+		if len(got.GetRuns()) != 1 || got.GetRuns()[0].GetWaitsFor() != "CONDITIONS_PENDING" || got.GetRuns()[0].GetWaitsDetail() != "event approved" {
+			t.Errorf("got waiting runs %v, want one that waits for the event approved", got)
 		}
-		effect := e.GetEffects()[0]
-		if effect.GetOutcome() != want.outcome || effect.GetWorkflow() != "refund" || effect.GetStatus() != "RUNNING" && effect.GetStatus() != "QUEUED" || (effect.GetRun() == string(run)) != (want.outcome == "WOKE") {
-			t.Errorf("the event %s has the effect %v, want %s", want.key, effect, want.outcome)
+		asked, approved := b.pushEvent(t, "asked"), b.pushEvent(t, "approved")
+		if got = waiting(); len(got.GetRuns()) != 0 {
+			t.Errorf("got waiting runs %v after the event, want none", got)
 		}
-	}
-	all, err := b.admin.ListEvents(b.ctx, &limpetv1.ListEventsRequest{})
-	if err != nil || slices.ContainsFunc(all.GetEvents(), func(e *limpetv1.ClusterEvent) bool { return e.GetType() == "push" }) {
-		t.Errorf("got events %v, error %v; want none of clients", all, err)
-	}
-	_, err = b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Status: "waits"})
-	wantRefusal(t, err, fsm.CodeInvalid, "status", "must be one of queued, running, completed, failed, cancelled, waiting")
+		events, err := b.admin.ListEvents(b.ctx, &limpetv1.ListEventsRequest{Types: []string{"push"}})
+		if err != nil || len(events.GetEvents()) != 2 {
+			t.Fatal(events, err)
+		}
+		for i, want := range []struct{ id, key, outcome string }{{approved, "approved", "WOKE"}, {asked, "asked", "STARTED"}} {
+			e := events.GetEvents()[i]
+			if e.GetSubject() != want.id || e.GetText() != want.key || e.GetPayload() != `{"order":1}` || len(e.GetEffects()) != 1 {
+				t.Fatalf("got event %v, want %v", e, want)
+			}
+			effect := e.GetEffects()[0]
+			if effect.GetOutcome() != want.outcome || effect.GetWorkflow() != "refund" || effect.GetStatus() != "RUNNING" && effect.GetStatus() != "QUEUED" || (effect.GetRun() == string(run)) != (want.outcome == "WOKE") {
+				t.Errorf("the event %s has the effect %v, want %s", want.key, effect, want.outcome)
+			}
+		}
+		all, err := b.admin.ListEvents(b.ctx, &limpetv1.ListEventsRequest{})
+		if err != nil || slices.ContainsFunc(all.GetEvents(), func(e *limpetv1.ClusterEvent) bool { return e.GetType() == "push" }) {
+			t.Errorf("got events %v, error %v; want none of clients", all, err)
+		}
+		_, err = b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Status: "waits"})
+		wantRefusal(t, err, fsm.CodeInvalid, "status", "must be one of queued, running, completed, failed, cancelled, waiting")
+	})
 }
 
 func TestWorkflowWithTasksAndVersions(t *testing.T) {
-	b := newTestCluster(t)
-	b.startRunWaitingForEvent(t)
-	got, err := b.admin.ListWorkflows(b.ctx, &limpetv1.ListWorkflowsRequest{Name: "REFUND"})
-	if err != nil || len(got.GetWorkflows()) != 1 {
-		t.Fatal(got, err)
-	}
-	w := got.GetWorkflows()[0]
-	if len(w.GetHistory()) != 1 || w.GetHistory()[0].GetNumber() != 1 || w.GetHistory()[0].GetRuns() != 1 || w.GetHistory()[0].GetTasks() != 3 {
-		t.Errorf("got versions %v", w.GetHistory())
-	}
-	for i, want := range []*limpetv1.WorkflowTask{
-		{Name: "check", Retries: 2, Timeout: "10m0s"},
-		{Name: "mail", Parents: []string{"pay"}, Timeout: "1m0s"},
-		{Name: "pay", Parents: []string{"check"}, Conditions: []string{"event approved"}, Timeout: "1m0s"},
-	} {
-		wantMessage(t, "the task "+want.GetName(), w.GetDefinition()[i], want)
-	}
-	if got, err = b.admin.ListWorkflows(b.ctx, &limpetv1.ListWorkflowsRequest{Name: "none"}); err != nil || len(got.GetWorkflows()) != 0 {
-		t.Errorf("an unknown workflow: got %v, error %v", got, err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.startRunWaitingForEvent(t)
+		got, err := b.admin.ListWorkflows(b.ctx, &limpetv1.ListWorkflowsRequest{Name: "REFUND"})
+		if err != nil || len(got.GetWorkflows()) != 1 {
+			t.Fatal(got, err)
+		}
+		w := got.GetWorkflows()[0]
+		if len(w.GetHistory()) != 1 || w.GetHistory()[0].GetNumber() != 1 || w.GetHistory()[0].GetRuns() != 1 || w.GetHistory()[0].GetTasks() != 3 {
+			t.Errorf("got versions %v", w.GetHistory())
+		}
+		for i, want := range []*limpetv1.WorkflowTask{
+			{Name: "check", Retries: 2, Timeout: "10m0s"},
+			{Name: "mail", Parents: []string{"pay"}, Timeout: "1m0s"},
+			{Name: "pay", Parents: []string{"check"}, Conditions: []string{"event approved"}, Timeout: "1m0s"},
+		} {
+			wantMessage(t, "the task "+want.GetName(), w.GetDefinition()[i], want)
+		}
+		if got, err = b.admin.ListWorkflows(b.ctx, &limpetv1.ListWorkflowsRequest{Name: "none"}); err != nil || len(got.GetWorkflows()) != 0 {
+			t.Errorf("an unknown workflow: got %v, error %v", got, err)
+		}
+	})
 }
 
 // The tenant has two runs. The first was running for a minute and has waited for an event since then. The second was
 // cancelled.
 func TestOverviewCountsRunsOverTime(t *testing.T) {
-	b := newTestCluster(t)
-	b.startRunWaitingForEvent(t)
-	client := b.node.Client(t)
-	client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "x", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "x", Action: "x:x"}}})
-	b.cluster.Advance(3 * time.Minute)
-	gone := b.startRuns(t, "x", 1, "")
-	b.cluster.Advance(2 * time.Minute)
-	b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: string(b.cluster.Tenant), Ids: gone}}})
-	b.cluster.Advance(time.Second)
-	got, err := b.admin.GetOverview(b.ctx, &limpetv1.GetOverviewRequest{})
-	if err != nil || len(got.GetRunSeries()) != 60 {
-		t.Fatalf("got %d points, error %v; want 60", len(got.GetRunSeries()), err)
-	}
-	var running, waiting, cancelled int32
-	for _, p := range got.GetRunSeries() {
-		running, waiting, cancelled = running+p.GetRunning(), waiting+p.GetWaiting(), cancelled+p.GetCancelled()
-	}
-	last := got.GetRunSeries()[59]
-	if len(got.GetFailures()) != 0 {
-		t.Errorf("got failures %v, want none", got.GetFailures())
-	}
-	if running != 1 || waiting < 7 || waiting > 9 || cancelled != 1 || last.GetWaiting() != 1 || last.GetRunning() != 0 {
-		t.Errorf("got %d running, %d waiting and %d cancelled runs in %v", running, waiting, cancelled, got.GetRunSeries())
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.startRunWaitingForEvent(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "x", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "x", Action: "x:x"}}})
+		b.cluster.Advance(3 * time.Minute)
+		gone := b.startRuns(t, "x", 1, "")
+		b.cluster.Advance(2 * time.Minute)
+		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: string(b.cluster.Tenant), Ids: gone}}})
+		b.cluster.Advance(time.Second)
+		got, err := b.admin.GetOverview(b.ctx, &limpetv1.GetOverviewRequest{})
+		if err != nil || len(got.GetRunSeries()) != 60 {
+			t.Fatalf("got %d points, error %v; want 60", len(got.GetRunSeries()), err)
+		}
+		var running, waiting, cancelled int32
+		for _, p := range got.GetRunSeries() {
+			running, waiting, cancelled = running+p.GetRunning(), waiting+p.GetWaiting(), cancelled+p.GetCancelled()
+		}
+		last := got.GetRunSeries()[59]
+		if len(got.GetFailures()) != 0 {
+			t.Errorf("got failures %v, want none", got.GetFailures())
+		}
+		if running != 1 || waiting < 7 || waiting > 9 || cancelled != 1 || last.GetWaiting() != 1 || last.GetRunning() != 0 {
+			t.Errorf("got %d running, %d waiting and %d cancelled runs in %v", running, waiting, cancelled, got.GetRunSeries())
+		}
+	})
 }

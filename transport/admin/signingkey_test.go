@@ -8,38 +8,41 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/secret"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
 func TestRevokeOldSigningKeys(t *testing.T) {
-	b := newTestClusterAt(t, state.FirstLevel)
-	retire := func(s *admin.Service) (*limpetv1.RevokeTokenResponse, error) {
-		present, _ := auth.NewestKeyID(b.cluster.View(), nil)
-		ctx := auth.WithClaims(t.Context(), &auth.Claims{Tenant: b.cluster.Tenant, Role: auth.RoleAdmin, TokenID: "t-1", KeyID: present, TokenKeyID: present})
-		return s.RevokeToken(ctx, &limpetv1.RevokeTokenRequest{OldKeys: true, Reason: "a disk was lost"})
-	}
-	_, err := retire(b.admin)
-	wantRefusal(t, err, fsm.CodeConflict, "old_keys", "some nodes run an older version")
-	b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: 5}}})
-	key, err := auth.NewKey(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutKey{PutKey: key}})
-	_, err = retire(admin.New(admin.Config{Backend: b.node, Now: b.cluster.Wall, Keys: secret.NewKeys(bytes.Repeat([]byte{1}, 32), nil)}))
-	wantRefusal(t, err, fsm.CodeConflict, "old_keys", "encrypted with the current cluster key")
-	for _, again := range []bool{false, true} {
-		got, err := retire(b.admin)
-		if keys := b.cluster.View().Keys(); err != nil || got.GetAlready() != again || len(keys) != 1 || keys[0].ID != key.GetId() {
-			t.Errorf("repeated: %t; got %v, error %v, and %d keys; want 1 key", again, got, err, len(keys))
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestClusterAt(t, state.FirstLevel)
+		retire := func(s *admin.Service) (*limpetv1.RevokeTokenResponse, error) {
+			present, _ := auth.NewestKeyID(b.cluster.View(), nil)
+			ctx := auth.WithClaims(t.Context(), &auth.Claims{Tenant: b.cluster.Tenant, Role: auth.RoleAdmin, TokenID: "t-1", KeyID: present, TokenKeyID: present})
+			return s.RevokeToken(ctx, &limpetv1.RevokeTokenRequest{OldKeys: true, Reason: "a disk was lost"})
 		}
-	}
-	if a := b.cluster.View().Audits(b.cluster.Tenant, 1)[0]; a.Actor != "token t-1" || a.Reason != "a disk was lost" {
-		t.Errorf("got audit entry %+v", a)
-	}
-	for _, r := range []*limpetv1.RevokeTokenRequest{{OldKeys: true, Token: "x"}, {OldKeys: true, Tenant: "x"}} {
-		_, err := b.admin.RevokeToken(b.ctx, r)
-		wantRefusal(t, err, fsm.CodeInvalid, "old_keys", "cannot be combined with token or tenant")
-	}
+		_, err := retire(b.admin)
+		wantRefusal(t, err, fsm.CodeConflict, "old_keys", "some nodes run an older version")
+		b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: 5}}})
+		key, err := auth.NewKey(nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutKey{PutKey: key}})
+		_, err = retire(admin.New(admin.Config{Backend: b.node, Now: b.cluster.Wall, Keys: secret.NewKeys(bytes.Repeat([]byte{1}, 32), nil)}))
+		wantRefusal(t, err, fsm.CodeConflict, "old_keys", "encrypted with the current cluster key")
+		for _, again := range []bool{false, true} {
+			got, err := retire(b.admin)
+			if keys := b.cluster.View().Keys(); err != nil || got.GetAlready() != again || len(keys) != 1 || keys[0].ID != key.GetId() {
+				t.Errorf("repeated: %t; got %v, error %v, and %d keys; want 1 key", again, got, err, len(keys))
+			}
+		}
+		if a := b.cluster.View().Audits(b.cluster.Tenant, 1)[0]; a.Actor != "token t-1" || a.Reason != "a disk was lost" {
+			t.Errorf("got audit entry %+v", a)
+		}
+		for _, r := range []*limpetv1.RevokeTokenRequest{{OldKeys: true, Token: "x"}, {OldKeys: true, Tenant: "x"}} {
+			_, err := b.admin.RevokeToken(b.ctx, r)
+			wantRefusal(t, err, fsm.CodeInvalid, "old_keys", "cannot be combined with token or tenant")
+		}
+	})
 }

@@ -17,6 +17,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -58,71 +59,73 @@ func (s *fakeSnapshots) RestoreSnapshot(_ context.Context, r seam.Restore) error
 }
 
 func TestSaveUploadAndRestoreSnapshot(t *testing.T) {
-	s := &fakeSnapshots{content: bytes.Repeat([]byte("0123456789"), 100_000)}
-	c := transporttest.New(t, transporttest.Config{Nodes: 1, Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
-		limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Snapshots: s}))
-	}})
-	n := c.Nodes[0]
-	a, ctx := limpetv1.NewAdminClient(n.Dial(t, n.Token(t, auth.RoleAdmin))), transporttest.Context(t)
-	get := func() (got []byte, info *limpetv1.SnapshotInfo, err error) {
-		stream, err := a.SaveSnapshot(ctx, &limpetv1.SaveSnapshotRequest{})
-		for err == nil {
-			var m *limpetv1.SaveSnapshotResponse
-			if m, err = stream.Recv(); err != nil {
-				break
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := &fakeSnapshots{content: bytes.Repeat([]byte("0123456789"), 100_000)}
+		c := transporttest.New(t, transporttest.Config{Nodes: 1, Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
+			limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Snapshots: s}))
+		}})
+		n := c.Nodes[0]
+		a, ctx := limpetv1.NewAdminClient(n.Dial(t, n.Token(t, auth.RoleAdmin))), transporttest.Context(t)
+		get := func() (got []byte, info *limpetv1.SnapshotInfo, err error) {
+			stream, err := a.SaveSnapshot(ctx, &limpetv1.SaveSnapshotRequest{})
+			for err == nil {
+				var m *limpetv1.SaveSnapshotResponse
+				if m, err = stream.Recv(); err != nil {
+					break
+				}
+				if len(m.GetPiece()) > 256<<10 {
+					return nil, nil, fmt.Errorf("a piece of %d bytes", len(m.GetPiece()))
+				}
+				got = append(got, m.GetPiece()...)
+				info = m.GetInfo()
 			}
-			if len(m.GetPiece()) > 256<<10 {
-				return nil, nil, fmt.Errorf("a piece of %d bytes", len(m.GetPiece()))
+			if errors.Is(err, io.EOF) {
+				err = nil
 			}
-			got = append(got, m.GetPiece()...)
-			info = m.GetInfo()
+			return got, info, err
 		}
-		if errors.Is(err, io.EOF) {
-			err = nil
+		got, info, err := get()
+		if err != nil || !bytes.Equal(got, s.content) || info.GetSeq() != 9 || info.GetClusterId() != "c" || info.GetBytes() != int64(len(got)) || len(info.GetSha256()) != 32 {
+			t.Fatalf("got %d bytes, info %v, error %v", len(got), info, err)
 		}
-		return got, info, err
-	}
-	got, info, err := get()
-	if err != nil || !bytes.Equal(got, s.content) || info.GetSeq() != 9 || info.GetClusterId() != "c" || info.GetBytes() != int64(len(got)) || len(info.GetSha256()) != 32 {
-		t.Fatalf("got %d bytes, info %v, error %v", len(got), info, err)
-	}
-	if acts, err := a.ListAudit(ctx, &limpetv1.ListAuditRequest{}); err != nil || acts.GetActs()[0].GetAction() != "snapshot save" {
-		t.Errorf("got audit log %v, error %v", acts, err)
-	}
-	up, err := a.UploadSnapshot(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.content = nil
-	for _, piece := range []string{"ab", "", "cde"} {
-		if err := up.Send(&limpetv1.UploadSnapshotRequest{Piece: []byte(piece)}); err != nil {
+		if acts, err := a.ListAudit(ctx, &limpetv1.ListAuditRequest{}); err != nil || acts.GetActs()[0].GetAction() != "snapshot save" {
+			t.Errorf("got audit log %v, error %v", acts, err)
+		}
+		up, err := a.UploadSnapshot(ctx)
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	if res, err := up.CloseAndRecv(); err != nil || string(s.content) != "abcde" || res.GetInfo().GetBytes() != 5 {
-		t.Errorf("the node stored %q and returned %v, error %v", s.content, res, err)
-	}
-	req := &limpetv1.RestoreSnapshotRequest{Sha256: append([]byte{1}, make([]byte, 31)...), Replace: true}
-	if _, err := a.RestoreSnapshot(ctx, req); err != nil || s.restored.Sum != s.info().Sum || !s.restored.Replace || s.restored.Foreign || !strings.HasPrefix(s.restored.Actor, "token ") {
-		t.Errorf("RestoreSnapshot: got %+v, error %v", s.restored, err)
-	}
-	s.err = errors.New("it has runs")
-	if _, err := a.RestoreSnapshot(ctx, req); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "it has runs") {
-		t.Errorf("refused restore: got error %v, want FailedPrecondition", err)
-	}
-	if _, _, err := get(); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "it has runs") {
-		t.Errorf("failed backup: got error %v, want Unavailable", err)
-	}
-	up, err = a.UploadSnapshot(ctx)
-	if err == nil {
-		_, err = up.CloseAndRecv()
-	}
-	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "it is empty") {
-		t.Errorf("empty upload: got error %v, want InvalidArgument", err)
-	}
-	if _, err := a.RestoreSnapshot(ctx, &limpetv1.RestoreSnapshotRequest{Sha256: []byte("short")}); status.Code(err) != codes.InvalidArgument {
-		t.Errorf("invalid checksum: got error %v, want InvalidArgument", err)
-	}
+		s.content = nil
+		for _, piece := range []string{"ab", "", "cde"} {
+			if err := up.Send(&limpetv1.UploadSnapshotRequest{Piece: []byte(piece)}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if res, err := up.CloseAndRecv(); err != nil || string(s.content) != "abcde" || res.GetInfo().GetBytes() != 5 {
+			t.Errorf("the node stored %q and returned %v, error %v", s.content, res, err)
+		}
+		req := &limpetv1.RestoreSnapshotRequest{Sha256: append([]byte{1}, make([]byte, 31)...), Replace: true}
+		if _, err := a.RestoreSnapshot(ctx, req); err != nil || s.restored.Sum != s.info().Sum || !s.restored.Replace || s.restored.Foreign || !strings.HasPrefix(s.restored.Actor, "token ") {
+			t.Errorf("RestoreSnapshot: got %+v, error %v", s.restored, err)
+		}
+		s.err = errors.New("it has runs")
+		if _, err := a.RestoreSnapshot(ctx, req); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "it has runs") {
+			t.Errorf("refused restore: got error %v, want FailedPrecondition", err)
+		}
+		if _, _, err := get(); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "it has runs") {
+			t.Errorf("failed backup: got error %v, want Unavailable", err)
+		}
+		up, err = a.UploadSnapshot(ctx)
+		if err == nil {
+			_, err = up.CloseAndRecv()
+		}
+		if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "it is empty") {
+			t.Errorf("empty upload: got error %v, want InvalidArgument", err)
+		}
+		if _, err := a.RestoreSnapshot(ctx, &limpetv1.RestoreSnapshotRequest{Sha256: []byte("short")}); status.Code(err) != codes.InvalidArgument {
+			t.Errorf("invalid checksum: got error %v, want InvalidArgument", err)
+		}
+	})
 }
 
 // busySnapshots takes the only permit for expensive work before it receives a backup. This fails if the upload still
@@ -142,24 +145,26 @@ func (s *busySnapshots) ReceiveSnapshot(from io.Reader) (seam.Snapshot, error) {
 }
 
 func TestUploadReleasesItsPermit(t *testing.T) {
-	budget := cpubudget.New(cpubudget.Config{Processors: 1, MaxWait: 1}) // calls that find no free permit are refused immediately
-	s := &busySnapshots{budget: budget}
-	c := transporttest.New(t, transporttest.Config{Nodes: 1, Budget: budget, Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
-		limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Snapshots: s}))
-	}})
-	n := c.Nodes[0]
-	up, err := limpetv1.NewAdminClient(n.Dial(t, n.Token(t, auth.RoleAdmin))).UploadSnapshot(transporttest.Context(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, piece := range []string{"ab", "cd", "e"} {
-		if err := up.Send(&limpetv1.UploadSnapshotRequest{Piece: []byte(piece)}); err != nil {
-			break // CloseAndRecv returns the reason
+	testkit.AtOnce(t, func(t *testing.T) {
+		budget := cpubudget.New(cpubudget.Config{Processors: 1, MaxWait: 1}) // calls that find no free permit are refused immediately
+		s := &busySnapshots{budget: budget}
+		c := transporttest.New(t, transporttest.Config{Nodes: 1, Budget: budget, Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
+			limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Snapshots: s}))
+		}})
+		n := c.Nodes[0]
+		up, err := limpetv1.NewAdminClient(n.Dial(t, n.Token(t, auth.RoleAdmin))).UploadSnapshot(transporttest.Context(t))
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	if _, err := up.CloseAndRecv(); err != nil || string(s.content) != "abcde" {
-		t.Errorf("the node stored %q and returned the error %v", s.content, err)
-	}
+		for _, piece := range []string{"ab", "cd", "e"} {
+			if err := up.Send(&limpetv1.UploadSnapshotRequest{Piece: []byte(piece)}); err != nil {
+				break // CloseAndRecv returns the reason
+			}
+		}
+		if _, err := up.CloseAndRecv(); err != nil || string(s.content) != "abcde" {
+			t.Errorf("the node stored %q and returned the error %v", s.content, err)
+		}
+	})
 }
 
 // lateEncodingStream is a stream that encodes its messages only after all of them were sent. So the test fails if the sender
@@ -178,16 +183,18 @@ func (l *lateEncodingStream) Send(m *limpetv1.SaveSnapshotResponse) error {
 }
 
 func TestSnapshotMessagesDontShareMemory(t *testing.T) {
-	b, s := newTestCluster(t), &fakeSnapshots{}
-	for i := range 100_000 {
-		s.content = fmt.Appendf(s.content, "%06d ", i)
-	}
-	b.admin = admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: b.cluster.Wall, Snapshots: s})
-	to := &lateEncodingStream{ctx: b.ctx}
-	if err := b.admin.SaveSnapshot(&limpetv1.SaveSnapshotRequest{}, to); err != nil {
-		t.Fatal(err)
-	}
-	if got := bytes.Join(to.pieces, nil); !bytes.Equal(got, s.content) {
-		t.Errorf("the received backup differs: saved %d bytes, received %d", len(s.content), len(got))
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b, s := newTestCluster(t), &fakeSnapshots{}
+		for i := range 100_000 {
+			s.content = fmt.Appendf(s.content, "%06d ", i)
+		}
+		b.admin = admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: b.cluster.Wall, Snapshots: s})
+		to := &lateEncodingStream{ctx: b.ctx}
+		if err := b.admin.SaveSnapshot(&limpetv1.SaveSnapshotRequest{}, to); err != nil {
+			t.Fatal(err)
+		}
+		if got := bytes.Join(to.pieces, nil); !bytes.Equal(got, s.content) {
+			t.Errorf("the received backup differs: saved %d bytes, received %d", len(s.content), len(got))
+		}
+	})
 }

@@ -6,108 +6,117 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestStepsOfRun(t *testing.T) {
-	b := newTestCluster(t)
-	task := b.cluster.StartDurableTask(t, b.node.Client(t))
-	began := b.cluster.Wall()
-	task.Wait(t, "payment", transporttest.Event("paid", "a"), transporttest.Sleep(time.Minute, "a"), transporttest.Event("checked", "b"))
-	child := string(task.Spawn(t, `{}`))
-	task.Remember(t, "plan", `"ship"`)
-	task.Wait(t, "", transporttest.Sleep(0, "a"))
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		task := b.cluster.StartDurableTask(t, b.node.Client(t))
+		began := b.cluster.Wall()
+		task.Wait(t, "payment", transporttest.Event("paid", "a"), transporttest.Sleep(time.Minute, "a"), transporttest.Event("checked", "b"))
+		child := string(task.Spawn(t, `{}`))
+		task.Remember(t, "plan", `"ship"`)
+		task.Wait(t, "", transporttest.Sleep(0, "a"))
 
-	want := []*limpetv1.StepInfo{
-		{Number: 1, Kind: "WAIT", Status: "OPEN", Text: `(event "paid" or sleep 1m) and event "checked"`, Label: "payment", Event: "paid"},
-		{Number: 2, Kind: "RUN", Status: "OPEN", Text: `run of "pack"`, ChildRun: child},
-		{Number: 3, Kind: "MEMO", Status: "DONE", Text: "remembered value", Result: `"ship"`, EndedMs: began.UnixMilli()},
-		{Number: 4, Kind: "WAIT", Status: "DONE", Text: "sleep 0s", Result: `{"sleep":{"sleep_duration":"0s"}}`, EndedMs: began.UnixMilli()},
-	}
-	for _, x := range want {
-		x.TaskRun, x.Task, x.Branch, x.StartedMs = string(task.ID), "order", 1, began.UnixMilli()
-	}
-	run := string(task.Run)
-	for _, c := range []struct {
-		r    *limpetv1.ListStepsRequest
-		want *limpetv1.ListStepsResponse
-	}{
-		{&limpetv1.ListStepsRequest{Id: run}, &limpetv1.ListStepsResponse{Steps: want}},
-		{&limpetv1.ListStepsRequest{Id: run, Task: "Order", Limit: 3}, &limpetv1.ListStepsResponse{Steps: want[:3], Next: "0.1.4"}},
-		{&limpetv1.ListStepsRequest{Id: run, Task: string(task.ID), Cursor: "0.1.4"}, &limpetv1.ListStepsResponse{Steps: want[3:]}},
-	} {
-		got, err := b.admin.ListSteps(b.ctx, c.r)
-		if err != nil {
-			t.Fatal(err)
+		want := []*limpetv1.StepInfo{
+			{Number: 1, Kind: "WAIT", Status: "OPEN", Text: `(event "paid" or sleep 1m) and event "checked"`, Label: "payment", Event: "paid"},
+			{Number: 2, Kind: "RUN", Status: "OPEN", Text: `run of "pack"`, ChildRun: child},
+			{Number: 3, Kind: "MEMO", Status: "DONE", Text: "remembered value", Result: `"ship"`, EndedMs: began.UnixMilli()},
+			{Number: 4, Kind: "WAIT", Status: "DONE", Text: "sleep 0s", Result: `{"sleep":{"sleep_duration":"0s"}}`, EndedMs: began.UnixMilli()},
 		}
-		if first := got.GetSteps()[0]; first.GetNumber() == 1 {
-			if at := time.UnixMilli(first.GetSleepsUntilMs()); at.Sub(began).Round(time.Second) != time.Minute {
-				t.Errorf("the sleep ends at %s, want one minute after %s", at, began)
+		for _, x := range want {
+			x.TaskRun, x.Task, x.Branch, x.StartedMs = string(task.ID), "order", 1, began.UnixMilli()
+		}
+		run := string(task.Run)
+		for _, c := range []struct {
+			r    *limpetv1.ListStepsRequest
+			want *limpetv1.ListStepsResponse
+		}{
+			{&limpetv1.ListStepsRequest{Id: run}, &limpetv1.ListStepsResponse{Steps: want}},
+			{&limpetv1.ListStepsRequest{Id: run, Task: "Order", Limit: 3}, &limpetv1.ListStepsResponse{Steps: want[:3], Next: "0.1.4"}},
+			{&limpetv1.ListStepsRequest{Id: run, Task: string(task.ID), Cursor: "0.1.4"}, &limpetv1.ListStepsResponse{Steps: want[3:]}},
+		} {
+			got, err := b.admin.ListSteps(b.ctx, c.r)
+			if err != nil {
+				t.Fatal(err)
 			}
-			first.SleepsUntilMs = 0
+			if first := got.GetSteps()[0]; first.GetNumber() == 1 {
+				if at := time.UnixMilli(first.GetSleepsUntilMs()); at.Sub(began).Round(time.Second) != time.Minute {
+					t.Errorf("the sleep ends at %s, want one minute after %s", at, began)
+				}
+				first.SleepsUntilMs = 0
+			}
+			wantMessage(t, "the answer", got, c.want)
 		}
-		wantMessage(t, "the answer", got, c.want)
-	}
-	_, err := b.admin.ListSteps(b.ctx, &limpetv1.ListStepsRequest{Id: run, Task: "pay"})
-	wantRefusal(t, err, fsm.CodeNotFound, "task", "its tasks are order")
-	_, err = b.admin.ListSteps(b.ctx, &limpetv1.ListStepsRequest{Id: run, Cursor: "4"})
-	wantRefusal(t, err, fsm.CodeInvalid, "cursor", "next")
+		_, err := b.admin.ListSteps(b.ctx, &limpetv1.ListStepsRequest{Id: run, Task: "pay"})
+		wantRefusal(t, err, fsm.CodeNotFound, "task", "its tasks are order")
+		_, err = b.admin.ListSteps(b.ctx, &limpetv1.ListStepsRequest{Id: run, Cursor: "4"})
+		wantRefusal(t, err, fsm.CodeInvalid, "cursor", "next")
+	})
 }
 
 func TestReplayFromStepReplacesLaterSteps(t *testing.T) {
-	b := newTestCluster(t)
-	task := b.cluster.StartDurableTask(t, b.node.Client(t))
-	for range 2 {
-		task.Wait(t, "", transporttest.Sleep(0, "a"))
-	}
-	run := string(task.Run)
-	got, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: run, FromStep: 2})
-	if err != nil || len(got.GetTaskRuns()) != 1 || got.GetTaskRuns()[0] != string(task.ID) {
-		t.Errorf("the answer is %v, %v, want the durable task", got, err)
-	}
-	steps, err := b.admin.ListSteps(b.ctx, &limpetv1.ListStepsRequest{Id: run})
-	if err != nil || len(steps.GetSteps()) != 2 || steps.GetSteps()[0].GetReplaced() || !steps.GetSteps()[1].GetReplaced() {
-		t.Errorf("the steps are %v, %v, want the second one to be replaced", steps, err)
-	}
-	for field, r := range map[string]*limpetv1.ReplayRunRequest{
-		"from_step": {Id: run, FromStep: -1}, "task": {Id: run, Task: "order"},
-	} {
-		_, err := b.admin.ReplayRun(b.ctx, r)
-		wantRefusal(t, err, fsm.CodeInvalid, field, "")
-	}
-	_, err = b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: run, FromStep: 9})
-	wantRefusal(t, err, fsm.CodeNotFound, "from_step", "no such step")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		task := b.cluster.StartDurableTask(t, b.node.Client(t))
+		for range 2 {
+			task.Wait(t, "", transporttest.Sleep(0, "a"))
+		}
+		run := string(task.Run)
+		got, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: run, FromStep: 2})
+		if err != nil || len(got.GetTaskRuns()) != 1 || got.GetTaskRuns()[0] != string(task.ID) {
+			t.Errorf("the answer is %v, %v, want the durable task", got, err)
+		}
+		steps, err := b.admin.ListSteps(b.ctx, &limpetv1.ListStepsRequest{Id: run})
+		if err != nil || len(steps.GetSteps()) != 2 || steps.GetSteps()[0].GetReplaced() || !steps.GetSteps()[1].GetReplaced() {
+			t.Errorf("the steps are %v, %v, want the second one to be replaced", steps, err)
+		}
+		for field, r := range map[string]*limpetv1.ReplayRunRequest{
+			"from_step": {Id: run, FromStep: -1}, "task": {Id: run, Task: "order"},
+		} {
+			_, err := b.admin.ReplayRun(b.ctx, r)
+			wantRefusal(t, err, fsm.CodeInvalid, field, "")
+		}
+		_, err = b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: run, FromStep: 9})
+		wantRefusal(t, err, fsm.CodeNotFound, "from_step", "no such step")
+	})
 }
 
 func TestRestoreRun(t *testing.T) {
-	b := newTestCluster(t)
-	task := b.cluster.StartDurableTask(t, b.node.Client(t))
-	task.Wait(t, "", transporttest.Event("paid", "a"))
-	task.Evict(t)
-	run, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: string(task.Run)})
-	if one := run.GetTasks()[0]; err != nil || run.GetRun().GetWaitsDetail() != "event paid" || one.GetSteps() != 1 || one.GetEvictions() != 1 || one.GetWhyCode() != "CONDITIONS_PENDING" {
-		t.Errorf("the run is %v, %v, want an evicted task that waits for the event paid", run, err)
-	}
-	for _, want := range []int{1, 0} {
-		got, err := b.admin.RestoreRun(b.ctx, &limpetv1.RestoreRunRequest{Id: string(task.Run)})
-		if err != nil || len(got.GetTaskRuns()) != want {
-			t.Errorf("the answer is %v, %v, want %d restored task runs", got, err, want)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		task := b.cluster.StartDurableTask(t, b.node.Client(t))
+		task.Wait(t, "", transporttest.Event("paid", "a"))
+		task.Evict(t)
+		run, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: string(task.Run)})
+		if one := run.GetTasks()[0]; err != nil || run.GetRun().GetWaitsDetail() != "event paid" || one.GetSteps() != 1 || one.GetEvictions() != 1 || one.GetWhyCode() != "CONDITIONS_PENDING" {
+			t.Errorf("the run is %v, %v, want an evicted task that waits for the event paid", run, err)
 		}
-	}
-	_, err = b.admin.RestoreRun(b.ctx, &limpetv1.RestoreRunRequest{Id: string(task.Run), Task: "pay"})
-	wantRefusal(t, err, fsm.CodeNotFound, "task", "no such task")
+		for _, want := range []int{1, 0} {
+			got, err := b.admin.RestoreRun(b.ctx, &limpetv1.RestoreRunRequest{Id: string(task.Run)})
+			if err != nil || len(got.GetTaskRuns()) != want {
+				t.Errorf("the answer is %v, %v, want %d restored task runs", got, err, want)
+			}
+		}
+		_, err = b.admin.RestoreRun(b.ctx, &limpetv1.RestoreRunRequest{Id: string(task.Run), Task: "pay"})
+		wantRefusal(t, err, fsm.CodeNotFound, "task", "no such task")
+	})
 }
 
 // A new run would start the child runs again, although a replay promises their stored results.
 func TestRunWithStepsIsNotReplayedFromHistory(t *testing.T) {
-	b := newTestCluster(t)
-	task := b.cluster.StartDurableTask(t, b.node.Client(t))
-	task.Remember(t, "payment", `"paid"`)
-	task.Stream.Completed(t, task.Assignment, `{}`)
-	b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
-		Settings: &limpetv1.Settings{RetentionAge: 1, ExecutionTimeout: int64(time.Hour)},
-	}}})
-	b.cluster.Advance(16 * time.Second)
-	_, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: string(task.Run)})
-	wantRefusal(t, err, fsm.CodeConflict, "id", "would repeat all steps")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		task := b.cluster.StartDurableTask(t, b.node.Client(t))
+		task.Remember(t, "payment", `"paid"`)
+		task.Stream.Completed(t, task.Assignment, `{}`)
+		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
+			Settings: &limpetv1.Settings{RetentionAge: 1, ExecutionTimeout: int64(time.Hour)},
+		}}})
+		b.cluster.Advance(16 * time.Second)
+		_, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: string(task.Run)})
+		wantRefusal(t, err, fsm.CodeConflict, "id", "would repeat all steps")
+	})
 }

@@ -11,6 +11,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -19,44 +20,46 @@ import (
 )
 
 func TestCallersSeeOnlyTheirEvents(t *testing.T) {
-	b := newTestCluster(t)
-	other := b.cluster.AddTenant(t, "other") // creating a tenant adds an entry to the audit log
-	line := timeline.New(b.cluster.Wall)
-	for i, of := range []state.TenantID{"", b.cluster.Tenant, other} {
-		line.RecordEntry(state.Stamp{Wall: b.cluster.Wall().UnixNano()}, nil, []fsm.News{{Kind: fsm.LeaseLost, Seq: state.Seq(1000 + i), Tenant: of, Worker: state.WorkerID([]string{"cluster", "own", "other"}[i])}})
-	}
-	s := admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: b.cluster.Wall, Timeline: line})
-	for _, c := range []struct {
-		name   string
-		tenant state.TenantID
-		role   auth.Role
-		r      *limpetv1.ListEventsRequest
-		want   []string
-	}{
-		{"the operator", b.cluster.Tenant, auth.RoleAdmin, &limpetv1.ListEventsRequest{}, []string{"own", "cluster", "act"}},
-		{"the operator, with a type", b.cluster.Tenant, auth.RoleAdmin, &limpetv1.ListEventsRequest{Types: []string{"lease"}}, []string{"own", "cluster"}},
-		{"the operator, after an event", b.cluster.Tenant, auth.RoleAdmin, &limpetv1.ListEventsRequest{After: 1000}, []string{"own"}},
-		{"the operator, after the audit entry", b.cluster.Tenant, auth.RoleAdmin, &limpetv1.ListEventsRequest{After: uint64(b.cluster.View().Audits(b.cluster.Tenant, 1)[0].Seq)}, []string{"own", "cluster"}},
-		{"the operator, with a limit", b.cluster.Tenant, auth.RoleAdmin, &limpetv1.ListEventsRequest{Limit: 1}, []string{"own"}},
-		{"a reader", b.cluster.Tenant, auth.RoleRead, &limpetv1.ListEventsRequest{}, []string{"own", "cluster"}},
-		{"an admin of another tenant", other, auth.RoleAdmin, &limpetv1.ListEventsRequest{}, []string{"other"}},
-	} {
-		got, err := s.ListEvents(auth.WithClaims(t.Context(), &auth.Claims{Tenant: c.tenant, Role: c.role}), c.r)
-		if err != nil {
-			t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		other := b.cluster.AddTenant(t, "other") // creating a tenant adds an entry to the audit log
+		line := timeline.New(b.cluster.Wall)
+		for i, of := range []state.TenantID{"", b.cluster.Tenant, other} {
+			line.RecordEntry(state.Stamp{Wall: b.cluster.Wall().UnixNano()}, nil, []fsm.News{{Kind: fsm.LeaseLost, Seq: state.Seq(1000 + i), Tenant: of, Worker: state.WorkerID([]string{"cluster", "own", "other"}[i])}})
 		}
-		var seen []string
-		for _, e := range got.GetEvents() {
-			if e.GetType() == "act" {
-				seen = append(seen, "act")
-			} else {
-				seen = append(seen, e.GetSubject())
+		s := admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: b.cluster.Wall, Timeline: line})
+		for _, c := range []struct {
+			name   string
+			tenant state.TenantID
+			role   auth.Role
+			r      *limpetv1.ListEventsRequest
+			want   []string
+		}{
+			{"the operator", b.cluster.Tenant, auth.RoleAdmin, &limpetv1.ListEventsRequest{}, []string{"own", "cluster", "act"}},
+			{"the operator, with a type", b.cluster.Tenant, auth.RoleAdmin, &limpetv1.ListEventsRequest{Types: []string{"lease"}}, []string{"own", "cluster"}},
+			{"the operator, after an event", b.cluster.Tenant, auth.RoleAdmin, &limpetv1.ListEventsRequest{After: 1000}, []string{"own"}},
+			{"the operator, after the audit entry", b.cluster.Tenant, auth.RoleAdmin, &limpetv1.ListEventsRequest{After: uint64(b.cluster.View().Audits(b.cluster.Tenant, 1)[0].Seq)}, []string{"own", "cluster"}},
+			{"the operator, with a limit", b.cluster.Tenant, auth.RoleAdmin, &limpetv1.ListEventsRequest{Limit: 1}, []string{"own"}},
+			{"a reader", b.cluster.Tenant, auth.RoleRead, &limpetv1.ListEventsRequest{}, []string{"own", "cluster"}},
+			{"an admin of another tenant", other, auth.RoleAdmin, &limpetv1.ListEventsRequest{}, []string{"other"}},
+		} {
+			got, err := s.ListEvents(auth.WithClaims(t.Context(), &auth.Claims{Tenant: c.tenant, Role: c.role}), c.r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			var seen []string
+			for _, e := range got.GetEvents() {
+				if e.GetType() == "act" {
+					seen = append(seen, "act")
+				} else {
+					seen = append(seen, e.GetSubject())
+				}
+			}
+			if !slices.Equal(seen, c.want) {
+				t.Errorf("%s: got events %q, want %q", c.name, seen, c.want)
 			}
 		}
-		if !slices.Equal(seen, c.want) {
-			t.Errorf("%s: got events %q, want %q", c.name, seen, c.want)
-		}
-	}
+	})
 }
 
 // slowExplainer is an explainer that takes a second for each list, so that the lists are cached.
@@ -90,32 +93,34 @@ func TestWaitingListsAreCachedByRequestAndTenant(t *testing.T) {
 
 // The history contains the runs of all tenants. A caller must find only the runs of its own tenant.
 func TestHistoryIsVisibleOnlyToItsTenant(t *testing.T) {
-	b := newTestCluster(t)
-	b.putStickyWorkflows(t, b.cluster.Tenant)
-	run := b.startPinnedRuns(t, b.cluster.Tenant, "soft", "")[0]
-	b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: string(b.cluster.Tenant), Ids: []string{run}}}})
-	b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{Settings: &limpetv1.Settings{RetentionAge: 1}}}})
-	b.cluster.Advance(time.Minute)
-	if _, ok := b.cluster.View().Run(state.RunID(run)); ok {
-		t.Fatal("the finished run is still in the state")
-	}
-	other := auth.WithClaims(t.Context(), &auth.Claims{Tenant: b.cluster.AddTenant(t, "other"), Role: auth.RoleAdmin})
-	for _, c := range []struct {
-		ctx   context.Context //nolint:containedctx // contains the claims of the caller
-		knows bool
-	}{{b.ctx, true}, {other, false}} {
-		_, got := b.admin.GetRun(c.ctx, &limpetv1.GetRunRequest{Id: run})
-		_, log := b.admin.ListLogs(c.ctx, &limpetv1.ListLogsRequest{Run: run})
-		_, why := b.admin.Explain(c.ctx, &limpetv1.ExplainRequest{Id: run})
-		_, task := b.admin.Explain(c.ctx, &limpetv1.ExplainRequest{Id: run, Kind: "task"})
-		_, whole := b.admin.Explain(c.ctx, &limpetv1.ExplainRequest{Id: run, Kind: "run"})
-		for i, err := range []error{got, log, why, task, whole} {
-			if (err == nil) != c.knows {
-				t.Errorf("call %d, run belongs to the caller's tenant: %v: got error %v", i, c.knows, err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.putStickyWorkflows(t, b.cluster.Tenant)
+		run := b.startPinnedRuns(t, b.cluster.Tenant, "soft", "")[0]
+		b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: string(b.cluster.Tenant), Ids: []string{run}}}})
+		b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{Settings: &limpetv1.Settings{RetentionAge: 1}}}})
+		b.cluster.Advance(time.Minute)
+		if _, ok := b.cluster.View().Run(state.RunID(run)); ok {
+			t.Fatal("the finished run is still in the state")
+		}
+		other := auth.WithClaims(t.Context(), &auth.Claims{Tenant: b.cluster.AddTenant(t, "other"), Role: auth.RoleAdmin})
+		for _, c := range []struct {
+			ctx   context.Context //nolint:containedctx // contains the claims of the caller
+			knows bool
+		}{{b.ctx, true}, {other, false}} {
+			_, got := b.admin.GetRun(c.ctx, &limpetv1.GetRunRequest{Id: run})
+			_, log := b.admin.ListLogs(c.ctx, &limpetv1.ListLogsRequest{Run: run})
+			_, why := b.admin.Explain(c.ctx, &limpetv1.ExplainRequest{Id: run})
+			_, task := b.admin.Explain(c.ctx, &limpetv1.ExplainRequest{Id: run, Kind: "task"})
+			_, whole := b.admin.Explain(c.ctx, &limpetv1.ExplainRequest{Id: run, Kind: "run"})
+			for i, err := range []error{got, log, why, task, whole} {
+				if (err == nil) != c.knows {
+					t.Errorf("call %d, run belongs to the caller's tenant: %v: got error %v", i, c.knows, err)
+				}
+			}
+			if list, err := b.admin.ListRuns(c.ctx, &limpetv1.ListRunsRequest{}); err != nil || (len(list.GetRuns()) == 1) != c.knows {
+				t.Errorf("ListRuns, run belongs to the caller's tenant: %v: got %v, error %v", c.knows, list, err)
 			}
 		}
-		if list, err := b.admin.ListRuns(c.ctx, &limpetv1.ListRunsRequest{}); err != nil || (len(list.GetRuns()) == 1) != c.knows {
-			t.Errorf("ListRuns, run belongs to the caller's tenant: %v: got %v, error %v", c.knows, list, err)
-		}
-	}
+	})
 }

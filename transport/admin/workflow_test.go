@@ -7,51 +7,54 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 func TestSetWorkflowPolicy(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "a", Action: "w:w"}}})
-	client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Sticky: compatv1.StickyStrategy_HARD.Enum(), Tasks: []*compatv1.CreateTaskOpts{
-		{ReadableId: "a", Action: "w:w"}, {ReadableId: "b", Action: "x:x"},
-	}})
-	b.registerWorker(t, "no stream")
-	client.Listen(t, b.registerWorker(t, "half of it"))
-	client.Listen(t, client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "all", Actions: []string{"w:w", "x:x"}}))
-	want := &limpetv1.WorkflowInfo{Name: "w", Sticky: "HARD", Versions: 2, Tasks: 2, OnLost: "wait", Workers: 1, Cancelled: "empty"}
-	for _, c := range []struct{ cancelled, onLost string }{{"error", ""}, {"", "repin"}, {"empty", ""}, {"", "fail"}, {"", "wait"}} {
-		got, err := b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "W", Cancelled: c.cancelled, OnLost: c.onLost})
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "a", Action: "w:w"}}})
+		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Sticky: compatv1.StickyStrategy_HARD.Enum(), Tasks: []*compatv1.CreateTaskOpts{
+			{ReadableId: "a", Action: "w:w"}, {ReadableId: "b", Action: "x:x"},
+		}})
+		b.registerWorker(t, "no stream")
+		client.Listen(t, b.registerWorker(t, "half of it"))
+		client.Listen(t, client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "all", Actions: []string{"w:w", "x:x"}}))
+		want := &limpetv1.WorkflowInfo{Name: "w", Sticky: "HARD", Versions: 2, Tasks: 2, OnLost: "wait", Workers: 1, Cancelled: "empty"}
+		for _, c := range []struct{ cancelled, onLost string }{{"error", ""}, {"", "repin"}, {"empty", ""}, {"", "fail"}, {"", "wait"}} {
+			got, err := b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "W", Cancelled: c.cancelled, OnLost: c.onLost})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if want.Id = got.GetWorkflow().GetId(); c.cancelled != "" {
+				want.Cancelled = c.cancelled
+			} else {
+				want.OnLost = c.onLost
+			}
+			wantMessage(t, "the workflow", got.GetWorkflow(), want)
+		}
+		_, err := b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "w", Cancelled: "no"})
+		wantRefusal(t, err, fsm.CodeInvalid, "cancelled", "must be empty or error")
+		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "free", Sticky: compatv1.StickyStrategy_HARD.Enum(), Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "a", Action: "free:a"}}})
+		for _, c := range []string{"", "FREE"} {
+			got, err := b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "w", Cleanup: &c})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if want.Cleanup = ""; c != "" {
+				want.Cleanup = "free"
+			}
+			wantMessage(t, "the workflow", got.GetWorkflow(), want)
+		}
+		if _, err := b.admin.DeleteWorkflow(b.ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "free"}); err != nil {
+			t.Fatal(err)
+		}
+		want.Notes = []string{`no state is freed: cleanup "free": no workflow with this name is registered; start a worker that registers it, or check the name and its namespace`}
+		gone, err := b.admin.DeleteWorkflow(b.ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "w", Force: true})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if want.Id = got.GetWorkflow().GetId(); c.cancelled != "" {
-			want.Cancelled = c.cancelled
-		} else {
-			want.OnLost = c.onLost
-		}
-		wantMessage(t, "the workflow", got.GetWorkflow(), want)
-	}
-	_, err := b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "w", Cancelled: "no"})
-	wantRefusal(t, err, fsm.CodeInvalid, "cancelled", "must be empty or error")
-	client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "free", Sticky: compatv1.StickyStrategy_HARD.Enum(), Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "a", Action: "free:a"}}})
-	for _, c := range []string{"", "FREE"} {
-		got, err := b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "w", Cleanup: &c})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if want.Cleanup = ""; c != "" {
-			want.Cleanup = "free"
-		}
-		wantMessage(t, "the workflow", got.GetWorkflow(), want)
-	}
-	if _, err := b.admin.DeleteWorkflow(b.ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "free"}); err != nil {
-		t.Fatal(err)
-	}
-	want.Notes = []string{`no state is freed: cleanup "free": no workflow with this name is registered; start a worker that registers it, or check the name and its namespace`}
-	gone, err := b.admin.DeleteWorkflow(b.ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "w", Force: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	wantMessage(t, "the deleted one", gone.GetWorkflow(), want)
+		wantMessage(t, "the deleted one", gone.GetWorkflow(), want)
+	})
 }

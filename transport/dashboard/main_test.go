@@ -129,26 +129,22 @@ type eventStream struct {
 	scanner *bufio.Scanner
 }
 
-// openEventStream opens a stream of events for the queries in q. It uses a real HTTP server, because the test reads the events
-// while the handler is still writing.
+// openEventStream opens a stream of events for the queries in q. It uses an HTTP server, because the test reads the
+// events while the handler is still writing.
 func (b *testCluster) openEventStream(node int, session *http.Cookie, q string) *eventStream {
 	b.t.Helper()
-	port := httptest.NewServer(b.handlers[node])
 	ctx, cancel := context.WithTimeout(b.t.Context(), transporttest.Timeout)
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, port.URL+"/ui/watch?q="+q, http.NoBody)
+	b.t.Cleanup(cancel)
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://limpet.test/ui/watch?q="+q, http.NoBody)
 	if err != nil {
 		b.t.Fatal(err)
 	}
 	r.AddCookie(session)
-	res, err := port.Client().Do(r)
+	res, err := transporttest.ServeHTTP(b.t, b.handlers[node]).Do(r)
 	if err != nil || res.StatusCode != http.StatusOK {
 		b.t.Fatal(res, err)
 	}
-	b.t.Cleanup(func() {
-		cancel()
-		_ = res.Body.Close()
-		port.Close()
-	})
+	b.t.Cleanup(func() { _ = res.Body.Close() })
 	return &eventStream{b.t, res.Body, bufio.NewScanner(res.Body)}
 }
 

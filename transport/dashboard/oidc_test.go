@@ -17,14 +17,18 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/dashboard"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
+
+const providerURL = "http://provider.test"
 
 // fakeProvider is a fake identity provider with a single user. It accepts the code "good" together with the right PKCE
 // verifier.
 type fakeProvider struct {
-	*httptest.Server
+	client *http.Client
 
 	key           *ecdsa.PrivateKey
 	now           func() time.Time
@@ -42,19 +46,18 @@ func newProvider(t *testing.T) *fakeProvider {
 	}
 	p := &fakeProvider{key: key}
 	mux := http.NewServeMux()
-	p.Server = httptest.NewServer(mux)
-	t.Cleanup(p.Close)
+	p.client = transporttest.ServeHTTP(t, mux)
 	tell := func(w http.ResponseWriter, v any) {
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(v)
 	}
 	mux.HandleFunc("GET /.well-known/openid-configuration", func(w http.ResponseWriter, _ *http.Request) {
 		about := map[string]any{
-			"issuer": p.URL, "authorization_endpoint": p.URL + "/auth", "token_endpoint": p.URL + "/token", "jwks_uri": p.URL + "/keys",
+			"issuer": providerURL, "authorization_endpoint": providerURL + "/auth", "token_endpoint": providerURL + "/token", "jwks_uri": providerURL + "/keys",
 			"id_token_signing_alg_values_supported": []string{"ES256"},
 		}
 		if p.userInfo != nil {
-			about["userinfo_endpoint"] = p.URL + "/userinfo"
+			about["userinfo_endpoint"] = providerURL + "/userinfo"
 		}
 		tell(w, about)
 	})
@@ -81,7 +84,7 @@ func newProvider(t *testing.T) *fakeProvider {
 			return
 		}
 		claims := jwt.MapClaims{
-			"iss": p.URL, "aud": "limpet", "sub": "42", "exp": p.now().Add(time.Hour).Unix(), "iat": p.now().Unix(), "nonce": p.nonce,
+			"iss": providerURL, "aud": "limpet", "sub": "42", "exp": p.now().Add(time.Hour).Unix(), "iat": p.now().Unix(), "nonce": p.nonce,
 			"email": "ada@example.com",
 		}
 		if p.groups != nil {
@@ -105,7 +108,7 @@ func (b *testCluster) loginByProvider(p *fakeProvider, change func(back url.Valu
 	b.t.Helper()
 	w := b.do(0, b.request(http.MethodGet, "/ui/oidc/login", "", nil))
 	to, err := url.Parse(w.Header().Get("Location"))
-	if err != nil || w.Code != http.StatusSeeOther || !strings.HasPrefix(to.String(), p.URL+"/auth?") || to.Query().Get("code_challenge_method") != "S256" {
+	if err != nil || w.Code != http.StatusSeeOther || !strings.HasPrefix(to.String(), providerURL+"/auth?") || to.Query().Get("code_challenge_method") != "S256" {
 		b.t.Fatalf("got redirect to %v, error %v; want one to the provider", to, err)
 	}
 	p.codeChallenge, p.nonce = to.Query().Get("code_challenge"), to.Query().Get("nonce")
@@ -141,48 +144,50 @@ func (b *testCluster) loginResult(w *httptest.ResponseRecorder) (ends string, se
 }
 
 func TestLoginByIdentityProvider(t *testing.T) {
-	p := newProvider(t)
-	b := newTestClusterWith(t, func(c *dashboard.Config) {
-		p.now = c.Now
-		c.OIDC = &dashboard.OIDC{
-			Issuer: p.URL, ClientID: "limpet", Groups: "realm.groups", BaseURL: "http://example.com", Client: p.Client(),
-			Roles: map[string]auth.Role{"dev": auth.RoleRead, "ops": auth.RoleOperate},
+	testkit.AtOnce(t, func(t *testing.T) {
+		p := newProvider(t)
+		b := newTestClusterWith(t, func(c *dashboard.Config) {
+			p.now = c.Now
+			c.OIDC = &dashboard.OIDC{
+				Issuer: providerURL, ClientID: "limpet", Groups: "realm.groups", BaseURL: "http://example.com", Client: p.client,
+				Roles: map[string]auth.Role{"dev": auth.RoleRead, "ops": auth.RoleOperate},
+			}
+		})
+		for range 11 { // a page of another site can redirect browsers to this path, so these requests must not count as failed logins
+			b.do(1, b.request(http.MethodGet, "/ui/oidc/callback", "", nil))
+		}
+		p.groups = []string{"staff", "ops", "dev"}
+		ends, session := b.loginByProvider(p, func(url.Values) {})
+		if ends != "/ui/" || session == nil {
+			t.Fatalf("got redirect to %s and session %v, want /ui/ and a session", ends, session)
+		}
+		got := b.wantJSON(b.do(0, b.request(http.MethodGet, "/ui/session", "", session)), http.StatusOK)
+		if got["role"] != "operate" || got["name"] != "login of ada@example.com" || got["oidc"] != true {
+			t.Errorf("got session %v", got)
+		}
+		tokens := b.cluster.View().Tokens(b.cluster.Tenant)
+		if len(tokens) != 1 || tokens[0].Creator != "person ada@example.com" {
+			t.Errorf("got token records %+v", tokens)
+		}
+		for name, c := range map[string]struct {
+			change func(url.Values)
+			groups any
+			want   string
+		}{
+			"no group":          {func(url.Values) {}, []string{"staff"}, "not in a group"},
+			"another code":      {func(v url.Values) { v.Set("code", "bad") }, "ops", "did not confirm"},
+			"another login":     {func(v url.Values) { v.Set("state", "x") }, "ops", "started in another browser"},
+			"another nonce":     {func(url.Values) { p.nonce = "x" }, "ops", "belongs to another login"},
+			"another challenge": {func(url.Values) { p.codeChallenge = "x" }, "ops", "did not confirm"},
+			"refused there":     {func(v url.Values) { v.Set("error", "access_denied") }, "ops", "access_denied"},
+		} {
+			p.groups = c.groups
+			ends, session := b.loginByProvider(p, c.change)
+			if session != nil || !strings.HasPrefix(ends, "/ui/#/login: ") || !strings.Contains(ends, c.want) {
+				t.Errorf("%s: got redirect to %s and session %v, want a refusal", name, ends, session)
+			}
 		}
 	})
-	for range 11 { // a page of another site can redirect browsers to this path, so these requests must not count as failed logins
-		b.do(1, b.request(http.MethodGet, "/ui/oidc/callback", "", nil))
-	}
-	p.groups = []string{"staff", "ops", "dev"}
-	ends, session := b.loginByProvider(p, func(url.Values) {})
-	if ends != "/ui/" || session == nil {
-		t.Fatalf("got redirect to %s and session %v, want /ui/ and a session", ends, session)
-	}
-	got := b.wantJSON(b.do(0, b.request(http.MethodGet, "/ui/session", "", session)), http.StatusOK)
-	if got["role"] != "operate" || got["name"] != "login of ada@example.com" || got["oidc"] != true {
-		t.Errorf("got session %v", got)
-	}
-	tokens := b.cluster.View().Tokens(b.cluster.Tenant)
-	if len(tokens) != 1 || tokens[0].Creator != "person ada@example.com" {
-		t.Errorf("got token records %+v", tokens)
-	}
-	for name, c := range map[string]struct {
-		change func(url.Values)
-		groups any
-		want   string
-	}{
-		"no group":          {func(url.Values) {}, []string{"staff"}, "not in a group"},
-		"another code":      {func(v url.Values) { v.Set("code", "bad") }, "ops", "did not confirm"},
-		"another login":     {func(v url.Values) { v.Set("state", "x") }, "ops", "started in another browser"},
-		"another nonce":     {func(url.Values) { p.nonce = "x" }, "ops", "belongs to another login"},
-		"another challenge": {func(url.Values) { p.codeChallenge = "x" }, "ops", "did not confirm"},
-		"refused there":     {func(v url.Values) { v.Set("error", "access_denied") }, "ops", "access_denied"},
-	} {
-		p.groups = c.groups
-		ends, session := b.loginByProvider(p, c.change)
-		if session != nil || !strings.HasPrefix(ends, "/ui/#/login: ") || !strings.Contains(ends, c.want) {
-			t.Errorf("%s: got redirect to %s and session %v, want a refusal", name, ends, session)
-		}
-	}
 }
 
 // Some providers, such as Authelia, send the groups only in the response of UserInfo.
@@ -199,22 +204,24 @@ func TestGroupsCanComeFromUserInfo(t *testing.T) {
 		"without an end point": {nil, nil, "is not in a group that has access"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := newProvider(t)
-			p.groups, p.userInfo = c.token, c.userInfo
-			b := newTestClusterWith(t, func(cfg *dashboard.Config) {
-				p.now = cfg.Now
-				cfg.OIDC = &dashboard.OIDC{
-					Issuer: p.URL, ClientID: "limpet", Groups: "realm.groups", BaseURL: "http://example.com", Client: p.Client(),
-					Roles: map[string]auth.Role{"dev": auth.RoleRead, "ops": auth.RoleOperate},
+			testkit.AtOnce(t, func(t *testing.T) {
+				p := newProvider(t)
+				p.groups, p.userInfo = c.token, c.userInfo
+				b := newTestClusterWith(t, func(cfg *dashboard.Config) {
+					p.now = cfg.Now
+					cfg.OIDC = &dashboard.OIDC{
+						Issuer: providerURL, ClientID: "limpet", Groups: "realm.groups", BaseURL: "http://example.com", Client: p.client,
+						Roles: map[string]auth.Role{"dev": auth.RoleRead, "ops": auth.RoleOperate},
+					}
+				})
+				ends, session := b.loginByProvider(p, func(url.Values) {})
+				if session != nil {
+					ends = fmt.Sprint(b.wantJSON(b.do(0, b.request(http.MethodGet, "/ui/session", "", session)), http.StatusOK)["role"])
+				}
+				if !strings.Contains(ends, c.want) {
+					t.Errorf("got %s, want %s", ends, c.want)
 				}
 			})
-			ends, session := b.loginByProvider(p, func(url.Values) {})
-			if session != nil {
-				ends = fmt.Sprint(b.wantJSON(b.do(0, b.request(http.MethodGet, "/ui/session", "", session)), http.StatusOK)["role"])
-			}
-			if !strings.Contains(ends, c.want) {
-				t.Errorf("got %s, want %s", ends, c.want)
-			}
 		})
 	}
 }
@@ -222,12 +229,14 @@ func TestGroupsCanComeFromUserInfo(t *testing.T) {
 // The provider always redirects browsers to the same host. A cookie of another host is not available there, so the
 // login must start on that host.
 func TestProviderLoginStartsOnBaseURL(t *testing.T) {
-	b := newTestClusterWith(t, func(c *dashboard.Config) { c.OIDC = &dashboard.OIDC{BaseURL: "https://limpet.example"} })
-	if got := b.do(0, b.request(http.MethodGet, "/ui/oidc/login", "", nil)).Header().Get("Location"); got != "https://limpet.example/ui/oidc/login?moved=1" {
-		t.Errorf("got redirect to %s", got)
-	}
-	// If a proxy replaces the Host header, the browser must not be redirected forever.
-	if got := b.do(0, b.request(http.MethodGet, "/ui/oidc/login?moved=1", "", nil)).Header().Get("Location"); got != "/ui/#/login" {
-		t.Errorf("got second redirect to %s, want /ui/#/login", got)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestClusterWith(t, func(c *dashboard.Config) { c.OIDC = &dashboard.OIDC{BaseURL: "https://limpet.example"} })
+		if got := b.do(0, b.request(http.MethodGet, "/ui/oidc/login", "", nil)).Header().Get("Location"); got != "https://limpet.example/ui/oidc/login?moved=1" {
+			t.Errorf("got redirect to %s", got)
+		}
+		// If a proxy replaces the Host header, the browser must not be redirected forever.
+		if got := b.do(0, b.request(http.MethodGet, "/ui/oidc/login?moved=1", "", nil)).Header().Get("Location"); got != "/ui/#/login" {
+			t.Errorf("got second redirect to %s, want /ui/#/login", got)
+		}
+	})
 }

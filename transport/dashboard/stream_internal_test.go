@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -151,12 +152,14 @@ func TestExpensiveCallsAreMadeRarely(t *testing.T) {
 // A stream keeps responses in memory until the page has read them. So it replaces a response that is too large by an
 // error.
 func TestLargeResponsesAreNotKept(t *testing.T) {
-	b := &fakeCalls{size: maxResponseSize}
-	s, got := b.stream(&slowWriter{}, 1), make(chan callResult, 1)
-	s.startCall(t.Context(), s.repeatedCalls[0], got)
-	if a := <-got; a.message != nil || a.err == nil {
-		t.Errorf("got a response of %d bytes and error %v, want only an error", proto.Size(a.message), a.err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := &fakeCalls{size: maxResponseSize}
+		s, got := b.stream(&slowWriter{}, 1), make(chan callResult, 1)
+		s.startCall(t.Context(), s.repeatedCalls[0], got)
+		if a := <-got; a.message != nil || a.err == nil {
+			t.Errorf("got a response of %d bytes and error %v, want only an error", proto.Size(a.message), a.err)
+		}
+	})
 }
 
 // The name of the session cookie contains the cluster id, which a new node doesn't know yet. If the node answered that

@@ -6,19 +6,19 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
-	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // streamRecorder records what the node sends to the stream of an open dashboard page.
 type streamRecorder struct {
-	mu      sync.Mutex
-	status  int
-	text    strings.Builder
-	written chan struct{} // receives a value after each write
+	mu     sync.Mutex
+	status int
+	text   strings.Builder
 }
 
 func (*streamRecorder) Header() http.Header              { return http.Header{} }
@@ -35,10 +35,7 @@ func (p *streamRecorder) WriteHeader(code int) {
 func (p *streamRecorder) Write(b []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	select {
-	case p.written <- struct{}{}:
-	default:
-	}
+
 	return p.text.Write(b)
 }
 
@@ -52,15 +49,14 @@ func (p *streamRecorder) read() (code int, text string) {
 // stream is over.
 func (b *testCluster) openPage(session *http.Cookie, ended chan<- *streamRecorder) *streamRecorder {
 	b.t.Helper()
-	p := &streamRecorder{written: make(chan struct{}, 1)}
+	p := &streamRecorder{}
 	r := b.request(http.MethodGet, "/ui/watch?q=", "", session)
 	b.streams.Go(func() {
 		b.handlers[0].ServeHTTP(p, r)
 		ended <- p
 	})
-	select {
-	case <-p.written:
-	case <-time.After(transporttest.Timeout):
+	synctest.Wait()
+	if _, text := p.read(); text == "" {
 		b.t.Fatal("the stream neither begins nor is refused")
 	}
 	return p
@@ -69,52 +65,54 @@ func (b *testCluster) openPage(session *http.Cookie, ended chan<- *streamRecorde
 // In an earlier build, an admin of another tenant could open eight streams with each of eight tokens. Then nobody else
 // could open the dashboard of that node, and the operator's page said that the node didn't respond.
 func TestTenantCantUseAllStreams(t *testing.T) {
-	const all = 64
-	b := newTestCluster(t)
-	node := b.cluster.Nodes[0]
-	sessions := func(tenant state.TenantID, role auth.Role, n int) (out []*http.Cookie) {
-		for range n {
-			out = append(out, b.login(node.TokenOf(t, tenant, role)))
+	testkit.AtOnce(t, func(t *testing.T) {
+		const all = 64
+		b := newTestCluster(t)
+		node := b.cluster.Nodes[0]
+		sessions := func(tenant state.TenantID, role auth.Role, n int) (out []*http.Cookie) {
+			for range n {
+				out = append(out, b.login(node.TokenOf(t, tenant, role)))
+			}
+			return out
 		}
-		return out
-	}
-	greedy, modest := b.cluster.AddTenant(t, "greedy"), b.cluster.AddTenant(t, "modest")
-	ended := make(chan *streamRecorder, 2*all)
-	for _, s := range sessions(greedy, auth.RoleAdmin, 8) {
+		greedy, modest := b.cluster.AddTenant(t, "greedy"), b.cluster.AddTenant(t, "modest")
+		ended := make(chan *streamRecorder, 2*all)
+		for _, s := range sessions(greedy, auth.RoleAdmin, 8) {
+			for range all / 8 {
+				if code, text := b.openPage(s, ended).read(); code != 0 {
+					t.Fatalf("a page was refused below the limit: %d %s", code, text)
+				}
+			}
+		}
+		full := fmt.Sprintf("this node can update %d dashboard pages", all)
+		others := map[string]*http.Cookie{
+			"an operator":                      sessions(b.cluster.Tenant, auth.RoleAdmin, 1)[0],
+			"a reader of the first tenant":     sessions(b.cluster.Tenant, auth.RoleRead, 1)[0],
+			"an admin of a third tenant":       sessions(modest, auth.RoleAdmin, 1)[0],
+			"a reader of that tenant":          sessions(modest, auth.RoleRead, 1)[0],
+			"another token of the same tenant": sessions(greedy, auth.RoleRead, 1)[0],
+		}
+		for who, s := range others {
+			if code, text := b.openPage(s, ended).read(); code != 0 || !strings.HasPrefix(text, "event: node") {
+				t.Errorf("%s: got no stream while another tenant has %d: status %d, %s", who, all, code, text)
+			}
+			select {
+			case p := <-ended:
+				if _, text := p.read(); !strings.Contains(text, "event: crowded") || !strings.Contains(text, full) {
+					t.Errorf("the stream that was ended to make room sent %s, want the event crowded", text)
+				}
+			default:
+				t.Fatal("no stream was ended to make room")
+			}
+		}
+		greediest := sessions(greedy, auth.RoleAdmin, 1)[0]
 		for range all / 8 {
-			if code, text := b.openPage(s, ended).read(); code != 0 {
-				t.Fatalf("a page was refused below the limit: %d %s", code, text)
-			}
+			b.openPage(greediest, ended)
 		}
-	}
-	full := fmt.Sprintf("this node can update %d dashboard pages", all)
-	others := map[string]*http.Cookie{
-		"an operator":                      sessions(b.cluster.Tenant, auth.RoleAdmin, 1)[0],
-		"a reader of the first tenant":     sessions(b.cluster.Tenant, auth.RoleRead, 1)[0],
-		"an admin of a third tenant":       sessions(modest, auth.RoleAdmin, 1)[0],
-		"a reader of that tenant":          sessions(modest, auth.RoleRead, 1)[0],
-		"another token of the same tenant": sessions(greedy, auth.RoleRead, 1)[0],
-	}
-	for who, s := range others {
-		if code, text := b.openPage(s, ended).read(); code != 0 || !strings.HasPrefix(text, "event: node") {
-			t.Errorf("%s: got no stream while another tenant has %d: status %d, %s", who, all, code, text)
+		if code, text := b.openPage(greediest, ended).read(); code != http.StatusTooManyRequests || !strings.Contains(text, full) {
+			t.Errorf("token with the most streams: got status %d, %s; want 429", code, text)
 		}
-		select {
-		case p := <-ended:
-			if _, text := p.read(); !strings.Contains(text, "event: crowded") || !strings.Contains(text, full) {
-				t.Errorf("the stream that was ended to make room sent %s, want the event crowded", text)
-			}
-		case <-time.After(transporttest.Timeout):
-			t.Fatal("no stream was ended to make room")
-		}
-	}
-	greediest := sessions(greedy, auth.RoleAdmin, 1)[0]
-	for range all / 8 {
-		b.openPage(greediest, ended)
-	}
-	if code, text := b.openPage(greediest, ended).read(); code != http.StatusTooManyRequests || !strings.Contains(text, full) {
-		t.Errorf("token with the most streams: got status %d, %s; want 429", code, text)
-	}
-	b.dashboards[0].Stop()
-	b.streams.Wait()
+		b.dashboards[0].Stop()
+		b.streams.Wait()
+	})
 }

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -183,13 +184,18 @@ func TestEveryLostLeaseIsCounted(t *testing.T) {
 }
 
 func TestWorkloadStatsAreCached(t *testing.T) {
-	c := &workloadStatsCache{}
-	first := c.get(fsm.NewMachine().View())
-	if c.get(fsm.NewMachine().View()) != first {
-		t.Error("the second request caused another census")
-	}
-	first.countedAt = time.Now().Add(-2 * workloadStatsAge)
-	if c.get(fsm.NewMachine().View()) == first {
-		t.Error("an old census was reused")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c, v := &workloadStatsCache{}, fsm.NewMachine().View()
+		for round := range 3 {
+			first := c.get(v)
+			time.Sleep(workloadStatsAge)
+			if c.get(v) != first {
+				t.Errorf("round %d: the figures were counted again too early", round)
+			}
+			time.Sleep(time.Nanosecond)
+			if c.get(v) == first {
+				t.Errorf("round %d: old figures were reused", round)
+			}
+		}
+	})
 }

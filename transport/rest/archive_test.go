@@ -9,6 +9,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // archiveRuns moves the finished runs from the state to the history.
@@ -24,61 +25,67 @@ func (h *clusterWithRuns) archiveRuns() {
 }
 
 func TestArchivedRunLooksUnchanged(t *testing.T) {
-	h := newClusterWithRuns(t)
-	paths := []string{
-		"/api/v1/stable/workflow-runs/" + string(h.completedOrder), "/api/v1/stable/workflow-runs/" + string(h.failedRun),
-		"/api/v1/stable/workflow-runs/" + string(h.completedOrder) + "/status",
-		"/api/v1/stable/tasks/" + h.taskRunID(h.completedOrder, "ship"),
-	}
-	read := func() (out []string) {
-		for _, path := range paths {
-			var got any
-			h.get(path, &got)
-			out = append(out, fmt.Sprint(got))
+	testkit.AtOnce(t, func(t *testing.T) {
+		h := newClusterWithRuns(t)
+		paths := []string{
+			"/api/v1/stable/workflow-runs/" + string(h.completedOrder), "/api/v1/stable/workflow-runs/" + string(h.failedRun),
+			"/api/v1/stable/workflow-runs/" + string(h.completedOrder) + "/status",
+			"/api/v1/stable/tasks/" + h.taskRunID(h.completedOrder, "ship"),
 		}
-		return out
-	}
-	before := read()
-	h.archiveRuns()
-	if after := read(); !slices.Equal(before, after) {
-		t.Errorf("the answers were\n%s\nand after the runs moved to the history they are\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
-	}
+		read := func() (out []string) {
+			for _, path := range paths {
+				var got any
+				h.get(path, &got)
+				out = append(out, fmt.Sprint(got))
+			}
+			return out
+		}
+		before := read()
+		h.archiveRuns()
+		if after := read(); !slices.Equal(before, after) {
+			t.Errorf("the answers were\n%s\nand after the runs moved to the history they are\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
+		}
+	})
 }
 
 func TestArchivedRunsAreListedLast(t *testing.T) {
-	h := newClusterWithRuns(t)
-	list := func(query string) string {
-		var got struct {
-			Rows []sdkTask
+	testkit.AtOnce(t, func(t *testing.T) {
+		h := newClusterWithRuns(t)
+		list := func(query string) string {
+			var got struct {
+				Rows []sdkTask
+			}
+			h.get(h.tenantPath("workflow-runs?since="+h.timeAfter(0)+query), &got)
+			var ids []string
+			for _, row := range got.Rows {
+				ids = append(ids, row.WorkflowRunExternalID)
+			}
+			return h.runNames(ids)
 		}
-		h.get(h.tenantPath("workflow-runs?since="+h.timeAfter(0)+query), &got)
-		var ids []string
-		for _, row := range got.Rows {
-			ids = append(ids, row.WorkflowRunExternalID)
+		queries := []string{"", "&statuses=FAILED", "&limit=2&offset=3", "&only_tasks=true&statuses=COMPLETED", "&worker_id=" + string(h.idleWorker)}
+		var before []string
+		for _, q := range queries {
+			before = append(before, list(q))
 		}
-		return h.runNames(ids)
-	}
-	queries := []string{"", "&statuses=FAILED", "&limit=2&offset=3", "&only_tasks=true&statuses=COMPLETED", "&worker_id=" + string(h.idleWorker)}
-	var before []string
-	for _, q := range queries {
-		before = append(before, list(q))
-	}
-	h.archiveRuns()
-	for i, q := range queries {
-		if after := list(q); after != before[i] {
-			t.Errorf("the list %q was %q, and is %q after runs moved to the history", q, before[i], after)
+		h.archiveRuns()
+		for i, q := range queries {
+			if after := list(q); after != before[i] {
+				t.Errorf("the list %q was %q, and is %q after runs moved to the history", q, before[i], after)
+			}
 		}
-	}
+	})
 }
 
 func TestArchivedRunCannotBeReplayed(t *testing.T) {
-	h := newClusterWithRuns(t)
-	h.archiveRuns()
-	body := `{"externalIds":["` + string(h.failedRun) + `"]}`
-	wantErrorAnswer(t, h.do(http.MethodPost, h.tenantPath("tasks/replay"), body), http.StatusConflict, "moved to the history")
-	var got struct{ IDs []string }
-	h.post("tasks/cancel", body, &got)
-	if len(got.IDs) != 0 {
-		t.Errorf("the cancellation of a run in the history ended %v, want no runs", got.IDs)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		h := newClusterWithRuns(t)
+		h.archiveRuns()
+		body := `{"externalIds":["` + string(h.failedRun) + `"]}`
+		wantErrorAnswer(t, h.do(http.MethodPost, h.tenantPath("tasks/replay"), body), http.StatusConflict, "moved to the history")
+		var got struct{ IDs []string }
+		h.post("tasks/cancel", body, &got)
+		if len(got.IDs) != 0 {
+			t.Errorf("the cancellation of a run in the history ended %v, want no runs", got.IDs)
+		}
+	})
 }

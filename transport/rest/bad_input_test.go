@@ -225,22 +225,22 @@ var fieldPrefix = regexp.MustCompile(`^[A-Za-z_]\S*( key)? ".*": `)
 // afterwards. So this test tries each bad value in every parameter and member of every route.
 func TestEveryRouteHandlesBadInput(t *testing.T) {
 	testkit.SkipSlow(t)
-	b := newTestCluster(t)
-	b.token = b.node.Token(t, auth.RoleAdmin)
-	client := b.node.ClientWith(t, b.token)
-	client.PutWorkflow(t, oneTaskWorkflow())
-	event, err := client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "e"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ids := map[string]string{"tenant": string(b.cluster.Tenant), "event": event.GetEventId()}
-	for w := range b.cluster.View().Workflows(b.cluster.Tenant) {
-		ids["workflow"] = string(w.ID)
-	}
-	calls, stored := 0, 0
-	for _, pattern := range slices.Sorted(maps.Keys(b.contract.operations)) {
-		t.Run(pattern, func(t *testing.T) {
-			b.tb = t
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.token = b.node.Token(t, auth.RoleAdmin)
+		client := b.node.ClientWith(t, b.token)
+		client.PutWorkflow(t, oneTaskWorkflow())
+		event, err := client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "e"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ids := map[string]string{"tenant": string(b.cluster.Tenant), "event": event.GetEventId()}
+		for w := range b.cluster.View().Workflows(b.cluster.Tenant) {
+			ids["workflow"] = string(w.ID)
+		}
+		calls, stored := 0, 0
+		for _, pattern := range slices.Sorted(maps.Keys(b.contract.operations)) {
+			t.Log(pattern)
 			ids["worker"] = string(client.Register(t, workerRequest("victim", "w:w")))
 			ids["run"] = string(client.Trigger(t, runRequest()))
 			ids["task"], ids["id"], ids["schedule"] = ids["run"], ids["run"], scheduleRun(t, client, "w")
@@ -276,12 +276,12 @@ func TestEveryRouteHandlesBadInput(t *testing.T) {
 			if w := b.do(http.MethodGet, "/api/v1/stable/tenants/"+ids["tenant"]+"/workflow-runs?since=2000-01-01T00:00:00Z&limit=10000&include_payloads=true&only_tasks=false", ""); w.Code != http.StatusOK {
 				t.Errorf("the runs can't be listed afterwards: got %d %s", w.Code, w.Body)
 			}
-		})
-	}
-	t.Logf("%d requests", calls)
-	if calls < 1000 {
-		t.Errorf("only %d requests were made", calls)
-	}
+		}
+		t.Logf("%d requests", calls)
+		if calls < 1000 {
+			t.Errorf("only %d requests were made", calls)
+		}
+	})
 }
 
 // findAnswerFault describes what is wrong with the answer to a request with bad input, or returns "".
@@ -303,36 +303,32 @@ func findAnswerFault(w *httptest.ResponseRecorder) string {
 	return ""
 }
 
+// FuzzRoutes sends each input to a new cluster. In the body, placeholders such as {run} stand for the IDs of its objects.
 func FuzzRoutes(f *testing.F) {
-	b := newTestCluster(f)
-	b.token = b.node.Token(f, auth.RoleAdmin)
-	client := b.node.ClientWith(f, b.token)
-	client.PutWorkflow(f, oneTaskWorkflow())
-	run := string(client.Trigger(f, runRequest()))
-	ids := map[string]string{"tenant": string(b.cluster.Tenant), "run": run, "task": run, "event": run, "worker": string(client.Register(f, workerRequest("victim", "w:w")))}
-	for w := range b.cluster.View().Workflows(b.cluster.Tenant) {
-		ids["workflow"] = string(w.ID)
-	}
-	ids["schedule"], ids["id"], ids["filter"], ids["webhook"] = scheduleRun(f, client, "w"), run, b.createEventFilter(b.cluster.Tenant, "w"), "hook"
-	b.do(http.MethodPost, "/api/v1/stable/tenants/"+ids["tenant"]+"/webhooks", webhookRequest("hook"))
-	patterns := slices.Sorted(maps.Keys(b.contract.operations))
-	targets := make([]string, len(patterns))
+	contract := readContract(f)
+	patterns := slices.Sorted(maps.Keys(contract.operations))
 	for i, pattern := range patterns {
-		good := b.contract.request(f, pattern, ids)
-		targets[i] = good.target
-		f.Add(uint8(i), "limit=1&since=2000-01-01T00:00:00Z", good.body)
+		f.Add(uint8(i), "limit=1&since=2000-01-01T00:00:00Z", contract.request(f, pattern, map[string]string{"run": "{run}", "worker": "{worker}"}).body)
 	}
 	f.Fuzz(func(t *testing.T, route uint8, query, body string) {
-		b.tb = t
-		i := int(route) % len(patterns)
-		method, _, _ := strings.Cut(patterns[i], " ")
-		r, err := http.NewRequestWithContext(t.Context(), method, "http://localhost"+targets[i], strings.NewReader(body))
-		if err != nil {
-			t.Fatal(err)
-		}
-		r.URL.RawQuery = query
-		if fault := findAnswerFault(b.serve(r)); fault != "" {
-			t.Errorf("%s: %s", patterns[i], fault)
-		}
+		testkit.AtOnce(t, func(t *testing.T) {
+			b := newTestCluster(t)
+			b.token = b.node.Token(t, auth.RoleAdmin)
+			ids := b.createObjects(b.cluster.Tenant, "")
+			ids["id"] = ids["run"]
+			b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+
+			pattern := patterns[int(route)%len(patterns)]
+			method, _, _ := strings.Cut(pattern, " ")
+			body := strings.NewReplacer("{run}", ids["run"], "{worker}", ids["worker"]).Replace(body)
+			r, err := http.NewRequestWithContext(t.Context(), method, "http://localhost"+contract.request(t, pattern, ids).target, strings.NewReader(body))
+			if err != nil {
+				t.Fatal(err)
+			}
+			r.URL.RawQuery = query
+			if fault := findAnswerFault(b.serve(r)); fault != "" {
+				t.Errorf("%s: %s", pattern, fault)
+			}
+		})
 	})
 }

@@ -17,6 +17,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -47,7 +48,7 @@ type busyNode struct {
 // In an earlier build, too many expensive calls at once caused leader elections. So each expensive call must wait for a
 // permit before it does anything. Cheap calls must not wait.
 func TestExpensiveCallsWaitForBudget(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		budget := cpubudget.New(cpubudget.Config{Processors: 2})
 		c := transporttest.New(t, transporttest.Config{Budget: budget, Services: func(n *transporttest.Node, s grpc.ServiceRegistrar) {
 			limpetv1.RegisterAdminServer(s, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: n.Wall, Explainer: scheduler.Explainer{}}))

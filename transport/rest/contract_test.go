@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -61,15 +62,26 @@ type schema struct {
 	MaxItems   *int `yaml:"maxItems"`
 }
 
+// readContract returns the contract. All tests share it, so they must not change it.
 func readContract(tb testing.TB) *apiContract {
 	tb.Helper()
-	text, err := os.ReadFile("../../api/openapi.yaml")
+	c, err := parseContractOnce()
 	if err != nil {
 		tb.Fatal(err)
 	}
+	return c
+}
+
+var parseContractOnce = sync.OnceValues(parseContract)
+
+func parseContract() (*apiContract, error) {
+	text, err := os.ReadFile("../../api/openapi.yaml")
+	if err != nil {
+		return nil, err
+	}
 	c := &apiContract{mux: http.NewServeMux()}
 	if err := yaml.Unmarshal(text, c); err != nil {
-		tb.Fatal(err)
+		return nil, err
 	}
 	for _, p := range rest.APIRoutePatterns() {
 		c.mux.Handle(p, http.NotFoundHandler())
@@ -82,12 +94,12 @@ func readContract(tb testing.TB) *apiContract {
 			}
 			var op operation
 			if err := node.Decode(&op); err != nil {
-				tb.Fatal(path, method, err)
+				return nil, fmt.Errorf("%s %s: %w", method, path, err)
 			}
 			c.operations[strings.ToUpper(method)+" "+path] = op
 		}
 	}
-	return c
+	return c, nil
 }
 
 // check reports an error if an answer does not match its description in api/openapi.yaml.

@@ -6,6 +6,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"go.uber.org/goleak"
 
@@ -39,9 +40,7 @@ func newTestCluster(tb testing.TB) *testCluster {
 func newTestClusterAt(tb testing.TB, i int, ready func() (bool, string)) *testCluster {
 	tb.Helper()
 	cluster := transporttest.New(tb, transporttest.Config{Nodes: 2})
-	for _, n := range cluster.Nodes {
-		n.WaitReady(tb)
-	}
+	synctest.Wait() // a server must not be stopped before it has started
 	node := cluster.Nodes[i]
 	return &testCluster{tb: tb, cluster: cluster, node: node, token: cluster.Token, contract: readContract(tb), handler: rest.New(rest.Config{
 		Backend: node, Verifier: node.Verifier, Metrics: node.Metrics, Ready: ready, Version: "v1.2.3",

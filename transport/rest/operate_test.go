@@ -11,6 +11,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -42,40 +43,42 @@ func startPinnedRun(t *testing.T, b *testCluster, name string) (state.WorkerID, 
 }
 
 func TestDrainListsBlockers(t *testing.T) {
-	b := newTestCluster(t)
-	id, run, stream, order := startPinnedRun(t, b, "gpu-1")
-	b.token = b.node.Token(t, auth.RoleAdmin)
-	path := "/api/v1/workers/" + string(id)
-	var d drainState
-	b.read(http.MethodGet, path+"/drain", "", &d)
-	if d.Mode != "active" || d.Drained || len(d.Blockers) != 0 {
-		t.Errorf("before: %+v", d)
-	}
-	b.read(http.MethodPost, path+"/drain", `{"deadline":"20s","reason":"kernel"}`, &d)
-	if d.Mode != "draining" || d.Drained || !isNear(d.DeadlineSeconds, 20) || !isNear(d.ETASeconds, 20) {
-		t.Errorf("the answer to the drain is %+v, want a draining worker with a deadline and an end in 20 s", d)
-	}
-	if len(d.Blockers) != 1 || d.Blockers[0].WorkflowRunID != string(run) || d.Blockers[0].TaskName != "w" || d.Blockers[0].Status != "RUNNING" ||
-		!isNear(d.Blockers[0].EndsInSeconds, 60) {
-		t.Errorf("the drain waits for %+v", d.Blockers)
-	}
-	b.cluster.Advance(5 * time.Second)
-	b.read(http.MethodPost, path+"/drain", `{"deadline":"1h"}`, &d)
-	if !isNear(d.DeadlineSeconds, 15) {
-		t.Errorf("a later deadline changed the remaining seconds to %v, want 15", *d.DeadlineSeconds)
-	}
-	stream.Completed(t, order, `{}`)
-	b.read(http.MethodGet, path+"/drain", "", &d)
-	if !d.Drained || len(d.Blockers) != 0 {
-		t.Errorf("after the last task: %+v, want a drained worker", d)
-	}
-	b.read(http.MethodPost, path+"/resume", "{}", &d)
-	if d.Mode != "active" || d.Drained {
-		t.Errorf("after the resume: %+v, want an active worker", d)
-	}
-	wantErrorAnswer(t, b.do(http.MethodPost, path+"/drain", `{"deadline":"soon"}`), 400, `deadline "soon": must be a duration with a unit`)
-	wantErrorAnswer(t, b.do(http.MethodPost, path+"/drain", `{"deadline":"-1s"}`), 400, `must not be negative`)
-	wantErrorAnswer(t, b.do(http.MethodPost, "/api/v1/workers/"+string(run)+"/drain", `{}`), 404, "no such worker")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		id, run, stream, order := startPinnedRun(t, b, "gpu-1")
+		b.token = b.node.Token(t, auth.RoleAdmin)
+		path := "/api/v1/workers/" + string(id)
+		var d drainState
+		b.read(http.MethodGet, path+"/drain", "", &d)
+		if d.Mode != "active" || d.Drained || len(d.Blockers) != 0 {
+			t.Errorf("before: %+v", d)
+		}
+		b.read(http.MethodPost, path+"/drain", `{"deadline":"20s","reason":"kernel"}`, &d)
+		if d.Mode != "draining" || d.Drained || !isNear(d.DeadlineSeconds, 20) || !isNear(d.ETASeconds, 20) {
+			t.Errorf("the answer to the drain is %+v, want a draining worker with a deadline and an end in 20 s", d)
+		}
+		if len(d.Blockers) != 1 || d.Blockers[0].WorkflowRunID != string(run) || d.Blockers[0].TaskName != "w" || d.Blockers[0].Status != "RUNNING" ||
+			!isNear(d.Blockers[0].EndsInSeconds, 60) {
+			t.Errorf("the drain waits for %+v", d.Blockers)
+		}
+		b.cluster.Advance(5 * time.Second)
+		b.read(http.MethodPost, path+"/drain", `{"deadline":"1h"}`, &d)
+		if !isNear(d.DeadlineSeconds, 15) {
+			t.Errorf("a later deadline changed the remaining seconds to %v, want 15", *d.DeadlineSeconds)
+		}
+		stream.Completed(t, order, `{}`)
+		b.read(http.MethodGet, path+"/drain", "", &d)
+		if !d.Drained || len(d.Blockers) != 0 {
+			t.Errorf("after the last task: %+v, want a drained worker", d)
+		}
+		b.read(http.MethodPost, path+"/resume", "{}", &d)
+		if d.Mode != "active" || d.Drained {
+			t.Errorf("after the resume: %+v, want an active worker", d)
+		}
+		wantErrorAnswer(t, b.do(http.MethodPost, path+"/drain", `{"deadline":"soon"}`), 400, `deadline "soon": must be a duration with a unit`)
+		wantErrorAnswer(t, b.do(http.MethodPost, path+"/drain", `{"deadline":"-1s"}`), 400, `must not be negative`)
+		wantErrorAnswer(t, b.do(http.MethodPost, "/api/v1/workers/"+string(run)+"/drain", `{}`), 404, "no such worker")
+	})
 }
 
 // isNear reports whether two numbers of seconds are almost equal. They can differ because each command advances the
@@ -85,121 +88,131 @@ func isNear(got *float64, want float64) bool { return got != nil && math.Abs(*go
 // In an earlier build, the token of a worker was enough to read the command line of the node, which contained the
 // cluster's key.
 func TestProfilesNeedOperatorRole(t *testing.T) {
-	b := newTestCluster(t)
-	ask := func(token string) int {
-		r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/debug/pprof/cmdline", http.NoBody)
-		r.Header.Set("Authorization", "Bearer "+token)
-		w := httptest.NewRecorder()
-		b.handler.ServeHTTP(w, r)
-		return w.Code
-	}
-	if got := ask("none"); got != http.StatusUnauthorized {
-		t.Errorf("an invalid token gets %d, want 401", got)
-	}
-	if got := ask(b.node.Token(t, auth.RoleSDK)); got != http.StatusForbidden {
-		t.Errorf("a worker's token gets %d, want 403", got)
-	}
-	if got := ask(b.node.Token(t, auth.RoleAdmin)); got != http.StatusOK {
-		t.Errorf("an admin's token gets %d, want 200", got)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		ask := func(token string) int {
+			r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/debug/pprof/cmdline", http.NoBody)
+			r.Header.Set("Authorization", "Bearer "+token)
+			w := httptest.NewRecorder()
+			b.handler.ServeHTTP(w, r)
+			return w.Code
+		}
+		if got := ask("none"); got != http.StatusUnauthorized {
+			t.Errorf("an invalid token gets %d, want 401", got)
+		}
+		if got := ask(b.node.Token(t, auth.RoleSDK)); got != http.StatusForbidden {
+			t.Errorf("a worker's token gets %d, want 403", got)
+		}
+		if got := ask(b.node.Token(t, auth.RoleAdmin)); got != http.StatusOK {
+			t.Errorf("an admin's token gets %d, want 200", got)
+		}
+	})
 }
 
 func TestMoveAndReleasePinAreAudited(t *testing.T) {
-	b := newTestCluster(t)
-	one, run, stream, order := startPinnedRun(t, b, "gpu-1")
-	other := b.node.Client(t).Register(t, workerRequest("gpu-2", "w:w"))
-	away := b.node.Client(t).Register(t, workerRequest("gpu-3", "w:w"))
-	b.node.Client(t).Listen(t, other)
-	b.token = b.node.Token(t, auth.RoleAdmin)
-	path := "/api/v1/stable/workflow-runs/" + string(run) + "/pin/"
-	move := func(to state.WorkerID) string { return `{"workerId":"` + string(to) + `","reason":"rebalance"}` }
-	wantErrorAnswer(t, b.do(http.MethodPost, path+"move", move(other)), 409, "a task of the run is on its worker")
-	stream.Failed(t, order, "again") // the task has no retries, so the run has failed
-	wantErrorAnswer(t, b.do(http.MethodPost, path+"move", move(other)), 409, "")
-	b.post("tasks/replay", `{"externalIds":["`+string(run)+`"]}`, &struct{}{})
-	next := stream.Next(t)
-	stream.Started(t, next)
-	wantErrorAnswer(t, b.do(http.MethodPost, path+"move", `{"workerId":"`+string(other)+`"}`), 400, "reason")
-	wantErrorAnswer(t, b.do(http.MethodPost, path+"move", `{"workerId":"gpu-2","reason":"x"}`), 400, "workerId")
-	wantErrorAnswer(t, b.do(http.MethodPost, path+"release", `{"reason":" "}`), 400, "must not be empty")
-	wantErrorAnswer(t, b.do(http.MethodPost, path+"release", `{"reason":"x"}`), 409, "a task of the run is on its worker")
-	stream.Close()
-	b.cluster.LoseLease(t, one, "the test says so")
-	wantErrorAnswer(t, b.do(http.MethodPost, path+"move", move(away)), 409, "choose a live worker")
-	var got struct{ WorkflowRunID, WorkerID string }
-	b.read(http.MethodPost, path+"move", move(other), &got)
-	if p, ok := b.cluster.View().Pin(run); !ok || p.Worker != other || got.WorkerID != string(other) {
-		t.Errorf("the pin is %+v, the answer %+v; want the other worker in both", p, got)
-	}
-	var audit struct {
-		Rows []struct{ Actor, Action, Target, From, To, Reason string }
-	}
-	b.read(http.MethodGet, "/api/v1/tenants/"+string(b.cluster.Tenant)+"/audit", "", &audit)
-	if len(audit.Rows) != 2 || audit.Rows[1].Action != "run replay" || audit.Rows[0].Action != "pin move" || audit.Rows[0].Target != string(run) || audit.Rows[0].From != string(one) ||
-		audit.Rows[0].To != string(other) || audit.Rows[0].Reason != "rebalance" || len(audit.Rows[0].Actor) < len("token x") {
-		t.Errorf("the audit is %+v, want the replay of the run, and then the move of its pin with both workers and the reason", audit.Rows)
-	}
-	b.cluster.LoseLease(t, other, "the test says so")
-	got.WorkerID = ""
-	b.read(http.MethodPost, path+"release", `{"reason":"it is gone"}`, &got)
-	if p, ok := b.cluster.View().Pin(run); ok || got.WorkflowRunID != string(run) || got.WorkerID != "" {
-		t.Errorf("after its release the pin is %+v, the answer %+v", p, got)
-	}
-	b.read(http.MethodGet, "/api/v1/tenants/"+string(b.cluster.Tenant)+"/audit?limit=1", "", &audit)
-	if len(audit.Rows) != 1 || audit.Rows[0].Action != "pin release" || audit.Rows[0].Reason != "it is gone" || audit.Rows[0].From != string(other) {
-		t.Errorf("the latest entry is %+v, want the release of the pin from the other worker", audit.Rows)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		one, run, stream, order := startPinnedRun(t, b, "gpu-1")
+		other := b.node.Client(t).Register(t, workerRequest("gpu-2", "w:w"))
+		away := b.node.Client(t).Register(t, workerRequest("gpu-3", "w:w"))
+		b.node.Client(t).Listen(t, other)
+		b.token = b.node.Token(t, auth.RoleAdmin)
+		path := "/api/v1/stable/workflow-runs/" + string(run) + "/pin/"
+		move := func(to state.WorkerID) string { return `{"workerId":"` + string(to) + `","reason":"rebalance"}` }
+		wantErrorAnswer(t, b.do(http.MethodPost, path+"move", move(other)), 409, "a task of the run is on its worker")
+		stream.Failed(t, order, "again") // the task has no retries, so the run has failed
+		wantErrorAnswer(t, b.do(http.MethodPost, path+"move", move(other)), 409, "")
+		b.post("tasks/replay", `{"externalIds":["`+string(run)+`"]}`, &struct{}{})
+		next := stream.Next(t)
+		stream.Started(t, next)
+		wantErrorAnswer(t, b.do(http.MethodPost, path+"move", `{"workerId":"`+string(other)+`"}`), 400, "reason")
+		wantErrorAnswer(t, b.do(http.MethodPost, path+"move", `{"workerId":"gpu-2","reason":"x"}`), 400, "workerId")
+		wantErrorAnswer(t, b.do(http.MethodPost, path+"release", `{"reason":" "}`), 400, "must not be empty")
+		wantErrorAnswer(t, b.do(http.MethodPost, path+"release", `{"reason":"x"}`), 409, "a task of the run is on its worker")
+		stream.Close()
+		b.cluster.LoseLease(t, one, "the test says so")
+		wantErrorAnswer(t, b.do(http.MethodPost, path+"move", move(away)), 409, "choose a live worker")
+		var got struct{ WorkflowRunID, WorkerID string }
+		b.read(http.MethodPost, path+"move", move(other), &got)
+		if p, ok := b.cluster.View().Pin(run); !ok || p.Worker != other || got.WorkerID != string(other) {
+			t.Errorf("the pin is %+v, the answer %+v; want the other worker in both", p, got)
+		}
+		var audit struct {
+			Rows []struct{ Actor, Action, Target, From, To, Reason string }
+		}
+		b.read(http.MethodGet, "/api/v1/tenants/"+string(b.cluster.Tenant)+"/audit", "", &audit)
+		if len(audit.Rows) != 2 || audit.Rows[1].Action != "run replay" || audit.Rows[0].Action != "pin move" || audit.Rows[0].Target != string(run) || audit.Rows[0].From != string(one) ||
+			audit.Rows[0].To != string(other) || audit.Rows[0].Reason != "rebalance" || len(audit.Rows[0].Actor) < len("token x") {
+			t.Errorf("the audit is %+v, want the replay of the run, and then the move of its pin with both workers and the reason", audit.Rows)
+		}
+		b.cluster.LoseLease(t, other, "the test says so")
+		got.WorkerID = ""
+		b.read(http.MethodPost, path+"release", `{"reason":"it is gone"}`, &got)
+		if p, ok := b.cluster.View().Pin(run); ok || got.WorkflowRunID != string(run) || got.WorkerID != "" {
+			t.Errorf("after its release the pin is %+v, the answer %+v", p, got)
+		}
+		b.read(http.MethodGet, "/api/v1/tenants/"+string(b.cluster.Tenant)+"/audit?limit=1", "", &audit)
+		if len(audit.Rows) != 1 || audit.Rows[0].Action != "pin release" || audit.Rows[0].Reason != "it is gone" || audit.Rows[0].From != string(other) {
+			t.Errorf("the latest entry is %+v, want the release of the pin from the other worker", audit.Rows)
+		}
+	})
 }
 
 func TestSetOnLostPolicy(t *testing.T) {
-	b := newTestCluster(t)
-	b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
-	b.token = b.node.Token(t, auth.RoleAdmin)
-	w, _ := b.cluster.View().Workflow(b.cluster.Tenant, "w")
-	path := "/api/v1/workflows/" + string(w.ID)
-	var got struct{ OnLost string }
-	b.read(http.MethodGet, path, "", &got)
-	if got.OnLost != "wait" {
-		t.Errorf("the default policy is %q, want wait", got.OnLost)
-	}
-	b.read(http.MethodPatch, path, `{"onLost":"repin"}`, &got)
-	if w, _ := b.cluster.View().WorkflowByID(w.ID); got.OnLost != "repin" || w.OnLost != definition.OnLostRepin {
-		t.Errorf("set to repin: %q, %s", got.OnLost, w.OnLost)
-	}
-	b.read(http.MethodPatch, path, `{"onLost":"fail","isPaused":true}`, &got)
-	if w, _ := b.cluster.View().WorkflowByID(w.ID); got.OnLost != "fail" || w.Pause == nil {
-		t.Errorf("set to fail and paused: %q, %v", got.OnLost, w.Pause)
-	}
-	wantErrorAnswer(t, b.do(http.MethodPatch, path, `{"onLost":"never"}`), 400, `onLost "never": must be wait, fail, repin or restart`)
-	wantErrorAnswer(t, b.do(http.MethodPatch, path, `{}`), 400, "onLost")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+		b.token = b.node.Token(t, auth.RoleAdmin)
+		w, _ := b.cluster.View().Workflow(b.cluster.Tenant, "w")
+		path := "/api/v1/workflows/" + string(w.ID)
+		var got struct{ OnLost string }
+		b.read(http.MethodGet, path, "", &got)
+		if got.OnLost != "wait" {
+			t.Errorf("the default policy is %q, want wait", got.OnLost)
+		}
+		b.read(http.MethodPatch, path, `{"onLost":"repin"}`, &got)
+		if w, _ := b.cluster.View().WorkflowByID(w.ID); got.OnLost != "repin" || w.OnLost != definition.OnLostRepin {
+			t.Errorf("set to repin: %q, %s", got.OnLost, w.OnLost)
+		}
+		b.read(http.MethodPatch, path, `{"onLost":"fail","isPaused":true}`, &got)
+		if w, _ := b.cluster.View().WorkflowByID(w.ID); got.OnLost != "fail" || w.Pause == nil {
+			t.Errorf("set to fail and paused: %q, %v", got.OnLost, w.Pause)
+		}
+		wantErrorAnswer(t, b.do(http.MethodPatch, path, `{"onLost":"never"}`), 400, `onLost "never": must be wait, fail, repin or restart`)
+		wantErrorAnswer(t, b.do(http.MethodPatch, path, `{}`), 400, "onLost")
+	})
 }
 
 func TestOperatorCallsNeedOperatorRole(t *testing.T) {
-	b := newTestCluster(t)
-	id, run, _, _ := startPinnedRun(t, b, "gpu-1")
-	w, _ := b.cluster.View().Workflow(b.cluster.Tenant, "w")
-	for _, c := range []struct{ method, path, body string }{
-		{http.MethodPost, "/api/v1/workers/" + string(id) + "/drain", `{}`},
-		{http.MethodPost, "/api/v1/workers/" + string(id) + "/resume", `{}`},
-		{http.MethodPost, "/api/v1/stable/workflow-runs/" + string(run) + "/pin/release", `{"reason":"x"}`},
-		{http.MethodPost, "/api/v1/stable/workflow-runs/" + string(run) + "/pin/move", `{"reason":"x","workerId":"` + string(id) + `"}`},
-		{http.MethodPatch, "/api/v1/workflows/" + string(w.ID), `{"onLost":"fail"}`},
-		{http.MethodGet, "/api/v1/tenants/" + string(b.cluster.Tenant) + "/audit", ``},
-	} {
-		wantErrorAnswer(t, b.do(c.method, c.path, c.body), 403, "needs operate")
-	}
-	if got, _ := b.cluster.View().Worker(id); got.Mode != state.ModeActive {
-		t.Errorf("the worker is %s, want it active", got.Mode)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		id, run, _, _ := startPinnedRun(t, b, "gpu-1")
+		w, _ := b.cluster.View().Workflow(b.cluster.Tenant, "w")
+		for _, c := range []struct{ method, path, body string }{
+			{http.MethodPost, "/api/v1/workers/" + string(id) + "/drain", `{}`},
+			{http.MethodPost, "/api/v1/workers/" + string(id) + "/resume", `{}`},
+			{http.MethodPost, "/api/v1/stable/workflow-runs/" + string(run) + "/pin/release", `{"reason":"x"}`},
+			{http.MethodPost, "/api/v1/stable/workflow-runs/" + string(run) + "/pin/move", `{"reason":"x","workerId":"` + string(id) + `"}`},
+			{http.MethodPatch, "/api/v1/workflows/" + string(w.ID), `{"onLost":"fail"}`},
+			{http.MethodGet, "/api/v1/tenants/" + string(b.cluster.Tenant) + "/audit", ``},
+		} {
+			wantErrorAnswer(t, b.do(c.method, c.path, c.body), 403, "needs operate")
+		}
+		if got, _ := b.cluster.View().Worker(id); got.Mode != state.ModeActive {
+			t.Errorf("the worker is %s, want it active", got.Mode)
+		}
+	})
 }
 
 func TestDeleteWorkflowNeedsOperatorRole(t *testing.T) {
-	b := newTestCluster(t)
-	b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
-	path := "/api/v1/workflows/" + b.workflowID("w")
-	b.token = b.node.Token(t, auth.RoleSDK)
-	wantErrorAnswer(t, b.do(http.MethodDelete, path, ""), 403, "")
-	b.token = b.node.Token(t, auth.RoleAdmin)
-	b.read(http.MethodDelete, path, "", new(struct{}))
-	wantErrorAnswer(t, b.do(http.MethodGet, path, ""), 404, "")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+		path := "/api/v1/workflows/" + b.workflowID("w")
+		b.token = b.node.Token(t, auth.RoleSDK)
+		wantErrorAnswer(t, b.do(http.MethodDelete, path, ""), 403, "")
+		b.token = b.node.Token(t, auth.RoleAdmin)
+		b.read(http.MethodDelete, path, "", new(struct{}))
+		wantErrorAnswer(t, b.do(http.MethodGet, path, ""), 404, "")
+	})
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -42,54 +43,58 @@ func (b *testCluster) failAfter(accepts int, err error) {
 // In an earlier build, the error text asked clients to retry after ten seconds, but the Retry-After header said one
 // second. Clients obey the header.
 func TestRetryAfterHeaderMatchesText(t *testing.T) {
-	b := newTestCluster(t)
-	b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
-	for _, c := range []struct {
-		err    error
-		status int
-		header string
-		text   string
-	}{
-		{fmt.Errorf("propose: %w", &seam.SaturatedError{After: 10 * time.Second}), 429, "10", "try again in 10s"},
-		{&seam.SaturatedError{After: 2500 * time.Millisecond}, 429, "3", "try again in 2.5s"},
-		{&seam.SaturatedError{}, 429, "1", "nothing was changed"},
-		{seam.ErrOverloaded, 429, "1", "try again in a second"},
-		{context.DeadlineExceeded, 503, "1", "may or may not take effect"},
-	} {
-		b.failAfter(0, c.err)
-		w := b.do(http.MethodPost, b.tenantPath("workflow-runs/trigger"), `{"workflowName":"w"}`)
-		wantErrorAnswer(t, w, c.status, c.text)
-		if got := w.Header().Get("Retry-After"); got != c.header {
-			t.Errorf("%v: Retry-After is %q, want %q", c.err, got, c.header)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+		for _, c := range []struct {
+			err    error
+			status int
+			header string
+			text   string
+		}{
+			{fmt.Errorf("propose: %w", &seam.SaturatedError{After: 10 * time.Second}), 429, "10", "try again in 10s"},
+			{&seam.SaturatedError{After: 2500 * time.Millisecond}, 429, "3", "try again in 2.5s"},
+			{&seam.SaturatedError{}, 429, "1", "nothing was changed"},
+			{seam.ErrOverloaded, 429, "1", "try again in a second"},
+			{context.DeadlineExceeded, 503, "1", "may or may not take effect"},
+		} {
+			b.failAfter(0, c.err)
+			w := b.do(http.MethodPost, b.tenantPath("workflow-runs/trigger"), `{"workflowName":"w"}`)
+			wantErrorAnswer(t, w, c.status, c.text)
+			if got := w.Header().Get("Retry-After"); got != c.header {
+				t.Errorf("%v: Retry-After is %q, want %q", c.err, got, c.header)
+			}
 		}
-	}
+	})
 }
 
 // In an earlier build, if the second batch of a replay was refused, the answer said that nothing had changed. A caller
 // that repeated the request would have restarted the task runs of the first batch again.
 func TestErrorReportsProcessedBatches(t *testing.T) {
-	b := newTestCluster(t)
-	b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
-	var run sdkRun
-	b.post("workflow-runs/trigger", `{"workflowName":"w"}`, &run)
-	const batch = 1000
-	ids := strings.Repeat(fmt.Sprintf("%q,", run.Run.Metadata.ID), batch) + `"` + uuid.NewString() + `"`
-	for _, c := range []struct {
-		what   string
-		err    error
-		status int
-		todo   string
-	}{
-		{"replay", &seam.SaturatedError{After: 4 * time.Second}, 429, "send only the IDs that were not processed"},
-		{"replay", context.DeadlineExceeded, 503, "send only the IDs that were not processed"},
-		{"cancel", seam.ErrOverloaded, 429, "send the same request"},
-	} {
-		b.failAfter(1, c.err)
-		w := b.do(http.MethodPost, b.tenantPath("tasks/"+c.what), `{"externalIds":[`+ids+`]}`)
-		wantErrorAnswer(t, w, c.status, "the first 1000 of 1001 IDs were processed")
-		wantErrorAnswer(t, w, c.status, c.todo)
-		if strings.Contains(w.Body.String(), "nothing was changed") {
-			t.Errorf("%s: the answer says that nothing was changed: %s", c.what, w.Body)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+		var run sdkRun
+		b.post("workflow-runs/trigger", `{"workflowName":"w"}`, &run)
+		const batch = 1000
+		ids := strings.Repeat(fmt.Sprintf("%q,", run.Run.Metadata.ID), batch) + `"` + uuid.NewString() + `"`
+		for _, c := range []struct {
+			what   string
+			err    error
+			status int
+			todo   string
+		}{
+			{"replay", &seam.SaturatedError{After: 4 * time.Second}, 429, "send only the IDs that were not processed"},
+			{"replay", context.DeadlineExceeded, 503, "send only the IDs that were not processed"},
+			{"cancel", seam.ErrOverloaded, 429, "send the same request"},
+		} {
+			b.failAfter(1, c.err)
+			w := b.do(http.MethodPost, b.tenantPath("tasks/"+c.what), `{"externalIds":[`+ids+`]}`)
+			wantErrorAnswer(t, w, c.status, "the first 1000 of 1001 IDs were processed")
+			wantErrorAnswer(t, w, c.status, c.todo)
+			if strings.Contains(w.Body.String(), "nothing was changed") {
+				t.Errorf("%s: the answer says that nothing was changed: %s", c.what, w.Body)
+			}
 		}
-	}
+	})
 }

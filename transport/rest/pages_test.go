@@ -14,6 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -30,51 +31,51 @@ type pagedList struct {
 // in pages of several sizes from each offset. A page must contain the same rows as that part of the whole list, and the
 // correct number of pages.
 func TestPagesMatchTheWholeList(t *testing.T) {
-	h := newClusterWithRuns(t)
-	other := h.cluster.AddTenant(t, "other")
-	for i := range 7 { // alternately, so that the rows of the two tenants are mixed
-		h.createObjectOfEachKind(t, other, i)
-		h.createObjectOfEachKind(t, h.cluster.Tenant, i)
-	}
-	run, finished := string(h.completedOrder), h.taskRunID(h.completedOrder, "pack")
-	writer := h.writeLogLines(t, 7)
-	flow := "=" + h.workflowID("flow-1")
-	lists := map[string]pagedList{
-		"/api/v1/tenants/{tenant}/workflows":             {"name=FLOW-3", 1, nil},
-		"/api/v1/stable/tenants/{tenant}/workflow-runs":  {"additional_metadata=team:green", 4, nil},
-		"/api/v1/tenants/{tenant}/rate-limits":           {"search=even", 4, []string{"orderByDirection", "ASC", "DESC"}},
-		"/api/v1/tenants/{tenant}/workflows/crons":       {"workflowId" + flow, 3, []string{"orderByDirection", "ASC", "DESC"}},
-		"/api/v1/tenants/{tenant}/workflows/scheduled":   {"additionalMetadata=team:green", 4, []string{"orderByDirection", "ASC", "DESC"}},
-		"/api/v1/stable/workflow-runs/{run}/task-events": {},
-		"/api/v1/stable/tasks/{task}/task-events":        {},
-		"/api/v1/stable/tasks/{task}/logs":               {"levels=ERROR", 4, []string{"order_by_direction", "ASC", "DESC"}},
-		"/api/v1/tenants/{tenant}/events":                {"search=even", 4, []string{"orderByDirection", "asc", "desc"}},
-		"/api/v1/stable/tenants/{tenant}/events":         {"keys=even", 4, nil},
-		"/api/v1/stable/tenants/{tenant}/filters":        {"scopes=even", 4, nil},
-		"/api/v1/stable/tenants/{tenant}/webhooks":       {"webhookNames=hook-1&webhookNames=hook-4", 2, nil},
-	}
-	for path := range h.contract.Paths {
-		if _, ok := h.contract.Paths[path]["get"]; !ok || !slices.Contains(h.contract.parameters(t, path, "GET")["query"], "offset") {
-			continue
+	testkit.AtOnce(t, func(t *testing.T) {
+		h := newClusterWithRuns(t)
+		other := h.cluster.AddTenant(t, "other")
+		for i := range 7 { // alternately, so that the rows of the two tenants are mixed
+			h.createObjectOfEachKind(t, other, i)
+			h.createObjectOfEachKind(t, h.cluster.Tenant, i)
 		}
-		if strings.Contains(path, "/durable-tasks/") {
-			continue // this answer has no number of pages; see TestStepsOfDurableTask
+		run, finished := string(h.completedOrder), h.taskRunID(h.completedOrder, "pack")
+		writer := h.writeLogLines(t, 7)
+		flow := "=" + h.workflowID("flow-1")
+		lists := map[string]pagedList{
+			"/api/v1/tenants/{tenant}/workflows":             {"name=FLOW-3", 1, nil},
+			"/api/v1/stable/tenants/{tenant}/workflow-runs":  {"additional_metadata=team:green", 4, nil},
+			"/api/v1/tenants/{tenant}/rate-limits":           {"search=even", 4, []string{"orderByDirection", "ASC", "DESC"}},
+			"/api/v1/tenants/{tenant}/workflows/crons":       {"workflowId" + flow, 3, []string{"orderByDirection", "ASC", "DESC"}},
+			"/api/v1/tenants/{tenant}/workflows/scheduled":   {"additionalMetadata=team:green", 4, []string{"orderByDirection", "ASC", "DESC"}},
+			"/api/v1/stable/workflow-runs/{run}/task-events": {},
+			"/api/v1/stable/tasks/{task}/task-events":        {},
+			"/api/v1/stable/tasks/{task}/logs":               {"levels=ERROR", 4, []string{"order_by_direction", "ASC", "DESC"}},
+			"/api/v1/tenants/{tenant}/events":                {"search=even", 4, []string{"orderByDirection", "asc", "desc"}},
+			"/api/v1/stable/tenants/{tenant}/events":         {"keys=even", 4, nil},
+			"/api/v1/stable/tenants/{tenant}/filters":        {"scopes=even", 4, nil},
+			"/api/v1/stable/tenants/{tenant}/webhooks":       {"webhookNames=hook-1&webhookNames=hook-4", 2, nil},
 		}
-		l, ok := lists[path]
-		if !ok {
-			t.Errorf("this test does not know the list %s: add it to lists", path)
-			continue
-		}
-		t.Run(path, func(t *testing.T) {
+		for path := range h.contract.Paths {
+			if _, ok := h.contract.Paths[path]["get"]; !ok || !slices.Contains(h.contract.parameters(t, path, "GET")["query"], "offset") {
+				continue
+			}
+			if strings.Contains(path, "/durable-tasks/") {
+				continue // this answer has no number of pages; see TestStepsOfDurableTask
+			}
+			l, ok := lists[path]
+			if !ok {
+				t.Errorf("this test does not know the list %s: add it to lists", path)
+				continue
+			}
+			t.Log(path)
 			task := finished
 			if strings.HasSuffix(path, "/logs") {
 				task = writer
 			}
 			path := strings.NewReplacer("{tenant}", string(h.cluster.Tenant), "{run}", run, "{task}", task).Replace(path)
 			h.wantMatchingPages(t, path, l)
-		})
-	}
-	t.Run("runs of which the oldest are in the history", func(t *testing.T) {
+		}
+		t.Log("runs of which the oldest are in the history")
 		h.archiveRuns()
 		h.wantMatchingPages(t, h.tenantPath("workflow-runs"), lists["/api/v1/stable/tenants/{tenant}/workflow-runs"])
 	})

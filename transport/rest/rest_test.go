@@ -12,6 +12,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/rest"
 )
@@ -44,171 +45,193 @@ func TestHealthChecks(t *testing.T) {
 		{"follower, verbose", 1, up, "/readyz?leader&verbose", 503, "[+] ready ok\n[-] leader: the leader is n1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			b := newTestClusterAt(t, c.node, c.ready)
-			b.token = ""
-			w := b.do(http.MethodGet, c.path, "")
-			if w.Code != c.status || !strings.Contains(w.Body.String(), c.want) {
-				t.Errorf("got %d %q, want %d %q", w.Code, w.Body, c.status, c.want)
-			}
+			testkit.AtOnce(t, func(t *testing.T) {
+				b := newTestClusterAt(t, c.node, c.ready)
+				b.token = ""
+				w := b.do(http.MethodGet, c.path, "")
+				if w.Code != c.status || !strings.Contains(w.Body.String(), c.want) {
+					t.Errorf("got %d %q, want %d %q", w.Code, w.Body, c.status, c.want)
+				}
+			})
 		})
 	}
 }
 
 func TestTokenAndTenantAreChecked(t *testing.T) {
-	b := newTestCluster(t)
-	own := "/api/v1/tenants/" + string(b.cluster.Tenant)
-	other := uuid.NewString()
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		own := "/api/v1/tenants/" + string(b.cluster.Tenant)
+		other := uuid.NewString()
 
-	w := b.do(http.MethodGet, "/api/v1/tenants/"+other, "")
-	wantErrorAnswer(t, w, http.StatusForbidden, `"`+other+`"`)
-	wantErrorAnswer(t, w, http.StatusForbidden, `"`+string(b.cluster.Tenant)+`"`)
-	wantErrorAnswer(t, b.do(http.MethodGet, "/api/v1/tenants/"+other+"/worker", ""), http.StatusForbidden, other)
-	wantErrorAnswer(t, b.do(http.MethodPost, "/api/v1/stable/tenants/"+other+"/tasks/cancel", "{}"), http.StatusForbidden, other)
-	if w := b.do(http.MethodGet, "/api/v1/tenants/"+strings.ToUpper(string(b.cluster.Tenant)), ""); w.Code != http.StatusOK {
-		t.Errorf("the token's own tenant gets %d %s, want 200", w.Code, w.Body)
-	}
+		w := b.do(http.MethodGet, "/api/v1/tenants/"+other, "")
+		wantErrorAnswer(t, w, http.StatusForbidden, `"`+other+`"`)
+		wantErrorAnswer(t, w, http.StatusForbidden, `"`+string(b.cluster.Tenant)+`"`)
+		wantErrorAnswer(t, b.do(http.MethodGet, "/api/v1/tenants/"+other+"/worker", ""), http.StatusForbidden, other)
+		wantErrorAnswer(t, b.do(http.MethodPost, "/api/v1/stable/tenants/"+other+"/tasks/cancel", "{}"), http.StatusForbidden, other)
+		if w := b.do(http.MethodGet, "/api/v1/tenants/"+strings.ToUpper(string(b.cluster.Tenant)), ""); w.Code != http.StatusOK {
+			t.Errorf("the token's own tenant gets %d %s, want 200", w.Code, w.Body)
+		}
 
-	for _, token := range []string{"", "a.b"} {
-		b.token = token
-		for _, path := range []string{own, own + "/worker", "/api/v1/cluster", "/api/v1/workers/" + other} {
-			w := b.do(http.MethodGet, path, "")
-			wantErrorAnswer(t, w, http.StatusUnauthorized, "token")
-			if w.Header().Get("WWW-Authenticate") == "" {
-				t.Errorf("%s: the answer has no WWW-Authenticate header", path)
+		for _, token := range []string{"", "a.b"} {
+			b.token = token
+			for _, path := range []string{own, own + "/worker", "/api/v1/cluster", "/api/v1/workers/" + other} {
+				w := b.do(http.MethodGet, path, "")
+				wantErrorAnswer(t, w, http.StatusUnauthorized, "token")
+				if w.Header().Get("WWW-Authenticate") == "" {
+					t.Errorf("%s: the answer has no WWW-Authenticate header", path)
+				}
 			}
 		}
-	}
+	})
 }
 
 func TestNodeWithoutClusterReturnsUnavailable(t *testing.T) {
-	b := newTestCluster(t)
-	empty := fsm.NewMachine().View()
-	b.handler = rest.New(rest.Config{
-		Backend: b.node, Metrics: b.node.Metrics,
-		Verifier: auth.NewVerifier(func() state.View { return empty }, b.cluster.Wall),
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		empty := fsm.NewMachine().View()
+		b.handler = rest.New(rest.Config{
+			Backend: b.node, Metrics: b.node.Metrics,
+			Verifier: auth.NewVerifier(func() state.View { return empty }, b.cluster.Wall),
+		})
+		w := b.do(http.MethodGet, "/api/v1/cluster", "")
+		wantErrorAnswer(t, w, http.StatusServiceUnavailable, "has not joined")
+		if w.Header().Get("Retry-After") == "" {
+			t.Error("the answer has no Retry-After header")
+		}
 	})
-	w := b.do(http.MethodGet, "/api/v1/cluster", "")
-	wantErrorAnswer(t, w, http.StatusServiceUnavailable, "has not joined")
-	if w.Header().Get("Retry-After") == "" {
-		t.Error("the answer has no Retry-After header")
-	}
 }
 
 func TestRemovedNodeReturnsUnavailable(t *testing.T) {
-	b := newTestCluster(t)
-	why := ""
-	b.handler = rest.New(rest.Config{
-		Backend: b.node, Verifier: b.node.Verifier, Metrics: b.node.Metrics, Outside: func() string { return why },
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		why := ""
+		b.handler = rest.New(rest.Config{
+			Backend: b.node, Verifier: b.node.Verifier, Metrics: b.node.Metrics, Outside: func() string { return why },
+		})
+		if w := b.do(http.MethodGet, "/api/v1/cluster", ""); w.Code != http.StatusOK {
+			t.Fatalf("a node in the cluster answers %d %s, want 200", w.Code, w.Body)
+		}
+		why = "this node was removed"
+		wantErrorAnswer(t, b.do(http.MethodGet, "/api/v1/cluster", ""), http.StatusServiceUnavailable, why)
 	})
-	if w := b.do(http.MethodGet, "/api/v1/cluster", ""); w.Code != http.StatusOK {
-		t.Fatalf("a node in the cluster answers %d %s, want 200", w.Code, w.Body)
-	}
-	why = "this node was removed"
-	wantErrorAnswer(t, b.do(http.MethodGet, "/api/v1/cluster", ""), http.StatusServiceUnavailable, why)
 }
 
 func TestListsWaitUntilNodeHasCaughtUp(t *testing.T) {
-	b := newTestCluster(t)
-	waited := 0
-	b.handler = rest.New(rest.Config{
-		Backend: b.node, Verifier: b.node.Verifier, Metrics: b.node.Metrics, CaughtUp: func(context.Context) { waited++ },
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		waited := 0
+		b.handler = rest.New(rest.Config{
+			Backend: b.node, Verifier: b.node.Verifier, Metrics: b.node.Metrics, CaughtUp: func(context.Context) { waited++ },
+		})
+		for n, path := range []string{"/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflows", "/api/v1/cluster"} {
+			if w := b.do(http.MethodGet, path, ""); w.Code != http.StatusOK {
+				t.Fatalf("%s: %d %s", path, w.Code, w.Body)
+			}
+			if waited != 1 {
+				t.Errorf("after %d requests, %d have waited for the state, want only the list to wait", n+1, waited)
+			}
+		}
 	})
-	for n, path := range []string{"/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflows", "/api/v1/cluster"} {
-		if w := b.do(http.MethodGet, path, ""); w.Code != http.StatusOK {
-			t.Fatalf("%s: %d %s", path, w.Code, w.Body)
-		}
-		if waited != 1 {
-			t.Errorf("after %d requests, %d have waited for the state, want only the list to wait", n+1, waited)
-		}
-	}
 }
 
 func TestUnknownRouteIsNotFound(t *testing.T) {
-	b := newTestCluster(t)
-	b.token = ""
-	for _, c := range [][2]string{
-		{http.MethodGet, "/api/v1/nothing"},
-		{http.MethodDelete, "/api/v1/workers/x"},
-		{http.MethodPost, "/livez"},
-		{http.MethodGet, "/favicon.ico"},
-	} {
-		wantErrorAnswer(t, b.do(c[0], c[1], ""), http.StatusNotFound, "no such route: "+c[0]+" "+c[1])
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.token = ""
+		for _, c := range [][2]string{
+			{http.MethodGet, "/api/v1/nothing"},
+			{http.MethodDelete, "/api/v1/workers/x"},
+			{http.MethodPost, "/livez"},
+			{http.MethodGet, "/favicon.ico"},
+		} {
+			wantErrorAnswer(t, b.do(c[0], c[1], ""), http.StatusNotFound, "no such route: "+c[0]+" "+c[1])
+		}
+	})
 }
 
 func TestPanicReturnsInternalError(t *testing.T) {
-	b := newTestClusterAt(t, 0, func() (bool, string) { panic("broken") })
-	wantErrorAnswer(t, b.do(http.MethodGet, "/readyz", ""), http.StatusInternalServerError, "internal error")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestClusterAt(t, 0, func() (bool, string) { panic("broken") })
+		wantErrorAnswer(t, b.do(http.MethodGet, "/readyz", ""), http.StatusInternalServerError, "internal error")
+	})
 }
 
 func TestCallsWithoutLeader(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	id := client.Register(t, workerRequest("w", "w:w"))
-	b.cluster.SetLeader(false)
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel() // the caller has already disconnected
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		id := client.Register(t, workerRequest("w", "w:w"))
+		b.cluster.SetLeader(false)
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel() // the caller has already disconnected
 
-	send := func(method, path, body string) *httptest.ResponseRecorder {
-		return b.serve(httptest.NewRequestWithContext(ctx, method, path, strings.NewReader(body)))
-	}
-	wantErrorAnswer(t, send(http.MethodPatch, "/api/v1/workers/"+string(id), `{"isPaused":true}`), http.StatusServiceUnavailable, "may or may not take effect")
-	wantErrorAnswer(t, send(http.MethodGet, "/api/v1/workers/"+uuid.NewString(), ""), http.StatusServiceUnavailable, "that its data is up to date")
-	if w := send(http.MethodGet, "/api/v1/workers/"+string(id), ""); w.Code != http.StatusOK {
-		t.Errorf("a worker that the node knows gets %d %s, want 200", w.Code, w.Body)
-	}
+		send := func(method, path, body string) *httptest.ResponseRecorder {
+			return b.serve(httptest.NewRequestWithContext(ctx, method, path, strings.NewReader(body)))
+		}
+		wantErrorAnswer(t, send(http.MethodPatch, "/api/v1/workers/"+string(id), `{"isPaused":true}`), http.StatusServiceUnavailable, "may or may not take effect")
+		wantErrorAnswer(t, send(http.MethodGet, "/api/v1/workers/"+uuid.NewString(), ""), http.StatusServiceUnavailable, "that its data is up to date")
+		if w := send(http.MethodGet, "/api/v1/workers/"+string(id), ""); w.Code != http.StatusOK {
+			t.Errorf("a worker that the node knows gets %d %s, want 200", w.Code, w.Body)
+		}
+	})
 }
 
 func TestGetCluster(t *testing.T) {
-	b := newTestClusterAt(t, 1, nil)
-	var got struct {
-		ClusterID string `json:"cluster_id"`
-		Leader    string
-		Nodes     []map[string]any
-	}
-	b.read(http.MethodGet, "/api/v1/cluster", "", &got)
-	if got.ClusterID != b.cluster.View().ClusterID() || got.Leader != "n1" || len(got.Nodes) != 2 {
-		t.Fatalf("the cluster is %+v, want two nodes with the leader n1", got)
-	}
-	for _, name := range []string{
-		"name", "state", "voter", "gossip", "peer_addr", "grpc_addr", "http_addr", "version", "term", "commit",
-		"applied", "seq", "state_hash", "workers", "uptime_seconds", "error",
-	} {
-		if _, ok := got.Nodes[1][name]; !ok {
-			t.Errorf("a node has no %s: %v", name, got.Nodes[1])
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestClusterAt(t, 1, nil)
+		var got struct {
+			ClusterID string `json:"cluster_id"`
+			Leader    string
+			Nodes     []map[string]any
 		}
-	}
-	if got.Nodes[0]["state"] != "leader" || got.Nodes[1]["name"] != "n2" || got.Nodes[1]["state_hash"] == "" {
-		t.Errorf("the nodes are %v, want n1 as the leader, and the hash of the state of n2", got.Nodes)
-	}
+		b.read(http.MethodGet, "/api/v1/cluster", "", &got)
+		if got.ClusterID != b.cluster.View().ClusterID() || got.Leader != "n1" || len(got.Nodes) != 2 {
+			t.Fatalf("the cluster is %+v, want two nodes with the leader n1", got)
+		}
+		for _, name := range []string{
+			"name", "state", "voter", "gossip", "peer_addr", "grpc_addr", "http_addr", "version", "term", "commit",
+			"applied", "seq", "state_hash", "workers", "uptime_seconds", "error",
+		} {
+			if _, ok := got.Nodes[1][name]; !ok {
+				t.Errorf("a node has no %s: %v", name, got.Nodes[1])
+			}
+		}
+		if got.Nodes[0]["state"] != "leader" || got.Nodes[1]["name"] != "n2" || got.Nodes[1]["state_hash"] == "" {
+			t.Errorf("the nodes are %v, want n1 as the leader, and the hash of the state of n2", got.Nodes)
+		}
+	})
 }
 
 func TestSummaryAndRedirectNeedNoToken(t *testing.T) {
-	b := newTestClusterAt(t, 1, nil)
-	b.token = ""
-	w := b.do(http.MethodGet, "/status.json", "")
-	const want = `{"leader":"n1","node":"n2","nodes":[{"name":"n1","state":"leader"},{"name":"n2","state":"follower"}]}`
-	if w.Code != http.StatusOK || strings.TrimSpace(w.Body.String()) != want {
-		t.Errorf("the summary is %d %s", w.Code, w.Body)
-	}
-	w = b.do(http.MethodGet, "/", "")
-	if w.Code != http.StatusTemporaryRedirect || w.Header().Get("Location") != "/ui/" {
-		t.Errorf("a browser is redirected with status %d to %s", w.Code, w.Header().Get("Location"))
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestClusterAt(t, 1, nil)
+		b.token = ""
+		w := b.do(http.MethodGet, "/status.json", "")
+		const want = `{"leader":"n1","node":"n2","nodes":[{"name":"n1","state":"leader"},{"name":"n2","state":"follower"}]}`
+		if w.Code != http.StatusOK || strings.TrimSpace(w.Body.String()) != want {
+			t.Errorf("the summary is %d %s", w.Code, w.Body)
+		}
+		w = b.do(http.MethodGet, "/", "")
+		if w.Code != http.StatusTemporaryRedirect || w.Header().Get("Location") != "/ui/" {
+			t.Errorf("a browser is redirected with status %d to %s", w.Code, w.Header().Get("Location"))
+		}
+	})
 }
 
 func TestGetTenant(t *testing.T) {
-	b := newTestCluster(t)
-	var got struct {
-		Metadata struct {
-			ID                   string
-			CreatedAt, UpdatedAt time.Time
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		var got struct {
+			Metadata struct {
+				ID                   string
+				CreatedAt, UpdatedAt time.Time
+			}
+			Name, Slug, Version string
 		}
-		Name, Slug, Version string
-	}
-	b.read(http.MethodGet, "/api/v1/tenants/"+string(b.cluster.Tenant), "", &got)
-	if got.Metadata.ID != string(b.cluster.Tenant) || !got.Metadata.CreatedAt.Equal(b.cluster.Wall()) || got.Metadata.UpdatedAt.IsZero() ||
-		got.Name != "default" || got.Slug != "default" || got.Version != "V1" {
-		t.Errorf("the tenant is %+v, want the tenant default of this cluster", got)
-	}
+		b.read(http.MethodGet, "/api/v1/tenants/"+string(b.cluster.Tenant), "", &got)
+		if got.Metadata.ID != string(b.cluster.Tenant) || !got.Metadata.CreatedAt.Equal(b.cluster.Wall()) || got.Metadata.UpdatedAt.IsZero() ||
+			got.Name != "default" || got.Slug != "default" || got.Version != "V1" {
+			t.Errorf("the tenant is %+v, want the tenant default of this cluster", got)
+		}
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -49,121 +50,127 @@ func (b *testCluster) listSchedules(path, query string) string {
 
 // The filter must be applied before the list is cut into pages, and not to a single page.
 func TestListScheduledRuns(t *testing.T) {
-	b := newTestCluster(t)
-	b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
-	tenant := "/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflows/"
-	var one struct{ Metadata struct{ ID string } }
-	for n := range 8 { // schedules 0, 2, 4 and 6 have started their runs when the lists are read
-		minutes := 60 + n
-		if n%2 == 0 {
-			minutes = 1 + n
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+		tenant := "/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflows/"
+		var one struct{ Metadata struct{ ID string } }
+		for n := range 8 { // schedules 0, 2, 4 and 6 have started their runs when the lists are read
+			minutes := 60 + n
+			if n%2 == 0 {
+				minutes = 1 + n
+			}
+			b.read(http.MethodPost, tenant+"w/scheduled", fmt.Sprintf(`{"input":{"n":%d},"additionalMetadata":{"odd":"%t"},"triggerAt":%q}`, n, n%2 == 1, b.timeAfter(minutes)), &one)
 		}
-		b.read(http.MethodPost, tenant+"w/scheduled", fmt.Sprintf(`{"input":{"n":%d},"additionalMetadata":{"odd":"%t"},"triggerAt":%q}`, n, n%2 == 1, b.timeAfter(minutes)), &one)
-	}
-	b.cluster.Advance(10 * time.Minute)
-	for _, x := range b.cluster.View().Schedules(b.cluster.Tenant) { // the test fires the schedules, as the leader would
-		if x.Due <= b.cluster.Wall().UnixNano() {
-			b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_FireSchedule{FireSchedule: &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: x.Due}}})
+		b.cluster.Advance(10 * time.Minute)
+		for _, x := range b.cluster.View().Schedules(b.cluster.Tenant) { // the test fires the schedules, as the leader would
+			if x.Due <= b.cluster.Wall().UnixNano() {
+				b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_FireSchedule{FireSchedule: &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: x.Due}}})
+			}
 		}
-	}
-	for query, want := range map[string]string{
-		"":                                                      "7 5 3 1 6 4 2 0 of 1",
-		"orderByDirection=ASC&limit=3":                          "0 2 4 of 3",
-		"limit=3&offset=6":                                      "2 0 of 3",
-		"orderByField=createdAt&limit=2":                        "7 6 of 4",
-		"additionalMetadata=odd:true":                           "7 5 3 1 of 1",
-		"statuses=SCHEDULED&limit=2":                            "7 5 of 2",
-		"statuses=SCHEDULED&limit=3&offset=3":                   "1 of 2",
-		"statuses=QUEUED&limit=2":                               "6 4 of 2",
-		"statuses=QUEUED&limit=2&offset=2":                      "2 0 of 2",
-		"statuses=QUEUED&statuses=SCHEDULED":                    "7 5 3 1 6 4 2 0 of 1",
-		"workflowName=w&limit=1":                                "7 of 8",
-		"workflowName=other":                                    " of 1",
-		"workflowId=" + b.workflowID("w") + "&limit=5&offset=5": "4 2 0 of 2",
-	} {
-		if got := b.listSchedules(tenant+"scheduled", query); got != want {
-			t.Errorf("%q lists %q, want %q", query, got, want)
+		for query, want := range map[string]string{
+			"":                                                      "7 5 3 1 6 4 2 0 of 1",
+			"orderByDirection=ASC&limit=3":                          "0 2 4 of 3",
+			"limit=3&offset=6":                                      "2 0 of 3",
+			"orderByField=createdAt&limit=2":                        "7 6 of 4",
+			"additionalMetadata=odd:true":                           "7 5 3 1 of 1",
+			"statuses=SCHEDULED&limit=2":                            "7 5 of 2",
+			"statuses=SCHEDULED&limit=3&offset=3":                   "1 of 2",
+			"statuses=QUEUED&limit=2":                               "6 4 of 2",
+			"statuses=QUEUED&limit=2&offset=2":                      "2 0 of 2",
+			"statuses=QUEUED&statuses=SCHEDULED":                    "7 5 3 1 6 4 2 0 of 1",
+			"workflowName=w&limit=1":                                "7 of 8",
+			"workflowName=other":                                    " of 1",
+			"workflowId=" + b.workflowID("w") + "&limit=5&offset=5": "4 2 0 of 2",
+		} {
+			if got := b.listSchedules(tenant+"scheduled", query); got != want {
+				t.Errorf("%q lists %q, want %q", query, got, want)
+			}
 		}
-	}
-	at := tenant + "scheduled/" + one.Metadata.ID
-	b.read(http.MethodPatch, at, fmt.Sprintf(`{"triggerAt":%q}`, b.timeAfter(61)), &one)
-	if got := b.listSchedules(tenant+"scheduled", "statuses=SCHEDULED"); got != "5 3 7 1 of 1" {
-		t.Errorf("after a schedule got another time, the list is %q", got)
-	}
-	wantErrorAnswer(t, b.do(http.MethodGet, tenant+"crons/"+one.Metadata.ID, ""), http.StatusNotFound, "not a schedule of this kind")
-	b.read(http.MethodDelete, at, "", new(struct{}))
-	if got := b.listSchedules(tenant+"scheduled", "statuses=SCHEDULED"); got != "5 3 1 of 1" {
-		t.Errorf("after the deletion of a schedule, the list is %q", got)
-	}
+		at := tenant + "scheduled/" + one.Metadata.ID
+		b.read(http.MethodPatch, at, fmt.Sprintf(`{"triggerAt":%q}`, b.timeAfter(61)), &one)
+		if got := b.listSchedules(tenant+"scheduled", "statuses=SCHEDULED"); got != "5 3 7 1 of 1" {
+			t.Errorf("after a schedule got another time, the list is %q", got)
+		}
+		wantErrorAnswer(t, b.do(http.MethodGet, tenant+"crons/"+one.Metadata.ID, ""), http.StatusNotFound, "not a schedule of this kind")
+		b.read(http.MethodDelete, at, "", new(struct{}))
+		if got := b.listSchedules(tenant+"scheduled", "statuses=SCHEDULED"); got != "5 3 1 of 1" {
+			t.Errorf("after the deletion of a schedule, the list is %q", got)
+		}
+	})
 }
 
 func TestManageCrons(t *testing.T) {
-	b := newTestCluster(t)
-	b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
-	tenant := "/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflows/"
-	ids := map[string]string{}
-	for _, name := range []string{"b", "c", "a"} {
-		var one struct{ Metadata struct{ ID string } }
-		b.read(http.MethodPost, tenant+"w/crons", fmt.Sprintf(`{"input":{},"additionalMetadata":{},"cronName":%q,"cronExpression":"0 12 * * *"}`, name), &one)
-		ids[name] = one.Metadata.ID
-	}
-	for query, want := range map[string]string{
-		"": "a c b of 1", "orderByField=name&orderByDirection=ASC": "a b c of 1", "limit=2&offset=2": "b of 2", "cronName=c&limit=1": "c of 1", "cronName=d": " of 1",
-	} {
-		if got := b.listSchedules(tenant+"crons", query); got != want {
-			t.Errorf("%q lists %q, want %q", query, got, want)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+		tenant := "/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflows/"
+		ids := map[string]string{}
+		for _, name := range []string{"b", "c", "a"} {
+			var one struct{ Metadata struct{ ID string } }
+			b.read(http.MethodPost, tenant+"w/crons", fmt.Sprintf(`{"input":{},"additionalMetadata":{},"cronName":%q,"cronExpression":"0 12 * * *"}`, name), &one)
+			ids[name] = one.Metadata.ID
 		}
-	}
-	wantErrorAnswer(t, b.do(http.MethodPost, tenant+"w/crons", `{"input":{},"cronName":"d","cronExpression":"0 25 * * *"}`), http.StatusBadRequest, "cronExpression")
-	wantErrorAnswer(t, b.do(http.MethodPost, tenant+"w/crons", `{"input":{},"cronName":"b","cronExpression":"0 12 * * *"}`), http.StatusBadRequest, "cron_name")
-	// Hatchet accepts a second cron with the same name if its expression differs.
-	var second struct {
-		Metadata struct{ ID string }
-		Warning  string
-	}
-	b.read(http.MethodPost, tenant+"w/crons", `{"input":{},"cronName":"b","cronExpression":"0 13 * * *"}`, &second)
-	if !strings.Contains(second.Warning, ids["b"]) || !strings.Contains(second.Warning, "0 12 * * *") {
-		t.Errorf("a second cron with the same name is answered with the warning %q", second.Warning)
-	}
-	if w := b.do(http.MethodDelete, tenant+"crons/"+second.Metadata.ID, ""); w.Code >= http.StatusBadRequest {
-		t.Errorf("the deletion of the second cron gets %d %s", w.Code, w.Body)
-	}
-	var deleted struct {
-		DeletedIDs []string
-		Errors     []struct{ ID, Error string }
-	}
-	b.read(http.MethodPost, tenant+"scheduled/bulk-delete", fmt.Sprintf(`{"scheduledWorkflowRunIds":[%q]}`, ids["a"]), &deleted)
-	if len(deleted.DeletedIDs) > 0 || len(deleted.Errors) != 1 || !strings.Contains(deleted.Errors[0].Error, "not a schedule of this kind") {
-		t.Errorf("the deletion of a cron as a one-time schedule is answered with %+v, want an error", deleted)
-	}
-	wantErrorAnswer(t, b.do(http.MethodPatch, tenant+"crons/"+ids["a"], `{}`), http.StatusBadRequest, "enabled")
-	for _, c := range []struct{ method, body string }{{http.MethodPatch, `{"enabled":false}`}, {http.MethodDelete, ""}} {
-		if w := b.do(c.method, tenant+"crons/"+ids["a"], c.body); w.Code >= http.StatusBadRequest {
-			t.Errorf("%s: got %d %s", c.method, w.Code, w.Body)
+		for query, want := range map[string]string{
+			"": "a c b of 1", "orderByField=name&orderByDirection=ASC": "a b c of 1", "limit=2&offset=2": "b of 2", "cronName=c&limit=1": "c of 1", "cronName=d": " of 1",
+		} {
+			if got := b.listSchedules(tenant+"crons", query); got != want {
+				t.Errorf("%q lists %q, want %q", query, got, want)
+			}
 		}
-		var list sdkSchedules
-		b.get(tenant+"crons?orderByField=name&orderByDirection=ASC", &list)
-		if c.method == http.MethodPatch && list.Rows[0].Enabled || c.method == http.MethodDelete && list.Rows[0].Name != "b" {
-			t.Errorf("after %s the list is %+v", c.method, list.Rows)
+		wantErrorAnswer(t, b.do(http.MethodPost, tenant+"w/crons", `{"input":{},"cronName":"d","cronExpression":"0 25 * * *"}`), http.StatusBadRequest, "cronExpression")
+		wantErrorAnswer(t, b.do(http.MethodPost, tenant+"w/crons", `{"input":{},"cronName":"b","cronExpression":"0 12 * * *"}`), http.StatusBadRequest, "cron_name")
+		// Hatchet accepts a second cron with the same name if its expression differs.
+		var second struct {
+			Metadata struct{ ID string }
+			Warning  string
 		}
-	}
+		b.read(http.MethodPost, tenant+"w/crons", `{"input":{},"cronName":"b","cronExpression":"0 13 * * *"}`, &second)
+		if !strings.Contains(second.Warning, ids["b"]) || !strings.Contains(second.Warning, "0 12 * * *") {
+			t.Errorf("a second cron with the same name is answered with the warning %q", second.Warning)
+		}
+		if w := b.do(http.MethodDelete, tenant+"crons/"+second.Metadata.ID, ""); w.Code >= http.StatusBadRequest {
+			t.Errorf("the deletion of the second cron gets %d %s", w.Code, w.Body)
+		}
+		var deleted struct {
+			DeletedIDs []string
+			Errors     []struct{ ID, Error string }
+		}
+		b.read(http.MethodPost, tenant+"scheduled/bulk-delete", fmt.Sprintf(`{"scheduledWorkflowRunIds":[%q]}`, ids["a"]), &deleted)
+		if len(deleted.DeletedIDs) > 0 || len(deleted.Errors) != 1 || !strings.Contains(deleted.Errors[0].Error, "not a schedule of this kind") {
+			t.Errorf("the deletion of a cron as a one-time schedule is answered with %+v, want an error", deleted)
+		}
+		wantErrorAnswer(t, b.do(http.MethodPatch, tenant+"crons/"+ids["a"], `{}`), http.StatusBadRequest, "enabled")
+		for _, c := range []struct{ method, body string }{{http.MethodPatch, `{"enabled":false}`}, {http.MethodDelete, ""}} {
+			if w := b.do(c.method, tenant+"crons/"+ids["a"], c.body); w.Code >= http.StatusBadRequest {
+				t.Errorf("%s: got %d %s", c.method, w.Code, w.Body)
+			}
+			var list sdkSchedules
+			b.get(tenant+"crons?orderByField=name&orderByDirection=ASC", &list)
+			if c.method == http.MethodPatch && list.Rows[0].Enabled || c.method == http.MethodDelete && list.Rows[0].Name != "b" {
+				t.Errorf("after %s the list is %+v", c.method, list.Rows)
+			}
+		}
+	})
 }
 
 func TestDeletionsReturnStatus200(t *testing.T) {
-	b := newTestCluster(t)
-	b.token = b.node.Token(t, auth.RoleAdmin)
-	b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
-	tenant := "/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflows/"
-	var cron, once struct{ Metadata struct{ ID string } }
-	b.read(http.MethodPost, tenant+"w/crons", `{"input":{},"additionalMetadata":{},"cronName":"c","cronExpression":"0 12 * * *"}`, &cron)
-	b.read(http.MethodPost, tenant+"w/scheduled", fmt.Sprintf(`{"input":{},"additionalMetadata":{},"triggerAt":%q}`, b.timeAfter(1)), &once)
-	for _, path := range []string{
-		tenant + "crons/" + cron.Metadata.ID,
-		tenant + "scheduled/" + once.Metadata.ID,
-		"/api/v1/workflows/" + b.workflowID("w"),
-	} {
-		if w := b.do(http.MethodDelete, path, ""); w.Code != http.StatusOK {
-			t.Errorf("the deletion of %s gets status %d, but the Go SDK accepts only 200", path, w.Code)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.token = b.node.Token(t, auth.RoleAdmin)
+		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+		tenant := "/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflows/"
+		var cron, once struct{ Metadata struct{ ID string } }
+		b.read(http.MethodPost, tenant+"w/crons", `{"input":{},"additionalMetadata":{},"cronName":"c","cronExpression":"0 12 * * *"}`, &cron)
+		b.read(http.MethodPost, tenant+"w/scheduled", fmt.Sprintf(`{"input":{},"additionalMetadata":{},"triggerAt":%q}`, b.timeAfter(1)), &once)
+		for _, path := range []string{
+			tenant + "crons/" + cron.Metadata.ID,
+			tenant + "scheduled/" + once.Metadata.ID,
+			"/api/v1/workflows/" + b.workflowID("w"),
+		} {
+			if w := b.do(http.MethodDelete, path, ""); w.Code != http.StatusOK {
+				t.Errorf("the deletion of %s gets status %d, but the Go SDK accepts only 200", path, w.Code)
+			}
 		}
-	}
+	})
 }

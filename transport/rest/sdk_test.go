@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -31,167 +32,178 @@ type sdkWorker struct {
 }
 
 func TestListWorkers(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow())
-	r := workerRequest("first", "w:w")
-	r.Labels = map[string]*compat.WorkerLabels{"model": {StrValue: new("small")}, "memory": {IntValue: new(int32(64))}}
-	id := client.Register(t, r)
-	stream := client.Listen(t, id)
-	run := client.Trigger(t, runRequest())
-	stream.Next(t)
-	client.Register(t, workerRequest("second"))
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow())
+		r := workerRequest("first", "w:w")
+		r.Labels = map[string]*compat.WorkerLabels{"model": {StrValue: new("small")}, "memory": {IntValue: new(int32(64))}}
+		id := client.Register(t, r)
+		stream := client.Listen(t, id)
+		run := client.Trigger(t, runRequest())
+		stream.Next(t)
+		client.Register(t, workerRequest("second"))
 
-	var list struct {
-		Rows       []sdkWorker
-		Pagination map[string]int
-	}
-	b.read(http.MethodGet, "/api/v1/tenants/"+string(b.cluster.Tenant)+"/worker", "", &list)
-	slices.SortFunc(list.Rows, func(a, b sdkWorker) int { return strings.Compare(a.Name, b.Name) })
-	if len(list.Rows) != 2 || list.Pagination["current_page"] != 1 || list.Pagination["num_pages"] != 1 {
-		t.Fatalf("the list is %+v, want two workers on one page", list)
-	}
-	w := list.Rows[0]
-	if w.Metadata.ID != string(id) || w.Metadata.CreatedAt == "" || w.Metadata.UpdatedAt == "" || w.Name != "first" ||
-		w.Type != "SELFHOSTED" || w.Status != "ACTIVE" || w.MaxRuns != 10 || w.AvailableRuns != 9 ||
-		w.SlotConfig["durable"].Limit != 3 || w.SlotConfig["default"].Available != 9 {
-		t.Errorf("the worker is %+v, want the active worker first with one busy slot", w)
-	}
-	if len(w.Labels) != 2 || w.Labels[0].Key != "memory" || w.Labels[0].Value != "64" || w.Labels[1].Value != "small" ||
-		uuid.Validate(w.Labels[0].Metadata.ID) != nil || w.Labels[0].Metadata.ID == w.Labels[1].Metadata.ID {
-		t.Errorf("the labels are %+v, want memory 64 and model small, with different IDs", w.Labels)
-	}
-	if len(w.Slots) != 1 || w.Slots[0].WorkflowRunID != string(run) || w.Slots[0].ActionID != "w:w" {
-		t.Errorf("the worker's task runs are %+v, want the task run of the triggered run", w.Slots)
-	}
-	if second := list.Rows[1]; second.Status != "INACTIVE" || second.Labels == nil || second.Slots == nil {
-		t.Errorf("the quiet worker is %+v, want it inactive, with empty lists of labels and slots", second)
-	}
+		var list struct {
+			Rows       []sdkWorker
+			Pagination map[string]int
+		}
+		b.read(http.MethodGet, "/api/v1/tenants/"+string(b.cluster.Tenant)+"/worker", "", &list)
+		slices.SortFunc(list.Rows, func(a, b sdkWorker) int { return strings.Compare(a.Name, b.Name) })
+		if len(list.Rows) != 2 || list.Pagination["current_page"] != 1 || list.Pagination["num_pages"] != 1 {
+			t.Fatalf("the list is %+v, want two workers on one page", list)
+		}
+		w := list.Rows[0]
+		if w.Metadata.ID != string(id) || w.Metadata.CreatedAt == "" || w.Metadata.UpdatedAt == "" || w.Name != "first" ||
+			w.Type != "SELFHOSTED" || w.Status != "ACTIVE" || w.MaxRuns != 10 || w.AvailableRuns != 9 ||
+			w.SlotConfig["durable"].Limit != 3 || w.SlotConfig["default"].Available != 9 {
+			t.Errorf("the worker is %+v, want the active worker first with one busy slot", w)
+		}
+		if len(w.Labels) != 2 || w.Labels[0].Key != "memory" || w.Labels[0].Value != "64" || w.Labels[1].Value != "small" ||
+			uuid.Validate(w.Labels[0].Metadata.ID) != nil || w.Labels[0].Metadata.ID == w.Labels[1].Metadata.ID {
+			t.Errorf("the labels are %+v, want memory 64 and model small, with different IDs", w.Labels)
+		}
+		if len(w.Slots) != 1 || w.Slots[0].WorkflowRunID != string(run) || w.Slots[0].ActionID != "w:w" {
+			t.Errorf("the worker's task runs are %+v, want the task run of the triggered run", w.Slots)
+		}
+		if second := list.Rows[1]; second.Status != "INACTIVE" || second.Labels == nil || second.Slots == nil {
+			t.Errorf("the quiet worker is %+v, want it inactive, with empty lists of labels and slots", second)
+		}
+	})
 }
 
 func TestPauseAndResumeWorker(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	id := client.Register(t, workerRequest("w", "w:w"))
-	client.Listen(t, id)
-	path := "/api/v1/workers/" + string(id)
-	for _, c := range []struct {
-		body, status string
-		mode         state.Mode
-	}{
-		{`{"isPaused":true}`, "PAUSED", state.ModePaused},
-		{`{"isPaused":true,"more":1}`, "PAUSED", state.ModePaused},
-		{`{"isPaused":false}`, "ACTIVE", state.ModeActive},
-	} {
-		var patched, read sdkWorker
-		b.read(http.MethodPatch, path, c.body, &patched)
-		b.read(http.MethodGet, "/api/v1/workers/"+strings.ToUpper(string(id)), "", &read)
-		w, _ := b.cluster.View().Worker(id)
-		if patched.Status != c.status || read.Status != c.status || w.Mode != c.mode || read.Metadata.ID != string(id) {
-			t.Errorf("%s: got the status %q, then %q; the mode is %s", c.body, patched.Status, read.Status, w.Mode)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		id := client.Register(t, workerRequest("w", "w:w"))
+		client.Listen(t, id)
+		path := "/api/v1/workers/" + string(id)
+		for _, c := range []struct {
+			body, status string
+			mode         state.Mode
+		}{
+			{`{"isPaused":true}`, "PAUSED", state.ModePaused},
+			{`{"isPaused":true,"more":1}`, "PAUSED", state.ModePaused},
+			{`{"isPaused":false}`, "ACTIVE", state.ModeActive},
+		} {
+			var patched, read sdkWorker
+			b.read(http.MethodPatch, path, c.body, &patched)
+			b.read(http.MethodGet, "/api/v1/workers/"+strings.ToUpper(string(id)), "", &read)
+			w, _ := b.cluster.View().Worker(id)
+			if patched.Status != c.status || read.Status != c.status || w.Mode != c.mode || read.Metadata.ID != string(id) {
+				t.Errorf("%s: got the status %q, then %q; the mode is %s", c.body, patched.Status, read.Status, w.Mode)
+			}
 		}
-	}
+	})
 }
 
 func TestWorkerCannotEndDrain(t *testing.T) {
-	b := newTestCluster(t)
-	id := b.node.Client(t).Register(t, workerRequest("w", "w:w"))
-	b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
-		TenantId: string(b.cluster.Tenant), WorkerId: string(id), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING,
-	}}})
-	wantErrorAnswer(t, b.do(http.MethodPatch, "/api/v1/workers/"+string(id), `{"isPaused":false}`), http.StatusConflict, "draining")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		id := b.node.Client(t).Register(t, workerRequest("w", "w:w"))
+		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
+			TenantId: string(b.cluster.Tenant), WorkerId: string(id), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING,
+		}}})
+		wantErrorAnswer(t, b.do(http.MethodPatch, "/api/v1/workers/"+string(id), `{"isPaused":false}`), http.StatusConflict, "draining")
+	})
 }
 
 func TestInvalidRequestBodies(t *testing.T) {
-	b := newTestCluster(t)
-	id := string(b.node.Client(t).Register(t, workerRequest("w", "w:w")))
-	patch, cancel := "PATCH /api/v1/workers/"+id, "POST /api/v1/stable/tenants/"+string(b.cluster.Tenant)+"/tasks/cancel"
-	stranger := uuid.NewString()
-	for _, c := range []struct {
-		name, call, body string
-		status           int
-		want             string
-	}{
-		{"no body", patch, "", 400, "is empty"},
-		{"no JSON", patch, `{"isPaused":tru}`, 400, "at byte"},
-		{"cut", patch, `{"isPaused":`, 400, "valid JSON"},
-		{"two objects", patch, `{"isPaused":true}{}`, 400, "valid JSON"},
-		{"another type", patch, `{"isPaused":"yes"}`, 400, `isPaused "string": must be of JSON type boolean`},
-		{"an array", patch, `[]`, 400, `body "array": must be of JSON type object`},
-		{"nothing said", patch, `{}`, 400, "isPaused"},
-		{"null", patch, `null`, 400, "isPaused"},
-		{"an unknown worker", "PATCH /api/v1/workers/" + stranger, `{"isPaused":true}`, 404, stranger},
-		{"no worker id", "PATCH /api/v1/workers/x", `{"isPaused":true}`, 400, `worker "x": must be a valid UUID`},
-		{"too large", patch, `{"isPaused":true,"x":"` + strings.Repeat("x", 1<<20) + `"}`, 413, "1048576 bytes"},
-		{"no ids", cancel, `{"externalIds":[]}`, 400, "at least one"},
-		{"a wrong id", cancel, `{"externalIds":["` + stranger + `","x"]}`, 400, `externalIds[1] "x"`},
-		{"a number for an id", cancel, `{"externalIds":[7]}`, 400, "must be of JSON type string"},
-		{"an unknown run to cancel", cancel, `{"externalIds":["` + stranger + `"]}`, 404, stranger},
-		{"an unknown run", "GET /api/v1/stable/workflow-runs/" + stranger + "/status", "", 404, "workflow run not found"},
-		{"no run id", "GET /api/v1/stable/workflow-runs/x/status", "", 400, `run "x": must be a valid UUID`},
-	} {
-		t.Run(c.name, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		id := string(b.node.Client(t).Register(t, workerRequest("w", "w:w")))
+		patch, cancel := "PATCH /api/v1/workers/"+id, "POST /api/v1/stable/tenants/"+string(b.cluster.Tenant)+"/tasks/cancel"
+		stranger := uuid.NewString()
+		for _, c := range []struct {
+			name, call, body string
+			status           int
+			want             string
+		}{
+			{"no body", patch, "", 400, "is empty"},
+			{"no JSON", patch, `{"isPaused":tru}`, 400, "at byte"},
+			{"cut", patch, `{"isPaused":`, 400, "valid JSON"},
+			{"two objects", patch, `{"isPaused":true}{}`, 400, "valid JSON"},
+			{"another type", patch, `{"isPaused":"yes"}`, 400, `isPaused "string": must be of JSON type boolean`},
+			{"an array", patch, `[]`, 400, `body "array": must be of JSON type object`},
+			{"nothing said", patch, `{}`, 400, "isPaused"},
+			{"null", patch, `null`, 400, "isPaused"},
+			{"an unknown worker", "PATCH /api/v1/workers/" + stranger, `{"isPaused":true}`, 404, stranger},
+			{"no worker id", "PATCH /api/v1/workers/x", `{"isPaused":true}`, 400, `worker "x": must be a valid UUID`},
+			{"too large", patch, `{"isPaused":true,"x":"` + strings.Repeat("x", 1<<20) + `"}`, 413, "1048576 bytes"},
+			{"no ids", cancel, `{"externalIds":[]}`, 400, "at least one"},
+			{"a wrong id", cancel, `{"externalIds":["` + stranger + `","x"]}`, 400, `externalIds[1] "x"`},
+			{"a number for an id", cancel, `{"externalIds":[7]}`, 400, "must be of JSON type string"},
+			{"an unknown run to cancel", cancel, `{"externalIds":["` + stranger + `"]}`, 404, stranger},
+			{"an unknown run", "GET /api/v1/stable/workflow-runs/" + stranger + "/status", "", 404, "workflow run not found"},
+			{"no run id", "GET /api/v1/stable/workflow-runs/x/status", "", 400, `run "x": must be a valid UUID`},
+		} {
+			t.Log(c.name)
 			method, path, _ := strings.Cut(c.call, " ")
 			wantErrorAnswer(t, b.do(method, path, c.body), c.status, c.want)
-		})
-	}
-	for series, want := range map[string]float64{"limpet_oversized_total": 1, `limpet_refusals_total{code="NOT_FOUND"}`: 3} {
-		if n := transporttest.MetricValue(t, b.node.Metrics, series); n != want {
-			t.Errorf("%s is %v, want %v", series, n, want)
 		}
-	}
+		for series, want := range map[string]float64{"limpet_oversized_total": 1, `limpet_refusals_total{code="NOT_FOUND"}`: 3} {
+			if n := transporttest.MetricValue(t, b.node.Metrics, series); n != want {
+				t.Errorf("%s is %v, want %v", series, n, want)
+			}
+		}
+	})
 }
 
 func TestRunStatus(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow())
-	want := func(run state.RunID, status string) {
-		t.Helper()
-		var got string
-		b.read(http.MethodGet, "/api/v1/stable/workflow-runs/"+strings.ToUpper(string(run))+"/status", "", &got)
-		if got != status {
-			t.Errorf("the run is %s, want %s", got, status)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow())
+		want := func(run state.RunID, status string) {
+			t.Helper()
+			var got string
+			b.read(http.MethodGet, "/api/v1/stable/workflow-runs/"+strings.ToUpper(string(run))+"/status", "", &got)
+			if got != status {
+				t.Errorf("the run is %s, want %s", got, status)
+			}
 		}
-	}
-	good := client.Trigger(t, runRequest())
-	want(good, "QUEUED")
-	stream := client.Listen(t, client.Register(t, workerRequest("w", "w:w")))
-	order := stream.Next(t)
-	stream.Started(t, order)
-	want(good, "RUNNING")
-	stream.Completed(t, order, `{"ok":true}`)
-	want(good, "COMPLETED")
-	bad := client.Trigger(t, runRequest())
-	stream.Failed(t, stream.Next(t), "broken")
-	want(bad, "FAILED")
+		good := client.Trigger(t, runRequest())
+		want(good, "QUEUED")
+		stream := client.Listen(t, client.Register(t, workerRequest("w", "w:w")))
+		order := stream.Next(t)
+		stream.Started(t, order)
+		want(good, "RUNNING")
+		stream.Completed(t, order, `{"ok":true}`)
+		want(good, "COMPLETED")
+		bad := client.Trigger(t, runRequest())
+		stream.Failed(t, stream.Next(t), "broken")
+		want(bad, "FAILED")
+	})
 }
 
 func TestCancelRuns(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow())
-	first, second := client.Trigger(t, runRequest()), client.Trigger(t, runRequest())
-	path := "/api/v1/stable/tenants/" + string(b.cluster.Tenant) + "/tasks/cancel"
-	body := fmt.Sprintf(`{"externalIds":[%q,%q]}`, first, strings.ToUpper(string(second)))
-	var got struct{ IDs []string }
-	b.read(http.MethodPost, path, body, &got)
-	if len(got.IDs) != 2 {
-		t.Errorf("cancelled %v", got.IDs)
-	}
-	for _, run := range []state.RunID{first, second} {
-		if r, _ := b.cluster.View().Run(run); r.Status != state.Cancelled {
-			t.Errorf("run %s is %s", run, r.Status)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow())
+		first, second := client.Trigger(t, runRequest()), client.Trigger(t, runRequest())
+		path := "/api/v1/stable/tenants/" + string(b.cluster.Tenant) + "/tasks/cancel"
+		body := fmt.Sprintf(`{"externalIds":[%q,%q]}`, first, strings.ToUpper(string(second)))
+		var got struct{ IDs []string }
+		b.read(http.MethodPost, path, body, &got)
+		if len(got.IDs) != 2 {
+			t.Errorf("cancelled %v", got.IDs)
 		}
-	}
-	var status string
-	b.read(http.MethodGet, "/api/v1/stable/workflow-runs/"+string(first)+"/status", "", &status)
-	if status != "CANCELLED" {
-		t.Errorf("the status is %s, want CANCELLED", status)
-	}
-	got.IDs = nil
-	b.read(http.MethodPost, path, body, &got)
-	if got.IDs == nil || len(got.IDs) != 0 {
-		t.Errorf("the second cancellation returns %v, want an empty list", got.IDs)
-	}
+		for _, run := range []state.RunID{first, second} {
+			if r, _ := b.cluster.View().Run(run); r.Status != state.Cancelled {
+				t.Errorf("run %s is %s", run, r.Status)
+			}
+		}
+		var status string
+		b.read(http.MethodGet, "/api/v1/stable/workflow-runs/"+string(first)+"/status", "", &status)
+		if status != "CANCELLED" {
+			t.Errorf("the status is %s, want CANCELLED", status)
+		}
+		got.IDs = nil
+		b.read(http.MethodPost, path, body, &got)
+		if got.IDs == nil || len(got.IDs) != 0 {
+			t.Errorf("the second cancellation returns %v, want an empty list", got.IDs)
+		}
+	})
 }

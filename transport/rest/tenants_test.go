@@ -23,49 +23,51 @@ import (
 )
 
 func TestManageTenants(t *testing.T) {
-	b := newTestCluster(t)
-	b.token = b.node.Token(t, auth.RoleAdmin)
-	const path = "/api/v1/cluster/tenants"
-	type tenant struct {
-		Metadata struct{ ID string }
-		Name     string
-		Limits   struct{ LiveRuns, LiveBytes, NewRunsPerSecond int64 }
-		Operates bool `json:"operatesCluster"`
-		Deleted  bool
-	}
-	var made, set, gone tenant
-	b.read(http.MethodPost, path, `{"name":"acme","limits":{"liveRuns":5}}`, &made)
-	b.read(http.MethodPatch, path+"/ACME", `{"limits":{"newRunsPerSecond":7}}`, &set)
-	if set.Metadata.ID != made.Metadata.ID || set.Name != "acme" || set.Limits.LiveRuns != 5 || set.Limits.NewRunsPerSecond != 7 {
-		t.Errorf("made %+v, and set %+v", made, set)
-	}
-	wantErrorAnswer(t, b.do(http.MethodPost, path, `{"name":"Acme"}`), http.StatusConflict, "another tenant has this name")
-	wantErrorAnswer(t, b.do(http.MethodPatch, path+"/acme", `{"limits":{"liveRuns":-1}}`), http.StatusBadRequest, "must not be negative")
-	wantErrorAnswer(t, b.do(http.MethodDelete, path+"/nobody", ""), http.StatusNotFound, "no such tenant")
-	wantErrorAnswer(t, b.do(http.MethodDelete, path+"/default", ""), http.StatusConflict, "the tokens of this tenant operate the cluster")
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.token = b.node.Token(t, auth.RoleAdmin)
+		const path = "/api/v1/cluster/tenants"
+		type tenant struct {
+			Metadata struct{ ID string }
+			Name     string
+			Limits   struct{ LiveRuns, LiveBytes, NewRunsPerSecond int64 }
+			Operates bool `json:"operatesCluster"`
+			Deleted  bool
+		}
+		var made, set, gone tenant
+		b.read(http.MethodPost, path, `{"name":"acme","limits":{"liveRuns":5}}`, &made)
+		b.read(http.MethodPatch, path+"/ACME", `{"limits":{"newRunsPerSecond":7}}`, &set)
+		if set.Metadata.ID != made.Metadata.ID || set.Name != "acme" || set.Limits.LiveRuns != 5 || set.Limits.NewRunsPerSecond != 7 {
+			t.Errorf("made %+v, and set %+v", made, set)
+		}
+		wantErrorAnswer(t, b.do(http.MethodPost, path, `{"name":"Acme"}`), http.StatusConflict, "another tenant has this name")
+		wantErrorAnswer(t, b.do(http.MethodPatch, path+"/acme", `{"limits":{"liveRuns":-1}}`), http.StatusBadRequest, "must not be negative")
+		wantErrorAnswer(t, b.do(http.MethodDelete, path+"/nobody", ""), http.StatusNotFound, "no such tenant")
+		wantErrorAnswer(t, b.do(http.MethodDelete, path+"/default", ""), http.StatusConflict, "the tokens of this tenant operate the cluster")
 
-	operator := b.token
-	b.token = b.node.TokenOf(t, state.TenantID(made.Metadata.ID), auth.RoleAdmin)
-	for _, call := range [][2]string{
-		{http.MethodGet, path},
-		{http.MethodPost, path},
-		{http.MethodPatch, path + "/acme"},
-		{http.MethodDelete, path + "/acme"},
-		{http.MethodGet, "/api/v1/cluster"},
-		{http.MethodGet, "/debug/pprof/cmdline"},
-	} {
-		wantErrorAnswer(t, b.do(call[0], call[1], "{}"), http.StatusForbidden, "this call concerns the whole cluster")
-	}
-	own := b.token
-	b.token = operator
-	b.read(http.MethodDelete, path+"/acme", "", &gone)
-	var list struct{ Rows []tenant }
-	b.read(http.MethodGet, path, "", &list)
-	if len(list.Rows) < 1 || list.Rows[0].Name != "default" || !list.Rows[0].Operates || len(list.Rows) == 2 && !list.Rows[1].Deleted {
-		t.Errorf("the list is %+v, want the tenant default first, which operates the cluster", list)
-	}
-	b.token = own
-	wantErrorAnswer(t, b.do(http.MethodGet, "/api/v1/tenants/"+made.Metadata.ID, ""), http.StatusUnauthorized, "which does not exist in this cluster")
+		operator := b.token
+		b.token = b.node.TokenOf(t, state.TenantID(made.Metadata.ID), auth.RoleAdmin)
+		for _, call := range [][2]string{
+			{http.MethodGet, path},
+			{http.MethodPost, path},
+			{http.MethodPatch, path + "/acme"},
+			{http.MethodDelete, path + "/acme"},
+			{http.MethodGet, "/api/v1/cluster"},
+			{http.MethodGet, "/debug/pprof/cmdline"},
+		} {
+			wantErrorAnswer(t, b.do(call[0], call[1], "{}"), http.StatusForbidden, "this call concerns the whole cluster")
+		}
+		own := b.token
+		b.token = operator
+		b.read(http.MethodDelete, path+"/acme", "", &gone)
+		var list struct{ Rows []tenant }
+		b.read(http.MethodGet, path, "", &list)
+		if len(list.Rows) < 1 || list.Rows[0].Name != "default" || !list.Rows[0].Operates || len(list.Rows) == 2 && !list.Rows[1].Deleted {
+			t.Errorf("the list is %+v, want the tenant default first, which operates the cluster", list)
+		}
+		b.token = own
+		wantErrorAnswer(t, b.do(http.MethodGet, "/api/v1/tenants/"+made.Metadata.ID, ""), http.StatusUnauthorized, "which does not exist in this cluster")
+	})
 }
 
 // createObjects creates one object of each kind in the tenant. The names of all objects start with prefix. It returns
@@ -142,14 +144,14 @@ var callDependentPattern = regexp.MustCompile(`\d{4}-\d\d-\d\dT[0-9:.]+|[0-9a-f]
 // query, and in its body. The answer must be the same as for an object that does not exist.
 func TestRoutesRevealNothingAboutOtherTenants(t *testing.T) {
 	testkit.SkipSlow(t)
-	b := newTestCluster(t)
-	theirs := b.createObjects(b.cluster.AddTenant(t, "acme-tenant"), "acme-")
-	tenant := b.cluster.AddTenant(t, "own-tenant")
-	b.token = b.node.TokenOf(t, tenant, auth.RoleAdmin)
-	cells, answered := 0, 0
-	for _, pattern := range slices.Sorted(maps.Keys(b.contract.operations)) {
-		t.Run(pattern, func(t *testing.T) {
-			b.tb = t
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		theirs := b.createObjects(b.cluster.AddTenant(t, "acme-tenant"), "acme-")
+		tenant := b.cluster.AddTenant(t, "own-tenant")
+		b.token = b.node.TokenOf(t, tenant, auth.RoleAdmin)
+		cells, answered := 0, 0
+		for _, pattern := range slices.Sorted(maps.Keys(b.contract.operations)) {
+			t.Log(pattern)
 			method, path, _ := strings.Cut(pattern, " ")
 			ask := func(ids map[string]string, query, sent string) string {
 				q := b.contract.request(t, pattern, ids)
@@ -200,10 +202,10 @@ func TestRoutesRevealNothingAboutOtherTenants(t *testing.T) {
 					compare("?"+name, secret, func(text string) string { return ask(own, "?"+name+"="+url.QueryEscape(text), text) })
 				}
 			}
-		})
-	}
-	t.Logf("%d routes, of which %d accepted the tenant's own objects; %d requests with an object of another tenant", len(b.contract.operations), answered, cells)
-	if cells < 200 || answered < 25 {
-		t.Errorf("got %d requests with another tenant's object and %d routes that accepted the own objects, want at least 200 and 25", cells, answered)
-	}
+		}
+		t.Logf("%d routes, of which %d accepted the tenant's own objects; %d requests with an object of another tenant", len(b.contract.operations), answered, cells)
+		if cells < 200 || answered < 25 {
+			t.Errorf("got %d requests with another tenant's object and %d routes that accepted the own objects, want at least 200 and 25", cells, answered)
+		}
+	})
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -31,7 +32,7 @@ func (n slowEventNode) ProposeWithin(ctx context.Context, hold time.Duration, cm
 // In an earlier build, requests to webhooks were charged to the same account as all other calls without a token, so
 // they delayed each other.
 func TestVerifiedWebhookIsChargedToItsTenant(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, 100*time.Millisecond, func(t *testing.T) {
 		budget := cpubudget.New(cpubudget.Config{Processors: 2})
 		cluster := transporttest.New(t, transporttest.Config{Budget: budget})
 		node := cluster.Nodes[0]

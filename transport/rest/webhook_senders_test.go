@@ -14,30 +14,30 @@ import (
 // Senders differ in the type and the size of the body, in the answers that they count as a success, and in the header
 // with a message's ID.
 func TestWebhookSenders(t *testing.T) {
-	testkit.SkipSlow(t) // slow, because the evaluation of an expression may take one second
-	b := newTestCluster(t)
-	const jsonType, form = "application/json", "application/x-www-form-urlencoded"
-	large := func(size int) string { return `{"type":"paid","pad":"` + strings.Repeat("%", size) + `"}` }
-	for _, c := range []struct {
-		sender, source string
-		kind, body     string
-		delivery       string // header with the ID of the message
-		quiet          bool
-		status         int
-		events         int // number of events after the message was sent twice
-	}{
-		{"GitHub with JSON", "GITHUB", jsonType, webhookBody, "X-GitHub-Delivery", false, http.StatusOK, 1},
-		{"GitHub with its default type", "GITHUB", form, "payload=" + url.QueryEscape(webhookBody), "X-GitHub-Delivery", false, http.StatusOK, 1},
-		{"GitHub with a large push", "GITHUB", jsonType, large(3 << 20), "X-GitHub-Delivery", false, http.StatusOK, 1},
-		{"GitHub with a large push as a form", "GITHUB", form, "payload=" + url.QueryEscape(large(3<<20)), "X-GitHub-Delivery", false, http.StatusOK, 1},
-		{"GitHub with more than an event can have", "GITHUB", jsonType, large(5 << 20), "X-GitHub-Delivery", false, http.StatusRequestEntityTooLarge, 0},
-		{"GitHub with more than a node reads", "GITHUB", jsonType, large(13 << 20), "X-GitHub-Delivery", false, http.StatusRequestEntityTooLarge, 0},
-		{"Linear, which repeats after 204", "LINEAR", jsonType, webhookBody, "Linear-Delivery", true, http.StatusOK, 1},
-		{"GitLab", "GENERIC", jsonType, webhookBody, "Idempotency-Key", false, http.StatusOK, 1},
-		{"a program without IDs", "GENERIC", jsonType, webhookBody, "X-Other", false, http.StatusOK, 2},
-	} {
-		t.Run(c.sender, func(t *testing.T) {
-			b.tb = t
+	testkit.SkipSlow(t) // slow, because the bodies have megabytes
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		const jsonType, form = "application/json", "application/x-www-form-urlencoded"
+		large := func(size int) string { return `{"type":"paid","pad":"` + strings.Repeat("%", size) + `"}` }
+		for _, c := range []struct {
+			sender, source string
+			kind, body     string
+			delivery       string // header with the ID of the message
+			quiet          bool
+			status         int
+			events         int // number of events after the message was sent twice
+		}{
+			{"GitHub with JSON", "GITHUB", jsonType, webhookBody, "X-GitHub-Delivery", false, http.StatusOK, 1},
+			{"GitHub with its default type", "GITHUB", form, "payload=" + url.QueryEscape(webhookBody), "X-GitHub-Delivery", false, http.StatusOK, 1},
+			{"GitHub with a large push", "GITHUB", jsonType, large(3 << 20), "X-GitHub-Delivery", false, http.StatusOK, 1},
+			{"GitHub with a large push as a form", "GITHUB", form, "payload=" + url.QueryEscape(large(3<<20)), "X-GitHub-Delivery", false, http.StatusOK, 1},
+			{"GitHub with more than an event can have", "GITHUB", jsonType, large(5 << 20), "X-GitHub-Delivery", false, http.StatusRequestEntityTooLarge, 0},
+			{"GitHub with more than a node reads", "GITHUB", jsonType, large(13 << 20), "X-GitHub-Delivery", false, http.StatusRequestEntityTooLarge, 0},
+			{"Linear, which repeats after 204", "LINEAR", jsonType, webhookBody, "Linear-Delivery", true, http.StatusOK, 1},
+			{"GitLab", "GENERIC", jsonType, webhookBody, "Idempotency-Key", false, http.StatusOK, 1},
+			{"a program without IDs", "GENERIC", jsonType, webhookBody, "X-Other", false, http.StatusOK, 2},
+		} {
+			t.Log(c.sender)
 			name := strings.ReplaceAll(strings.ReplaceAll(c.sender, " ", "-"), ",", "")
 			path := b.createWebhook(name, c.source, "HMAC", `"algorithm":"SHA256","encoding":"HEX","signatureHeaderName":"X-Signature","signingSecret":"s3cret"`)
 			if c.quiet {
@@ -65,6 +65,6 @@ func TestWebhookSenders(t *testing.T) {
 			if n != c.events {
 				t.Errorf("there are %d events, want %d", n, c.events)
 			}
-		})
-	}
+		}
+	})
 }

@@ -13,6 +13,7 @@ import (
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -32,201 +33,213 @@ type sdkJob struct {
 }
 
 func TestListWorkflows(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow())
-	client.PutWorkflow(t, orderWorkflow())
-	path := "/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflows"
-	for query, want := range map[string]string{
-		"":                  "Order w",
-		"?name=order":       "Order",
-		"?name=W":           "w",
-		"?name=orde":        "",
-		"?limit=1":          "1",
-		"?limit=5&offset=1": "1",
-		"?offset=2":         "",
-	} {
-		var got struct{ Rows []sdkWorkflow }
-		b.get(path+query, &got)
-		var names []string
-		for _, w := range got.Rows {
-			names = append(names, w.Name)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow())
+		client.PutWorkflow(t, orderWorkflow())
+		path := "/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflows"
+		for query, want := range map[string]string{
+			"":                  "Order w",
+			"?name=order":       "Order",
+			"?name=W":           "w",
+			"?name=orde":        "",
+			"?limit=1":          "1",
+			"?limit=5&offset=1": "1",
+			"?offset=2":         "",
+		} {
+			var got struct{ Rows []sdkWorkflow }
+			b.get(path+query, &got)
+			var names []string
+			for _, w := range got.Rows {
+				names = append(names, w.Name)
+			}
+			slices.Sort(names)
+			if want == "1" && len(names) == 1 {
+				continue // the list is ordered by ID, so any workflow can be on a page with one row
+			}
+			if got.Rows == nil || strings.Join(names, " ") != want {
+				t.Errorf("query %q: got %q, want %q", query, names, want)
+			}
 		}
-		slices.Sort(names)
-		if want == "1" && len(names) == 1 {
-			continue // the list is ordered by ID, so any workflow can be on a page with one row
+		id := b.workflowID("order")
+		var got sdkWorkflow
+		b.get("/api/v1/workflows/"+strings.ToUpper(id), &got)
+		w, _ := b.cluster.View().WorkflowByID(state.WorkflowID(id))
+		if got.Metadata.ID != id || got.Name != "Order" || got.Description != "ships things" || len(got.Versions) != 1 ||
+			got.Versions[0].Metadata.ID != string(w.Latest) {
+			t.Errorf("the workflow is %+v, want the workflow Order with its latest version", got)
 		}
-		if got.Rows == nil || strings.Join(names, " ") != want {
-			t.Errorf("query %q: got %q, want %q", query, names, want)
-		}
-	}
-	id := b.workflowID("order")
-	var got sdkWorkflow
-	b.get("/api/v1/workflows/"+strings.ToUpper(id), &got)
-	w, _ := b.cluster.View().WorkflowByID(state.WorkflowID(id))
-	if got.Metadata.ID != id || got.Name != "Order" || got.Description != "ships things" || len(got.Versions) != 1 ||
-		got.Versions[0].Metadata.ID != string(w.Latest) {
-		t.Errorf("the workflow is %+v, want the workflow Order with its latest version", got)
-	}
+	})
 }
 
 func TestGetVersion(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	client.PutWorkflow(t, orderWorkflow())
-	view := b.cluster.View()
-	path := "/api/v1/workflows/" + b.workflowID("order") + "/versions"
-	first, _ := view.Workflow(b.cluster.Tenant, "order")
-	client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{
-		Name: "Order", DefaultPriority: new(int32(2)), InputJsonSchema: []byte(`{"type":"object"}`),
-		ConcurrencyArr: []*compatv1.Concurrency{{Expression: "input.user", MaxRuns: new(int32(3))}, {Expression: "'x'", LimitStrategy: new(compatv1.ConcurrencyLimitStrategy_CANCEL_NEWEST)}},
-		Tasks:          []*compatv1.CreateTaskOpts{{ReadableId: "all", Action: "order:all"}},
-	})
-	type seen struct {
-		Metadata        sdkMetadata
-		Version, Sticky string
-		Order           int
-		DefaultPriority int
-		Workflow        sdkWorkflow
-		Jobs            []sdkJob
-		InputJSONSchema json.RawMessage
-		V1Concurrency   []struct {
-			MaxRuns                          int
-			LimitStrategy, Expression, Scope string
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, orderWorkflow())
+		view := b.cluster.View()
+		path := "/api/v1/workflows/" + b.workflowID("order") + "/versions"
+		first, _ := view.Workflow(b.cluster.Tenant, "order")
+		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{
+			Name: "Order", DefaultPriority: new(int32(2)), InputJsonSchema: []byte(`{"type":"object"}`),
+			ConcurrencyArr: []*compatv1.Concurrency{{Expression: "input.user", MaxRuns: new(int32(3))}, {Expression: "'x'", LimitStrategy: new(compatv1.ConcurrencyLimitStrategy_CANCEL_NEWEST)}},
+			Tasks:          []*compatv1.CreateTaskOpts{{ReadableId: "all", Action: "order:all"}},
+		})
+		type seen struct {
+			Metadata        sdkMetadata
+			Version, Sticky string
+			Order           int
+			DefaultPriority int
+			Workflow        sdkWorkflow
+			Jobs            []sdkJob
+			InputJSONSchema json.RawMessage
+			V1Concurrency   []struct {
+				MaxRuns                          int
+				LimitStrategy, Expression, Scope string
+			}
 		}
-	}
-	var old, latest seen
-	b.get(path+"?version="+string(first.Latest), &old)
-	b.get(path, &latest)
-	if old.Metadata.ID != string(first.Latest) || old.Version != "v7" || old.Sticky != "HARD" || old.DefaultPriority != 1 ||
-		len(old.Jobs) != 1 || string(old.InputJSONSchema) != "{}" {
-		t.Errorf("the first version is %+v, want version v7 with the strategy HARD", old)
-	}
-	if latest.Sticky != "NONE" || latest.DefaultPriority != 2 || latest.Order <= old.Order || latest.Workflow.Name != "Order" ||
-		string(latest.InputJSONSchema) != `{"type":"object"}` || latest.Metadata.ID == old.Metadata.ID {
-		t.Errorf("the latest version is %+v, want a later version of Order without a sticky strategy, and with priority 2", latest)
-	}
-	// The models of the SDKs reject an answer with a strategy that they do not know.
-	if l := latest.V1Concurrency; len(l) != 1 || l[0].MaxRuns != 3 || l[0].LimitStrategy != "CANCEL_IN_PROGRESS" || l[0].Expression != "input.user" || l[0].Scope != "WORKFLOW" {
-		t.Errorf("its concurrency limits are %+v", l)
-	}
-	tasks := old.Jobs[0].Steps
-	if len(tasks) != 3 || tasks[1].ReadableID != "ship" || tasks[1].Action != "order:ship" || tasks[1].Timeout != "1m0s" ||
-		!slices.Equal(tasks[1].Parents, []string{tasks[0].Metadata.ID}) || !slices.Equal(tasks[0].Children, []string{tasks[1].Metadata.ID}) ||
-		!maps.Equal(tasks[0].SlotRequests, map[string]int{"default": 1}) {
-		t.Errorf("the tasks are %+v, want three tasks, of which ship depends on the first", tasks)
-	}
-	wantErrorAnswer(t, b.do(http.MethodGet, path+"?version="+uuid.NewString(), ""), http.StatusNotFound, "has no such version")
-	wantErrorAnswer(t, b.do(http.MethodGet, path+"?version=7", ""), http.StatusBadRequest, `version "7"`)
+		var old, latest seen
+		b.get(path+"?version="+string(first.Latest), &old)
+		b.get(path, &latest)
+		if old.Metadata.ID != string(first.Latest) || old.Version != "v7" || old.Sticky != "HARD" || old.DefaultPriority != 1 ||
+			len(old.Jobs) != 1 || string(old.InputJSONSchema) != "{}" {
+			t.Errorf("the first version is %+v, want version v7 with the strategy HARD", old)
+		}
+		if latest.Sticky != "NONE" || latest.DefaultPriority != 2 || latest.Order <= old.Order || latest.Workflow.Name != "Order" ||
+			string(latest.InputJSONSchema) != `{"type":"object"}` || latest.Metadata.ID == old.Metadata.ID {
+			t.Errorf("the latest version is %+v, want a later version of Order without a sticky strategy, and with priority 2", latest)
+		}
+		// The models of the SDKs reject an answer with a strategy that they do not know.
+		if l := latest.V1Concurrency; len(l) != 1 || l[0].MaxRuns != 3 || l[0].LimitStrategy != "CANCEL_IN_PROGRESS" || l[0].Expression != "input.user" || l[0].Scope != "WORKFLOW" {
+			t.Errorf("its concurrency limits are %+v", l)
+		}
+		tasks := old.Jobs[0].Steps
+		if len(tasks) != 3 || tasks[1].ReadableID != "ship" || tasks[1].Action != "order:ship" || tasks[1].Timeout != "1m0s" ||
+			!slices.Equal(tasks[1].Parents, []string{tasks[0].Metadata.ID}) || !slices.Equal(tasks[0].Children, []string{tasks[1].Metadata.ID}) ||
+			!maps.Equal(tasks[0].SlotRequests, map[string]int{"default": 1}) {
+			t.Errorf("the tasks are %+v, want three tasks, of which ship depends on the first", tasks)
+		}
+		wantErrorAnswer(t, b.do(http.MethodGet, path+"?version="+uuid.NewString(), ""), http.StatusNotFound, "has no such version")
+		wantErrorAnswer(t, b.do(http.MethodGet, path+"?version=7", ""), http.StatusBadRequest, `version "7"`)
+	})
 }
 
 func TestRunShapeHasResults(t *testing.T) {
-	h := newClusterWithRuns(t)
-	type seen struct {
-		Metadata      sdkMetadata
-		Status, Error string
-		ParentID      string
-		JobRuns       []struct {
-			Status   string
-			Job      sdkJob
-			StepRuns []struct {
-				StepID, Status, Output, Error, CancelledReason, WorkerID string
+	testkit.AtOnce(t, func(t *testing.T) {
+		h := newClusterWithRuns(t)
+		type seen struct {
+			Metadata      sdkMetadata
+			Status, Error string
+			ParentID      string
+			JobRuns       []struct {
+				Status   string
+				Job      sdkJob
+				StepRuns []struct {
+					StepID, Status, Output, Error, CancelledReason, WorkerID string
+				}
 			}
 		}
-	}
-	for _, c := range []struct {
-		run    state.RunID
-		status string
-		want   map[string]string // by the task's name: state, output and error
-	}{
-		{h.completedRun, "SUCCEEDED", map[string]string{"w": "SUCCEEDED " + goodRunOutput + " "}},
-		{h.failedRun, "FAILED", map[string]string{"w": "FAILED  out of paper"}},
-		{h.cancelledRun, "CANCELLED", map[string]string{"w": "CANCELLED  cancelled by request"}},
-		{h.completedOrder, "SUCCEEDED", map[string]string{"pack": `SUCCEEDED {"box":1} `, "ship": `SUCCEEDED {"post":true} `}},
-		{h.failedOrder, "RUNNING", map[string]string{
-			"pack": "FAILED  no box", "ship": `CANCELLED  the parent task "pack" ended as FAILED`, "refund": "PENDING  ",
-		}},
-	} {
+		for _, c := range []struct {
+			run    state.RunID
+			status string
+			want   map[string]string // by the task's name: state, output and error
+		}{
+			{h.completedRun, "SUCCEEDED", map[string]string{"w": "SUCCEEDED " + goodRunOutput + " "}},
+			{h.failedRun, "FAILED", map[string]string{"w": "FAILED  out of paper"}},
+			{h.cancelledRun, "CANCELLED", map[string]string{"w": "CANCELLED  cancelled by request"}},
+			{h.completedOrder, "SUCCEEDED", map[string]string{"pack": `SUCCEEDED {"box":1} `, "ship": `SUCCEEDED {"post":true} `}},
+			{h.failedOrder, "RUNNING", map[string]string{
+				"pack": "FAILED  no box", "ship": `CANCELLED  the parent task "pack" ended as FAILED`, "refund": "PENDING  ",
+			}},
+		} {
+			var got seen
+			h.get("/api/v1/tenants/"+string(h.cluster.Tenant)+"/workflow-runs/"+string(c.run)+"/shape", &got)
+			names := map[string]string{}
+			for _, s := range got.JobRuns[0].Job.Steps {
+				names[s.Metadata.ID] = s.ReadableID
+			}
+			tasks := map[string]string{}
+			for _, s := range got.JobRuns[0].StepRuns {
+				tasks[names[s.StepID]] = s.Status + " " + s.Output + " " + s.Error
+			}
+			if got.Metadata.ID != string(c.run) || got.Status != c.status || got.JobRuns[0].Status != c.status || !maps.Equal(tasks, c.want) {
+				t.Errorf("the shape of %s is %+v with %q, want %s and %q", h.runNames([]string{string(c.run)}), got, tasks, c.status, c.want)
+			}
+		}
 		var got seen
-		h.get("/api/v1/tenants/"+string(h.cluster.Tenant)+"/workflow-runs/"+string(c.run)+"/shape", &got)
-		names := map[string]string{}
-		for _, s := range got.JobRuns[0].Job.Steps {
-			names[s.Metadata.ID] = s.ReadableID
+		h.get("/api/v1/tenants/"+string(h.cluster.Tenant)+"/workflow-runs/"+string(h.childRun)+"/shape", &got)
+		if got.ParentID != string(h.failedOrder) || got.Status != "PENDING" {
+			t.Errorf("the child's shape is %+v, want a pending child of the failed order", got)
 		}
-		tasks := map[string]string{}
-		for _, s := range got.JobRuns[0].StepRuns {
-			tasks[names[s.StepID]] = s.Status + " " + s.Output + " " + s.Error
-		}
-		if got.Metadata.ID != string(c.run) || got.Status != c.status || got.JobRuns[0].Status != c.status || !maps.Equal(tasks, c.want) {
-			t.Errorf("the shape of %s is %+v with %q, want %s and %q", h.runNames([]string{string(c.run)}), got, tasks, c.status, c.want)
-		}
-	}
-	var got seen
-	h.get("/api/v1/tenants/"+string(h.cluster.Tenant)+"/workflow-runs/"+string(h.childRun)+"/shape", &got)
-	if got.ParentID != string(h.failedOrder) || got.Status != "PENDING" {
-		t.Errorf("the child's shape is %+v, want a pending child of the failed order", got)
-	}
+	})
 }
 
 // In an earlier build, an unknown member was ignored, and the error said that another member was missing.
 func TestPatchWorkflowRefusesUnknownMember(t *testing.T) {
-	b := newTestCluster(t)
-	b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
-	wantErrorAnswer(t, b.do(http.MethodPatch, "/api/v1/workflows/"+b.workflowID("w"), `{"paused":true}`), 400, `"paused": unknown field`)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+		wantErrorAnswer(t, b.do(http.MethodPatch, "/api/v1/workflows/"+b.workflowID("w"), `{"paused":true}`), 400, `"paused": unknown field`)
+	})
 }
 
 // The valid requests have the formats in which versions of the Python SDK pause and unpause workflows.
 func TestPauseWorkflow(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow())
-	path := "/api/v1/workflows/" + b.workflowID("w")
-	pause := func(crons, ttl string) string {
-		return `{"pause":{"action":"pause","pausedWorkflowCronRunQueueBehavior":` + crons + `,"pausedWorkflowScheduledRunQueueBehavior":"QUEUE","pausedWorkflowQueueTTL":` + ttl + `}}`
-	}
-	for _, c := range []struct{ body, want, fails string }{
-		{pause(`"QUEUE"`, `"10m"`), "true QUEUE QUEUE 10m0s", ""},
-		{pause(`"DROP"`, `"1d7h30m"`), "true DROP QUEUE 31h30m0s", ""},
-		{`{"pause":{"action":"unpause"}}`, "false", ""},
-		{`{"pause":{"action":"unpause"}}`, "false", ""},
-		{`{"isPaused":true}`, "true QUEUE QUEUE", ""},
-		{`{"isPaused":false}`, "false", ""},
-		{pause(`"SKIP"`, `"10m"`), "", "must be queue or drop"},
-		{pause(`null`, `"10m"`), "", "pausedWorkflowCronRunQueueBehavior"},
-		{pause(`"QUEUE"`, `null`), "", "pausedWorkflowQueueTTL"},
-		{pause(`"QUEUE"`, `"soon"`), "", "must be a duration"},
-		{pause(`"QUEUE"`, `"-5m"`), "", "must not be negative"},
-		{`{"pause":{}}`, "", "must be pause or unpause"},
-		{`{"pause":{"action":"stop"}}`, "", "must be pause or unpause"},
-		{`{}`, "", "is required"},
-	} {
-		if c.fails != "" {
-			wantErrorAnswer(t, b.do(http.MethodPatch, path, c.body), http.StatusBadRequest, c.fails)
-			continue
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow())
+		path := "/api/v1/workflows/" + b.workflowID("w")
+		pause := func(crons, ttl string) string {
+			return `{"pause":{"action":"pause","pausedWorkflowCronRunQueueBehavior":` + crons + `,"pausedWorkflowScheduledRunQueueBehavior":"QUEUE","pausedWorkflowQueueTTL":` + ttl + `}}`
 		}
-		var got struct {
-			IsPaused                                                                                            bool
-			PausedWorkflowCronRunQueueBehavior, PausedWorkflowScheduledRunQueueBehavior, PausedWorkflowQueueTTL string
+		for _, c := range []struct{ body, want, fails string }{
+			{pause(`"QUEUE"`, `"10m"`), "true QUEUE QUEUE 10m0s", ""},
+			{pause(`"DROP"`, `"1d7h30m"`), "true DROP QUEUE 31h30m0s", ""},
+			{`{"pause":{"action":"unpause"}}`, "false", ""},
+			{`{"pause":{"action":"unpause"}}`, "false", ""},
+			{`{"isPaused":true}`, "true QUEUE QUEUE", ""},
+			{`{"isPaused":false}`, "false", ""},
+			{pause(`"SKIP"`, `"10m"`), "", "must be queue or drop"},
+			{pause(`null`, `"10m"`), "", "pausedWorkflowCronRunQueueBehavior"},
+			{pause(`"QUEUE"`, `null`), "", "pausedWorkflowQueueTTL"},
+			{pause(`"QUEUE"`, `"soon"`), "", "must be a duration"},
+			{pause(`"QUEUE"`, `"-5m"`), "", "must not be negative"},
+			{`{"pause":{}}`, "", "must be pause or unpause"},
+			{`{"pause":{"action":"stop"}}`, "", "must be pause or unpause"},
+			{`{}`, "", "is required"},
+		} {
+			if c.fails != "" {
+				wantErrorAnswer(t, b.do(http.MethodPatch, path, c.body), http.StatusBadRequest, c.fails)
+				continue
+			}
+			var got struct {
+				IsPaused                                                                                            bool
+				PausedWorkflowCronRunQueueBehavior, PausedWorkflowScheduledRunQueueBehavior, PausedWorkflowQueueTTL string
+			}
+			b.read(http.MethodPatch, path, c.body, &got)
+			if is := strings.TrimSpace(fmt.Sprint(got.IsPaused, " ", got.PausedWorkflowCronRunQueueBehavior, " ", got.PausedWorkflowScheduledRunQueueBehavior, " ", got.PausedWorkflowQueueTTL)); is != c.want {
+				t.Errorf("%s: got %s, want %s", c.body, is, c.want)
+			}
 		}
-		b.read(http.MethodPatch, path, c.body, &got)
-		if is := strings.TrimSpace(fmt.Sprint(got.IsPaused, " ", got.PausedWorkflowCronRunQueueBehavior, " ", got.PausedWorkflowScheduledRunQueueBehavior, " ", got.PausedWorkflowQueueTTL)); is != c.want {
-			t.Errorf("%s: got %s, want %s", c.body, is, c.want)
-		}
-	}
+	})
 }
 
 // As in other engines, runs and live workers do not prevent the deletion of a workflow, unless the caller asks for
 // that.
 func TestDeleteWorkflowWithRunsAndWorkers(t *testing.T) {
-	b := newTestCluster(t)
-	client := b.node.Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow())
-	client.Listen(t, client.Register(t, workerRequest("one", "w:w")))
-	run := client.Trigger(t, runRequest())
-	path := "/api/v1/workflows/" + b.workflowID("w")
-	b.token = b.node.Token(t, auth.RoleOperate)
-	wantErrorAnswer(t, b.do(http.MethodDelete, path+"?force=false", ""), http.StatusConflict, "is live")
-	b.read(http.MethodDelete, path, "", new(struct{}))
-	wantErrorAnswer(t, b.do(http.MethodGet, path, ""), http.StatusNotFound, "no such workflow")
-	b.read(http.MethodGet, "/api/v1/stable/workflow-runs/"+string(run), "", new(struct{}))
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow())
+		client.Listen(t, client.Register(t, workerRequest("one", "w:w")))
+		run := client.Trigger(t, runRequest())
+		path := "/api/v1/workflows/" + b.workflowID("w")
+		b.token = b.node.Token(t, auth.RoleOperate)
+		wantErrorAnswer(t, b.do(http.MethodDelete, path+"?force=false", ""), http.StatusConflict, "is live")
+		b.read(http.MethodDelete, path, "", new(struct{}))
+		wantErrorAnswer(t, b.do(http.MethodGet, path, ""), http.StatusNotFound, "no such workflow")
+		b.read(http.MethodGet, "/api/v1/stable/workflow-runs/"+string(run), "", new(struct{}))
+	})
 }

@@ -54,8 +54,8 @@ func New(name, version string, errorText bool, variable func(string) string, log
 }
 
 // clientFor returns the client for a protocol. hasEndpoint reports whether the environment variables contain an
-// endpoint. Otherwise, the client uses the default of the specification.
-func clientFor(protocol string, hasEndpoint bool) (client otlptrace.Client, warning string) {
+// endpoint. Otherwise, the client uses the default of the specification. The options apply to a client for HTTP.
+func clientFor(protocol string, hasEndpoint bool, options ...otlptracehttp.Option) (client otlptrace.Client, warning string) {
 	if protocol == "grpc" {
 		if !hasEndpoint {
 			return otlptracegrpc.NewClient(otlptracegrpc.WithEndpointURL("http://localhost:4317")), ""
@@ -66,9 +66,9 @@ func clientFor(protocol string, hasEndpoint bool) (client otlptrace.Client, warn
 		warning = "OTEL_EXPORTER_OTLP_PROTOCOL is " + strconv.Quote(protocol) + ": must be http/protobuf or grpc; http/protobuf is used"
 	}
 	if !hasEndpoint {
-		return otlptracehttp.NewClient(otlptracehttp.WithEndpointURL("http://localhost:4318/v1/traces")), warning
+		options = append(options, otlptracehttp.WithEndpointURL("http://localhost:4318/v1/traces"))
 	}
-	return otlptracehttp.NewClient(), warning
+	return otlptracehttp.NewClient(options...), warning
 }
 
 // resourceFor describes this node. The attributes of the environment replace those that the node sets.

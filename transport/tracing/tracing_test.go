@@ -7,7 +7,6 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace"
+	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
 	collectorpb "go.opentelemetry.io/proto/otlp/collector/trace/v1"
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 	"google.golang.org/grpc/codes"
@@ -29,6 +29,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/golden"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // replayLogs returns the final states of recorded logs, and for each state the runs that have moved to the history. It
@@ -88,7 +90,7 @@ func (c *collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	raw, err := io.ReadAll(body)
 	var request collectorpb.ExportTraceServiceRequest
-	if err != nil || proto.Unmarshal(raw, &request) != nil || r.URL.Path != "/v1/traces" {
+	if err != nil || proto.Unmarshal(raw, &request) != nil || r.Host+r.URL.Path != "collector.test/v1/traces" {
 		http.Error(w, "no traces", http.StatusBadRequest)
 		return
 	}
@@ -121,63 +123,66 @@ func (n *node) PastRuns(visit func(*state.Archived) bool) error {
 
 // Leaders change, and the collector is unreachable for a while. It must still receive each span exactly once.
 func TestEachSpanIsSentOnce(t *testing.T) {
-	c := &collector{}
-	server := httptest.NewServer(c)
-	t.Cleanup(server.Close)
-	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", server.URL)
-	variables := func(name string) string {
-		return map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": server.URL}[name]
-	}
-	states, past := replayLogs(t, 15*time.Minute)
-	all, old := 0, 0
-	for i, v := range states {
-		c.spans = map[string]int{}
-		n := &node{v, past[i], new(state.RunEnd)}
-		if len(past[i]) > 0 { // the collector already has the first run
-			*n.traced = state.EndOf(past[i][0].Run)
-			old += len(past[i]) - 1
+	const endpoint = "http://collector.test"
+	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint)
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := &collector{}
+		inMemory := otlptracehttp.WithHTTPClient(transporttest.ServeHTTP(t, c))
+		variables := func(name string) string {
+			return map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": endpoint}[name]
 		}
-		want := map[string]bool{}
-		add := func(a *state.Archived) {
-			for _, s := range spansOf(v, a, func(id state.RunID) *state.Archived { return nil }, false) {
-				want[hex.EncodeToString(s.GetSpanId())] = true
+		states, past := replayLogs(t, 15*time.Minute)
+		all, old := 0, 0
+		for i, v := range states {
+			c.spans = map[string]int{}
+			n := &node{v, past[i], new(state.RunEnd)}
+			if len(past[i]) > 0 { // the collector already has the first run
+				*n.traced = state.EndOf(past[i][0].Run)
+				old += len(past[i]) - 1
 			}
-		}
-		for k, a := range past[i] {
-			if k > 0 {
-				add(a)
+			want := map[string]bool{}
+			add := func(a *state.Archived) {
+				for _, s := range spansOf(v, a, func(id state.RunID) *state.Archived { return nil }, false) {
+					want[hex.EncodeToString(s.GetSpanId())] = true
+				}
 			}
-		}
-		for _, r := range v.EndedAfter(state.RunEnd{}, 1<<20) {
-			add(toArchivedRun(v, r))
-		}
-		for more, times := true, 0; more; times++ {
-			e := New("node", "v1", false, variables, hclog.NewNullLogger()) // each time, a new exporter continues, as on a new leader
-			var err error
-			if err := e.client.Start(t.Context()); err != nil {
-				t.Fatal(err)
+			for k, a := range past[i] {
+				if k > 0 {
+					add(a)
+				}
 			}
-			e.node = n
-			c.mu.Lock()
-			c.unreachable = times == 0
-			c.mu.Unlock()
-			if more, err = e.sendNextTraces(t.Context()); (err != nil) != (times == 0 && len(want) > 0) {
-				t.Fatalf("the collector is away: %t; send returned %v", times == 0, err)
+			for _, r := range v.EndedAfter(state.RunEnd{}, 1<<20) {
+				add(toArchivedRun(v, r))
 			}
-		}
-		for id, times := range c.spans {
-			if times != 1 || !want[id] {
-				t.Errorf("span %s was received %d times; expected: %t", id, times, want[id])
+			for more, times := true, 0; more; times++ {
+				e := New("node", "v1", false, variables, hclog.NewNullLogger()) // each time, a new exporter continues, as on a new leader
+				e.client, _ = clientFor("", true, inMemory)
+				var err error
+				if err := e.client.Start(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				e.node = n
+				c.mu.Lock()
+				c.unreachable = times == 0
+				c.mu.Unlock()
+				if more, err = e.sendNextTraces(t.Context()); (err != nil) != (times == 0 && len(want) > 0) {
+					t.Fatalf("the collector is away: %t; send returned %v", times == 0, err)
+				}
 			}
+			for id, times := range c.spans {
+				if times != 1 || !want[id] {
+					t.Errorf("span %s was received %d times; expected: %t", id, times, want[id])
+				}
+			}
+			if len(c.spans) != len(want) {
+				t.Errorf("received %d spans, want %d", len(c.spans), len(want))
+			}
+			all += len(want)
 		}
-		if len(c.spans) != len(want) {
-			t.Errorf("received %d spans, want %d", len(c.spans), len(want))
+		if all == 0 || old == 0 {
+			t.Errorf("%d spans were sent, and %d runs came from the history; want some of both", all, old)
 		}
-		all += len(want)
-	}
-	if all == 0 || old == 0 {
-		t.Errorf("%d spans were sent, and %d runs came from the history; want some of both", all, old)
-	}
+	})
 }
 
 // refusingCollector is a collector that refuses all spans. As long as it is reachable, it accepts empty messages.
