@@ -9,17 +9,17 @@ import (
 
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -78,12 +78,14 @@ func (b *testCluster) registerWorker(t *testing.T, name string) state.WorkerID {
 	})
 }
 
-func wantRefusal(t *testing.T, err error, code fsm.Code, field, part string) {
-	t.Helper()
-	no, ok := transport.RefusalOf(err)
-	if !ok || no.Code != code || no.Field != field || !strings.Contains(no.Error(), part) {
-		t.Errorf("got error %v, want code %v and field %q, with %q in the text", err, code, field, part)
-	}
+// refusal describes an error with a gRPC code, the field and its value. The message must contain the names.
+func refusal(code codes.Code, field, got string, names ...string) transporttest.Error {
+	return transporttest.Error{Code: code, Field: field, Got: got, Names: names}
+}
+
+// refusalFor describes an error with a gRPC code, the field and the cause in the state machine.
+func refusalFor(code codes.Code, field string, why cause.Code) transporttest.Error {
+	return transporttest.Error{Code: code, Field: field, Cause: why}
 }
 
 func TestDrainListsBlockersAndIsAudited(t *testing.T) {
@@ -177,7 +179,7 @@ func TestNameSelectsNewestLostWorker(t *testing.T) {
 			}
 		}
 		_, err := b.admin.GetWorker(b.ctx, &limpetv1.GetWorkerRequest{Worker: "0"}) // the ids of all workers begin with 0
-		wantRefusal(t, err, fsm.CodeInvalid, "worker", "matches several workers")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "worker", "0"))
 	})
 }
 
@@ -187,21 +189,19 @@ func TestSetModeRefusesInvalidRequests(t *testing.T) {
 		b.registerWorker(t, "a")
 		draining, paused := limpetv1.WorkerMode_WORKER_MODE_DRAINING, limpetv1.WorkerMode_WORKER_MODE_PAUSED
 		for _, c := range []struct {
-			name  string
-			r     *limpetv1.SetModeRequest
-			code  fsm.Code
-			field string
-			part  string
+			name string
+			r    *limpetv1.SetModeRequest
+			want transporttest.Error
 		}{
-			{"unknown worker", &limpetv1.SetModeRequest{Worker: "b", Mode: draining}, fsm.CodeNotFound, "worker", "limpet worker list"},
-			{"no worker", &limpetv1.SetModeRequest{Mode: draining}, fsm.CodeNotFound, "worker", ""},
-			{"negative deadline", &limpetv1.SetModeRequest{Worker: "a", Mode: draining, DeadlineMs: -1}, fsm.CodeInvalid, "deadline", "must not be negative"},
-			{"deadline without drain", &limpetv1.SetModeRequest{Worker: "a", Mode: paused, DeadlineMs: 1000}, fsm.CodeInvalid, "deadline", "only allowed when a worker is drained"},
-			{"unknown mode", &limpetv1.SetModeRequest{Worker: "a", Mode: 9}, fsm.CodeInvalid, "mode", "must be active, paused or draining"},
+			{"unknown worker", &limpetv1.SetModeRequest{Worker: "b", Mode: draining}, refusal(codes.NotFound, "worker", "b", "limpet worker list")},
+			{"no worker", &limpetv1.SetModeRequest{Mode: draining}, refusal(codes.NotFound, "worker", "")},
+			{"negative deadline", &limpetv1.SetModeRequest{Worker: "a", Mode: draining, DeadlineMs: -1}, refusal(codes.InvalidArgument, "deadline", "-1")},
+			{"deadline without drain", &limpetv1.SetModeRequest{Worker: "a", Mode: paused, DeadlineMs: 1000}, refusal(codes.InvalidArgument, "deadline", "1s")},
+			{"unknown mode", &limpetv1.SetModeRequest{Worker: "a", Mode: 9}, refusalFor(codes.InvalidArgument, "mode", cause.ModeUnknown)},
 		} {
 			t.Log(c.name)
 			_, err := b.admin.SetMode(b.ctx, c.r)
-			wantRefusal(t, err, c.code, c.field, c.part)
+			transporttest.WantError(t, err, c.want)
 		}
 	})
 }
@@ -222,9 +222,9 @@ func TestListWorkflowsShowsPolicy(t *testing.T) {
 			t.Errorf("got workflow %v", w)
 		}
 		_, err = b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "w", OnLost: "no"})
-		wantRefusal(t, err, fsm.CodeInvalid, "on_lost", "must be wait, fail, repin or restart")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "on_lost", "no"))
 		_, err = b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "none", OnLost: "fail"})
-		wantRefusal(t, err, fsm.CodeNotFound, "workflow", "limpet workflow list")
+		transporttest.WantError(t, err, refusalFor(codes.NotFound, "workflow", cause.WorkflowUnknown))
 	})
 }
 
@@ -259,7 +259,7 @@ func TestDeleteWorkflow(t *testing.T) {
 			t.Fatalf("%v, %v", got, err)
 		}
 		_, err = b.admin.DeleteWorkflow(b.ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "w"})
-		wantRefusal(t, err, fsm.CodeNotFound, "workflow", "limpet workflow list")
+		transporttest.WantError(t, err, refusalFor(codes.NotFound, "workflow", cause.WorkflowUnknown))
 		audit, err := b.admin.ListAudit(b.ctx, &limpetv1.ListAuditRequest{})
 		if err != nil || len(audit.GetActs()) == 0 || audit.GetActs()[0].GetAction() != "workflow delete" {
 			t.Errorf("got audit log %v, error %v", audit, err)
@@ -279,7 +279,7 @@ func TestTriggerSetsOnLostPolicy(t *testing.T) {
 			t.Errorf("got policy %s, want repin", r.OnLost)
 		}
 		_, err = b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", Metadata: `{"limpet.on_lost":7}`})
-		wantRefusal(t, err, fsm.CodeInvalid, "metadata.limpet.on_lost", "must be wait, fail, repin or restart")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "metadata.limpet.on_lost", "7"))
 	})
 }
 
@@ -289,11 +289,11 @@ func TestMovePinNeedsReasonAndNoRunningTask(t *testing.T) {
 		_, run := b.startHardRun(t)
 		b.node.Client(t).Listen(t, b.registerWorker(t, "gpu-2"))
 		_, err := b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run), Worker: "gpu-2"})
-		wantRefusal(t, err, fsm.CodeInvalid, "reason", "must not be empty")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "reason", ""))
 		_, err = b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run), Worker: "gpu-2", Reason: "x"})
-		wantRefusal(t, err, fsm.CodeConflict, "run_id", "a task of the run is on its worker")
+		transporttest.WantError(t, err, refusalFor(codes.FailedPrecondition, "run_id", cause.RunAtWork))
 		_, err = b.admin.ReleaseRunPin(b.ctx, &limpetv1.ReleaseRunPinRequest{RunId: string(run), Reason: ""})
-		wantRefusal(t, err, fsm.CodeInvalid, "reason", "must not be empty")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "reason", ""))
 	})
 }
 
@@ -307,7 +307,7 @@ func TestListRunsByStatus(t *testing.T) {
 			}
 		}
 		_, err := b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Status: "queued,bogus"})
-		wantRefusal(t, err, fsm.CodeInvalid, "status", `status "bogus": must be one of queued, running, completed, failed, cancelled`)
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "status", "bogus"))
 	})
 }
 
@@ -333,11 +333,9 @@ func TestTriggerFindsDesiredWorker(t *testing.T) {
 			}
 		}
 		_, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", DesiredWorker: "nobody"})
-		wantRefusal(t, err, fsm.CodeNotFound, "worker", "limpet worker list")
+		transporttest.WantError(t, err, refusal(codes.NotFound, "worker", "nobody", "limpet worker list"))
 		_, err = b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "w", DesiredWorker: "twin"})
-		for _, twin := range twins {
-			wantRefusal(t, err, fsm.CodeInvalid, "worker", twin)
-		}
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "worker", "twin", twins...))
 	})
 }
 
@@ -364,7 +362,7 @@ func TestNameOfLostWorkerIsRefusedForRuns(t *testing.T) {
 		b.cluster.LoseLease(t, lost, "not heard of")
 		b.cluster.Advance(12 * time.Second)
 		_, err := trigger("agent-1")
-		wantRefusal(t, err, fsm.CodeConflict, "worker", "was lost 12s ago")
+		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "worker", "agent-1", "12s"))
 		if got, err := trigger(string(lost)); err != nil || got != lost {
 			t.Errorf("the ID of the lost worker: got a pin to %s, error %v", got, err)
 		}
@@ -382,7 +380,7 @@ func TestNameOfLostWorkerIsRefusedForRuns(t *testing.T) {
 			t.Errorf("a worker with an identity can return: got a pin to %s, error %v", got, err)
 		}
 		_, err = b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run), Worker: string(lost), Reason: "test"})
-		wantRefusal(t, err, fsm.CodeConflict, "worker", "ago; suitable workers: agent-1 ("+string(live)+")")
+		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "worker", string(lost), "agent-1", string(live)))
 	})
 }
 
@@ -391,13 +389,17 @@ func TestMovePinSuggestsWorkers(t *testing.T) {
 		b := newTestCluster(t)
 		_, run := b.startHardRun(t)
 		_, err := b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run)})
-		wantRefusal(t, err, fsm.CodeInvalid, "worker", "no other live worker can execute the tasks of this run")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "worker", ""))
+		if strings.Contains(err.Error(), "gpu-1") {
+			t.Errorf("the error suggests the worker that has the run: %v", err)
+		}
+
 		client := b.node.Client(t)
 		would := b.registerWorker(t, "gpu-2")
 		client.Listen(t, would)
 		client.Listen(t, client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "other", Actions: []string{"x:x"}}))
 		_, err = b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run)})
-		wantRefusal(t, err, fsm.CodeInvalid, "worker", "must name the worker that takes over the run; suitable workers: gpu-2 ("+string(would)+")")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "worker", "", "gpu-2", string(would)))
 		if strings.Contains(err.Error(), "other") || strings.Contains(err.Error(), "gpu-1") {
 			t.Errorf("the error names an unsuitable worker: %v", err)
 		}

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -12,6 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/timeline"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestRunEventsOfEachAttempt(t *testing.T) {
@@ -75,7 +78,7 @@ func TestAuditEntriesAreEvents(t *testing.T) {
 		}
 		wantMessage(t, "the list", got, &limpetv1.ListEventsResponse{Events: want})
 		_, err = b.admin.ListEvents(b.ctx, &limpetv1.ListEventsRequest{Types: []string{"act", "acts"}})
-		wantRefusal(t, err, fsm.CodeInvalid, "types", "must be one of")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "types", "acts"))
 	})
 }
 

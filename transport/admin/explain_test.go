@@ -5,11 +5,13 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestExplainFindsObjects(t *testing.T) {
@@ -44,22 +46,20 @@ func TestExplainFindsObjects(t *testing.T) {
 		}
 		for _, c := range []struct {
 			id, kind string
-			code     fsm.Code
-			field    string
-			part     string
+			want     transporttest.Error
 		}{
-			{"", "", fsm.CodeInvalid, "id", ""},
-			{run, "plan", fsm.CodeInvalid, "kind", "run, task, pin, worker, node"},
-			{free, "pin", fsm.CodeNotFound, "id", "the run is not pinned"},
-			{run + "/third", "", fsm.CodeNotFound, "id", "its tasks are first, second"},
-			{run + "/second", "run", fsm.CodeNotFound, "id", "no run has this ID or name"},
-			{run, "worker", fsm.CodeNotFound, "id", "no worker has this ID or name"},
-			{worker, "node", fsm.CodeNotFound, "id", "no node has this ID or name"},
-			{"gpu-1", "run", fsm.CodeNotFound, "id", "no run has this ID or name"},
-			{"n9", "", fsm.CodeNotFound, "id", "no run, task, pin, worker, node has this ID or name"},
+			{"", "", refusal(codes.InvalidArgument, "id", "")},
+			{run, "plan", refusal(codes.InvalidArgument, "kind", "plan", "run, task, pin, worker, node")},
+			{free, "pin", refusal(codes.NotFound, "id", free, "limpet pin list")},
+			{run + "/third", "", refusal(codes.NotFound, "id", run+"/third", "first, second")},
+			{run + "/second", "run", refusal(codes.NotFound, "id", run+"/second")},
+			{run, "worker", refusal(codes.NotFound, "id", run)},
+			{worker, "node", refusal(codes.NotFound, "id", worker)},
+			{"gpu-1", "run", refusal(codes.NotFound, "id", "gpu-1")},
+			{"n9", "", refusal(codes.NotFound, "id", "n9", "run, task, pin, worker, node")},
 		} {
 			_, err := b.admin.Explain(b.ctx, &limpetv1.ExplainRequest{Id: c.id, Kind: c.kind})
-			wantRefusal(t, err, c.code, c.field, c.part)
+			transporttest.WantError(t, err, c.want)
 		}
 	})
 }

@@ -6,12 +6,14 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc/codes"
+
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // Ids begin with their time of creation, so ids from the same minute have a common prefix. A prefix that is too short
@@ -63,7 +65,7 @@ func TestAmbiguousPrefixIsRefused(t *testing.T) {
 			}},
 		} {
 			for _, call := range calls {
-				wantRefusal(t, call(runs[0][:2]), fsm.CodeInvalid, field, "matches several ")
+				transporttest.WantError(t, call(runs[0][:2]), refusal(codes.InvalidArgument, field, runs[0][:2]))
 			}
 		}
 		if after := b.cluster.View().Seq(); after != before {

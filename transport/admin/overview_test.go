@@ -11,15 +11,16 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"google.golang.org/grpc/codes"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestOverviewCountsObjectsOfTenant(t *testing.T) {
@@ -234,9 +235,9 @@ func TestListWorkersAndPinsContinueAtCursor(t *testing.T) {
 			t.Errorf("live workers: got %v, error %v; want none", got, err)
 		}
 		_, err = b.admin.ListWorkers(b.ctx, &limpetv1.ListWorkersRequest{State: "x"})
-		wantRefusal(t, err, fsm.CodeInvalid, "state", "draining")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "state", "x", "draining"))
 		_, err = b.admin.ListPins(b.ctx, &limpetv1.ListPinsRequest{Cursor: "x"})
-		wantRefusal(t, err, fsm.CodeInvalid, "cursor", "next")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "cursor", "x", "next"))
 	})
 }
 

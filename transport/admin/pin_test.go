@@ -4,11 +4,12 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
+	"google.golang.org/grpc/codes"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestReleaseAndMovePin(t *testing.T) {
@@ -39,7 +40,7 @@ func TestReleaseAndMovePin(t *testing.T) {
 			wantMessage(t, "the act", got, want)
 		}
 		_, err = b.admin.ListPins(b.ctx, &limpetv1.ListPinsRequest{Strategy: "NONE"})
-		wantRefusal(t, err, fsm.CodeInvalid, "strategy", "must be SOFT or HARD")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "strategy", "NONE"))
 	})
 }
 
@@ -65,7 +66,7 @@ func TestListRunsShowsLostWorker(t *testing.T) {
 			t.Errorf("got reason %q, want PIN_WORKER_LOST", got)
 		}
 		_, err := b.admin.MoveRunPin(b.ctx, &limpetv1.MoveRunPinRequest{RunId: string(run), Worker: string(worker), Reason: "x"})
-		wantRefusal(t, err, fsm.CodeInvalid, "worker", "this worker is lost, and the run is already pinned to it; no other live worker")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "worker", string(worker)))
 	})
 }
 

@@ -4,11 +4,14 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestPauseRateLimit(t *testing.T) {
@@ -26,9 +29,9 @@ func TestPauseRateLimit(t *testing.T) {
 			wantMessage(t, "the limit", got.GetRateLimit(), &limpetv1.RateLimitInfo{Key: "api", Limit: 5, Left: 5, Window: "hour", PausedUntilMs: to})
 		}
 		_, err := b.admin.PauseRateLimit(b.ctx, &limpetv1.PauseRateLimitRequest{Key: "api", UntilMs: -1})
-		wantRefusal(t, err, fsm.CodeInvalid, "until_ms", "must be a whole number")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "until_ms", "-1"))
 		_, err = b.admin.PauseRateLimit(b.ctx, &limpetv1.PauseRateLimitRequest{Key: "other"})
-		wantRefusal(t, err, fsm.CodeNotFound, "key", "no such rate limit")
+		transporttest.WantError(t, err, refusalFor(codes.NotFound, "key", cause.RateLimitMissing))
 	})
 }
 
@@ -66,7 +69,7 @@ func TestRateLimitShowsUsage(t *testing.T) {
 		}
 		taken("the listed one", got.GetRateLimits()[0])
 		_, err = b.admin.PutRateLimit(b.ctx, &limpetv1.PutRateLimitRequest{Key: "api", Limit: 5, Window: "fortnight"})
-		wantRefusal(t, err, fsm.CodeInvalid, "window", "must be second, minute")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "window", "fortnight"))
 		other := auth.WithClaims(t.Context(), &auth.Claims{Tenant: b.cluster.AddTenant(t, "other"), Role: auth.RoleAdmin})
 		if _, err := b.admin.DeleteRateLimit(other, &limpetv1.DeleteRateLimitRequest{Key: "api"}); err == nil {
 			t.Error("another tenant could delete the rate limit")

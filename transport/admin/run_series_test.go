@@ -6,12 +6,13 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"google.golang.org/grpc/codes"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // startRunWaitingForEvent starts a run of a workflow whose second task waits for an event, and completes its first task.
@@ -81,7 +82,7 @@ func TestWaitingRunsAndTheirEvents(t *testing.T) {
 			t.Errorf("got events %v, error %v; want none of clients", all, err)
 		}
 		_, err = b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Status: "waits"})
-		wantRefusal(t, err, fsm.CodeInvalid, "status", "must be one of queued, running, completed, failed, cancelled, waiting")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "status", "waits", "waiting"))
 	})
 }
 

@@ -6,10 +6,12 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // createSchedule creates a schedule, and returns it from the state.
@@ -79,7 +81,7 @@ func TestCronNameIsTakenOnlyInItsWorkflow(t *testing.T) {
 		b.createSchedule(t, &limpetv1.CreateScheduleRequest{Workflow: "hard", Name: "daily", Cron: "0 9 * * *"})
 		for _, cron := range []string{"0 1 * * *", "0 9 * * *"} {
 			_, err := b.admin.CreateSchedule(b.ctx, &limpetv1.CreateScheduleRequest{Workflow: "soft", Name: "daily", Cron: cron})
-			wantRefusal(t, err, fsm.CodeInvalid, "name", "another cron of this workflow: 0 5 * * *")
+			transporttest.WantError(t, err, refusal(codes.InvalidArgument, "name", "daily", "0 5 * * *"))
 		}
 	})
 }
@@ -101,13 +103,13 @@ func TestFindSchedule(t *testing.T) {
 			t.Errorf("moved run: got %v, error %v", moved, err)
 		}
 		_, err = b.admin.SetSchedule(b.ctx, &limpetv1.SetScheduleRequest{Schedule: "0"}) // the ids of all schedules begin with 0
-		wantRefusal(t, err, fsm.CodeInvalid, "schedule", "several schedules")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "schedule", "0"))
 		_, err = b.admin.SetSchedule(b.ctx, &limpetv1.SetScheduleRequest{Schedule: "none"})
-		wantRefusal(t, err, fsm.CodeNotFound, "schedule", "limpet schedule list")
+		transporttest.WantError(t, err, refusal(codes.NotFound, "schedule", "none", "limpet schedule list"))
 		_, err = b.admin.SetSchedule(b.ctx, &limpetv1.SetScheduleRequest{Schedule: string(once.ID), AtMs: -1})
-		wantRefusal(t, err, fsm.CodeInvalid, "at_ms", "")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "at_ms", ""))
 		_, err = b.admin.ListSchedules(b.ctx, &limpetv1.ListSchedulesRequest{Kind: "twice"})
-		wantRefusal(t, err, fsm.CodeInvalid, "kind", "must be cron or once")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "kind", "twice"))
 		gone, err := b.admin.DeleteSchedule(b.ctx, &limpetv1.DeleteScheduleRequest{Schedule: string(cron.ID)})
 		if err != nil || gone.GetSchedule().GetName() != "daily" {
 			t.Errorf("DeleteSchedule: got %v, error %v", gone, err)

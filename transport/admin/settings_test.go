@@ -1,14 +1,16 @@
 package admin_test
 
 import (
-	"strings"
 	"testing"
 	"time"
+
+	"google.golang.org/grpc/codes"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestChangeSettings(t *testing.T) {
@@ -52,20 +54,22 @@ func TestChangeSettings(t *testing.T) {
 			{name: "soft-patience", shown: "500ms", change: func(s *settings.Settings) { s.SoftPatience = 500 * time.Millisecond }},
 			{name: "cancel-children", shown: "false", change: func(s *settings.Settings) { s.CancelChildren = false }},
 
-			{name: "memory-age", value: "5", refused: "must be a duration from 1m0s"},
-			{name: "memory-age", value: "1s", refused: "must be a duration from 1m0s"},
-			{name: "max-requeues", value: "0", refused: "from 1 to 2147483647"},
-			{name: "max-requeues", value: "2147483648", refused: "from 1 to 2147483647"},
-			{name: "cancel-children", value: "yes", refused: "must be true or false"},
-			{name: "max-live-bytes", value: "100", refused: "1MiB or more"},
-			{name: "max-live-bytes", value: "9223372036854775807TiB", refused: "1MiB or more"},
-			{name: "grpc", value: "127.0.0.1:1", refused: "not a cluster setting"},
+			{name: "memory-age", value: "5", refused: "1m0s"},
+			{name: "memory-age", value: "1s", refused: "1m0s"},
+			{name: "max-requeues", value: "0", refused: "2147483647"},
+			{name: "max-requeues", value: "2147483648", refused: "2147483647"},
+			{name: "cancel-children", value: "yes", refused: "false"},
+			{name: "max-live-bytes", value: "100", refused: "1MiB"},
+			{name: "max-live-bytes", value: "9223372036854775807TiB", refused: "1MiB"},
+			{name: "grpc", value: "127.0.0.1:1", refused: "limpet settings list"},
 		} {
 			err := set(map[string]string{c.name: c.value})
 			if c.refused != "" {
-				if err == nil || !strings.Contains(err.Error(), c.refused) || !strings.Contains(err.Error(), c.name) {
-					t.Errorf("%s=%s: got error %v, want one that contains %q", c.name, c.value, err, c.refused)
+				want := refusal(codes.InvalidArgument, c.name, c.value, c.refused)
+				if c.name == "grpc" {
+					want.Field, want.Got = "setting", c.name
 				}
+				transporttest.WantError(t, err, want)
 			} else if err != nil {
 				t.Errorf("%s=%s: %v", c.name, c.value, err)
 			} else if got := shown(c.name); got != c.shown {

@@ -4,13 +4,15 @@ import (
 	"bytes"
 	"testing"
 
+	"google.golang.org/grpc/codes"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestRevokeOldSigningKeys(t *testing.T) {
@@ -22,7 +24,7 @@ func TestRevokeOldSigningKeys(t *testing.T) {
 			return s.RevokeToken(ctx, &limpetv1.RevokeTokenRequest{OldKeys: true, Reason: "a disk was lost"})
 		}
 		_, err := retire(b.admin)
-		wantRefusal(t, err, fsm.CodeConflict, "old_keys", "some nodes run an older version")
+		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "old_keys", "", "limpet cluster status"))
 		b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: 5}}})
 		key, err := auth.NewKey(nil)
 		if err != nil {
@@ -30,7 +32,7 @@ func TestRevokeOldSigningKeys(t *testing.T) {
 		}
 		b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutKey{PutKey: key}})
 		_, err = retire(admin.New(admin.Config{Backend: b.node, Now: b.cluster.Wall, Keys: secret.NewKeys(bytes.Repeat([]byte{1}, 32), nil)}))
-		wantRefusal(t, err, fsm.CodeConflict, "old_keys", "encrypted with the current cluster key")
+		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "old_keys", "true", "cluster key"))
 		for _, again := range []bool{false, true} {
 			got, err := retire(b.admin)
 			if keys := b.cluster.View().Keys(); err != nil || got.GetAlready() != again || len(keys) != 1 || keys[0].ID != key.GetId() {
@@ -42,7 +44,7 @@ func TestRevokeOldSigningKeys(t *testing.T) {
 		}
 		for _, r := range []*limpetv1.RevokeTokenRequest{{OldKeys: true, Token: "x"}, {OldKeys: true, Tenant: "x"}} {
 			_, err := b.admin.RevokeToken(b.ctx, r)
-			wantRefusal(t, err, fsm.CodeInvalid, "old_keys", "cannot be combined with token or tenant")
+			transporttest.WantError(t, err, refusal(codes.InvalidArgument, "old_keys", "true"))
 		}
 	})
 }

@@ -4,8 +4,10 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -51,9 +53,9 @@ func TestStepsOfRun(t *testing.T) {
 			wantMessage(t, "the answer", got, c.want)
 		}
 		_, err := b.admin.ListSteps(b.ctx, &limpetv1.ListStepsRequest{Id: run, Task: "pay"})
-		wantRefusal(t, err, fsm.CodeNotFound, "task", "its tasks are order")
+		transporttest.WantError(t, err, refusal(codes.NotFound, "task", "pay", "order"))
 		_, err = b.admin.ListSteps(b.ctx, &limpetv1.ListStepsRequest{Id: run, Cursor: "4"})
-		wantRefusal(t, err, fsm.CodeInvalid, "cursor", "next")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "cursor", "4", "next"))
 	})
 }
 
@@ -77,10 +79,10 @@ func TestReplayFromStepReplacesLaterSteps(t *testing.T) {
 			"from_step": {Id: run, FromStep: -1}, "task": {Id: run, Task: "order"},
 		} {
 			_, err := b.admin.ReplayRun(b.ctx, r)
-			wantRefusal(t, err, fsm.CodeInvalid, field, "")
+			transporttest.WantError(t, err, refusal(codes.InvalidArgument, field, ""))
 		}
 		_, err = b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: run, FromStep: 9})
-		wantRefusal(t, err, fsm.CodeNotFound, "from_step", "no such step")
+		transporttest.WantError(t, err, refusalFor(codes.NotFound, "from_step", cause.StepUnknown))
 	})
 }
 
@@ -101,7 +103,7 @@ func TestRestoreRun(t *testing.T) {
 			}
 		}
 		_, err = b.admin.RestoreRun(b.ctx, &limpetv1.RestoreRunRequest{Id: string(task.Run), Task: "pay"})
-		wantRefusal(t, err, fsm.CodeNotFound, "task", "no such task")
+		transporttest.WantError(t, err, refusal(codes.NotFound, "task", "pay"))
 	})
 }
 
@@ -117,6 +119,6 @@ func TestRunWithStepsIsNotReplayedFromHistory(t *testing.T) {
 		}}})
 		b.cluster.Advance(16 * time.Second)
 		_, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: string(task.Run)})
-		wantRefusal(t, err, fsm.CodeConflict, "id", "would repeat all steps")
+		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "id", string(task.Run), "limpet run trigger"))
 	})
 }

@@ -4,12 +4,15 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc/codes"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestOperatorManagesTokensOfOtherTenants(t *testing.T) {
@@ -48,7 +51,7 @@ func TestOperatorManagesTokensOfOtherTenants(t *testing.T) {
 			}
 		}
 		_, err = b.admin.CreateToken(b.ctx, &limpetv1.CreateTokenRequest{Tenant: "nobody"})
-		wantRefusal(t, err, fsm.CodeNotFound, "tenant", "no such tenant")
+		transporttest.WantError(t, err, refusalFor(codes.NotFound, "tenant", cause.TenantUnknown))
 	})
 }
 
@@ -64,11 +67,11 @@ func TestRevokeNeedsTenantOfToken(t *testing.T) {
 		}
 		for _, said := range []string{"ci", token.GetId()} {
 			_, err := b.admin.RevokeToken(b.ctx, &limpetv1.RevokeTokenRequest{Token: said})
-			wantRefusal(t, err, fsm.CodeInvalid, "token", "belongs to tenant acme; use --tenant acme")
+			transporttest.WantError(t, err, refusal(codes.InvalidArgument, "token", "", "--tenant acme"))
 		}
 		other := b.cluster.AddTenant(t, "other")
 		_, err = b.admin.RevokeToken(b.ctx, &limpetv1.RevokeTokenRequest{Token: token.GetId(), Tenant: "other"})
-		wantRefusal(t, err, fsm.CodeInvalid, "token", "belongs to tenant acme; use --tenant acme")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "token", "", "--tenant acme"))
 		theirs := auth.WithClaims(t.Context(), &auth.Claims{Tenant: other, Role: auth.RoleAdmin, TokenID: "t"})
 		if _, err := b.admin.RevokeToken(theirs, &limpetv1.RevokeTokenRequest{Token: "ci"}); err == nil || strings.Contains(err.Error(), "acme") {
 			t.Errorf("caller that doesn't operate the cluster: got error %v, want one without the name of the tenant", err)
@@ -159,6 +162,6 @@ func TestRepeatedTenantChangesReturnSameAnswer(t *testing.T) {
 			}
 		}
 		_, err := b.admin.DeleteTenant(b.ctx, &limpetv1.DeleteTenantRequest{Tenant: "apex"})
-		wantRefusal(t, err, fsm.CodeNotFound, "tenant", "no such tenant")
+		transporttest.WantError(t, err, refusalFor(codes.NotFound, "tenant", cause.TenantUnknown))
 	})
 }

@@ -6,8 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -58,12 +59,11 @@ func TestRevokeRefusesInvalidTokens(t *testing.T) {
 		if _, err := b.admin.RevokeToken(b.ctx, &limpetv1.RevokeTokenRequest{Token: stranger[:200]}); err == nil || strings.Contains(err.Error(), stranger[:50]) {
 			t.Errorf("part of a token: got error %v, want one without the token", err)
 		}
-		for text, want := range map[string]string{
-			"": "must be a token, or the ID or name of a token", "t-1": "must be a token, or the ID or name of a token", "a.b.c": "must be a token of this cluster",
-			stranger: "must be a token of this cluster",
-		} {
+		for text, isUnknownName := range map[string]bool{"": true, "t-1": true, "a.b.c": false, stranger: false} {
 			_, err := b.admin.RevokeToken(b.ctx, &limpetv1.RevokeTokenRequest{Token: text})
-			wantRefusal(t, err, fsm.CodeInvalid, "token", want)
+			if transporttest.WantError(t, err, transporttest.Invalid("token")) && strings.Contains(err.Error(), "limpet token list") != isUnknownName {
+				t.Errorf("got the error %v, want the command that lists tokens only for unknown names", err)
+			}
 		}
 	})
 }
@@ -172,7 +172,7 @@ func TestAmbiguousTokenNameIsRefused(t *testing.T) {
 		b := newTestCluster(t)
 		first, second := b.createToken(t, "", "ci", auth.RoleSDK), b.createToken(t, "", "ci", auth.RoleSDK)
 		_, err := b.admin.RevokeToken(b.ctx, &limpetv1.RevokeTokenRequest{Token: "ci"})
-		wantRefusal(t, err, fsm.CodeInvalid, "token", "2 tokens have this name; use an ID: "+first+", "+second)
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "token", "ci", first, second))
 		if _, err := b.admin.RevokeToken(b.ctx, &limpetv1.RevokeTokenRequest{Token: first}); err != nil {
 			t.Fatal(err)
 		}
@@ -181,7 +181,7 @@ func TestAmbiguousTokenNameIsRefused(t *testing.T) {
 		}
 		for _, name := range []string{strings.Repeat("x", 101), first} {
 			_, err := b.admin.CreateToken(b.ctx, &limpetv1.CreateTokenRequest{Name: name})
-			wantRefusal(t, err, fsm.CodeInvalid, "name", "must have at most 100 bytes and must not be a UUID")
+			transporttest.WantError(t, err, refusal(codes.InvalidArgument, "name", name))
 		}
 	})
 }
@@ -196,11 +196,11 @@ func TestTokensDuringUpgrade(t *testing.T) {
 			t.Errorf("got audit log %v", acts)
 		}
 		_, err := b.admin.CreateToken(b.ctx, &limpetv1.CreateTokenRequest{Role: "read"})
-		wantRefusal(t, err, fsm.CodeConflict, "role", "some nodes run an older version")
+		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "role", "", "limpet cluster status"))
 		_, err = b.admin.ListTokens(b.ctx, &limpetv1.ListTokensRequest{})
-		wantRefusal(t, err, fsm.CodeConflict, "tokens", "some nodes run an older version")
+		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "tokens", "", "limpet cluster status"))
 		_, err = b.admin.RevokeToken(b.ctx, &limpetv1.RevokeTokenRequest{Token: "x", WithMade: true})
-		wantRefusal(t, err, fsm.CodeConflict, "with_made", "some nodes run an older version")
+		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "with_made", "", "limpet cluster status"))
 	})
 }
 
@@ -258,6 +258,6 @@ func TestRevokeOldKeysKeepsCallersSession(t *testing.T) {
 		present, _ := auth.NewestKeyID(b.cluster.View(), nil)
 		ctx := auth.WithClaims(t.Context(), &auth.Claims{Tenant: b.cluster.Tenant, Role: auth.RoleAdmin, TokenID: "t-1", KeyID: present, TokenKeyID: "0"})
 		_, err := b.admin.RevokeToken(ctx, &limpetv1.RevokeTokenRequest{OldKeys: true})
-		wantRefusal(t, err, fsm.CodeConflict, "old_keys", "your own token")
+		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "old_keys", "true", "limpet token create"))
 	})
 }

@@ -3,9 +3,12 @@ package admin_test
 import (
 	"testing"
 
+	"google.golang.org/grpc/codes"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestWebhookHasAllFieldsExceptSecret(t *testing.T) {
@@ -34,6 +37,6 @@ func TestWebhookHasAllFieldsExceptSecret(t *testing.T) {
 		}
 		wantMessage(t, "the deleted one", gone.GetWebhook(), want)
 		_, err = b.admin.DeleteWebhook(b.ctx, &limpetv1.DeleteWebhookRequest{Name: "a b"})
-		wantRefusal(t, err, fsm.CodeNotFound, "name", "")
+		transporttest.WantError(t, err, refusalFor(codes.NotFound, "name", cause.WebhookUnknown))
 	})
 }

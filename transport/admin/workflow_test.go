@@ -1,13 +1,16 @@
 package admin_test
 
 import (
+	"strings"
 	"testing"
+
+	"google.golang.org/grpc/codes"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestSetWorkflowPolicy(t *testing.T) {
@@ -35,7 +38,7 @@ func TestSetWorkflowPolicy(t *testing.T) {
 			wantMessage(t, "the workflow", got.GetWorkflow(), want)
 		}
 		_, err := b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "w", Cancelled: "no"})
-		wantRefusal(t, err, fsm.CodeInvalid, "cancelled", "must be empty or error")
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "cancelled", "no"))
 		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "free", Sticky: compatv1.StickyStrategy_HARD.Enum(), Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "a", Action: "free:a"}}})
 		for _, c := range []string{"", "FREE"} {
 			got, err := b.admin.SetWorkflowPolicy(b.ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "w", Cleanup: &c})
@@ -50,10 +53,13 @@ func TestSetWorkflowPolicy(t *testing.T) {
 		if _, err := b.admin.DeleteWorkflow(b.ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "free"}); err != nil {
 			t.Fatal(err)
 		}
-		want.Notes = []string{`no state is freed: cleanup "free": no workflow with this name is registered; start a worker that registers it, or check the name and its namespace`}
+
 		gone, err := b.admin.DeleteWorkflow(b.ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "w", Force: true})
 		if err != nil {
 			t.Fatal(err)
+		}
+		if want.Notes = gone.GetWorkflow().GetNotes(); len(want.GetNotes()) != 1 || !strings.Contains(want.GetNotes()[0], `cleanup "free"`) {
+			t.Errorf("got the notes %q, want one about the missing cleanup workflow", want.GetNotes())
 		}
 		wantMessage(t, "the deleted one", gone.GetWorkflow(), want)
 	})

@@ -2,6 +2,7 @@ package dashboard_test
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -185,12 +186,12 @@ func TestFailedLoginsAreLimited(t *testing.T) {
 func TestProxyReplacesHostHeader(t *testing.T) {
 	for _, c := range []struct {
 		name, url, origin, host string
-		want                    string // text of the error; empty if the request is accepted
+		want                    string // the origin that the error suggests; empty if the request is accepted
 	}{
 		{"the proxy keeps the host", "", "https://limpet.example.org", "limpet.example.org", ""},
-		{"the proxy sets its own host", "", "https://limpet.example.org", "10.0.0.1:8888", "the page is from limpet.example.org, but its request arrived for 10.0.0.1:8888; if a proxy passes requests to this node, set server-url to https://limpet.example.org"},
+		{"the proxy sets its own host", "", "https://limpet.example.org", "10.0.0.1:8888", "https://limpet.example.org"},
 		{"server-url names the proxy", "https://Limpet.example.org/", "https://limpet.example.org", "10.0.0.1:8888", ""},
-		{"server-url names another host", "https://limpet.example.org", "https://evil.example", "10.0.0.1:8888", "the page is from evil.example"},
+		{"server-url names another host", "https://limpet.example.org", "https://evil.example", "10.0.0.1:8888", "https://evil.example"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
@@ -199,8 +200,15 @@ func TestProxyReplacesHostHeader(t *testing.T) {
 				r.Header.Del("Sec-Fetch-Site")
 				r.Header.Set("Origin", c.origin)
 				r.Host = c.host
-				if w := b.do(0, r); (w.Code == http.StatusOK) != (c.want == "") || !strings.Contains(w.Body.String(), c.want) {
-					t.Errorf("got %d %s, want error %q", w.Code, w.Body, c.want)
+				if c.want == "" {
+					b.wantJSON(b.do(0, r), http.StatusOK)
+					return
+				}
+				message := fmt.Sprint(b.wantJSON(b.do(0, r), http.StatusForbidden)["message"])
+				for _, name := range []string{"server-url", c.host, c.want} {
+					if !strings.Contains(message, name) {
+						t.Errorf("got the error %q, want one that names %s", message, name)
+					}
 				}
 			})
 		})

@@ -188,7 +188,10 @@ func (d *Dashboard) takeLoginRefusal(w http.ResponseWriter, r *http.Request) str
 	return input.Clean(string(text))
 }
 
-var errNoMatchingLogin = errors.New("the login was started in another browser, or took too long; log in again")
+var (
+	errNoMatchingLogin = errors.New("the login was started in another browser, or took too long; log in again")
+	errForeignIDToken  = errors.New("the ID token of the identity provider belongs to another login; log in again")
+)
 
 // completeProviderLogin completes a login through the provider. It returns the claims for the session of the user.
 func (d *Dashboard) completeProviderLogin(ctx context.Context, r *http.Request) (*auth.Claims, error) {
@@ -221,7 +224,7 @@ func (d *Dashboard) completeProviderLogin(ctx context.Context, r *http.Request) 
 		return nil, fmt.Errorf("the ID token of the identity provider is not valid: %w", err)
 	}
 	if subtle.ConstantTimeCompare([]byte(id.Nonce), []byte(was.Nonce)) != 1 {
-		return nil, errors.New("the ID token of the identity provider belongs to another login; log in again")
+		return nil, errForeignIDToken
 	}
 	var claims map[string]any
 	if err := id.Claims(&claims); err != nil {

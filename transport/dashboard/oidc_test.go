@@ -174,11 +174,11 @@ func TestLoginByIdentityProvider(t *testing.T) {
 			groups any
 			want   string
 		}{
-			"no group":          {func(url.Values) {}, []string{"staff"}, "not in a group"},
-			"another code":      {func(v url.Values) { v.Set("code", "bad") }, "ops", "did not confirm"},
-			"another login":     {func(v url.Values) { v.Set("state", "x") }, "ops", "started in another browser"},
-			"another nonce":     {func(url.Values) { p.nonce = "x" }, "ops", "belongs to another login"},
-			"another challenge": {func(url.Values) { p.codeChallenge = "x" }, "ops", "did not confirm"},
+			"no group":          {func(url.Values) {}, []string{"staff"}, "oidc-roles"},
+			"another code":      {func(v url.Values) { v.Set("code", "bad") }, "ops", "invalid_grant"},
+			"another login":     {func(v url.Values) { v.Set("state", "x") }, "ops", dashboard.ErrNoMatchingLogin.Error()},
+			"another nonce":     {func(url.Values) { p.nonce = "x" }, "ops", dashboard.ErrForeignIDToken.Error()},
+			"another challenge": {func(url.Values) { p.codeChallenge = "x" }, "ops", "invalid_grant"},
 			"refused there":     {func(v url.Values) { v.Set("error", "access_denied") }, "ops", "access_denied"},
 		} {
 			p.groups = c.groups
@@ -199,9 +199,9 @@ func TestGroupsCanComeFromUserInfo(t *testing.T) {
 	}{
 		"only there":           {nil, map[string]any{"sub": "42", "realm": map[string]any{"groups": []string{"ops"}}}, "operate"},
 		"in the token too":     {[]string{"dev"}, map[string]any{"sub": "42", "realm": map[string]any{"groups": []string{"ops"}}}, "read"},
-		"of another user":      {nil, map[string]any{"sub": "43", "realm": map[string]any{"groups": []string{"ops"}}}, "is not in a group that has access"},
-		"not available":        {nil, map[string]any{"fails": true}, "is not in a group that has access"},
-		"without an end point": {nil, nil, "is not in a group that has access"},
+		"of another user":      {nil, map[string]any{"sub": "43", "realm": map[string]any{"groups": []string{"ops"}}}, "oidc-roles"},
+		"not available":        {nil, map[string]any{"fails": true}, "oidc-roles"},
+		"without an end point": {nil, nil, "oidc-roles"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {

@@ -167,7 +167,7 @@ func TestLargeResponsesAreNotKept(t *testing.T) {
 func TestNewNodeKeepsSessions(t *testing.T) {
 	w := httptest.NewRecorder()
 	(&fakeCalls{}).stream(&slowWriter{}, 0).dashboard.serveSession(w, httptest.NewRequest(http.MethodGet, "/ui/session", http.NoBody))
-	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "not caught up") {
+	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), `"code":"Unavailable"`) {
 		t.Errorf("got %d %s, want 503", w.Code, w.Body)
 	}
 }

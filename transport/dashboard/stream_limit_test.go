@@ -1,7 +1,6 @@
 package dashboard_test
 
 import (
-	"fmt"
 	"net/http"
 	"strings"
 	"sync"
@@ -84,7 +83,7 @@ func TestTenantCantUseAllStreams(t *testing.T) {
 				}
 			}
 		}
-		full := fmt.Sprintf("this node can update %d dashboard pages", all)
+		const full = `"reason":"EXHAUSTED","field":"stream"`
 		others := map[string]*http.Cookie{
 			"an operator":                      sessions(b.cluster.Tenant, auth.RoleAdmin, 1)[0],
 			"a reader of the first tenant":     sessions(b.cluster.Tenant, auth.RoleRead, 1)[0],

@@ -38,6 +38,10 @@ func TestRevokedTokenEndsStream(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) {
 		b := newTestCluster(t)
 		token := b.cluster.Nodes[0].Token(t, auth.RoleRead)
+		claims, err := b.cluster.Nodes[0].Verifier.Verify(token)
+		if err != nil {
+			t.Fatal(err)
+		}
 		e := b.openEventStream(0, b.login(token), "")
 		e.next("node")
 		admin := limpetv1.NewAdminClient(b.cluster.Nodes[0].Dial(t, b.cluster.Nodes[0].Token(t, auth.RoleAdmin)))
@@ -45,7 +49,7 @@ func TestRevokedTokenEndsStream(t *testing.T) {
 			t.Fatal(err)
 		}
 		var told struct{ Code, Message string }
-		if err := json.Unmarshal([]byte(e.next("end")), &told); err != nil || told.Code != "Unauthenticated" || !strings.Contains(told.Message, "was revoked") {
+		if err := json.Unmarshal([]byte(e.next("end")), &told); err != nil || told.Code != "Unauthenticated" || !strings.Contains(told.Message, claims.TokenID) {
 			t.Errorf("got last event %v, error %v", told, err)
 		}
 		if got := e.next("node"); got != "" {

@@ -95,7 +95,7 @@ func TestSearchFindsSection(t *testing.T) {
 		"cross compilation": "",
 	} {
 		code, body := get(t, h, handbook.Prefix+"?q="+url.QueryEscape(query))
-		if code != http.StatusOK || !strings.Contains(body, `<a href="`+want+`"`) && want != "" || want == "" && !strings.Contains(body, "No page contains all of these words") {
+		if code != http.StatusOK || !strings.Contains(body, `<a href="`+want+`"`) && want != "" || want == "" && strings.Contains(body, "<mark>") {
 			t.Errorf("%q: HTTP %d, without %q:\n%s", query, code, want, body)
 		}
 	}

@@ -81,7 +81,7 @@ func TestArchivedRunCannotBeReplayed(t *testing.T) {
 		h := newClusterWithRuns(t)
 		h.archiveRuns()
 		body := `{"externalIds":["` + string(h.failedRun) + `"]}`
-		wantErrorAnswer(t, h.do(http.MethodPost, h.tenantPath("tasks/replay"), body), http.StatusConflict, "moved to the history")
+		wantError(t, h.do(http.MethodPost, h.tenantPath("tasks/replay"), body), conflict("external_ids[0]").naming("limpet run replay "+string(h.failedRun)))
 		var got struct{ IDs []string }
 		h.post("tasks/cancel", body, &got)
 		if len(got.IDs) != 0 {

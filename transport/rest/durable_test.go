@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/uuid"
 
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -57,7 +58,7 @@ func TestStepsOfDurableTask(t *testing.T) {
 				t.Errorf("%s: %s", path, diff)
 			}
 		}
-		wantErrorAnswer(t, b.do(http.MethodGet, b.tenantPath("durable-tasks/"+uuid.NewString()), ""), http.StatusNotFound, "task")
+		wantError(t, b.do(http.MethodGet, b.tenantPath("durable-tasks/"+uuid.NewString()), ""), notFound("task").because(cause.TaskRunUnknown))
 	})
 }
 
@@ -76,7 +77,7 @@ func TestStepsOfRunInHistory(t *testing.T) {
 		if len(got) != 1 || got[0].Kind != "WAIT_FOR" || !got[0].IsSatisfied {
 			t.Errorf("the steps are %+v, want the finished wait", got)
 		}
-		wantErrorAnswer(t, h.do(http.MethodPost, "/api/v1/stable/tasks/"+string(task.ID)+"/restore", ""), http.StatusConflict, "moved to the history")
+		wantError(t, h.do(http.MethodPost, "/api/v1/stable/tasks/"+string(task.ID)+"/restore", ""), conflict("task").naming("limpet run replay "+string(task.Run)))
 	})
 }
 
@@ -124,7 +125,7 @@ func TestEvictedTaskOverHTTP(t *testing.T) {
 				t.Errorf("the answer to a request to restore the task is %v, want %v", got.Requeued, want)
 			}
 		}
-		wantErrorAnswer(t, b.do(http.MethodPost, "/api/v1/stable/tasks/x/restore", ""), http.StatusBadRequest, `task "x"`)
+		wantError(t, b.do(http.MethodPost, "/api/v1/stable/tasks/x/restore", ""), invalidValue("task", "x"))
 		var events struct{ Rows []struct{ EventType string } }
 		b.read(http.MethodGet, "/api/v1/stable/tasks/"+string(task.ID)+"/task-events", "", &events)
 		var kinds []string
@@ -154,13 +155,13 @@ func TestBranchDurableTaskOverHTTP(t *testing.T) {
 		if got.TaskExternalID != string(task.ID) || got.NodeID != 1 || got.BranchID != 2 {
 			t.Errorf("the answer is %+v, want step 1 on branch 2", got)
 		}
-		for body, want := range map[string]string{
-			body("x", 1, 0): `taskExternalId "x"`, body(string(task.ID), 0, 0): `nodeId "0"`, body(string(task.ID), 1, -1): `branchId "-1"`,
-			`{"node":1}`: `body "node": unknown field`,
+		for body, want := range map[string]apiError{
+			body("x", 1, 0): invalidValue("taskExternalId", "x"), body(string(task.ID), 0, 0): invalidValue("nodeId", "0"), body(string(task.ID), 1, -1): invalidValue("branchId", "-1"),
+			`{"node":1}`: invalidValue("body", "node"),
 		} {
-			wantErrorAnswer(t, b.do(http.MethodPost, path, body), http.StatusBadRequest, want)
+			wantError(t, b.do(http.MethodPost, path, body), want)
 		}
-		wantErrorAnswer(t, b.do(http.MethodPost, path, body(string(task.ID), 9, 0)), http.StatusNotFound, `nodeId "9"`)
-		wantErrorAnswer(t, b.do(http.MethodPost, path, body(uuid.NewString(), 1, 0)), http.StatusNotFound, "taskExternalId")
+		wantError(t, b.do(http.MethodPost, path, body(string(task.ID), 9, 0)), notFound("nodeId").because(cause.StepUnknown))
+		wantError(t, b.do(http.MethodPost, path, body(uuid.NewString(), 1, 0)), notFound("taskExternalId").because(cause.TaskRunUnknown))
 	})
 }

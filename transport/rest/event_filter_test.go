@@ -9,6 +9,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -54,18 +55,18 @@ func TestManageEventFilters(t *testing.T) {
 		if len(list.Rows) != 1 || list.Rows[0].Metadata.ID != made.Metadata.ID {
 			t.Errorf("got the filters %+v for the scope eu, want only the created one", list)
 		}
-		wantErrorAnswer(t, b.do(http.MethodDelete, declared, ""), http.StatusForbidden, "is declared by its workflow")
-		wantErrorAnswer(t, b.do(http.MethodPatch, declared, `{"scope":"x"}`), http.StatusForbidden, "is declared by its workflow")
-		wantErrorAnswer(t, b.do(http.MethodPatch, path+"/"+made.Metadata.ID, `{"expression":"input.n >"}`), http.StatusBadRequest, "not a valid CEL expression")
-		wantErrorAnswer(t, b.do(http.MethodPost, path, fmt.Sprintf(`{"workflowId":%q,"scope":"eu","expression":"output.n > 1"}`, w.ID)), http.StatusBadRequest, "undeclared reference")
-		wantErrorAnswer(t, b.do(http.MethodPost, path, fmt.Sprintf(`{"workflowId":%q,"expression":"true"}`, w.ID)), http.StatusBadRequest, "scope")
-		wantErrorAnswer(t, b.do(http.MethodPost, path, `{"workflowId":"11111111-1111-4111-8111-111111111111","scope":"eu","expression":"true"}`), http.StatusBadRequest, "no workflow with this name is registered")
+		wantError(t, b.do(http.MethodDelete, declared, ""), withStatus(http.StatusForbidden).because(cause.FilterDeclared))
+		wantError(t, b.do(http.MethodPatch, declared, `{"scope":"x"}`), withStatus(http.StatusForbidden).because(cause.FilterDeclared))
+		wantError(t, b.do(http.MethodPatch, path+"/"+made.Metadata.ID, `{"expression":"input.n >"}`), invalidValue("expression", "input.n >"))
+		wantError(t, b.do(http.MethodPost, path, fmt.Sprintf(`{"workflowId":%q,"scope":"eu","expression":"output.n > 1"}`, w.ID)), invalidValue("expression", "output.n > 1"))
+		wantError(t, b.do(http.MethodPost, path, fmt.Sprintf(`{"workflowId":%q,"expression":"true"}`, w.ID)), invalidValue("scope", ""))
+		wantError(t, b.do(http.MethodPost, path, `{"workflowId":"11111111-1111-4111-8111-111111111111","scope":"eu","expression":"true"}`), invalid("workflow").because(cause.WorkflowUnknown))
 		var gone sdkFilter
 		b.read(http.MethodDelete, path+"/"+made.Metadata.ID, "", &gone)
 		if gone.Metadata.ID != made.Metadata.ID {
 			t.Errorf("the deleted filter is %+v, want the filter that was created", gone)
 		}
-		wantErrorAnswer(t, b.do(http.MethodGet, path+"/"+made.Metadata.ID, ""), http.StatusNotFound, "no such filter")
+		wantError(t, b.do(http.MethodGet, path+"/"+made.Metadata.ID, ""), notFound("id").because(cause.FilterUnknown))
 	})
 }
 
@@ -141,8 +142,8 @@ func TestDebugExpression(t *testing.T) {
 			`{"expression":"input.n > payload.n && additional_metadata.a == 'b'","input":{"n":2},"filterPayload":{"n":1},"additionalMetadata":{"a":"b"}}`: "SUCCESS true",
 			`{"expression":"input.n > 2","input":{"n":2}}`: "SUCCESS false",
 			`{"expression":"input.m > 2","input":{"n":2}}`: "ERROR no such key",
-			`{"expression":"input.m >","input":{}}`:        "ERROR not a valid CEL expression",
-			`{"expression":"","input":{}}`:                 "ERROR must not be empty",
+			`{"expression":"input.m >","input":{}}`:        `ERROR expression "input.m >"`,
+			`{"expression":"","input":{}}`:                 `ERROR expression ""`,
 
 			`{"expression":"input.user","input":{"user":"ada"}}`:               "SUCCESS true ada",
 			`{"expression":"input.user","input":{"user":""}}`:                  "SUCCESS false",

@@ -60,9 +60,7 @@ func TestTaskEventsCoverEachAttempt(t *testing.T) {
 		if old.Status != "FAILED" || old.ErrorMessage != "no paper" || *old.Attempt != 1 || latest.Status != "COMPLETED" || *latest.Attempt != 2 {
 			t.Errorf("the first attempt is %+v, the latest %+v; want a failed first attempt and a completed second one", old, latest)
 		}
-		if w := b.do(http.MethodGet, "/api/v1/stable/tasks/"+run+"?attempt=3", ""); w.Code != http.StatusNotFound || !strings.Contains(w.Body.String(), "the latest attempt is 2") {
-			t.Errorf("got %d %s for an attempt that does not exist, want 404", w.Code, w.Body)
-		}
+		wantError(t, b.do(http.MethodGet, "/api/v1/stable/tasks/"+run+"?attempt=3", ""), notFound("attempt").naming("2"))
 	})
 }
 
@@ -95,7 +93,7 @@ func TestGetEventShowsOutcomeByWorkflow(t *testing.T) {
 		for _, w := range got.Workflows {
 			served := w.WorkflowName != "limited"
 			if served != (w.Outcome == "STARTED" && w.WorkflowRunID == got.TriggeredRuns[0].WorkflowRunID) ||
-				!served && (w.Outcome != "UNSERVED" || !strings.Contains(w.Message, "a batch task for failures")) {
+				!served && (w.Outcome != "UNSERVED" || !strings.Contains(w.Message, "batch")) {
 				t.Errorf("the effect on a workflow is %+v, want STARTED with a run, or UNSERVED because of its batch task", w)
 			}
 		}

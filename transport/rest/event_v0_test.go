@@ -69,9 +69,9 @@ func TestEventRoutesV0(t *testing.T) {
 		if b.get(path+"?orderByDirection=asc", &list); list.Rows[0].Metadata.ID != one.Metadata.ID {
 			t.Errorf("the first event in ascending order is %+v, want the event that was pushed first", list.Rows[0])
 		}
-		wantErrorAnswer(t, b.do(http.MethodPost, path, `{"key":"a","data":[]}`), http.StatusBadRequest, `data "[]": must be a JSON object`)
-		wantErrorAnswer(t, b.do(http.MethodPost, path+"/bulk", `{"events":[{"key":"a"},{"key":""}]}`), http.StatusBadRequest, `events[1].key`)
-		wantErrorAnswer(t, b.do(http.MethodPost, path+"/replay", `{"eventIds":[]}`), http.StatusBadRequest, `eventIds "0"`)
+		wantError(t, b.do(http.MethodPost, path, `{"key":"a","data":[]}`), invalidValue("data", "[]"))
+		wantError(t, b.do(http.MethodPost, path+"/bulk", `{"events":[{"key":"a"},{"key":""}]}`), invalidValue("events[1].key", ""))
+		wantError(t, b.do(http.MethodPost, path+"/replay", `{"eventIds":[]}`), invalidValue("eventIds", "0"))
 		var count struct{ Count int }
 		if b.get(b.tenantPath("workflow-runs/count"), &count); count.Count != 3 {
 			t.Errorf("got %d runs, want 3", count.Count)

@@ -28,7 +28,7 @@ func TestUnknownHostIsRefused(t *testing.T) {
 					}
 					continue
 				}
-				wantErrorAnswer(t, w, http.StatusMisdirectedRequest, "http-hosts")
+				wantError(t, w, withStatus(http.StatusMisdirectedRequest).naming("http-hosts"))
 			}
 		}
 	})

@@ -37,7 +37,7 @@ func TestTriggerPinsRunToDesiredWorker(t *testing.T) {
 			}
 		}
 		for _, id := range []string{"gpu-1", "00000000-0000-7000-8000-000000000001"} {
-			wantErrorAnswer(t, b.do(http.MethodPost, b.tenantPath("workflow-runs/trigger"), `{"workflowName":"w","desiredWorkerId":"`+id+`"}`), 400, "desiredWorkerId")
+			wantError(t, b.do(http.MethodPost, b.tenantPath("workflow-runs/trigger"), `{"workflowName":"w","desiredWorkerId":"`+id+`"}`), invalid("desiredWorkerId"))
 		}
 	})
 }
@@ -51,17 +51,17 @@ func TestPartsOfRequestsWithoutEffectCauseWarnings(t *testing.T) {
 			want       []string
 		}{
 			{trigger, `{"workflowName":"w","return_only_id":true,"PRIORITY":2}`, nil},
-			{trigger, `{"workflowName":"w","desired_worker_id":"x","sticky":true}`, []string{"did you mean desiredWorkerId?", `"sticky"`}},
-			{trigger, `{"workflowName":"w","additionalMetadata":{"limpet.onlost":"fail"}}`, []string{"did you mean limpet.on_lost?"}},
+			{trigger, `{"workflowName":"w","desired_worker_id":"x","sticky":true}`, []string{"desiredWorkerId", `"sticky"`}},
+			{trigger, `{"workflowName":"w","additionalMetadata":{"limpet.onlost":"fail"}}`, []string{"limpet.on_lost"}},
 			{trigger + "?priority=3", `{"workflowName":"w"}`, []string{`"priority"`}},
 			{tenant + "/events/bulk", `{"events":[{"key":"e","payload":{}}]}`, []string{`"payload"`}},
 			{tenant + "/workflows/w/crons", `{"cronName":"a","cronExpression":"0 0 1 1 *","additionalMetadata":{"limpet.missed":"skip"}}`, nil},
 			{tenant + "/workflows/w/crons", `{"cronName":"b","cronExpression":"0 0 1 1 *","triggerAt":"2100-01-01T00:00:00Z"}`, []string{"triggerAt"}},
 			{tenant + "/workflows/w/scheduled", `{"triggerAt":"2100-01-01T00:00:00Z","cronExpression":"0 0 1 1 *"}`, []string{"cronExpression"}},
 			{runs + "?statuses=FAILED&statuses=QUEUED&limit=5&include_num_pages=false", "", nil},
-			{runs + "?status=FAILED", "", []string{"did you mean statuses?"}},
-			{runs + "?limit=1&limit=2", "", []string{"only the first"}},
-			{runs + "?additional_metadata_operator=XOR", "", []string{"must be AND or OR"}},
+			{runs + "?status=FAILED", "", []string{"statuses"}},
+			{runs + "?limit=1&limit=2", "", []string{`"limit"`}},
+			{runs + "?additional_metadata_operator=XOR", "", []string{"additional_metadata_operator"}},
 			{tenant + "/worker?labels=a:b", "", []string{`"labels"`}},
 		} {
 			w := b.do(map[bool]string{true: http.MethodGet, false: http.MethodPost}[c.body == ""], c.path, c.body)

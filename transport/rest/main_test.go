@@ -12,6 +12,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/rest"
@@ -77,15 +78,58 @@ func (b *testCluster) read(method, path, body string, into any) {
 	}
 }
 
-// wantErrorAnswer checks the status of an error, its JSON format, and that its text contains part.
-func wantErrorAnswer(tb testing.TB, w *httptest.ResponseRecorder, status int, part string) {
+// apiError describes the error that a test expects. The status is always compared, and the other fields if they are set.
+type apiError struct {
+	status int
+	cause  cause.Code
+	field  string
+	got    *string
+	names  []string // IDs, names and numbers that the description must contain
+}
+
+func invalid(field string) apiError { return apiError{status: http.StatusBadRequest, field: field} }
+
+func invalidValue(field, got string) apiError {
+	return apiError{status: http.StatusBadRequest, field: field, got: &got}
+}
+
+func notFound(field string) apiError { return apiError{status: http.StatusNotFound, field: field} }
+
+func conflict(field string) apiError { return apiError{status: http.StatusConflict, field: field} }
+
+func withStatus(status int) apiError { return apiError{status: status} }
+
+func (e apiError) because(code cause.Code) apiError {
+	e.cause = code
+	return e
+}
+
+func (e apiError) naming(names ...string) apiError {
+	e.names = names
+	return e
+}
+
+// wantError checks that an answer is the expected error, in the JSON format of errors.
+func wantError(tb testing.TB, w *httptest.ResponseRecorder, want apiError) {
 	tb.Helper()
-	var got struct {
-		Errors []struct{ Description string }
+	var body struct {
+		Errors []struct{ Description, Reason, Field, Got string }
 	}
-	err := json.Unmarshal(w.Body.Bytes(), &got)
-	if err != nil || w.Code != status || len(got.Errors) != 1 || !strings.Contains(got.Errors[0].Description, part) {
-		tb.Errorf("got %d %s, want %d and %q", w.Code, strings.TrimSpace(w.Body.String()), status, part)
+	if err := json.Unmarshal(w.Body.Bytes(), &body); err != nil || w.Code != want.status || len(body.Errors) != 1 {
+		tb.Errorf("got %d %.500s, want one error with the status %d", w.Code, w.Body, want.status)
+		return
+	}
+	got := body.Errors[0]
+	if want.cause != "" && got.Reason != want.cause.Name() || want.field != "" && got.Field != want.field {
+		tb.Errorf("got %+v, want the cause %q and the field %q", got, want.cause, want.field)
+	}
+	if want.got != nil && got.Got != *want.got {
+		tb.Errorf("got %+v, want the value %q", got, *want.got)
+	}
+	for _, name := range want.names {
+		if !strings.Contains(got.Description, name) {
+			tb.Errorf("got %+v, want a description with %q", got, name)
+		}
 	}
 }
 

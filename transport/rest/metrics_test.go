@@ -11,6 +11,7 @@ import (
 	"github.com/google/uuid"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/metrics"
@@ -43,7 +44,7 @@ func TestMetricsCountActivity(t *testing.T) {
 		client.Trigger(t, runRequest())
 		stream.Next(t)
 		client.Register(t, workerRequest("quiet"))
-		wantErrorAnswer(t, b.do(http.MethodGet, "/api/v1/workers/"+uuid.NewString(), ""), http.StatusNotFound, "no such worker")
+		wantError(t, b.do(http.MethodGet, "/api/v1/workers/"+uuid.NewString(), ""), notFound("worker").because(cause.WorkerUnknown))
 		text := b.do(http.MethodGet, "/metrics", "").Body.String()
 		for _, line := range []string{
 			"limpet_live_runs 1", `limpet_task_runs{state="held"} 1`, `limpet_workers{lease="live"} 1`, `limpet_workers{lease="suspect"} 1`,
@@ -118,7 +119,7 @@ func TestPanicIsCountedAsError(t *testing.T) {
 		})
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/readyz", nil))
-		wantErrorAnswer(t, w, http.StatusInternalServerError, "internal error; see the log of this node")
+		wantError(t, w, withStatus(http.StatusInternalServerError))
 		if n := transporttest.MetricValue(t, b.node.Metrics, `limpet_request_duration_seconds_count{code="500",route="GET /readyz"}`); n != 1 {
 			t.Errorf("got %v requests with status 500, want 1", n)
 		}

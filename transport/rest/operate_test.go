@@ -9,6 +9,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
@@ -75,9 +76,9 @@ func TestDrainListsBlockers(t *testing.T) {
 		if d.Mode != "active" || d.Drained {
 			t.Errorf("after the resume: %+v, want an active worker", d)
 		}
-		wantErrorAnswer(t, b.do(http.MethodPost, path+"/drain", `{"deadline":"soon"}`), 400, `deadline "soon": must be a duration with a unit`)
-		wantErrorAnswer(t, b.do(http.MethodPost, path+"/drain", `{"deadline":"-1s"}`), 400, `must not be negative`)
-		wantErrorAnswer(t, b.do(http.MethodPost, "/api/v1/workers/"+string(run)+"/drain", `{}`), 404, "no such worker")
+		wantError(t, b.do(http.MethodPost, path+"/drain", `{"deadline":"soon"}`), invalidValue("deadline", "soon"))
+		wantError(t, b.do(http.MethodPost, path+"/drain", `{"deadline":"-1s"}`), invalidValue("deadline", "-1s"))
+		wantError(t, b.do(http.MethodPost, "/api/v1/workers/"+string(run)+"/drain", `{}`), notFound("worker").because(cause.WorkerUnknown))
 	})
 }
 
@@ -119,19 +120,19 @@ func TestMoveAndReleasePinAreAudited(t *testing.T) {
 		b.token = b.node.Token(t, auth.RoleAdmin)
 		path := "/api/v1/stable/workflow-runs/" + string(run) + "/pin/"
 		move := func(to state.WorkerID) string { return `{"workerId":"` + string(to) + `","reason":"rebalance"}` }
-		wantErrorAnswer(t, b.do(http.MethodPost, path+"move", move(other)), 409, "a task of the run is on its worker")
+		wantError(t, b.do(http.MethodPost, path+"move", move(other)), conflict("run_id").because(cause.RunAtWork))
 		stream.Failed(t, order, "again") // the task has no retries, so the run has failed
-		wantErrorAnswer(t, b.do(http.MethodPost, path+"move", move(other)), 409, "")
+		wantError(t, b.do(http.MethodPost, path+"move", move(other)), conflict("run_id").because(cause.RunOver))
 		b.post("tasks/replay", `{"externalIds":["`+string(run)+`"]}`, &struct{}{})
 		next := stream.Next(t)
 		stream.Started(t, next)
-		wantErrorAnswer(t, b.do(http.MethodPost, path+"move", `{"workerId":"`+string(other)+`"}`), 400, "reason")
-		wantErrorAnswer(t, b.do(http.MethodPost, path+"move", `{"workerId":"gpu-2","reason":"x"}`), 400, "workerId")
-		wantErrorAnswer(t, b.do(http.MethodPost, path+"release", `{"reason":" "}`), 400, "must not be empty")
-		wantErrorAnswer(t, b.do(http.MethodPost, path+"release", `{"reason":"x"}`), 409, "a task of the run is on its worker")
+		wantError(t, b.do(http.MethodPost, path+"move", `{"workerId":"`+string(other)+`"}`), invalidValue("reason", ""))
+		wantError(t, b.do(http.MethodPost, path+"move", `{"workerId":"gpu-2","reason":"x"}`), invalidValue("workerId", "gpu-2"))
+		wantError(t, b.do(http.MethodPost, path+"release", `{"reason":" "}`), invalidValue("reason", " "))
+		wantError(t, b.do(http.MethodPost, path+"release", `{"reason":"x"}`), conflict("run_id").because(cause.RunAtWork))
 		stream.Close()
 		b.cluster.LoseLease(t, one, "the test says so")
-		wantErrorAnswer(t, b.do(http.MethodPost, path+"move", move(away)), 409, "choose a live worker")
+		wantError(t, b.do(http.MethodPost, path+"move", move(away)), conflict("worker_id").because(cause.LeaseNotLive))
 		var got struct{ WorkflowRunID, WorkerID string }
 		b.read(http.MethodPost, path+"move", move(other), &got)
 		if p, ok := b.cluster.View().Pin(run); !ok || p.Worker != other || got.WorkerID != string(other) {
@@ -178,8 +179,8 @@ func TestSetOnLostPolicy(t *testing.T) {
 		if w, _ := b.cluster.View().WorkflowByID(w.ID); got.OnLost != "fail" || w.Pause == nil {
 			t.Errorf("set to fail and paused: %q, %v", got.OnLost, w.Pause)
 		}
-		wantErrorAnswer(t, b.do(http.MethodPatch, path, `{"onLost":"never"}`), 400, `onLost "never": must be wait, fail, repin or restart`)
-		wantErrorAnswer(t, b.do(http.MethodPatch, path, `{}`), 400, "onLost")
+		wantError(t, b.do(http.MethodPatch, path, `{"onLost":"never"}`), invalidValue("onLost", "never"))
+		wantError(t, b.do(http.MethodPatch, path, `{}`), invalidValue("onLost", ""))
 	})
 }
 
@@ -196,7 +197,7 @@ func TestOperatorCallsNeedOperatorRole(t *testing.T) {
 			{http.MethodPatch, "/api/v1/workflows/" + string(w.ID), `{"onLost":"fail"}`},
 			{http.MethodGet, "/api/v1/tenants/" + string(b.cluster.Tenant) + "/audit", ``},
 		} {
-			wantErrorAnswer(t, b.do(c.method, c.path, c.body), 403, "needs operate")
+			wantError(t, b.do(c.method, c.path, c.body), withStatus(http.StatusForbidden).naming("operate"))
 		}
 		if got, _ := b.cluster.View().Worker(id); got.Mode != state.ModeActive {
 			t.Errorf("the worker is %s, want it active", got.Mode)
@@ -210,9 +211,9 @@ func TestDeleteWorkflowNeedsOperatorRole(t *testing.T) {
 		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
 		path := "/api/v1/workflows/" + b.workflowID("w")
 		b.token = b.node.Token(t, auth.RoleSDK)
-		wantErrorAnswer(t, b.do(http.MethodDelete, path, ""), 403, "")
+		wantError(t, b.do(http.MethodDelete, path, ""), withStatus(http.StatusForbidden))
 		b.token = b.node.Token(t, auth.RoleAdmin)
 		b.read(http.MethodDelete, path, "", new(struct{}))
-		wantErrorAnswer(t, b.do(http.MethodGet, path, ""), 404, "")
+		wantError(t, b.do(http.MethodGet, path, ""), notFound("workflow"))
 	})
 }

@@ -50,17 +50,17 @@ func TestRetryAfterHeaderMatchesText(t *testing.T) {
 			err    error
 			status int
 			header string
-			text   string
+			delay  string // in the text
 		}{
-			{fmt.Errorf("propose: %w", &seam.SaturatedError{After: 10 * time.Second}), 429, "10", "try again in 10s"},
-			{&seam.SaturatedError{After: 2500 * time.Millisecond}, 429, "3", "try again in 2.5s"},
-			{&seam.SaturatedError{}, 429, "1", "nothing was changed"},
-			{seam.ErrOverloaded, 429, "1", "try again in a second"},
-			{context.DeadlineExceeded, 503, "1", "may or may not take effect"},
+			{fmt.Errorf("propose: %w", &seam.SaturatedError{After: 10 * time.Second}), 429, "10", "10s"},
+			{&seam.SaturatedError{After: 2500 * time.Millisecond}, 429, "3", "2.5s"},
+			{&seam.SaturatedError{}, 429, "1", ""},
+			{seam.ErrOverloaded, 429, "1", ""},
+			{context.DeadlineExceeded, 503, "1", ""},
 		} {
 			b.failAfter(0, c.err)
 			w := b.do(http.MethodPost, b.tenantPath("workflow-runs/trigger"), `{"workflowName":"w"}`)
-			wantErrorAnswer(t, w, c.status, c.text)
+			wantError(t, w, withStatus(c.status).naming(c.delay))
 			if got := w.Header().Get("Retry-After"); got != c.header {
 				t.Errorf("%v: Retry-After is %q, want %q", c.err, got, c.header)
 			}
@@ -90,8 +90,7 @@ func TestErrorReportsProcessedBatches(t *testing.T) {
 		} {
 			b.failAfter(1, c.err)
 			w := b.do(http.MethodPost, b.tenantPath("tasks/"+c.what), `{"externalIds":[`+ids+`]}`)
-			wantErrorAnswer(t, w, c.status, "the first 1000 of 1001 IDs were processed")
-			wantErrorAnswer(t, w, c.status, c.todo)
+			wantError(t, w, withStatus(c.status).naming("1000", "1001", c.todo))
 			if strings.Contains(w.Body.String(), "nothing was changed") {
 				t.Errorf("%s: the answer says that nothing was changed: %s", c.what, w.Body)
 			}

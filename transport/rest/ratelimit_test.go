@@ -79,7 +79,7 @@ func TestListRateLimitsInOrder(t *testing.T) {
 				t.Errorf("the limit is %+v, want %+v", got.Rows[i], want)
 			}
 		}
-		wantErrorAnswer(t, b.do(http.MethodGet, path+"?orderByField=window", ""), http.StatusBadRequest, "must be key, value or limitValue")
+		wantError(t, b.do(http.MethodGet, path+"?orderByField=window", ""), invalidValue("orderByField", "window"))
 		if w := b.do(http.MethodDelete, path+"?key=db", ""); w.Code != http.StatusNoContent || list("") != "api:a api:c" {
 			t.Errorf("the deletion gets %d %s, and the list is %v afterwards; want status 204, and the keys a and c", w.Code, w.Body, got.Rows)
 		}

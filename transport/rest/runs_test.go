@@ -16,6 +16,7 @@ import (
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -161,16 +162,15 @@ func TestGetTask(t *testing.T) {
 			t.Errorf("the task run is %+v, want a queued child run of the task pack", child)
 		}
 		for _, c := range []struct {
-			path   string
-			status int
-			want   string
+			path string
+			want apiError
 		}{
-			{string(h.completedRun) + "?attempt=2", 404, `attempt "2"`},
-			{string(h.completedRun) + "?attempt=0", 400, `attempt "0": must be a whole number from 1`},
-			{string(h.completedOrder), 404, "task run not found"},
-			{"x", 400, `task "x": must be a valid UUID`},
+			{string(h.completedRun) + "?attempt=2", notFound("attempt")},
+			{string(h.completedRun) + "?attempt=0", invalidValue("attempt", "0")},
+			{string(h.completedOrder), notFound("task").because(cause.TaskRunUnknown)},
+			{"x", invalidValue("task", "x")},
 		} {
-			wantErrorAnswer(t, h.do(http.MethodGet, "/api/v1/stable/tasks/"+c.path, ""), c.status, c.want)
+			wantError(t, h.do(http.MethodGet, "/api/v1/stable/tasks/"+c.path, ""), c.want)
 		}
 	})
 }
@@ -351,35 +351,34 @@ func TestInvalidQueryParameters(t *testing.T) {
 		flows := "/api/v1/tenants/" + string(h.cluster.Tenant) + "/workflows"
 		for _, c := range []struct {
 			path, query string
-			status      int
-			want        string
+			want        apiError
 		}{
-			{runs, "since=yesterday", 400, `since "yesterday": must be a time`},
-			{counts, "until=1", 400, `until "1": must be a time`},
-			{runs, "statuses=COMPLETED&statuses=DONE", 400, `statuses[1] "DONE": must be QUEUED, RUNNING`},
-			{ids, "workflow_ids=x", 400, `workflow_ids[0] "x": must be a valid UUID`},
-			{ids, "additional_metadata=team", 400, `additional_metadata[0] "team": must be key:value`},
-			{runs, "additional_metadata=:red", 400, "must be key:value"},
-			{runs, "worker_id=x", 400, `worker_id "x"`},
-			{counts, "parent_task_external_id=x", 400, `parent_task_external_id "x"`},
-			{runs, "triggering_event_external_id=x", 400, `triggering_event_external_id "x"`},
-			{runs, "only_tasks=maybe", 400, `only_tasks "maybe": must be true or false`},
-			{runs, "include_payloads=2", 400, `include_payloads "2"`},
-			{runs, "limit=0", 400, `limit "0": must be a whole number from 1 to 10000`},
-			{runs, "limit=ten", 400, `limit "ten"`},
-			{runs, "offset=-1", 400, `offset "-1"`},
-			{runs, "offset=99999999999999999999", 400, "offset"},
-			{runs, "a=%zz", 400, "must be a valid query"},
-			{runs, "limit=x&offset=y", 400, "limit"},
-			{runs, "running_filter=LOST", 400, `running_filter "LOST"`},
-			{flows, "limit=0", 400, "limit"},
-			{logs, "levels=INFO&levels=LOUD", 400, `levels[1] "LOUD": must be DEBUG`},
-			{logs, "order_by_direction=UP", 400, "must be ASC or DESC"},
-			{logs, "attempt=first", 400, "attempt"},
-			{logs, "since=x", 400, "since"},
+			{runs, "since=yesterday", invalidValue("since", "yesterday")},
+			{counts, "until=1", invalidValue("until", "1")},
+			{runs, "statuses=COMPLETED&statuses=DONE", invalidValue("statuses[1]", "DONE")},
+			{ids, "workflow_ids=x", invalidValue("workflow_ids[0]", "x")},
+			{ids, "additional_metadata=team", invalidValue("additional_metadata[0]", "team")},
+			{runs, "additional_metadata=:red", invalidValue("additional_metadata[0]", ":red")},
+			{runs, "worker_id=x", invalidValue("worker_id", "x")},
+			{counts, "parent_task_external_id=x", invalidValue("parent_task_external_id", "x")},
+			{runs, "triggering_event_external_id=x", invalidValue("triggering_event_external_id", "x")},
+			{runs, "only_tasks=maybe", invalidValue("only_tasks", "maybe")},
+			{runs, "include_payloads=2", invalidValue("include_payloads", "2")},
+			{runs, "limit=0", invalidValue("limit", "0")},
+			{runs, "limit=ten", invalidValue("limit", "ten")},
+			{runs, "offset=-1", invalidValue("offset", "-1")},
+			{runs, "offset=99999999999999999999", invalidValue("offset", "99999999999999999999")},
+			{runs, "a=%zz", invalidValue("query", "a=%zz")},
+			{runs, "limit=x&offset=y", invalidValue("limit", "x")},
+			{runs, "running_filter=LOST", invalidValue("running_filter", "LOST")},
+			{flows, "limit=0", invalidValue("limit", "0")},
+			{logs, "levels=INFO&levels=LOUD", invalidValue("levels[1]", "LOUD")},
+			{logs, "order_by_direction=UP", invalidValue("order_by_direction", "UP")},
+			{logs, "attempt=first", invalidValue("attempt", "first")},
+			{logs, "since=x", invalidValue("since", "x")},
 		} {
 			t.Log(c.query)
-			wantErrorAnswer(t, h.do(http.MethodGet, c.path+"?"+c.query, ""), c.status, c.want)
+			wantError(t, h.do(http.MethodGet, c.path+"?"+c.query, ""), c.want)
 		}
 	})
 }
@@ -388,16 +387,16 @@ func TestUnknownIDsAreNotFound(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestCluster(t)
 		id := uuid.NewString()
-		for path, want := range map[string]string{
-			"/api/v1/stable/workflow-runs/" + id:                                              "workflow run not found",
-			"/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflow-runs/" + id + "/shape": "workflow run not found",
-			"/api/v1/stable/tasks/" + id:                                                      "task run not found",
-			"/api/v1/stable/tasks/" + id + "/logs":                                            "task run not found",
-			"/api/v1/workflows/" + id:                                                         "no such workflow",
-			"/api/v1/workflows/" + id + "/versions":                                           "no such workflow",
+		for path, want := range map[string]apiError{
+			"/api/v1/stable/workflow-runs/" + id:                                              notFound("run").because(cause.RunUnknown),
+			"/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflow-runs/" + id + "/shape": notFound("run").because(cause.RunUnknown),
+			"/api/v1/stable/tasks/" + id:                                                      notFound("task").because(cause.TaskRunUnknown),
+			"/api/v1/stable/tasks/" + id + "/logs":                                            notFound("task").because(cause.TaskRunUnknown),
+			"/api/v1/workflows/" + id:                                                         notFound("workflow"),
+			"/api/v1/workflows/" + id + "/versions":                                           notFound("workflow"),
 		} {
-			wantErrorAnswer(t, b.do(http.MethodGet, path, ""), http.StatusNotFound, want)
-			wantErrorAnswer(t, b.do(http.MethodGet, strings.Replace(path, id, "x", 1), ""), http.StatusBadRequest, `"x": must be a valid UUID`)
+			wantError(t, b.do(http.MethodGet, path, ""), want)
+			wantError(t, b.do(http.MethodGet, strings.Replace(path, id, "x", 1), ""), invalidValue(want.field, "x"))
 		}
 	})
 }

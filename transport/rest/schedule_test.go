@@ -8,6 +8,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
@@ -92,7 +93,7 @@ func TestListScheduledRuns(t *testing.T) {
 		if got := b.listSchedules(tenant+"scheduled", "statuses=SCHEDULED"); got != "5 3 7 1 of 1" {
 			t.Errorf("after a schedule got another time, the list is %q", got)
 		}
-		wantErrorAnswer(t, b.do(http.MethodGet, tenant+"crons/"+one.Metadata.ID, ""), http.StatusNotFound, "not a schedule of this kind")
+		wantError(t, b.do(http.MethodGet, tenant+"crons/"+one.Metadata.ID, ""), notFound("id").naming("/scheduled/"))
 		b.read(http.MethodDelete, at, "", new(struct{}))
 		if got := b.listSchedules(tenant+"scheduled", "statuses=SCHEDULED"); got != "5 3 1 of 1" {
 			t.Errorf("after the deletion of a schedule, the list is %q", got)
@@ -118,8 +119,8 @@ func TestManageCrons(t *testing.T) {
 				t.Errorf("%q lists %q, want %q", query, got, want)
 			}
 		}
-		wantErrorAnswer(t, b.do(http.MethodPost, tenant+"w/crons", `{"input":{},"cronName":"d","cronExpression":"0 25 * * *"}`), http.StatusBadRequest, "cronExpression")
-		wantErrorAnswer(t, b.do(http.MethodPost, tenant+"w/crons", `{"input":{},"cronName":"b","cronExpression":"0 12 * * *"}`), http.StatusBadRequest, "cron_name")
+		wantError(t, b.do(http.MethodPost, tenant+"w/crons", `{"input":{},"cronName":"d","cronExpression":"0 25 * * *"}`), invalidValue("cronExpression", "0 25 * * *"))
+		wantError(t, b.do(http.MethodPost, tenant+"w/crons", `{"input":{},"cronName":"b","cronExpression":"0 12 * * *"}`), invalidValue("cron_name", "b").because(cause.CronTaken))
 		// Hatchet accepts a second cron with the same name if its expression differs.
 		var second struct {
 			Metadata struct{ ID string }
@@ -137,10 +138,10 @@ func TestManageCrons(t *testing.T) {
 			Errors     []struct{ ID, Error string }
 		}
 		b.read(http.MethodPost, tenant+"scheduled/bulk-delete", fmt.Sprintf(`{"scheduledWorkflowRunIds":[%q]}`, ids["a"]), &deleted)
-		if len(deleted.DeletedIDs) > 0 || len(deleted.Errors) != 1 || !strings.Contains(deleted.Errors[0].Error, "not a schedule of this kind") {
+		if len(deleted.DeletedIDs) > 0 || len(deleted.Errors) != 1 || !strings.Contains(deleted.Errors[0].Error, "/crons/") {
 			t.Errorf("the deletion of a cron as a one-time schedule is answered with %+v, want an error", deleted)
 		}
-		wantErrorAnswer(t, b.do(http.MethodPatch, tenant+"crons/"+ids["a"], `{}`), http.StatusBadRequest, "enabled")
+		wantError(t, b.do(http.MethodPatch, tenant+"crons/"+ids["a"], `{}`), invalidValue("enabled", ""))
 		for _, c := range []struct{ method, body string }{{http.MethodPatch, `{"enabled":false}`}, {http.MethodDelete, ""}} {
 			if w := b.do(c.method, tenant+"crons/"+ids["a"], c.body); w.Code >= http.StatusBadRequest {
 				t.Errorf("%s: got %d %s", c.method, w.Code, w.Body)

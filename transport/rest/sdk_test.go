@@ -11,6 +11,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -105,7 +106,7 @@ func TestWorkerCannotEndDrain(t *testing.T) {
 		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
 			TenantId: string(b.cluster.Tenant), WorkerId: string(id), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING,
 		}}})
-		wantErrorAnswer(t, b.do(http.MethodPatch, "/api/v1/workers/"+string(id), `{"isPaused":false}`), http.StatusConflict, "draining")
+		wantError(t, b.do(http.MethodPatch, "/api/v1/workers/"+string(id), `{"isPaused":false}`), conflict("isPaused"))
 	})
 }
 
@@ -117,30 +118,29 @@ func TestInvalidRequestBodies(t *testing.T) {
 		stranger := uuid.NewString()
 		for _, c := range []struct {
 			name, call, body string
-			status           int
-			want             string
+			want             apiError
 		}{
-			{"no body", patch, "", 400, "is empty"},
-			{"no JSON", patch, `{"isPaused":tru}`, 400, "at byte"},
-			{"cut", patch, `{"isPaused":`, 400, "valid JSON"},
-			{"two objects", patch, `{"isPaused":true}{}`, 400, "valid JSON"},
-			{"another type", patch, `{"isPaused":"yes"}`, 400, `isPaused "string": must be of JSON type boolean`},
-			{"an array", patch, `[]`, 400, `body "array": must be of JSON type object`},
-			{"nothing said", patch, `{}`, 400, "isPaused"},
-			{"null", patch, `null`, 400, "isPaused"},
-			{"an unknown worker", "PATCH /api/v1/workers/" + stranger, `{"isPaused":true}`, 404, stranger},
-			{"no worker id", "PATCH /api/v1/workers/x", `{"isPaused":true}`, 400, `worker "x": must be a valid UUID`},
-			{"too large", patch, `{"isPaused":true,"x":"` + strings.Repeat("x", 1<<20) + `"}`, 413, "1048576 bytes"},
-			{"no ids", cancel, `{"externalIds":[]}`, 400, "at least one"},
-			{"a wrong id", cancel, `{"externalIds":["` + stranger + `","x"]}`, 400, `externalIds[1] "x"`},
-			{"a number for an id", cancel, `{"externalIds":[7]}`, 400, "must be of JSON type string"},
-			{"an unknown run to cancel", cancel, `{"externalIds":["` + stranger + `"]}`, 404, stranger},
-			{"an unknown run", "GET /api/v1/stable/workflow-runs/" + stranger + "/status", "", 404, "workflow run not found"},
-			{"no run id", "GET /api/v1/stable/workflow-runs/x/status", "", 400, `run "x": must be a valid UUID`},
+			{"no body", patch, "", invalidValue("body", "")},
+			{"no JSON", patch, `{"isPaused":tru}`, invalidValue("body", `{"isPaused":tru}`)},
+			{"cut", patch, `{"isPaused":`, invalidValue("body", `{"isPaused":`)},
+			{"two objects", patch, `{"isPaused":true}{}`, invalidValue("body", `{"isPaused":true}{}`)},
+			{"another type", patch, `{"isPaused":"yes"}`, invalidValue("isPaused", "string")},
+			{"an array", patch, `[]`, invalidValue("body", "array")},
+			{"nothing said", patch, `{}`, invalidValue("isPaused", "")},
+			{"null", patch, `null`, invalidValue("isPaused", "")},
+			{"an unknown worker", "PATCH /api/v1/workers/" + stranger, `{"isPaused":true}`, notFound("worker").because(cause.WorkerUnknown).naming(stranger)},
+			{"no worker id", "PATCH /api/v1/workers/x", `{"isPaused":true}`, invalidValue("worker", "x")},
+			{"too large", patch, `{"isPaused":true,"x":"` + strings.Repeat("x", 1<<20) + `"}`, withStatus(http.StatusRequestEntityTooLarge).naming("1048576")},
+			{"no ids", cancel, `{"externalIds":[]}`, invalidValue("externalIds", "")},
+			{"a wrong id", cancel, `{"externalIds":["` + stranger + `","x"]}`, invalidValue("externalIds[1]", "x")},
+			{"a number for an id", cancel, `{"externalIds":[7]}`, invalidValue("externalIds", "number")},
+			{"an unknown run to cancel", cancel, `{"externalIds":["` + stranger + `"]}`, notFound("external_ids[0]").because(cause.RunUnknown).naming(stranger)},
+			{"an unknown run", "GET /api/v1/stable/workflow-runs/" + stranger + "/status", "", notFound("run").because(cause.RunUnknown)},
+			{"no run id", "GET /api/v1/stable/workflow-runs/x/status", "", invalidValue("run", "x")},
 		} {
 			t.Log(c.name)
 			method, path, _ := strings.Cut(c.call, " ")
-			wantErrorAnswer(t, b.do(method, path, c.body), c.status, c.want)
+			wantError(t, b.do(method, path, c.body), c.want)
 		}
 		for series, want := range map[string]float64{"limpet_oversized_total": 1, `limpet_refusals_total{code="NOT_FOUND"}`: 3} {
 			if n := transporttest.MetricValue(t, b.node.Metrics, series); n != want {

@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/runfilter"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // In an earlier build, thirty runs with 4 MB of metadata each kept a node busy for 15 s whenever somebody counted runs
@@ -24,7 +25,7 @@ func TestCountLimitsMetadataSearch(t *testing.T) {
 	if got, err := count(""); err != nil || got != (runCount{}) {
 		t.Errorf("got %v, %v for metadata without the key, want 0", got, err)
 	}
-	if got, err := count(`\n`); err == nil || !strings.Contains(err.Error(), "add other conditions to the filter") { // an escape may hide the key
+	if got, err := count(`\n`); !transporttest.Invalid("metadata").Matches(err) { // an escape may hide the key
 		t.Errorf("got %v, %v for more metadata than a search reads, want an error", got, err)
 	}
 }

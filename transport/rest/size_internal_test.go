@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // fixedViewNode is a backend with a fixed view and an empty history.
@@ -56,12 +57,12 @@ func newServerWithRuns(t *testing.T, number int, like *limpetv1.RunSpec) *server
 func TestAnswerSizeIsLimited(t *testing.T) {
 	const size = 1 << 20
 	s := newServerWithRuns(t, maxAnswerSize/size+1, &limpetv1.RunSpec{Input: []byte(`"` + strings.Repeat("x", size) + `"`)})
-	for query, want := range map[string]string{
-		"limit=10000": "request fewer rows", "limit=10000&only_tasks=true": "request fewer rows", "limit=10000&include_payloads=false": "", "limit=10": "",
+	for query, isTooLarge := range map[string]bool{
+		"limit=10000": true, "limit=10000&only_tasks=true": true, "limit=10000&include_payloads=false": false, "limit=10": false,
 	} {
 		_, err := s.listRuns(httptest.NewRequestWithContext(t.Context(), "GET", "/?"+query, nil), testTenant)
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
-			t.Errorf("query %s: got the error %v, want %q", query, err, want)
+		if isTooLarge && !transporttest.Invalid("answer").Matches(err) || !isTooLarge && err != nil {
+			t.Errorf("query %s: got the error %v, want one about the size: %t", query, err, isTooLarge)
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -40,10 +41,10 @@ func TestManageTenants(t *testing.T) {
 		if set.Metadata.ID != made.Metadata.ID || set.Name != "acme" || set.Limits.LiveRuns != 5 || set.Limits.NewRunsPerSecond != 7 {
 			t.Errorf("made %+v, and set %+v", made, set)
 		}
-		wantErrorAnswer(t, b.do(http.MethodPost, path, `{"name":"Acme"}`), http.StatusConflict, "another tenant has this name")
-		wantErrorAnswer(t, b.do(http.MethodPatch, path+"/acme", `{"limits":{"liveRuns":-1}}`), http.StatusBadRequest, "must not be negative")
-		wantErrorAnswer(t, b.do(http.MethodDelete, path+"/nobody", ""), http.StatusNotFound, "no such tenant")
-		wantErrorAnswer(t, b.do(http.MethodDelete, path+"/default", ""), http.StatusConflict, "the tokens of this tenant operate the cluster")
+		wantError(t, b.do(http.MethodPost, path, `{"name":"Acme"}`), conflict("name").because(cause.TenantNameTaken))
+		wantError(t, b.do(http.MethodPatch, path+"/acme", `{"limits":{"liveRuns":-1}}`), invalidValue("limits.live_runs", "-1").because(cause.MustNotBeNegative))
+		wantError(t, b.do(http.MethodDelete, path+"/nobody", ""), notFound("tenant").because(cause.TenantUnknown))
+		wantError(t, b.do(http.MethodDelete, path+"/default", ""), conflict("tenant").because(cause.TenantOperates))
 
 		operator := b.token
 		b.token = b.node.TokenOf(t, state.TenantID(made.Metadata.ID), auth.RoleAdmin)
@@ -55,7 +56,7 @@ func TestManageTenants(t *testing.T) {
 			{http.MethodGet, "/api/v1/cluster"},
 			{http.MethodGet, "/debug/pprof/cmdline"},
 		} {
-			wantErrorAnswer(t, b.do(call[0], call[1], "{}"), http.StatusForbidden, "this call concerns the whole cluster")
+			wantError(t, b.do(call[0], call[1], "{}"), withStatus(http.StatusForbidden))
 		}
 		own := b.token
 		b.token = operator
@@ -66,7 +67,7 @@ func TestManageTenants(t *testing.T) {
 			t.Errorf("the list is %+v, want the tenant default first, which operates the cluster", list)
 		}
 		b.token = own
-		wantErrorAnswer(t, b.do(http.MethodGet, "/api/v1/tenants/"+made.Metadata.ID, ""), http.StatusUnauthorized, "which does not exist in this cluster")
+		wantError(t, b.do(http.MethodGet, "/api/v1/tenants/"+made.Metadata.ID, ""), withStatus(http.StatusUnauthorized).naming(made.Metadata.ID))
 	})
 }
 

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -233,18 +234,18 @@ func TestManageWebhooks(t *testing.T) {
 		if w := b.callWebhook(path+"/gh", `{"org":"o"}`, map[string]string{"X-Hub-Signature-256": hex.EncodeToString(signature("s3cret", `{"org":"o"}`))}); w.Code != http.StatusOK || w.Body.Len() > 0 {
 			t.Errorf("a webhook without a response payload answers %d %s", w.Code, w.Body)
 		}
-		for body, want := range map[string]string{
-			`{"name":"gh","sourceName":"GITHUB","eventKeyExpression":"'gh'",` + proof + `}`:                                                                                                         `name "gh": is the name of another webhook`,
-			`{"name":"x","sourceName":"GITLAB","eventKeyExpression":"'gh'",` + proof + `}`:                                                                                                          `sourceName "GITLAB": must be GENERIC, GITHUB`,
-			`{"name":"x","sourceName":"GITHUB","eventKeyExpression":"input.",` + proof + `}`:                                                                                                        `eventKeyExpression "input.": not a valid CEL`,
-			`{"name":"x","sourceName":"GITHUB","eventKeyExpression":"'a'","scopeExpression":"1",` + proof + `}`:                                                                                     `scopeExpression "1": the result is an int, but must be a string`,
-			`{"name":"x","sourceName":"GITHUB","eventKeyExpression":"'a'","authType":"API_KEY","auth":{"headerName":"a b","apiKey":"s3cret"}}`:                                                      `auth.headerName "a b"`,
-			`{"name":"x","sourceName":"GITHUB","eventKeyExpression":"'a'","authType":"BASIC","auth":{"username":"a"}}`:                                                                              `auth.password "0 bytes"`,
-			`{"name":"x","sourceName":"SVIX","eventKeyExpression":"'a'","authType":"HMAC","auth":{"algorithm":"SHA256","encoding":"HEX","signatureHeaderName":"","signingSecret":"s3cret-is-bad"}}`: `auth.signingSecret "13 bytes": must be a Svix secret`,
-			`{"name":"..","sourceName":"GITHUB","eventKeyExpression":"'a'",` + proof + `}`:                                                                                                          `name ".."`,
+		for body, want := range map[string]apiError{
+			`{"name":"gh","sourceName":"GITHUB","eventKeyExpression":"'gh'",` + proof + `}`:                                                                                                         invalidValue("name", "gh").because(cause.WebhookTaken),
+			`{"name":"x","sourceName":"GITLAB","eventKeyExpression":"'gh'",` + proof + `}`:                                                                                                          invalidValue("sourceName", "GITLAB"),
+			`{"name":"x","sourceName":"GITHUB","eventKeyExpression":"input.",` + proof + `}`:                                                                                                        invalidValue("eventKeyExpression", "input."),
+			`{"name":"x","sourceName":"GITHUB","eventKeyExpression":"'a'","scopeExpression":"1",` + proof + `}`:                                                                                     invalidValue("scopeExpression", "1"),
+			`{"name":"x","sourceName":"GITHUB","eventKeyExpression":"'a'","authType":"API_KEY","auth":{"headerName":"a b","apiKey":"s3cret"}}`:                                                      invalidValue("auth.headerName", "a b"),
+			`{"name":"x","sourceName":"GITHUB","eventKeyExpression":"'a'","authType":"BASIC","auth":{"username":"a"}}`:                                                                              invalidValue("auth.password", "0 bytes"),
+			`{"name":"x","sourceName":"SVIX","eventKeyExpression":"'a'","authType":"HMAC","auth":{"algorithm":"SHA256","encoding":"HEX","signatureHeaderName":"","signingSecret":"s3cret-is-bad"}}`: invalidValue("auth.signingSecret", "13 bytes"),
+			`{"name":"..","sourceName":"GITHUB","eventKeyExpression":"'a'",` + proof + `}`:                                                                                                          invalidValue("name", ".."),
 		} {
 			w := b.do(http.MethodPost, path, body)
-			wantErrorAnswer(t, w, http.StatusBadRequest, want)
+			wantError(t, w, want)
 			if strings.Contains(w.Body.String(), "s3cret") {
 				t.Errorf("the answer has the secret: %s", w.Body)
 			}
@@ -259,8 +260,8 @@ func TestManageWebhooks(t *testing.T) {
 			t.Errorf("the webhooks for Slack are %+v, want none", list)
 		}
 		b.read(http.MethodDelete, path+"/gh", "", &made)
-		wantErrorAnswer(t, b.do(http.MethodGet, path+"/gh", ""), http.StatusNotFound, "no such webhook")
-		wantErrorAnswer(t, b.do(http.MethodPatch, path+"/gh", "{}"), http.StatusNotFound, "no such webhook")
+		wantError(t, b.do(http.MethodGet, path+"/gh", ""), notFound("name").because(cause.WebhookUnknown))
+		wantError(t, b.do(http.MethodPatch, path+"/gh", "{}"), notFound("name").because(cause.WebhookUnknown))
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/google/uuid"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -120,8 +121,8 @@ func TestGetVersion(t *testing.T) {
 			!maps.Equal(tasks[0].SlotRequests, map[string]int{"default": 1}) {
 			t.Errorf("the tasks are %+v, want three tasks, of which ship depends on the first", tasks)
 		}
-		wantErrorAnswer(t, b.do(http.MethodGet, path+"?version="+uuid.NewString(), ""), http.StatusNotFound, "has no such version")
-		wantErrorAnswer(t, b.do(http.MethodGet, path+"?version=7", ""), http.StatusBadRequest, `version "7"`)
+		wantError(t, b.do(http.MethodGet, path+"?version="+uuid.NewString(), ""), notFound("version"))
+		wantError(t, b.do(http.MethodGet, path+"?version=7", ""), invalidValue("version", "7"))
 	})
 }
 
@@ -180,7 +181,7 @@ func TestPatchWorkflowRefusesUnknownMember(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestCluster(t)
 		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
-		wantErrorAnswer(t, b.do(http.MethodPatch, "/api/v1/workflows/"+b.workflowID("w"), `{"paused":true}`), 400, `"paused": unknown field`)
+		wantError(t, b.do(http.MethodPatch, "/api/v1/workflows/"+b.workflowID("w"), `{"paused":true}`), invalidValue("body", "paused"))
 	})
 }
 
@@ -194,24 +195,27 @@ func TestPauseWorkflow(t *testing.T) {
 		pause := func(crons, ttl string) string {
 			return `{"pause":{"action":"pause","pausedWorkflowCronRunQueueBehavior":` + crons + `,"pausedWorkflowScheduledRunQueueBehavior":"QUEUE","pausedWorkflowQueueTTL":` + ttl + `}}`
 		}
-		for _, c := range []struct{ body, want, fails string }{
-			{pause(`"QUEUE"`, `"10m"`), "true QUEUE QUEUE 10m0s", ""},
-			{pause(`"DROP"`, `"1d7h30m"`), "true DROP QUEUE 31h30m0s", ""},
-			{`{"pause":{"action":"unpause"}}`, "false", ""},
-			{`{"pause":{"action":"unpause"}}`, "false", ""},
-			{`{"isPaused":true}`, "true QUEUE QUEUE", ""},
-			{`{"isPaused":false}`, "false", ""},
-			{pause(`"SKIP"`, `"10m"`), "", "must be queue or drop"},
-			{pause(`null`, `"10m"`), "", "pausedWorkflowCronRunQueueBehavior"},
-			{pause(`"QUEUE"`, `null`), "", "pausedWorkflowQueueTTL"},
-			{pause(`"QUEUE"`, `"soon"`), "", "must be a duration"},
-			{pause(`"QUEUE"`, `"-5m"`), "", "must not be negative"},
-			{`{"pause":{}}`, "", "must be pause or unpause"},
-			{`{"pause":{"action":"stop"}}`, "", "must be pause or unpause"},
-			{`{}`, "", "is required"},
+		for _, c := range []struct {
+			body, want string
+			fails      apiError
+		}{
+			{pause(`"QUEUE"`, `"10m"`), "true QUEUE QUEUE 10m0s", apiError{}},
+			{pause(`"DROP"`, `"1d7h30m"`), "true DROP QUEUE 31h30m0s", apiError{}},
+			{`{"pause":{"action":"unpause"}}`, "false", apiError{}},
+			{`{"pause":{"action":"unpause"}}`, "false", apiError{}},
+			{`{"isPaused":true}`, "true QUEUE QUEUE", apiError{}},
+			{`{"isPaused":false}`, "false", apiError{}},
+			{pause(`"SKIP"`, `"10m"`), "", invalidValue("pause.pausedWorkflowCronRunQueueBehavior", "SKIP")},
+			{pause(`null`, `"10m"`), "", invalidValue("pause.pausedWorkflowCronRunQueueBehavior", "")},
+			{pause(`"QUEUE"`, `null`), "", invalidValue("pause.pausedWorkflowQueueTTL", "")},
+			{pause(`"QUEUE"`, `"soon"`), "", invalidValue("pause.pausedWorkflowQueueTTL", "soon")},
+			{pause(`"QUEUE"`, `"-5m"`), "", invalidValue("pause.pausedWorkflowQueueTTL", "-5m")},
+			{`{"pause":{}}`, "", invalidValue("pause.action", "")},
+			{`{"pause":{"action":"stop"}}`, "", invalidValue("pause.action", "stop")},
+			{`{}`, "", invalidValue("onLost", "")},
 		} {
-			if c.fails != "" {
-				wantErrorAnswer(t, b.do(http.MethodPatch, path, c.body), http.StatusBadRequest, c.fails)
+			if c.want == "" {
+				wantError(t, b.do(http.MethodPatch, path, c.body), c.fails)
 				continue
 			}
 			var got struct {
@@ -237,9 +241,9 @@ func TestDeleteWorkflowWithRunsAndWorkers(t *testing.T) {
 		run := client.Trigger(t, runRequest())
 		path := "/api/v1/workflows/" + b.workflowID("w")
 		b.token = b.node.Token(t, auth.RoleOperate)
-		wantErrorAnswer(t, b.do(http.MethodDelete, path+"?force=false", ""), http.StatusConflict, "is live")
+		wantError(t, b.do(http.MethodDelete, path+"?force=false", ""), conflict("workflow").because(cause.WorkflowServed))
 		b.read(http.MethodDelete, path, "", new(struct{}))
-		wantErrorAnswer(t, b.do(http.MethodGet, path, ""), http.StatusNotFound, "no such workflow")
+		wantError(t, b.do(http.MethodGet, path, ""), notFound("workflow"))
 		b.read(http.MethodGet, "/api/v1/stable/workflow-runs/"+string(run), "", new(struct{}))
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/google/uuid"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport"
@@ -50,24 +51,23 @@ func TestInvalidTriggers(t *testing.T) {
 		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
 		for _, c := range []struct {
 			name, body string
-			status     int
-			want       string
+			want       apiError
 		}{
-			{"no name", `{"input":{}}`, 400, "workflowName"},
-			{"a blank name", `{"workflowName":" ","input":{}}`, 400, "workflowName"},
-			{"an unknown name", `{"workflowName":"none","input":{}}`, 404, `"none"`},
-			{"input is no object", `{"workflowName":"w","input":[1]}`, 400, `input "[1]": must be a JSON object`},
-			{"input is not UTF-8", "{\"workflowName\":\"w\",\"input\":{\"n\":\"J\xfcrg\"}}", 400, `input "{\"n\":\"J?rg\"}": must be JSON in valid UTF-8`},
-			{"metadata is not UTF-8", "{\"workflowName\":\"w\",\"additionalMetadata\":{\"\xff\":1}}", 400, "additionalMetadata"},
-			{"a name that is not UTF-8", "{\"workflowName\":\"\xff\"}", 400, "workflowName"},
-			{"metadata is no object", `{"workflowName":"w","additionalMetadata":"k:v"}`, 400, "additionalMetadata"},
-			{"priority", `{"workflowName":"w","priority":4}`, 400, `priority "4": priority must be between 1 and 3`},
-			{"no priority", `{"workflowName":"w","priority":0}`, 400, "between 1 and 3"},
-			{"priority is text", `{"workflowName":"w","priority":"high"}`, 400, "must be of JSON type"},
-			{"too large", `{"workflowName":"w","input":{"a":"` + strings.Repeat("x", transport.DefaultMaxMessage+1<<16) + `"}}`, 413, "limit of"},
+			{"no name", `{"input":{}}`, invalidValue("workflowName", "")},
+			{"a blank name", `{"workflowName":" ","input":{}}`, invalidValue("workflowName", " ")},
+			{"an unknown name", `{"workflowName":"none","input":{}}`, notFound("name").because(cause.WorkflowUnknown).naming(`"none"`)},
+			{"input is no object", `{"workflowName":"w","input":[1]}`, invalidValue("input", "[1]")},
+			{"input is not UTF-8", "{\"workflowName\":\"w\",\"input\":{\"n\":\"J\xfcrg\"}}", invalidValue("input", "{\"n\":\"J?rg\"}")},
+			{"metadata is not UTF-8", "{\"workflowName\":\"w\",\"additionalMetadata\":{\"\xff\":1}}", invalid("additionalMetadata")},
+			{"a name that is not UTF-8", "{\"workflowName\":\"\xff\"}", invalid("workflowName")},
+			{"metadata is no object", `{"workflowName":"w","additionalMetadata":"k:v"}`, invalidValue("additionalMetadata", `"k:v"`)},
+			{"priority", `{"workflowName":"w","priority":4}`, invalidValue("priority", "4")},
+			{"no priority", `{"workflowName":"w","priority":0}`, invalidValue("priority", "0")},
+			{"priority is text", `{"workflowName":"w","priority":"high"}`, invalidValue("priority", "string")},
+			{"too large", `{"workflowName":"w","input":{"a":"` + strings.Repeat("x", transport.DefaultMaxMessage+1<<16) + `"}}`, withStatus(http.StatusRequestEntityTooLarge)},
 		} {
 			t.Log(c.name)
-			wantErrorAnswer(t, b.do(http.MethodPost, b.tenantPath("workflow-runs/trigger"), c.body), c.status, c.want)
+			wantError(t, b.do(http.MethodPost, b.tenantPath("workflow-runs/trigger"), c.body), c.want)
 		}
 		if n := b.cluster.View().Counts().Runs; n != 0 {
 			t.Errorf("%d runs were started, want 0", n)
@@ -117,21 +117,29 @@ func TestFilterWithUnknownMemberIsRefused(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		h := newClusterWithRuns(t)
 		live := h.cluster.View().Counts().LiveRuns
-		const conditions = "must be one of since, until, statuses, workflowIds, additionalMetadata"
+		conditions := []string{"since", "until", "statuses", "workflowIds", "additionalMetadata"}
 		for _, call := range []string{"tasks/cancel", "tasks/replay"} {
-			for body, want := range map[string]string{
-				`{"filter":{"workflow_ids":["x"]}}`:                                                   `filter "workflow_ids": unknown field; ` + conditions + `; did you mean workflowIds?`,
-				`{"filter":{"since":"2000-01-01T00:00:00Z","workflow_ids":["x"]}}`:                    "did you mean workflowIds?",
-				`{"filter":{"since":"2000-01-01T00:00:00Z"},"additionalMetadta":["a:b"]}`:             `body "additionalMetadta": unknown field; must be one of externalIds, filter; did you mean filter.additionalMetadata?`,
-				`{"filter":{"since":"2000-01-01T00:00:00Z","additionalMetadata":["a:b"],"limit":10}}`: `filter "limit": unknown field; ` + conditions,
-				`{"filter":{},"workflowIds":["x"]}`:                                                   "did you mean filter.workflowIds?",
-				`{"filter":{},"force":true}`:                                                          `body "force"`,
-				`{"filter":{"externalIds":["x"]},"externalIds":[]}`:                                   `filter "externalIds"`,
-				`{"filter":{"workflow_ids":["x"]},"filter":{}}`:                                       `filter "workflow_ids"`,
-				`{"filter":{"":1}}`: `filter ""`,
-				`{"externalIds":["` + string(h.completedRun) + `"],"filter":{"statusses":["FAILED"]}}`: "did you mean statuses?",
+			for body, want := range map[string]struct {
+				field, got string
+				allowed    []string
+				suggested  string
+			}{
+				`{"filter":{"workflow_ids":["x"]}}`:                                                   {"filter", "workflow_ids", conditions, "workflowIds"},
+				`{"filter":{"since":"2000-01-01T00:00:00Z","workflow_ids":["x"]}}`:                    {"filter", "workflow_ids", conditions, "workflowIds"},
+				`{"filter":{"since":"2000-01-01T00:00:00Z"},"additionalMetadta":["a:b"]}`:             {"body", "additionalMetadta", []string{"externalIds", "filter"}, "filter.additionalMetadata"},
+				`{"filter":{"since":"2000-01-01T00:00:00Z","additionalMetadata":["a:b"],"limit":10}}`: {"filter", "limit", conditions, ""},
+				`{"filter":{},"workflowIds":["x"]}`:                                                   {"body", "workflowIds", nil, "filter.workflowIds"},
+				`{"filter":{},"force":true}`:                                                          {"body", "force", nil, ""},
+				`{"filter":{"externalIds":["x"]},"externalIds":[]}`:                                   {"filter", "externalIds", nil, ""},
+				`{"filter":{"workflow_ids":["x"]},"filter":{}}`:                                       {"filter", "workflow_ids", nil, ""},
+				`{"filter":{"":1}}`: {"filter", "", nil, ""},
+				`{"externalIds":["` + string(h.completedRun) + `"],"filter":{"statusses":["FAILED"]}}`: {"filter", "statusses", nil, "statuses"},
 			} {
-				wantErrorAnswer(t, h.do(http.MethodPost, h.tenantPath(call), body), 400, want)
+				w := h.do(http.MethodPost, h.tenantPath(call), body)
+				wantError(t, w, invalidValue(want.field, want.got).naming(want.allowed...))
+				if _, hint, _ := strings.Cut(w.Body.String(), `"hint":`); !strings.Contains(hint, want.suggested) {
+					t.Errorf("%s: got the hint %s, want one that names %s", body, hint, want.suggested)
+				}
 			}
 		}
 		if now := h.cluster.View().Counts().LiveRuns; now != live {
@@ -187,23 +195,22 @@ func TestInvalidCancelAndReplay(t *testing.T) {
 		b := newTestCluster(t)
 		stranger := uuid.NewString()
 		for _, c := range []struct {
-			body   string
-			status int
-			want   string
+			body string
+			want apiError
 		}{
-			{`{}`, 400, "at least one"},
-			{`{"externalIds":[],"filter":null}`, 400, "or set filter instead"},
-			{`{"externalIds":["x"]}`, 400, `externalIds[0] "x"`},
-			{`{"externalIds":["` + stranger + `"]}`, 404, stranger},
-			{`{"filter":{"since":"x"}}`, 400, `filter.since "x": must be a time`},
-			{`{"filter":{"until":"x"}}`, 400, "filter.until"},
-			{`{"filter":{"statuses":["DONE"]}}`, 400, `filter.statuses[0] "DONE"`},
-			{`{"filter":{"workflowIds":["x"]}}`, 400, `filter.workflowIds[0] "x"`},
-			{`{"filter":{"additionalMetadata":["x"]}}`, 400, `filter.additionalMetadata[0] "x"`},
-			{`{"filter":[]}`, 400, "must be of JSON type object"},
+			{`{}`, invalidValue("externalIds", "")},
+			{`{"externalIds":[],"filter":null}`, invalidValue("externalIds", "")},
+			{`{"externalIds":["x"]}`, invalidValue("externalIds[0]", "x")},
+			{`{"externalIds":["` + stranger + `"]}`, notFound("external_ids[0]").because(cause.RunUnknown).naming(stranger)},
+			{`{"filter":{"since":"x"}}`, invalidValue("filter.since", "x")},
+			{`{"filter":{"until":"x"}}`, invalidValue("filter.until", "x")},
+			{`{"filter":{"statuses":["DONE"]}}`, invalidValue("filter.statuses[0]", "DONE")},
+			{`{"filter":{"workflowIds":["x"]}}`, invalidValue("filter.workflowIds[0]", "x")},
+			{`{"filter":{"additionalMetadata":["x"]}}`, invalidValue("filter.additionalMetadata[0]", "x")},
+			{`{"filter":[]}`, invalidValue("filter", "array")},
 		} {
 			for _, call := range []string{"tasks/cancel", "tasks/replay"} {
-				wantErrorAnswer(t, b.do(http.MethodPost, b.tenantPath(call), c.body), c.status, c.want)
+				wantError(t, b.do(http.MethodPost, b.tenantPath(call), c.body), c.want)
 			}
 		}
 	})

@@ -29,15 +29,15 @@ func TestStandardVariablesOfOpenTelemetry(t *testing.T) {
 		{[]string{"OTEL_TRACES_EXPORTER=otlp"}, true, "", ""},
 		{[]string{endpoint, "OTEL_TRACES_EXPORTER=none"}, false, "", ""},
 		{[]string{endpoint, "OTEL_TRACES_EXPORTER=console, otlp"}, true, "", ""},
-		{[]string{endpoint, "OTEL_TRACES_EXPORTER=zipkin"}, false, "does not contain otlp", ""},
+		{[]string{endpoint, "OTEL_TRACES_EXPORTER=zipkin"}, false, "OTEL_TRACES_EXPORTER", ""},
 		{[]string{endpoint, "OTEL_EXPORTER_OTLP_PROTOCOL=grpc"}, true, "", ""},
-		{[]string{endpoint, "OTEL_EXPORTER_OTLP_PROTOCOL=http/json"}, true, "http/protobuf is used", ""},
-		{[]string{endpoint, "OTEL_TRACES_SAMPLER=xray"}, true, "parentbased_always_on is used", ""},
-		{[]string{endpoint, "OTEL_TRACES_SAMPLER=traceidratio", "OTEL_TRACES_SAMPLER_ARG=2"}, true, "all traces are sent", ""},
+		{[]string{endpoint, "OTEL_EXPORTER_OTLP_PROTOCOL=http/json"}, true, "OTEL_EXPORTER_OTLP_PROTOCOL", ""},
+		{[]string{endpoint, "OTEL_TRACES_SAMPLER=xray"}, true, "xray", ""},
+		{[]string{endpoint, "OTEL_TRACES_SAMPLER=traceidratio", "OTEL_TRACES_SAMPLER_ARG=2"}, true, "OTEL_TRACES_SAMPLER_ARG", ""},
 		{[]string{endpoint, "OTEL_SERVICE_NAME=queue"}, true, "", "service.name=queue"},
 		{[]string{endpoint, "OTEL_RESOURCE_ATTRIBUTES=service.name=a,deployment.environment.name=prod%2Ceu"}, true, "", "service.name=a,deployment.environment.name=prod,eu"},
 		{[]string{endpoint, "OTEL_SERVICE_NAME=queue", "OTEL_RESOURCE_ATTRIBUTES=service.name=a,service.instance.id=b"}, true, "", "service.instance.id=b,service.name=queue"},
-		{[]string{endpoint, "OTEL_RESOURCE_ATTRIBUTES=a=b,c"}, true, "OTEL_RESOURCE_ATTRIBUTES is ignored", "service.name=limpet"},
+		{[]string{endpoint, "OTEL_RESOURCE_ATTRIBUTES=a=b,c"}, true, "OTEL_RESOURCE_ATTRIBUTES", "service.name=limpet"},
 	} {
 		var log bytes.Buffer
 		e := New("node", "v1", false, func(name string) string {
