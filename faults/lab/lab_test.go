@@ -3,6 +3,7 @@ package lab_test
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -111,7 +112,7 @@ func TestADirectoryInUseIsRefusedAndKeepsItsFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = lab.Run(t.Context(), lab.Config{Dir: dir, Loopback: true, Nodes: 3, Clients: 1, Bin: os.Args[0], Self: os.Args[0], RaftTimeout: time.Second})
-	if err == nil || !strings.Contains(err.Error(), "is in use by another run") {
+	if !errors.Is(err, files.ErrLocked) || !strings.Contains(err.Error(), dir) {
 		t.Errorf("got error %v, want an error about the directory", err)
 	}
 	if _, err := os.Stat(log); err != nil {

@@ -160,8 +160,8 @@ func TestJournalsOfAllNodesMakeOneLog(t *testing.T) {
 		t.Errorf("got %d lease events, want one for each of the two workers", leases)
 	}
 	writeJournal(t, dir, "node-3", []*fsm.Entry{b})
-	if _, _, err := readJournals(dir); err == nil || !strings.Contains(err.Error(), "entry 1 is of term 1 at") {
-		t.Errorf("two different entries with the same index returned %v, want an error that names entry 1", err)
+	if _, _, err := readJournals(dir); err == nil || !strings.Contains(err.Error(), "node-3") {
+		t.Errorf("two different entries with the same index returned %v, want an error that names node-3", err)
 	}
 }
 

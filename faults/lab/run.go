@@ -225,7 +225,7 @@ func lockDir(dir string) (unlock func() error, err error) {
 	}
 	unlock, err = files.Lock(filepath.Join(dir, "lab.lock"))
 	if errors.Is(err, files.ErrLocked) {
-		return nil, fmt.Errorf("--dir %q is in use by another run of the lab: wait for that run, or choose another directory", dir)
+		return nil, fmt.Errorf("--dir %q is in use by another run of the lab (%w): wait for that run, or choose another directory", dir, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("--dir: %w", err)
