@@ -78,6 +78,7 @@ cleanup x free
 		{"moved", between + "move r two\n? cleanups => r moved on one: ASSIGNED\nfreed r\nlet-go w\ncomplete r.b\n? cleanups => r moved on one: COMPLETED, r completed on two: ASSIGNED"},
 		{"moved and back", between + "pause one\nmove r two\n? cleanups => r moved on one: QUEUED\nresume one\n? cleanups => r moved on one: ASSIGNED\nmove r one\n? cleanups => r moved on one: ASSIGNED, r moved on two: ASSIGNED"},
 		{"released to another worker", between + "release r\n? cleanups =>\npause one\nlet-go w\n? r.b => ASSIGNED attempt=0 on two...\n? cleanups => r moved on one: QUEUED\ncomplete r.b\n? cleanups => r moved on one: QUEUED, r completed on two: ASSIGNED"},
+		{"released to another worker while the first one is free", between + "release r\ntrigger q x desired=one\nlet-go w\n? r.b => ASSIGNED attempt=0 on two...\n? cleanups => r moved on one: ASSIGNED"},
 		{"released to the same worker", between + "release r\npause two\nlet-go w\n? r.b => ASSIGNED attempt=0 on one...\n? cleanups =>\ncomplete r.b\n? cleanups => r completed on one: ASSIGNED"},
 		{"released and cancelled", between + "release r\ncancel r\n? cleanups => r cancelled on one: ASSIGNED"},
 		{"released from a draining worker", between + "drain one\nrelease r\n? cleanups => r moved on one: ASSIGNED\n? worker one => live epoch=1 draining\nfreed r\n? worker one => lost epoch=1 draining drained\nlet-go w\ncomplete r.b\n? cleanups => r moved on one: COMPLETED, r completed on two: ASSIGNED"},

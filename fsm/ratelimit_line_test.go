@@ -32,7 +32,7 @@ func TestOldVersionDoesNotBlockNewOne(t *testing.T) {
 	b.triggerWithInput("old", "w", ``) // the limit is not set yet
 	b.registerWorkflowWithRateLimits(rateLimitedWorkflow{name: "w", scheduleTimeout: time.Hour, rates: []*limpetv1.RateLimit{{Key: "api", Units: 1, LimitExpression: "10", Window: minuteWindow}}})
 	b.triggerWithInput("new", "w", ``)
-	b.expectRunStates("ASSIGNED", "new")
+	b.expectRunStates("ASSIGNED ASSIGNED", "new", "old") // the first assignment sets the limit, and so admits the old run
 }
 
 func TestUnitsAreNotReservedWithoutWorker(t *testing.T) {

@@ -62,6 +62,7 @@ func decide(draft *fsm.Draft, from state.Cursor, steps int, questions []state.Qu
 	if !d.view.HasWork() {
 		return state.Cursor{}
 	}
+	queuedAndAdded := d.countQueued() + d.addedCommands
 	var seen [2]bool
 	if !from.Workers.Done {
 		d.remainingSteps = steps
@@ -80,6 +81,11 @@ func decide(draft *fsm.Draft, from state.Cursor, steps int, questions []state.Qu
 		if _, all := d.lendSlots(id, state.VisitPosition{}); !all && d.addedCommands > 0 {
 			d.incomplete = true
 		}
+	}
+	// Each assignment removes a task run from the queues. If more are left, an assignment has queued another one, for
+	// example a cleanup run on the worker that a run has left. This call may have passed its queue before.
+	if left := d.countQueued(); left > 0 && left+d.addedCommands > queuedAndAdded {
+		d.incomplete = true
 	}
 	next.Workers, next.Classes = d.nextPosition(from.Workers, next.Workers, seen[0]), d.nextPosition(from.Classes, next.Classes, seen[1])
 	if next.Workers.Done && next.Classes.Done {
@@ -124,6 +130,12 @@ type decider struct {
 type candidatesKey struct {
 	tenant state.TenantID
 	action string
+}
+
+// countQueued returns the number of task runs that wait only for a worker.
+func (d *decider) countQueued() int {
+	n := d.view.Counts()
+	return n.Queued + n.Parked
 }
 
 func (d *decider) reachedMaxAssignments() bool { return d.addedCommands >= MaxAssignments }

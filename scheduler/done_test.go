@@ -257,3 +257,24 @@ func (c *randomMachine) canRunWhenIdle(v state.View, t *state.TaskRun, need []de
 	}
 	return false
 }
+
+// If an assignment moves a run, a cleanup run starts on the worker that the run has left. The scheduler has already
+// visited this worker, but must not leave the cleanup run for the next unrelated entry. The same holds for the move back.
+func TestTaskRunThatAnAssignmentQueuesIsAssignedToo(t *testing.T) {
+	s := newScriptedMachine(t)
+	s.play("flow w HARD a b<a c<b\nflow free HARD f\nworker one 2 w free\nworker two 2 w free\nrun r w on=one\nsettle")
+	s.apply(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{TenantId: testTenant, Workflow: "w", Cleanup: new("free")}}})
+	for _, move := range []struct{ after, from, to string }{{"r.a", "one", "two"}, {"r.b", "two", "one"}} {
+		s.play("done " + move.after + "\nrun load free on=" + move.from)
+		s.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReleasePin{ReleasePin: &limpetv1.ReleasePin{TenantId: testTenant, RunId: s.idsByName["r"], Reason: "test"}}})
+		s.decideWithSteps(100_000)
+		v := s.machine.View()
+		run, _ := v.Run(state.RunID(s.idsByName["r"]))
+		cleanup, ok := v.TaskRun(state.TaskRunID(run.CleanupRun))
+		if !ok || cleanup.Status != state.Assigned || s.nameOf(string(cleanup.Worker)) != move.from {
+			t.Fatalf("after the move to %s, the cleanup run is %+v, want it assigned to %s", move.to, cleanup, move.from)
+		}
+		s.idsByName["cleanup"] = string(run.CleanupRun)
+		s.play("done cleanup.f\ndone load.f")
+	}
+}
