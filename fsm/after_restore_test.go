@@ -1,7 +1,6 @@
 package fsm_test
 
 import (
-	"bytes"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -205,13 +204,9 @@ func decodeEntryOrFail(tb testing.TB, raw []byte) *fsm.Entry {
 // duration by.
 func restoreWithLaterClock(tb testing.TB, m *fsm.Machine, by time.Duration) *fsm.Machine {
 	tb.Helper()
-	var buf bytes.Buffer
-	if err := m.View().WriteSnapshot(&buf); err != nil {
-		tb.Fatal(err)
-	}
 	at := m.Stamp()
 	at.Instant = at.Instant.Add(by)
-	s, err := state.ReadSnapshotAfter(&buf, at, 0)
+	s, err := state.ReadSnapshotAfter(snapshotOf(tb, m), at, 0)
 	if err != nil {
 		tb.Fatal(err)
 	}

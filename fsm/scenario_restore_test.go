@@ -1,7 +1,10 @@
 package fsm_test
 
 import (
+	"bufio"
 	"bytes"
+	"errors"
+	"io"
 	"strings"
 	"testing"
 
@@ -29,13 +32,25 @@ func playWithRestores(t *testing.T, given string, all []scenario) {
 	}
 }
 
-func restoreFromSnapshot(tb testing.TB, m *fsm.Machine) *fsm.Machine {
+// snapshotBuffers saves the allocation of two large buffers for each snapshot: package bufio doesn't wrap a buffer that is
+// large enough in another one. The tests of this package run one at a time, so they can share the buffers.
+var snapshotBuffers = bufio.NewReadWriter(bufio.NewReaderSize(nil, 1<<20), bufio.NewWriterSize(nil, 1<<20))
+
+// snapshotOf returns a reader of a snapshot of the machine. It is valid until the next call.
+func snapshotOf(tb testing.TB, m *fsm.Machine) io.Reader {
 	tb.Helper()
 	var buf bytes.Buffer
-	if err := m.View().WriteSnapshot(&buf); err != nil {
+	snapshotBuffers.Writer.Reset(&buf)
+	if err := errors.Join(m.View().WriteSnapshot(snapshotBuffers.Writer), snapshotBuffers.Flush()); err != nil {
 		tb.Fatal(err)
 	}
-	out, err := fsm.ReadSnapshot(&buf)
+	snapshotBuffers.Reader.Reset(&buf)
+	return snapshotBuffers.Reader
+}
+
+func restoreFromSnapshot(tb testing.TB, m *fsm.Machine) *fsm.Machine {
+	tb.Helper()
+	out, err := fsm.ReadSnapshot(snapshotOf(tb, m))
 	if err != nil {
 		tb.Fatal(err)
 	}

@@ -17,8 +17,9 @@ import (
 func allTables(v state.View) reflect.Value { return reflect.ValueOf(v).Field(0).Elem().Elem() }
 
 // Table returns a table or a derived field of a state by its name. The caller may change it.
-func Table(v state.View, name string) reflect.Value {
-	f := allTables(v).FieldByName(name)
+func Table(v state.View, name string) reflect.Value { return writable(allTables(v).FieldByName(name)) }
+
+func writable(f reflect.Value) reflect.Value {
 	return reflect.NewAt(f.Type(), unsafe.Pointer(f.UnsafeAddr())).Elem()
 }
 
@@ -47,13 +48,12 @@ func Differences(a, b state.View) []string {
 	}
 	var out []string
 	for i := range allTables(a).NumField() {
-		name := allTables(a).Type().Field(i).Name
-		x, y := tableContent(Table(a, name)), tableContent(Table(b, name))
+		x, y := tableContent(writable(allTables(a).Field(i))), tableContent(writable(allTables(b).Field(i)))
 		if reflect.DeepEqual(x, y) { // much faster than cmp.Diff, which also treats nil and an empty list as equal
 			continue
 		}
 		if diff := cmp.Diff(x, y, all); diff != "" {
-			out = append(out, fmt.Sprintf("%s: %s", name, diff))
+			out = append(out, fmt.Sprintf("%s: %s", allTables(a).Type().Field(i).Name, diff))
 		}
 	}
 	return out
@@ -61,6 +61,9 @@ func Differences(a, b state.View) []string {
 
 // tableContent returns the entries of a table. The shape of its tree does not matter.
 func tableContent(field reflect.Value) any {
+	if table, ok := field.Addr().Interface().(interface{ Len() int }); ok && table.Len() == 0 { // most tables are empty, and calls by name are slow
+		return nil
+	}
 	var out []any
 	for _, name := range []string{"Keys", "Values", "Items"} {
 		if list := field.Addr().MethodByName(name); list.IsValid() {
