@@ -1,7 +1,11 @@
+//go:build linux
+
 package fsm_test
 
 import (
 	"fmt"
+	"runtime"
+	"runtime/debug"
 	"strings"
 	"testing"
 	"time"
@@ -12,16 +16,20 @@ import (
 	"github.com/limpet-dev/limpet/scheduler"
 )
 
-// compareDuration fails the test if an operation takes far longer in a large state than in a small one.
+// compareDuration fails the test if an operation needs far more processor time in a large state than in a small one. It
+// counts only the time of its own thread, so other processes and the garbage collector don't change the result.
 func compareDuration(t *testing.T, what string, small, large func()) {
 	t.Helper()
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
 	took := func(do func()) time.Duration {
-		at := time.Now()
+		before := cpuTime(t, rusageThread)
 		do()
-		return time.Since(at)
+		return cpuTime(t, rusageThread) - before
 	}
-	// The limit is a ratio, so that it applies on slow machines too. The constant is for short interruptions by other
-	// processes.
+	// The limit is a ratio, so that it applies on slow machines too. The constant is for the coarse steps in which the
+	// kernel counts.
 	if few, many := took(small), took(large); many > 20*few+200*time.Millisecond {
 		t.Errorf("%s took %v, but only %v in a small state", what, many, few)
 	}
@@ -80,28 +88,4 @@ func TestDurationOfOverflow(t *testing.T) {
 		}
 	}
 	compareDuration(t, "an entry with overflows of runs with 1,000 tasks", overflows(20), overflows(fsm.MaxTasks))
-}
-
-// For one child that no worker accepted, the scheduler used to check all task runs of the parent's worker before every
-// entry. With 250,000 task runs, this took 0.25 s.
-func TestDurationOfSlotLoans(t *testing.T) {
-	b := newTestCluster(t)
-	b.registerWorkflow("w", 0, []taskSpec{{name: "a"}})
-	b.registerWorkflow("c", limpetv1.Strategy_STRATEGY_SOFT, []taskSpec{{name: "a", opts: map[string]string{"label": "no=x", "required": "x"}}})
-	b.registerNamedWorker("x", 100, nil, "w:a", "c:a")
-	b.attach("x", "n")
-	runs := generate(50, func(int) string { return b.nextID() })
-	for _, run := range runs {
-		b.apply(triggerCommand(&limpetv1.RunSpec{RunId: run, Workflow: "w"}))
-	}
-	for _, parent := range []string{runs[7], runs[7], runs[3]} {
-		b.apply(triggerCommand(&limpetv1.RunSpec{RunId: b.nextID(), Workflow: "c", ParentTaskRunId: parent, ChildKey: b.nextID()}))
-	}
-	var got []string
-	for p := range b.m.View().Lenders(state.WorkerID(b.id("x")), "") {
-		got = append(got, string(p.ID))
-	}
-	if len(got) != 2 || got[0] != runs[3] || got[1] != runs[7] {
-		t.Errorf("the parents that can lend slots are %q, want %q and %q", got, runs[3], runs[7])
-	}
 }

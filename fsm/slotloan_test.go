@@ -195,3 +195,27 @@ func TestUnpinnableChildDoesNotBlockOthers(t *testing.T) {
 		{"the HARD child runs on another worker", "worker two 1 h\n? c.a => ASSIGNED attempt=0 on two LEAST_LOADED\n? d.a => ASSIGNED attempt=0 on one PARENT_WORKER"},
 	})
 }
+
+// For one child that no worker accepted, the scheduler used to check all task runs of the parent's worker before every
+// entry. With 250,000 task runs, this took 0.25 s.
+func TestDurationOfSlotLoans(t *testing.T) {
+	b := newTestCluster(t)
+	b.registerWorkflow("w", 0, []taskSpec{{name: "a"}})
+	b.registerWorkflow("c", limpetv1.Strategy_STRATEGY_SOFT, []taskSpec{{name: "a", opts: map[string]string{"label": "no=x", "required": "x"}}})
+	b.registerNamedWorker("x", 100, nil, "w:a", "c:a")
+	b.attach("x", "n")
+	runs := generate(50, func(int) string { return b.nextID() })
+	for _, run := range runs {
+		b.apply(triggerCommand(&limpetv1.RunSpec{RunId: run, Workflow: "w"}))
+	}
+	for _, parent := range []string{runs[7], runs[7], runs[3]} {
+		b.apply(triggerCommand(&limpetv1.RunSpec{RunId: b.nextID(), Workflow: "c", ParentTaskRunId: parent, ChildKey: b.nextID()}))
+	}
+	var got []string
+	for p := range b.m.View().Lenders(state.WorkerID(b.id("x")), "") {
+		got = append(got, string(p.ID))
+	}
+	if len(got) != 2 || got[0] != runs[3] || got[1] != runs[7] {
+		t.Errorf("the parents that can lend slots are %q, want %q and %q", got, runs[3], runs[7])
+	}
+}
