@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"sort"
 	"strings"
 	"testing"
 	"time"
@@ -34,6 +33,7 @@ import (
 //	exit WORKER | leave WORKER INCARNATION | own-drain WORKER INCARNATION | drain WORKER 10s | move RUN WORKER | on-lost WORKFLOW wait|fail|repin
 //	hold WORKFLOW [ttl=1m] [drop-crons] [drop-scheduled] | let-go WORKFLOW   pause and unpause it | delete WORKFLOW
 //	cleanup WORKFLOW [FREE] | freed RUN   set the cleanup workflow; complete the latest cleanup run of a run
+//	rate KEY UNITS WINDOW   set a rate limit; tasks have the options rate=KEY, limit=MAX[/STRATEGY], runlimit=... and batch=SIZE/INTERVAL
 //	no-scheduler | assign RUN.TASK WORKER [move|borrow] | suspect NODE KEEP | own-mode WORKER MODE | label WORKER KEY=VALUE
 //	? worker W | ? drain W | ? audit | ? lease W | ? slots W | ? labels W | ? woken
 //	? cleanups   the cleanup runs with their reasons and workers, oldest first
@@ -206,7 +206,7 @@ func (p *scenarioPlayer) play(verb string, args []string) {
 		}}})
 	case "release-slot":
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReleaseSlot{ReleaseSlot: &limpetv1.ReleaseSlot{
-			TenantId: testTenant, TaskRunId: string(p.task(args[0]).ID),
+			TenantId: testTenant, TaskRunId: string(p.task(args[0]).ID), Incarnation: p.incarnation[p.nameOf(string(p.task(args[0]).Worker))],
 		}}})
 	case "sleep":
 		p.advance(parseDuration(p.t, args[0]))
@@ -237,6 +237,8 @@ func (p *scenarioPlayer) playOther(verb string, args []string) {
 			c.DropCrons, c.DropScheduled = c.DropCrons || a == "drop-crons", c.DropScheduled || a == "drop-scheduled"
 		}
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_PauseWorkflow{PauseWorkflow: c}})
+	case "rate":
+		p.apply(putRateLimitCommand(args[0], int64(atoi(p.t, args[1])), parseDuration(p.t, args[2])))
 	case "cleanup":
 		p.apply(setCleanup(args[0], append(args[1:], "")[0]))
 	case "freed":
@@ -459,14 +461,9 @@ func (p *scenarioPlayer) answerWorkerQuery(what string, w *state.Worker) string 
 }
 
 // namesForIDs replaces the IDs in s with the names of the scenario.
-func (p *scenarioPlayer) namesForIDs(s string) string {
-	var names []string
-	for n := range p.names {
-		names = append(names, n)
-	}
-	sort.Strings(names)
-	for _, n := range names {
-		s = strings.ReplaceAll(s, p.names[n], n)
+func (b *testCluster) namesForIDs(s string) string {
+	for _, n := range sortedKeys(b.names) {
+		s = strings.ReplaceAll(s, b.names[n], n)
 	}
 	return s
 }

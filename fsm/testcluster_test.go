@@ -1,7 +1,6 @@
 package fsm_test
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -15,6 +14,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	verdicts "github.com/limpet-dev/limpet/internal/verdict"
 	"github.com/limpet-dev/limpet/scheduler"
@@ -89,21 +89,17 @@ func (b *testCluster) apply(cmds ...fsm.Command) fsm.Result {
 	b.t.Helper()
 	stamp := state.Stamp{Instant: b.now, Wall: int64(b.now) + 1} // not 0, because in the state a wall time of 0 means that something has not happened
 	entry := &fsm.Entry{Stamp: stamp, Commands: slices.Clone(cmds)}
-	out := b.m.Begin(stamp)
-	b.fencedReportCount, b.effects = b.fencedReportCount+out.Fenced, out.Effects
-	out = b.m.ApplyCommands(cmds)
-	b.fencedReportCount, b.effects = b.fencedReportCount+out.Fenced, append(b.effects, out.Effects...)
-	if len(out.Results) > 0 {
-		b.last = out.Results[0]
+	b.effects = nil
+	b.checkStep(func() fsm.Outcome { return b.m.Begin(stamp) })
+	if results := b.applyStep(cmds); len(results) > 0 {
+		b.last = results[0]
 	}
 	for round := 0; !b.withoutScheduler; round++ {
 		if round > 100 {
 			b.t.Fatal("the scheduler still makes decisions after 100 rounds")
 		}
 		more := scheduler.Plan(b.m.View())
-		out := b.m.ApplyCommands(more)
-		b.effects = append(b.effects, out.Effects...)
-		for i, r := range out.Results {
+		for i, r := range b.applyStep(more) {
 			if r.Refusal != nil {
 				b.t.Fatalf("the machine refused a decision of the scheduler: %v: %v", more[i], r.Refusal)
 			}
@@ -117,10 +113,45 @@ func (b *testCluster) apply(cmds ...fsm.Command) fsm.Result {
 	if b.skipsInvariantChecks {
 		return b.last
 	}
-	if bad := b.m.View().Check(); len(bad) > 0 {
-		b.t.Fatalf("invariants do not hold: %s", strings.Join(bad, "; "))
+	v := b.m.View()
+	bad := v.Check()
+	if !b.withoutScheduler {
+		bad = append(bad, forgottenAssignments(v)...)
+	}
+	if len(bad) > 0 {
+		b.t.Fatalf("invariants do not hold: %s", b.namesForIDs(strings.Join(bad, "; ")))
 	}
 	return b.last
+}
+
+func (b *testCluster) applyStep(cmds []fsm.Command) []fsm.Result {
+	b.t.Helper()
+	if len(cmds) == 0 {
+		return nil
+	}
+	return b.checkStep(func() fsm.Outcome { return b.m.ApplyCommands(cmds) })
+}
+
+// checkStep calls step, which applies a part of a log entry, and returns its results. It fails the test if the step
+// leaves work for later, or changes something without the effect that wakes the readers.
+func (b *testCluster) checkStep(step func() fsm.Outcome) []fsm.Result {
+	b.t.Helper()
+	var before state.View
+	if !b.skipsInvariantChecks {
+		before = b.m.View()
+	}
+	out := step()
+	b.fencedReportCount, b.effects = b.fencedReportCount+out.Fenced, append(b.effects, out.Effects...)
+	if lists := fsm.UnfinishedWork(b.m); len(lists) > 0 {
+		b.t.Fatalf("work is left for the next command in %s", lists)
+	}
+	if b.skipsInvariantChecks || len(out.Results) == 0 && out.Timers == 0 {
+		return out.Results
+	}
+	if late := (&stepCheck{before: before, after: b.m.Peek(), effects: out.Effects, news: fsm.NewsOf(b.m)}).run(); len(late) > 0 {
+		b.t.Fatalf("too late: %s", b.namesForIDs(strings.Join(late, "; ")))
+	}
+	return out.Results
 }
 
 // expectRefusal fails the test unless the machine refuses the command with the code and text in want, where `...`
@@ -192,6 +223,18 @@ func (b *testCluster) registerWorkflow(name string, sticky limpetv1.Strategy, ta
 		td.Conditions = append(td.Conditions, parseConditions(b.t, "wait", limpetv1.ConditionAction_CONDITION_ACTION_QUEUE, t.opts["wait"])...)
 		td.Conditions = append(td.Conditions, parseConditions(b.t, "skip", limpetv1.ConditionAction_CONDITION_ACTION_SKIP, t.opts["skip"])...)
 		td.Conditions = append(td.Conditions, parseConditions(b.t, "cancel", limpetv1.ConditionAction_CONDITION_ACTION_CANCEL, t.opts["cancel"])...)
+		if v := t.opts["limit"]; v != "" {
+			td.Concurrency = parseLimit(b.t, v)
+		}
+		if v := t.opts["runlimit"]; v != "" {
+			def.Concurrency = parseLimit(b.t, v)
+		}
+		if v := t.opts["rate"]; v != "" {
+			td.RateLimits = []*limpetv1.RateLimit{{Key: v, Units: 1}}
+		}
+		if size, interval, ok := strings.Cut(t.opts["batch"], "/"); ok {
+			td.Batch = &limpetv1.Batch{MaxSize: int32(atoi(b.t, size)), MaxInterval: int64(parseDuration(b.t, interval))}
+		}
 		if v := t.opts["slots"]; v != "" {
 			td.Slots[0].Units = int32(atoi(b.t, v))
 		}
@@ -214,6 +257,20 @@ func marshal(tb testing.TB, m proto.Message) []byte {
 		tb.Fatal(err)
 	}
 	return raw
+}
+
+// parseLimit parses MAX or MAX/STRATEGY, and returns one concurrency limit with the same key for all runs.
+func parseLimit(tb testing.TB, text string) []*limpetv1.Concurrency {
+	tb.Helper()
+	most, name, _ := strings.Cut(text, "/")
+	strategy, ok := map[string]definition.LimitStrategy{
+		"": definition.GroupRoundRobin, "in-progress": definition.CancelInProgress, "newest": definition.CancelNewest,
+		"keep-newest": definition.CancelQueuedExceptNewest, "keep-oldest": definition.CancelQueuedExceptOldest,
+	}[name]
+	if !ok {
+		tb.Fatalf("unknown strategy %q", name)
+	}
+	return []*limpetv1.Concurrency{concurrencyLimit(strategy, int32(atoi(tb, most)), "'all'")}
 }
 
 // parseConditions parses groups joined by &, of alternatives joined by |. An alternative is sleep/10s,
@@ -413,14 +470,8 @@ func verifyReplay(tb testing.TB, b *testCluster) {
 			views = append(views, seen{v, v.Hash()})
 		}
 		if i == len(b.entries)/2 || i == len(b.entries)-1 {
-			var buf bytes.Buffer
 			live := through.View()
-			if err := live.WriteSnapshot(&buf); err != nil {
-				tb.Fatal(err)
-			}
-			if through, err = fsm.ReadSnapshot(&buf); err != nil {
-				tb.Fatal(err)
-			}
+			through = restoreFromSnapshot(tb, through)
 			if bad := through.View().Check(); len(bad) > 0 {
 				tb.Fatalf("invariants do not hold after a restore: %v", bad)
 			}

@@ -1,0 +1,300 @@
+package fsm_test
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// featureInUse is a script that leaves runs in the middle of using a feature. It registers the workflow w, and triggers
+// at least its runs r and s. The line "workers" registers three workers with two slots each, of which only the first is
+// active until the script ends. Tasks that wait for an event wait for the key go.
+type featureInUse struct {
+	name, script string
+	// wait is the longest time for which the feature can make all runs wait although workers are free, for example a backoff.
+	wait time.Duration
+}
+
+// featuresInUse returns a row for each feature that reserves something for a run, or makes it wait.
+func featuresInUse() []featureInUse {
+	const (
+		two     = "\nworkers\ntrigger r w\ntrigger s w"
+		three   = two + "\ntrigger t w"
+		cleanup = "\nworkflow free HARD f\ncleanup w free"
+	)
+	return []featureInUse{
+		{"tasks without a pin", "workflow w NONE a b<a c<a" + three, 0},
+		{"HARD", "workflow w HARD a b<a c<b" + three + "\ncomplete r.a", 0},
+		{"HARD with on_lost=fail", "workflow w HARD a b<a f:onfailure\non-lost w fail" + three, 0},
+		{"HARD with on_lost=repin", "workflow w HARD a b<a c<b\non-lost w repin" + three + "\ncomplete r.a", 0},
+		{"HARD with on_lost=restart", "workflow w HARD a b<a c<b\non-lost w restart" + three + "\ncomplete r.a", 0},
+		{"SOFT", "workflow w SOFT a b<a c<a d<a" + three + "\ncomplete r.a", 0},
+		{"retries", "workflow w HARD a:retries=3;backoff=2 b<a" + two + "\nfail r.a", 8 * time.Second},
+		{"a released slot", "workflow w SOFT a b<a" + three + "\nrelease-slot r.a", 0},
+		{"children with lent slots", "workflow w HARD a b<a\nworkflow kid HARD a" + two + "\nstart r.a\ntrigger c kid parent=r.a desired=one key=1\ntrigger d kid parent=r.a desired=one key=2", 0},
+		{"children that are cancelled too", "workflow w SOFT a\nworkflow kid SOFT a b<a\ncancel-children on" + two + "\ntrigger c kid parent=r.a key=1\ntrigger d kid parent=r.a key=2", 0},
+		{"a durable task that waits", "workflow w HARD a:durable;retries=1 b<a" + three + "\nwait r.a event/go\nwait s.a event/go", 0},
+		{"an evicted HARD task", "workflow w HARD a:durable b<a\non-lost w repin" + two + "\nwait r.a event/go\nevict r.a", 0},
+		{"an evicted SOFT task that sleeps", "workflow w SOFT a:durable b<a" + two + "\nwait r.a sleep/5s\nevict r.a", 5 * time.Second},
+		{"an evicted parent", "workflow w HARD a:durable\nworkflow kid HARD a\non-lost w restart" + two + "\nspawn r.a c=kid d=kid\nevict r.a", 0},
+		{"an evicted task at a limit", "workflow w HARD a:durable;limit=1 b<a" + three + "\nwait r.a event/go\nevict r.a", 0},
+		{"a limit of runs", "workflow w HARD a:runlimit=1 b<a" + three, 0},
+		{"a limit of tasks", "workflow w SOFT a b<a:limit=1;retries=1" + three + "\ncomplete r.a\ncomplete s.a", 0},
+		{"limits of runs and of tasks", "workflow w HARD a:runlimit=2 b<a:limit=1\non-lost w repin" + three + "\ncomplete r.a\ncomplete s.a", 0},
+		{"a limit that cancels running runs", "workflow w HARD a:runlimit=2/in-progress b<a" + three, 0},
+		{"a limit that cancels new runs", "workflow w SOFT a:limit=1/newest;retries=1 b<a" + two, 0},
+		{"a limit that keeps the newest queued run", "workflow w HARD a:runlimit=1/keep-newest b<a" + three, 0},
+		{"a limit that keeps the oldest queued task", "workflow w NONE a:limit=1/keep-oldest b<a" + three, 0},
+		{"a rate limit", "rate api 1 3s\nworkflow w HARD a:rate=api;retries=1 b<a" + three, 3 * time.Second},
+		{"batches", "workflow w NONE a:batch=2/2s;retries=1" + three, 2 * time.Second},
+		{"HARD batches", "workflow w HARD a b<a:batch=2/2s\non-lost w repin" + three + "\ncomplete r.a\ncomplete s.a", 2 * time.Second},
+		{"SOFT batches at a limit", "workflow w SOFT a b<a:batch=2/2s;limit=3" + three + "\ncomplete r.a", 2 * time.Second},
+		{"conditions", "workflow w HARD a b<a:wait=event/go c<a:wait=sleep/3s d<a:skip=parent/a/true" + two + "\ncomplete r.a", 3 * time.Second},
+		{"cleanup runs", "workflow w HARD a b<a:wait=event/go" + cleanup + three + "\ncomplete r.a", 0},
+		{"cleanup runs after a restart", "workflow w HARD a:runlimit=2 b<a\non-lost w restart" + cleanup + three + "\ncomplete r.a", 0},
+		{"a paused workflow", "workflow w HARD a b<a:limit=1" + three + "\nhold w\ncomplete r.a", 0},
+	}
+}
+
+// disturbance is something that happens to the run r, or to its worker. In the script, TASK is the first unfinished task
+// run of r, WORKER is the worker that r is on, and OTHER is the next worker. The state machine may refuse the commands.
+type disturbance struct{ name, script string }
+
+func disturbances() []disturbance {
+	return []disturbance{
+		{"progress", "complete TASK"},
+		{"failure", "fail TASK"},
+		{"drain", "drain WORKER"},
+		{"drain with a deadline", "drain WORKER 1s\nsleep 1s"},
+		{"goodbye", "leave WORKER"},
+		{"pause of the worker", "pause WORKER\nsleep 1s"},
+		{"reconnect", "detach WORKER\nsleep 1s\nattach WORKER"},
+		{"lost worker", "lose WORKER"},
+		{"new process", "exit WORKER\nworker WORKER 2 ACTIONS identity=WORKER incarnation=NEW"},
+		{"cancel", "cancel r"},
+		{"cancel of a task", "cancel TASK"},
+		{"timeout", "start TASK\nsleep 1m"},
+		{"replay", "replay r"},
+		{"eviction", "wait TASK event/go\nevict TASK"},
+		{"move", "move r OTHER"},
+		{"release", "release r"},
+		{"pause of the workflow", "hold w"},
+	}
+}
+
+var disturbedWorkers = []string{"one", "two", "three"}
+
+// TestFeaturesSurviveTwoDisturbances disturbs each feature in each way, and then again in each way, which includes the
+// same way twice. The test cluster checks after each command that no effect or follow-up is missing. Afterwards all runs
+// must end without waiting for a timeout, and must leave nothing reserved.
+func TestFeaturesSurviveTwoDisturbances(t *testing.T) {
+	for _, f := range featuresInUse() {
+		t.Run(f.name, func(t *testing.T) {
+			start := startFeature(t, f)
+			for _, first := range disturbances() {
+				once := start.branch(t, first.name)
+				once.disturb(first)
+				once.restore()
+				for _, second := range disturbances() {
+					twice := once.branch(t, first.name+", then "+second.name)
+					twice.disturb(second)
+					twice.finishRuns(f.wait)
+					twice.expectNothingReserved()
+				}
+			}
+		})
+	}
+}
+
+func startFeature(t *testing.T, f featureInUse) *scenarioPlayer {
+	t.Helper()
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.now = state.Instant(time.Second)
+	for line := range strings.SplitSeq(f.script, "\n") {
+		if line != "workers" {
+			if p.playText(line); p.last.Refusal != nil {
+				t.Fatalf("%s: %v", line, p.last.Refusal)
+			}
+			continue
+		}
+		for _, w := range disturbedWorkers {
+			p.playText(fmt.Sprintf("worker %s 2 %s identity=%[1]s incarnation=first", w, p.allWorkflows()))
+		}
+		p.playLines("pause two", "pause three")
+	}
+	p.playLines("resume two", "resume three")
+	return p
+}
+
+func (p *scenarioPlayer) allWorkflows() string {
+	return strings.Join(sortedKeys(p.actionsOfWorkflows), " ")
+}
+
+// namedTB adds the name of a case to fatal errors. A subtest for each case would make the output too long.
+type namedTB struct {
+	testing.TB
+	name string
+}
+
+// Fatalf implements testing.TB.
+func (t namedTB) Fatalf(format string, args ...any) {
+	t.Helper()
+	t.TB.Fatalf("%s: %s", t.name, fmt.Sprintf(format, args...))
+}
+
+// branch returns an independent copy of the player, whose failures begin with name.
+func (p *scenarioPlayer) branch(t *testing.T, name string) *scenarioPlayer {
+	t.Helper()
+	b := *p.testCluster
+	b.t, b.m, b.entries = namedTB{t, name}, p.m.Clone(), slices.Clip(p.entries)
+	b.names, b.incarnation = maps.Clone(p.names), maps.Clone(p.incarnation)
+	return &scenarioPlayer{testCluster: &b, actionsOfWorkflows: p.actionsOfWorkflows}
+}
+
+// restore continues from a snapshot. All tables and indexes must be the same as before.
+func (p *scenarioPlayer) restore() {
+	p.t.Helper()
+	restored := restoreFromSnapshot(p.t, p.m)
+	if diff := fsm.Differences(p.m.View(), restored.View()); len(diff) > 0 {
+		p.t.Fatalf("a restored state differs from the live one (-live +restored): %s", strings.Join(diff, "\n"))
+	}
+	p.m = restored
+}
+
+func (p *scenarioPlayer) disturb(d disturbance) {
+	p.t.Helper()
+	v := p.m.Peek()
+	r, _ := v.Run(state.RunID(p.id("r")))
+	var task *state.TaskRun
+	for _, id := range r.Tasks {
+		if task, _ = v.TaskRun(id); !task.Status.Final() {
+			break
+		}
+	}
+	worker := task.Worker
+	if pin, ok := v.Pin(r.ID); ok && !task.Status.Held() {
+		worker = pin.Worker
+	}
+	at := max(0, slices.Index(disturbedWorkers, p.nameOf(string(worker))))
+	p.playText(strings.NewReplacer(
+		"TASK", "r."+v.Task(task).Name, "WORKER", disturbedWorkers[at], "OTHER", disturbedWorkers[(at+1)%len(disturbedWorkers)],
+		"ACTIONS", p.allWorkflows(), "NEW", p.nextID(),
+	).Replace(d.script))
+}
+
+// finishRuns completes task runs until all runs have ended. If the runs stand still, it ends pauses and pushes the event go.
+// If they still stand, it brings a worker back. Only then it lets time pass, each time for at most wait and the
+// patience of SOFT runs. So the drains continue for as long as possible.
+func (p *scenarioPlayer) finishRuns(wait time.Duration) {
+	p.t.Helper()
+	wait += p.m.Peek().Settings().SoftPatience
+	lastProgress := p.now
+	for range 200 {
+		v := p.m.Peek()
+		if v.Counts().LiveRuns == 0 {
+			return
+		}
+		if reports := reportsOfAllWorkers(v); len(reports) > 0 {
+			p.apply(reports...)
+			lastProgress = p.now
+			continue
+		}
+		if p.endOneWait() {
+			continue
+		}
+		at, ok := v.NextTimer()
+		if !ok || at.Sub(lastProgress) > wait {
+			break
+		}
+		p.now = max(p.now, at)
+		p.apply()
+	}
+	p.t.Fatalf("the runs don't end within %s: %s", wait, p.describeWaits())
+}
+
+// reportsOfAllWorkers returns the commands that complete all task runs on workers.
+func reportsOfAllWorkers(v state.View) (reports []fsm.Command) {
+	for w := range v.Workers() {
+		for t := range v.Assignments(w.ID) {
+			reports = append(reports, reportCommand("completed", string(t.ID), t.Attempt, ""))
+		}
+	}
+	return reports
+}
+
+// endOneWait unpauses the workflow, pushes the awaited event, or brings a worker back. It returns false if none of these
+// is needed.
+func (p *scenarioPlayer) endOneWait() bool {
+	p.t.Helper()
+	v := p.m.Peek()
+	if w, _ := v.Workflow(testTenant, "w"); w.Pause != nil {
+		p.playLines("let-go w")
+		return true
+	}
+	if p.isEventAwaited() {
+		p.playLines("push go")
+		return true
+	}
+	for _, name := range disturbedWorkers {
+		switch w := p.worker(name); {
+		case w.Lease.State != state.LeaseLive && (w.Mode != state.ModeDraining || w.OwnMode):
+			p.playLines("attach " + name)
+		case w.Mode != state.ModeActive:
+			p.playLines("resume " + name)
+		default:
+			continue
+		}
+		return true
+	}
+	return false
+}
+
+func (p *scenarioPlayer) isEventAwaited() bool {
+	v := p.m.Peek()
+	for _, l := range v.StepListeners(testTenant, "go", "") {
+		x, _ := v.StepByKey(l.Step)
+		if t, _ := v.TaskRun(x.Task); t.Status == state.Evicted {
+			return true
+		}
+	}
+	return len(slices.Collect(v.Listeners(testTenant, "go"))) > 0
+}
+
+func (p *scenarioPlayer) describeWaits() string {
+	v := p.m.Peek()
+	var waits []string
+	for r := range v.Runs(false) {
+		for _, id := range r.Tasks {
+			if t, _ := v.TaskRun(id); !t.Status.Final() {
+				waits = append(waits, fmt.Sprintf("%s.%s is %s: %s", r.ID, v.Task(t).Name, t.Status, waitReasonText(v, t)))
+			}
+		}
+	}
+	return p.namesForIDs(strings.Join(waits, "; "))
+}
+
+// expectNothingReserved fails the test if finished runs still occupy slots, places, batches or workers.
+func (p *scenarioPlayer) expectNothingReserved() {
+	p.t.Helper()
+	v := p.m.View()
+	for w := range v.Workers() {
+		if w.Used[0].Units != 0 || len(slices.Collect(v.PinsOf(w.ID))) > 0 || w.Mode == state.ModeDraining && !w.Drained && w.Lease.State != state.LeaseLost {
+			p.t.Fatalf("worker %s is %s and %s, and has %d used slots and the pins %v", w.Name, w.Mode, w.Lease.State, w.Used[0].Units, slices.Collect(v.PinsOf(w.ID)))
+		}
+	}
+	for _, name := range []string{"claims", "claimEntries", "claimCounts", "cases", "waiting", "parked", "heldTasks", "pausedTasks", "slotBorrowers", "affectedByLoss", "eventConditions", "stepsOfChildren"} {
+		if n := fsm.Table(v, name).Addr().Interface().(interface{ Len() int }).Len(); n > 0 { //nolint:forcetypeassert // all tables have this method
+			p.t.Fatalf("the table %s still has %d entries", name, n)
+		}
+	}
+	if u := v.UsageOf(testTenant); u.Live != 0 || u.Bytes != 0 || !(*fsm.TableOf[*admission.Batches](v, "batches")).Equal(nil) {
+		p.t.Fatalf("the tenant still uses %+v, or a batch is left", u)
+	}
+}
