@@ -25,7 +25,7 @@ func TestRecordLogs(t *testing.T) {
 	for _, kind := range sim.CommandKinds() {
 		missing[kind] = true
 	}
-	for seed := *firstSeed; len(missing) > 0 && seed < *firstSeed+uint64(*seeds); seed++ {
+	for seed := *firstSeed; len(missing) > 0 && seed < *firstSeed+seedCount(); seed++ {
 		p, log := sim.NewPlan(seed), &golden.Log{}
 		var last state.View
 		p.OnApplied = func(e *fsm.Entry, v state.View) {

@@ -182,9 +182,8 @@ func permutations(list []string) (out [][]string) {
 }
 
 // A node is behind (b), has lost its disk (e), or has all confirmed commands (c). The nodes return one by one, and clients
-// try to write at each step.
+// try to write at each step. With -short or -race, the test plays all orders of three nodes, and a sample for five nodes.
 func TestNoConfirmedCommandIsLostInAnyOrderOfRestarts(t *testing.T) {
-	testkit.SkipSlow(t)
 	for _, roles := range []string{"ceb", "ecb", "ccebb", "eecbb"} {
 		var names []string
 		byRole := map[byte][]string{}
@@ -203,6 +202,9 @@ func TestNoConfirmedCommandIsLostInAnyOrderOfRestarts(t *testing.T) {
 				continue
 			}
 			seen[kind] = true
+			if (testing.Short() || testkit.RaceEnabled) && len(roles) > 3 && len(seen)%10 != 1 { // three of the 30 orders of five nodes
+				continue
+			}
 			t.Run(roles+"/"+kind, func(t *testing.T) {
 				runDiskTest(t, len(roles), nil, func(d *diskTest) {
 					d.crash(byRole['b']...)
@@ -395,7 +397,6 @@ func TestOldCopyThatHasVotedIsReported(t *testing.T) {
 
 // The nodes that the first one has chosen have stored nothing yet, and look like nodes with lost disks.
 func TestNewClusterFormsAfterCrashesDuringItsFirstElection(t *testing.T) {
-	testkit.SkipSlow(t)
 	for after := 2 * time.Second; after < 5*time.Second; after += 230 * time.Millisecond {
 		synctest.Test(t, func(t *testing.T) {
 			d := &diskTest{world: newWorld(&Plan{Nodes: 3}, nil), t: t}

@@ -21,6 +21,8 @@ func TestScenariosWithPublishedSDKs(t *testing.T) {
 				p.Steps = append(p.Steps, sim.Step{At: time.Duration(i) * 2 * time.Second, Operation: sim.Trigger, Targets: []string{workflow}})
 			}
 			p.Steps = append(p.Steps, sim.Step{At: 7 * time.Second, For: 2 * time.Second, Operation: sim.CrashLeader})
+			// By chance, no SDK may be connected to the leader. The second crash ends their streams in any case.
+			p.Steps = append(p.Steps, sim.Step{At: 21 * time.Second, For: time.Second, Operation: sim.CrashAll})
 			p.Sort()
 			out := playScenario(t, p)
 			if out.Failed() {

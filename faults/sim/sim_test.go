@@ -20,7 +20,7 @@ import (
 )
 
 var (
-	seeds             = flag.Int("seeds", defaultSeeds(), "number of scenarios")
+	seeds             = flag.Int("seeds", 0, "number of scenarios; 0 for 100, or fewer with -short or -race")
 	firstSeed         = flag.Uint64("from", 1, "the first seed")
 	seedsPerNamedPlan = flag.Int("times", 1, "number of seeds for each named scenario")
 	playsPerSeed      = flag.Int("repeat", 1, "number of times to play each scenario; the same seed can have different results")
@@ -53,7 +53,7 @@ func TestScenarios(t *testing.T) {
 		lanes.Go(func() {
 			for (*startTimeLimit == 0 || time.Since(began) < *startTimeLimit) && (!*stopAfterFailure || !t.Failed()) {
 				seed := uint64(next.Add(1))
-				if seed >= *firstSeed+uint64(*seeds) {
+				if seed >= *firstSeed+seedCount() {
 					return
 				}
 				t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -87,7 +87,6 @@ func TestScenarios(t *testing.T) {
 
 // The faults of named scenarios are fixed. The seeds determine only the random calls.
 func TestNamedScenarios(t *testing.T) {
-	testkit.SkipSlow(t)
 	for _, n := range sim.NamedPlans() {
 		for seed := *firstSeed; seed < *firstSeed+uint64(*seedsPerNamedPlan); seed++ {
 			t.Run(fmt.Sprintf("%s/%d", n.Name, seed), func(t *testing.T) {
@@ -216,11 +215,15 @@ func (c *eventCounts) log(t *testing.T) {
 	}
 }
 
-// defaultSeeds returns the number of scenarios that `make test` runs. There are fewer with the race detector, which
-// makes them ten times slower.
-func defaultSeeds() int {
-	if testkit.RaceEnabled {
+// seedCount returns the number of random scenarios. The race detector makes them ten times slower.
+func seedCount() uint64 {
+	switch {
+	case *seeds > 0:
+		return uint64(*seeds)
+	case testkit.RaceEnabled:
 		return 10
+	case testing.Short():
+		return 24
 	}
 	return 100
 }
