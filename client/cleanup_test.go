@@ -9,10 +9,11 @@ import (
 	"github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 func TestCleanupIsCalledAfterTheTasksOfTheRun(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		release, freed := make(chan struct{}), []limpet.EndedRun{}
 		chat := limpet.NewStandaloneTask(w.client, "Chat", func(ctx limpet.Context, _ testInput) (testOutput, error) {

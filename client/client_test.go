@@ -4,12 +4,12 @@ import (
 	"encoding/base64"
 	"log/slog"
 	"testing"
-	"testing/synctest"
 
 	"google.golang.org/grpc"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // tokenWithAddress returns a token that contains the address of its cluster.
@@ -55,7 +55,7 @@ func TestSettingsPrecedence(t *testing.T) {
 }
 
 func TestCancelAndReplaySendRunIDs(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		if err := w.client.Cancel(t.Context(), "r1", "r2"); err != nil {
 			t.Error(err)

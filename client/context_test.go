@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -18,12 +17,13 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // Nodes accept a call of a task only if it names the attempt, and the incarnation, which identifies
 // the process of the worker.
 func TestCallsOfATaskIdentifyAttemptAndWorker(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		task := limpet.NewStandaloneTask(w.client, "Embed", func(ctx limpet.Context, _ testInput) (testOutput, error) {
 			if has := []bool{ctx.Worker().HasWorkflow("embed"), ctx.Worker().HasWorkflow("EMBED"), ctx.Worker().HasWorkflow("other")}; !slices.Equal(has, []bool{true, true, false}) {
@@ -66,7 +66,7 @@ func TestCallsOfATaskIdentifyAttemptAndWorker(t *testing.T) {
 }
 
 func TestTaskGetsOutputsOfItsParents(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		dag, other := limpet.NewWorkflow[testInput](w.client, "dag"), limpet.NewWorkflow[testInput](w.client, "other")
 		load := limpet.NewTask(dag, "load", func(limpet.Context, testInput) (testOutput, error) { return testOutput{}, nil })
@@ -139,7 +139,7 @@ func TestInterceptorsRunInOrderAndPassTraces(t *testing.T) {
 			return err
 		})
 	}
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t, limpet.WithPropagator(testPropagator{}), interceptor("1"), interceptor("2"))
 		task := limpet.NewStandaloneTask(w.client, "X", func(ctx limpet.Context, _ testInput) (testOutput, error) {
 			saw = append(saw, "task")

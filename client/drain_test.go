@@ -2,6 +2,7 @@ package limpet_test
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -12,6 +13,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // A stopping worker leaves when it has no running tasks and the cluster has no more tasks for it,
@@ -125,6 +127,25 @@ func TestStopEndsWaitForIdentity(t *testing.T) {
 		}
 		if err := worker.Run(t.Context()); err == nil {
 			t.Error("second call of Run returned no error")
+		}
+	})
+}
+
+func TestWorkerThatIsReplacedDuringItsDrainStopsAtOnce(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newFakeCluster(t)
+		var cause error
+		stream, stop := w.startWorker(t, limpet.WithWorkflows(limpet.NewStandaloneTask(w.client, "x", func(ctx limpet.Context, _ testInput) (testOutput, error) {
+			<-ctx.Done()
+			cause = context.Cause(ctx)
+			return testOutput{}, cause
+		})))
+		stream.send(newAssignment("x:x", 0))
+		go func() { _ = stop() }()
+		synctest.Wait()
+		stream.send(status.Error(codes.FailedPrecondition, "a newer start took the place"))
+		if err := stop(); !errors.Is(err, limpet.ErrFenced) || !errors.Is(cause, limpet.ErrFenced) || len(w.takeCalls("Unsubscribe")) > 0 {
+			t.Errorf("Run returned %v, and the task got %v; want ErrFenced for both, and that the newer process stays subscribed", err, cause)
 		}
 	})
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // durableWorker is a worker with durable tasks. The test answers its steps.
@@ -108,9 +109,16 @@ func evictionAck(invocation int32) *compatv1.DurableTaskResponse {
 // durableFunc is the function of a durable task in these tests.
 type durableFunc func(ctx limpet.DurableContext) (testOutput, error)
 
+// testDurable assigns a durable task with the function fn to a worker, and calls test. No virtual time may pass.
 func testDurable(t *testing.T, fn durableFunc, test func(w *durableWorker), opts ...limpet.StandaloneOption) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	testDurableWithin(t, 0, fn, test, opts...)
+}
+
+// testDurableWithin is like testDurable, for tests that can take up to limit.
+func testDurableWithin(t *testing.T, limit time.Duration, fn durableFunc, test func(w *durableWorker), opts ...limpet.StandaloneOption) {
+	t.Helper()
+	testkit.Within(t, limit, func(t *testing.T) {
 		w := newFakeCluster(t)
 		task := limpet.NewStandaloneDurableTask(w.client, "x", func(ctx limpet.DurableContext, _ testInput) (testOutput, error) { return fn(ctx) }, opts...)
 		d := w.startDurableWorker(t, limpet.WithWorkflows(task), limpet.WithDurableSlots(2))
@@ -236,7 +244,7 @@ func TestMemoIsStoredOnceAndReturnedLater(t *testing.T) {
 // A step that has no answer when the stream breaks may have been applied. The worker repeats it with the same id, so that the
 // cluster applies it only once.
 func TestBrokenStreamDoesNotFailSteps(t *testing.T) {
-	testDurable(t, func(ctx limpet.DurableContext) (testOutput, error) {
+	testDurableWithin(t, 2*firstPause, func(ctx limpet.DurableContext) (testOutput, error) {
 		return testOutput{N: 3}, errors.Join(ctx.SleepFor(time.Minute), ctx.SleepFor(time.Second))
 	}, func(w *durableWorker) {
 		t := w.t
@@ -270,7 +278,7 @@ func TestBrokenStreamDoesNotFailSteps(t *testing.T) {
 
 // The node may have sent a result on a stream that has broken, so the worker repeats every second what it waits for.
 func TestWorkerAsksForResults(t *testing.T) {
-	testDurable(t, func(ctx limpet.DurableContext) (testOutput, error) { return testOutput{}, ctx.SleepFor(time.Minute) }, func(w *durableWorker) {
+	testDurableWithin(t, 3*time.Second, func(ctx limpet.DurableContext) (testOutput, error) { return testOutput{}, ctx.SleepFor(time.Minute) }, func(w *durableWorker) {
 		t := w.t
 		w.steps.takeStep(t)
 		w.steps.send(waitAck(1, 1))
@@ -321,7 +329,7 @@ func TestUnacceptableStepFailsAlone(t *testing.T) {
 		"invalid UTF-8": {"caf\xe9", "invalid UTF-8", false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testDurable(t, func(ctx limpet.DurableContext) (testOutput, error) {
+			testDurableWithin(t, firstPause, func(ctx limpet.DurableContext) (testOutput, error) {
 				if err := ctx.WaitForEvent(c.key, nil); err == nil || !strings.Contains(err.Error(), c.want) {
 					t.Errorf("the step returns error %v, want %q", err, c.want)
 				}
@@ -352,7 +360,7 @@ func TestServerWithoutDurableTasks(t *testing.T) {
 }
 
 func TestRefusedChildRunUsesNoIndex(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		child := limpet.NewStandaloneTask(w.client, "child", func(limpet.Context, testInput) (testOutput, error) { return testOutput{}, nil })
 		task := limpet.NewStandaloneDurableTask(w.client, "x", func(ctx limpet.DurableContext, _ testInput) (testOutput, error) {
@@ -377,7 +385,7 @@ func TestRefusedChildRunUsesNoIndex(t *testing.T) {
 }
 
 func TestEventNeedsKey(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		if err := newFakeCluster(t).client.Push(t.Context(), "", struct{}{}); err == nil || !strings.Contains(err.Error(), "must not be empty") {
 			t.Errorf("got %v, want an error for the empty key", err)
 		}
@@ -385,7 +393,7 @@ func TestEventNeedsKey(t *testing.T) {
 }
 
 func TestChildRunsOfDurableTaskAreSteps(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		child := limpet.NewStandaloneTask(w.client, "child", func(limpet.Context, testInput) (testOutput, error) { return testOutput{}, nil })
 		flow := limpet.NewWorkflow[testInput](w.client, "flow")
@@ -477,7 +485,7 @@ func (w *durableWorker) expectEviction(t *testing.T) (time.Duration, string) {
 
 func TestLongWaitEvictsTask(t *testing.T) {
 	var attempts []string
-	testDurable(t, sleepTwice(&attempts), func(w *durableWorker) {
+	testDurableWithin(t, 15*time.Minute, sleepTwice(&attempts), func(w *durableWorker) {
 		t := w.t
 		w.steps.send(waitAck(1, 1))
 		if after, why := w.expectEviction(t); after != 15*time.Minute {
@@ -510,7 +518,7 @@ func TestTimeoutOrFullSlotsEvictEarlier(t *testing.T) {
 		"shortest time":     {[]limpet.StandaloneOption{limpet.WithEvictAfter(time.Second)}, time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testDurable(t, sleepTwice(&attempts), func(w *durableWorker) {
+			testDurableWithin(t, c.want+time.Second, sleepTwice(&attempts), func(w *durableWorker) {
 				t := w.t
 				w.steps.send(waitAck(1, 1))
 				if after, why := w.expectEviction(t); after != c.want {
@@ -577,19 +585,21 @@ func TestReplacedAttemptStops(t *testing.T) {
 }
 
 func TestInvalidDurableOptions(t *testing.T) {
-	w := newFakeCluster(t)
-	plain := limpet.NewStandaloneTask(w.client, "plain", func(limpet.Context, testInput) (testOutput, error) { return testOutput{}, nil }, limpet.WithEvictAfter(time.Second))
-	negative := limpet.NewStandaloneDurableTask(w.client, "x", func(limpet.DurableContext, testInput) (testOutput, error) { return testOutput{}, nil }, limpet.WithEvictAfter(-time.Second))
-	valid := limpet.NewStandaloneDurableTask(w.client, "y", func(limpet.DurableContext, testInput) (testOutput, error) { return testOutput{}, nil })
-	for want, opts := range map[string][]limpet.WorkerOption{
-		`task "plain": WithEvictAfter needs a durable task`:  {limpet.WithWorkflows(plain)},
-		`task "x": evict after is -1s: must not be negative`: {limpet.WithWorkflows(negative)},
-		`worker "w": durable slots is 0: must be at least 1`: {limpet.WithWorkflows(valid), limpet.WithDurableSlots(0)},
-	} {
-		if _, err := limpet.NewWorker(w.client, "w", opts...); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got error %v, want %q", err, want)
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newFakeCluster(t)
+		plain := limpet.NewStandaloneTask(w.client, "plain", func(limpet.Context, testInput) (testOutput, error) { return testOutput{}, nil }, limpet.WithEvictAfter(time.Second))
+		negative := limpet.NewStandaloneDurableTask(w.client, "x", func(limpet.DurableContext, testInput) (testOutput, error) { return testOutput{}, nil }, limpet.WithEvictAfter(-time.Second))
+		valid := limpet.NewStandaloneDurableTask(w.client, "y", func(limpet.DurableContext, testInput) (testOutput, error) { return testOutput{}, nil })
+		for want, opts := range map[string][]limpet.WorkerOption{
+			`task "plain": WithEvictAfter needs a durable task`:  {limpet.WithWorkflows(plain)},
+			`task "x": evict after is -1s: must not be negative`: {limpet.WithWorkflows(negative)},
+			`worker "w": durable slots is 0: must be at least 1`: {limpet.WithWorkflows(valid), limpet.WithDurableSlots(0)},
+		} {
+			if _, err := limpet.NewWorker(w.client, "w", opts...); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got error %v, want %q", err, want)
+			}
 		}
-	}
+	})
 }
 
 func TestInvalidConditionsFailWithoutRetry(t *testing.T) {
@@ -616,12 +626,14 @@ func TestInvalidConditionsFailWithoutRetry(t *testing.T) {
 }
 
 func TestPushWithScope(t *testing.T) {
-	w := newFakeCluster(t)
-	if err := w.client.PushWith(t.Context(), "approval", map[string]int{"N": 1}, limpet.WithScope("run-7")); err != nil {
-		t.Fatal(err)
-	}
-	r := w.takeCalls("Push")[0].request.(*compat.PushEventRequest) //nolint:forcetypeassert // requests of this method have this type
-	if r.GetScope() != "run-7" || !json.Valid([]byte(r.GetPayload())) {
-		t.Errorf("got event %v, want the scope run-7", r)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newFakeCluster(t)
+		if err := w.client.PushWith(t.Context(), "approval", map[string]int{"N": 1}, limpet.WithScope("run-7")); err != nil {
+			t.Fatal(err)
+		}
+		r := w.takeCalls("Push")[0].request.(*compat.PushEventRequest) //nolint:forcetypeassert // requests of this method have this type
+		if r.GetScope() != "run-7" || !json.Valid([]byte(r.GetPayload())) {
+			t.Errorf("got event %v, want the scope run-7", r)
+		}
+	})
 }

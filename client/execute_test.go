@@ -16,6 +16,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 const (
@@ -27,7 +28,7 @@ const (
 // The older attempt can continue for a while after the newer one has started. When it ends, the
 // newer one must still be cancellable.
 func TestCancelEndsOnlyItsAttempt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		release, causes := make(chan struct{}), map[int32]error{}
 		task := limpet.NewStandaloneTask(w.client, "x", func(ctx limpet.Context, _ testInput) (testOutput, error) {
@@ -75,7 +76,7 @@ func TestRepeatedAssignmentIsIgnored(t *testing.T) {
 		"earlier attempt number": {func(a *compat.AssignedAction) { a.RetryCount, a.JobRunId = 0, "proof-0" }, 2, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
 				w := newFakeCluster(t)
 				task := limpet.NewStandaloneTask(w.client, "x", func(ctx limpet.Context, _ testInput) (testOutput, error) {
 					<-ctx.Done()
@@ -99,7 +100,7 @@ func TestRepeatedAssignmentIsIgnored(t *testing.T) {
 
 // A node accepts a report only with the proof from the assignment.
 func TestReportIdentifiesAssignment(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		task := limpet.NewStandaloneTask(w.client, "X", func(limpet.Context, testInput) (testOutput, error) { return testOutput{N: 1}, nil })
 		stream, stop := w.startWorker(t, limpet.WithWorkflows(task))
@@ -125,33 +126,34 @@ func TestReportIdentifiesAssignment(t *testing.T) {
 // has completed before it noticed the cancellation, the worker must report its output.
 func TestCancelledAttemptsReportOnlySuccess(t *testing.T) {
 	for name, c := range map[string]struct {
-		end  func(stream *fakeStream, stop func() error) error
-		want error
+		end   func(stream *fakeStream, stop func() error) error
+		want  error
+		takes time.Duration
 	}{
 		"cancel": {func(stream *fakeStream, stop func() error) error {
 			done := newAssignment("done:done", 0)
 			done.TaskRunExternalId = "done"
 			stream.send(cancelMessage(newAssignment("x:x", 0)), cancelMessage(done))
 			return stop()
-		}, limpet.ErrCancelled},
-		"end of drain": {func(_ *fakeStream, stop func() error) error { return stop() }, limpet.ErrStopped},
+		}, limpet.ErrCancelled, 0},
+		"end of drain": {func(_ *fakeStream, stop func() error) error { return stop() }, limpet.ErrStopped, time.Second},
 		"newer process": {func(stream *fakeStream, stop func() error) error {
 			stream.send(status.Error(codes.FailedPrecondition, "a newer start took the place"))
 			if err := stop(); !errors.Is(err, limpet.ErrFenced) {
 				return fmt.Errorf("Run returned %w", err)
 			}
 			return nil
-		}, limpet.ErrFenced},
+		}, limpet.ErrFenced, 0},
 		"revoked token": {func(stream *fakeStream, stop func() error) error {
 			stream.send(status.Error(codes.Unauthenticated, "the token was revoked"))
 			if err := stop(); status.Code(err) != codes.Unauthenticated || errors.Is(err, limpet.ErrFenced) {
 				return fmt.Errorf("Run returned %w", err)
 			}
 			return nil
-		}, limpet.ErrStopped},
+		}, limpet.ErrStopped, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.Within(t, c.takes, func(t *testing.T) {
 				w := newFakeCluster(t)
 				causes := make(chan error, 2)
 				wait := func(ctx limpet.Context, _ testInput) (testOutput, error) {
@@ -190,13 +192,36 @@ func TestCancelledAttemptsReportOnlySuccess(t *testing.T) {
 
 // A retry would only return the same output again.
 func TestOutputThatCannotBeEncodedIsNotRetried(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		stream, stop := w.startWorker(t, limpet.WithWorkflows(limpet.NewStandaloneTask(w.client, "x", func(limpet.Context, testInput) (any, error) { return make(chan int), nil })))
 		stream.send(newAssignment("x:x", 0))
 		if got := w.takeReports()[failedEvent]; len(got) != 1 || !got[0].GetShouldNotRetry() {
 			t.Errorf("got reports %v, want one failure without retries", got)
 		}
+		if err := stop(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// Otherwise, each short task would need the time of two calls.
+func TestEndIsReportedWithoutWaitingForTheAnswerToTheStart(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w, answerStart := newFakeCluster(t), make(chan struct{})
+		w.answer = func(c fakeCall, _ any) error {
+			if e, ok := c.request.(*compat.StepActionEvent); ok && e.GetEventType() == startedEvent {
+				<-answerStart
+			}
+			return nil
+		}
+		stream, stop := w.startWorker(t, withIdleTask(w))
+		other := newAssignment("x:x", 0)
+		other.TaskRunExternalId = "other"
+		if stream.send(newAssignment("x:x", 0), other); len(w.takeReports()[completedEvent]) != 2 {
+			t.Error("the worker has not reported the end of both tasks")
+		}
+		close(answerStart)
 		if err := stop(); err != nil {
 			t.Error(err)
 		}

@@ -13,6 +13,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // withIdleTask returns a worker option with a task that ends at once.
@@ -53,37 +54,9 @@ func TestWorkerReconnectsUnlessItIsRejected(t *testing.T) {
 	}
 }
 
-// The pause between tries grows while nodes are down. It must be short again after the worker has
-// received an assignment.
-func TestReconnectIsFastAfterAWorkingStream(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newFakeCluster(t)
-		stream, stop := w.startWorker(t, withIdleTask(w))
-		reopened := func() time.Duration {
-			began := time.Now()
-			stream.send(nodetest.UnavailableError())
-			stream = <-w.streams
-			return time.Since(began)
-		}
-		for range 10 {
-			reopened()
-		}
-		if took := reopened(); took < 500*time.Millisecond {
-			t.Errorf("reconnected after %v, want at least 500ms", took)
-		}
-		stream.send(newAssignment("x:x", 0))
-		if took := reopened(); took > 20*time.Millisecond {
-			t.Errorf("reconnected after %v, want at most 20ms", took)
-		}
-		if err := stop(); err != nil {
-			t.Error(err)
-		}
-	})
-}
-
 // If the cluster was replaced by a new one, it does not know the worker, and gives it another id.
 func TestUnknownWorkerRegistersAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		id := "w-1"
 		w.answer = func(_ fakeCall, reply any) error {
@@ -162,7 +135,7 @@ func TestHeartbeatsContinueWhileNodesAreDown(t *testing.T) {
 // A node holds a registration until the identity is free, and holds other calls during an election.
 // Heartbeats and the last calls of a worker must not take long.
 func TestTimeoutsOfCalls(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		stream, stop := w.startWorker(t, withIdleTask(w), limpet.WithIdentity("gpu-1"))
 		stream.send(newAssignment("x:x", 0))

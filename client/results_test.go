@@ -7,10 +7,12 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // answerWithInputAsRunID answers a call that starts runs. The id of each run is its input.
@@ -54,7 +56,7 @@ func runEndedMessage(run string) *compat.WorkflowRunEvent {
 }
 
 func TestAllWaitersOfARunGetItsResult(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, firstPause, func(t *testing.T) {
 		w := newFakeCluster(t)
 		refs := startRuns(t, w, 4)
 		const many = 10
@@ -119,7 +121,7 @@ func TestResultContainsOutputsOrFirstError(t *testing.T) {
 		"one failed with output": {[]*compat.StepRunResult{{TaskName: "a", Output: text("1"), Error: text("no disk")}}, 0, "a no disk"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
 				w := newFakeCluster(t)
 				run := startRuns(t, w, 1)[0]
 				go func() { (<-w.streams).replies <- &compat.WorkflowRunEvent{WorkflowRunId: run.ID(), Results: c.results} }()
@@ -137,7 +139,7 @@ func TestResultContainsOutputsOrFirstError(t *testing.T) {
 }
 
 func TestRunManyReturnsOneOutputPerRun(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		w.answer = answerWithInputAsRunID
 		task := limpet.NewStandaloneTask(w.client, "x", func(limpet.Context, testInput) (testOutput, error) { return testOutput{}, nil })
@@ -177,4 +179,58 @@ func TestRunErrorMessage(t *testing.T) {
 	if err := limpet.NonRetryable(nil); err != nil {
 		t.Errorf("NonRetryable(nil) returned %v, want nil", err)
 	}
+}
+
+// awaitResult waits for a run in a goroutine. The channel receives the error of the wait.
+func awaitResult(ctx context.Context, r *limpet.RunRef) <-chan error {
+	ended := make(chan error, 1)
+	go func() {
+		_, err := r.Result(ctx)
+		ended <- err
+	}()
+	synctest.Wait()
+	return ended
+}
+
+// A run can be replayed, so each wait needs its own request.
+func TestEachLaterWaitIsRequestedAtOnce(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newFakeCluster(t)
+		refs := startRuns(t, w, 2)
+		var stream *fakeStream
+		for i := range 65 {
+			run := refs[i%2]
+			ended := awaitResult(t.Context(), run)
+			if stream == nil {
+				stream = <-w.streams
+			}
+			if asked := slices.Compact(stream.requestedRuns()); !slices.Equal(asked, []string{run.ID()}) {
+				t.Fatalf("wait %d has requested %q, want %s", i+1, asked, run.ID())
+			}
+			if stream.send(runEndedMessage(run.ID())); <-ended != nil {
+				t.Fatalf("wait %d has failed", i+1)
+			}
+		}
+	})
+}
+
+func TestWaitAfterAnUnusedStreamBrokeOpensAStreamAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFakeCluster(t)
+		for _, run := range startRuns(t, w, 3) {
+			testkit.Takes(t, 0, func() {
+				ended := awaitResult(t.Context(), run)
+				stream := <-w.streams
+				if asked := slices.Compact(stream.requestedRuns()); !slices.Equal(asked, []string{run.ID()}) {
+					t.Errorf("got requests for %q, want %s", asked, run.ID())
+				}
+				if stream.send(runEndedMessage(run.ID()), nodetest.UnavailableError()); <-ended != nil {
+					t.Error("the wait has failed")
+				}
+			})
+			if time.Sleep(time.Minute); len(w.streams) > 0 {
+				t.Fatal("the client opened a stream although nobody waits")
+			}
+		}
+	})
 }

@@ -20,6 +20,8 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/client/internal/nodetest"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // fakeCluster answers the calls of a client without leaving the process, so that tests can use
@@ -57,12 +59,13 @@ type fakeStream struct {
 // to it.
 func newFakeCluster(t *testing.T, opts ...limpet.Option) *fakeCluster {
 	t.Helper()
+	testkit.RequireVirtualTime(t)
 	const many = 1000
 	w := &fakeCluster{streams: make(chan *fakeStream, many)}
 	var err error
 	w.client, err = limpet.New(append([]limpet.Option{
 		limpet.WithToken(token), limpet.WithEndpoints("a:1"), limpet.WithEndpoints("b:1"), limpet.WithLogger(slog.New(slog.DiscardHandler)),
-		limpet.WithDialOptions(grpc.WithUnaryInterceptor(w.unary), grpc.WithStreamInterceptor(w.stream)),
+		limpet.WithDialOptions(grpc.WithUnaryInterceptor(w.unary), grpc.WithStreamInterceptor(w.stream), new(nodetest.Network).DialOption()),
 	}, opts...)...)
 	if err != nil {
 		t.Fatal(err)
@@ -135,10 +138,10 @@ func (w *fakeCluster) startWorker(t *testing.T, opts ...limpet.WorkerOption) (st
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- worker.Run(t.Context()) }()
-	return <-w.streams, func() error {
+	return <-w.streams, sync.OnceValue(func() error {
 		worker.Stop()
 		return <-ended
-	}
+	})
 }
 
 // send sends messages, or an error that ends the stream, and waits until the client has handled

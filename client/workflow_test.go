@@ -3,7 +3,6 @@ package limpet_test
 import (
 	"runtime"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -12,12 +11,13 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // If an option of a workflow was lost or sent in the wrong field, nobody would notice until the
 // workflow runs.
 func TestDefinitionIsSentCompletely(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
 		w := newFakeCluster(t)
 		fn := func(limpet.Context, testInput) (testOutput, error) { return testOutput{}, nil }
 		dag := limpet.NewWorkflow[testInput](w.client, "Dag", limpet.WithSticky(limpet.Soft), limpet.WithEvents("a", "b"), limpet.WithEvents("c"), limpet.WithDefaultPriority(3), limpet.WithDescription("for people"))

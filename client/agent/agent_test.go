@@ -124,7 +124,7 @@ func testConfig(t *testing.T, do string) (Config, *programOutput) {
 	t.Setenv(testActionVariable, do)
 	out := &programOutput{hasText: make(chan struct{}, 1)}
 	return Config{
-		Command: []string{self}, Addrs: []string{nodetest.Start(t).Addr}, Token: "the-token", DataDir: t.TempDir(), NoGossip: true,
+		Command: []string{self}, Addrs: []string{nodetest.StartOnPort(t).Addr}, Token: "the-token", DataDir: t.TempDir(), NoGossip: true,
 		Logger: discardLogger(), Stdout: out, Stderr: out, RestartMax: time.Millisecond,
 	}, out
 }
@@ -283,7 +283,7 @@ func TestRestartPauseIsShortAfterSteadyRun(t *testing.T) {
 // The agent must first drain the worker, then stop the program, and finally report the exit to the cluster.
 func TestStopDrainsWorkerAndReportsExit(t *testing.T) {
 	cfg, out := testConfig(t, "worker")
-	node, signals := nodetest.Start(t), make(chan os.Signal, 1)
+	node, signals := nodetest.StartOnPort(t), make(chan os.Signal, 1)
 	cfg.Addrs, cfg.Signals, cfg.DrainTimeout, cfg.Restart = []string{node.Addr}, signals, 7*time.Second, RestartAlways
 	go func() {
 		<-out.hasText // the worker is registered
@@ -312,7 +312,7 @@ func TestGenerationDependsOnState(t *testing.T) {
 	for state, want := range map[State]int{StateDisk: 1, StateMemory: 3} {
 		t.Run(string(state), func(t *testing.T) {
 			cfg, _ := testConfig(t, "restless "+filepath.Join(t.TempDir(), "starts"))
-			node := nodetest.Start(t)
+			node := nodetest.StartOnPort(t)
 			cfg.Addrs, cfg.State, cfg.Identity = []string{node.Addr}, state, "gpu-1"
 			if code, err := Run(t.Context(), cfg); err != nil || code != 0 {
 				t.Fatalf("got %d, %v; want exit code 0", code, err)
@@ -341,7 +341,7 @@ func TestGenerationDependsOnState(t *testing.T) {
 // If two agents with the same identity both restarted their programs, they would replace each other forever.
 func TestAgentEndsWhenReplaced(t *testing.T) {
 	cfg, _ := testConfig(t, "listener")
-	node := nodetest.Start(t)
+	node := nodetest.StartOnPort(t)
 	cfg.Addrs, cfg.Restart = []string{node.Addr}, RestartAlways
 	go func() { node.Stream(t).End(status.Error(codes.FailedPrecondition, "a newer start took the place")) }()
 	if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrFenced) {

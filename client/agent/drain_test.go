@@ -17,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // If the cluster no longer knows a worker, the worker has no tasks left. If no node answers, the worker may still have
@@ -33,21 +34,18 @@ func TestIsDrainedAfterErrors(t *testing.T) {
 		{"it is gone", []error{status.Error(codes.NotFound, "no such worker")}, true, 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			node := nodetest.Start(t)
-			set, err := newNodeSet([]string{node.Addr}, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer set.Close()
-			node.FailCalls("DrainWorker", c.fails...)
-			a := &Agent{log: discardLogger(), nodes: set}
-			if got := a.isDrained(t.Context(), "w", "life-1"); got != c.drained || len(node.Calls) != c.calls {
-				t.Errorf("got %v after %d calls, want %v after %d", got, len(node.Calls), c.drained, c.calls)
-			}
-			ended, cancel := context.WithCancel(t.Context())
-			if cancel(); a.isDrained(ended, "w", "life-1") {
-				t.Error("a worker counts as drained when the time is over")
-			}
+			testkit.Within(t, (1+2)*firstPause, func(t *testing.T) {
+				node, set := startNode(t)
+				node.FailCalls("DrainWorker", c.fails...)
+				a := &Agent{log: discardLogger(), nodes: set}
+				if got := a.isDrained(t.Context(), "w", "life-1"); got != c.drained || len(node.Calls) != c.calls {
+					t.Errorf("got %v after %d calls, want %v after %d", got, len(node.Calls), c.drained, c.calls)
+				}
+				ended, cancel := context.WithCancel(t.Context())
+				if cancel(); a.isDrained(ended, "w", "life-1") {
+					t.Error("a worker counts as drained when the time is over")
+				}
+			})
 		})
 	}
 }
@@ -73,49 +71,48 @@ func TestRunsThatDelayDrain(t *testing.T) {
 		{"the state of pinned runs is in memory", StateMemory, []*limpetv1.DrainBlocker{pinned}, nil, false, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			goodbyes := 0
-			set := nodetest.AnsweringNodes(t, func(_ string, request, reply any) error {
-				switch r := reply.(type) {
-				case *limpetv1.DrainWorkerResponse:
-					r.Drain = &limpetv1.DrainInfo{Blockers: c.left}
-					if goodbyes > 0 {
-						r.Drain.Blockers = c.after
+			testkit.AtOnce(t, func(t *testing.T) {
+				goodbyes := 0
+				set := nodetest.AnsweringNodes(t, func(_ string, request, reply any) error {
+					switch r := reply.(type) {
+					case *limpetv1.DrainWorkerResponse:
+						r.Drain = &limpetv1.DrainInfo{Blockers: c.left}
+						if goodbyes > 0 {
+							r.Drain.Blockers = c.after
+						}
+					case *compat.WorkerUnsubscribeResponse:
+						goodbyes++
+					default:
+						t.Errorf("unexpected call with %T", request)
 					}
-				case *compat.WorkerUnsubscribeResponse:
-					goodbyes++
-				default:
-					t.Errorf("unexpected call with %T", request)
+					return nil
+				}, "a:1")
+				defer set.Close()
+				a := &Agent{cfg: Config{State: c.state}, log: discardLogger(), nodes: set}
+				if got := a.isDrained(t.Context(), "w", "life-1"); got != c.drained || goodbyes != c.goodbyes {
+					t.Errorf("the worker can stop: %v, after it has unsubscribed %d times; want %v and %d", got, goodbyes, c.drained, c.goodbyes)
 				}
-				return nil
-			}, "a:1")
-			defer set.Close()
-			a := &Agent{cfg: Config{State: c.state}, log: discardLogger(), nodes: set}
-			if got := a.isDrained(t.Context(), "w", "life-1"); got != c.drained || goodbyes != c.goodbyes {
-				t.Errorf("the worker can stop: %v, after it has unsubscribed %d times; want %v and %d", got, goodbyes, c.drained, c.goodbyes)
-			}
+			})
 		})
 	}
 }
 
 // If one report fails, the agent must still report the exit of the other workers.
 func TestExitOfEachWorkerIsReported(t *testing.T) {
-	node := nodetest.Start(t)
-	set, err := newNodeSet([]string{node.Addr}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer set.Close()
-	node.FailCalls("ReportExit", status.Error(codes.NotFound, "no such worker"), status.Error(codes.InvalidArgument, "no"))
-	ended, cancel := context.WithCancel(t.Context())
-	cancel() // the reports must be sent even if the agent is stopping
-	(&Agent{cfg: Config{Token: "t"}, log: discardLogger(), nodes: set}).reportExit(ended, startRecord{Incarnation: "life-1", Workers: []string{"w1", "w2", "w3"}}, "it ended")
-	for _, id := range []string{"w1", "w2", "w3"} {
-		c := node.Next(t, "ReportExit")
-		want := &limpetv1.ReportExitRequest{WorkerId: id, Incarnation: "life-1", Reason: "it ended"}
-		if !proto.Equal(c.Request.(*limpetv1.ReportExitRequest), want) || !slices.Equal(c.Header.Get("authorization"), []string{"bearer t"}) { //nolint:forcetypeassert // requests of ReportExit have this type
-			t.Errorf("the cluster received %v with %v, want %v", c.Request, c.Header, want)
+	testkit.AtOnce(t, func(t *testing.T) {
+		node, set := startNode(t)
+		node.FailCalls("ReportExit", status.Error(codes.NotFound, "no such worker"), status.Error(codes.InvalidArgument, "no"))
+		ended, cancel := context.WithCancel(t.Context())
+		cancel() // the reports must be sent even if the agent is stopping
+		(&Agent{cfg: Config{Token: "t"}, log: discardLogger(), nodes: set}).reportExit(ended, startRecord{Incarnation: "life-1", Workers: []string{"w1", "w2", "w3"}}, "it ended")
+		for _, id := range []string{"w1", "w2", "w3"} {
+			c := node.Next(t, "ReportExit")
+			want := &limpetv1.ReportExitRequest{WorkerId: id, Incarnation: "life-1", Reason: "it ended"}
+			if !proto.Equal(c.Request.(*limpetv1.ReportExitRequest), want) || !slices.Equal(c.Header.Get("authorization"), []string{"bearer t"}) { //nolint:forcetypeassert // requests of ReportExit have this type
+				t.Errorf("the cluster received %v with %v, want %v", c.Request, c.Header, want)
+			}
 		}
-	}
+	})
 }
 
 // A program can have several workers. The drain must wait for all of them.

@@ -8,15 +8,14 @@ import (
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 type (
@@ -113,12 +112,7 @@ func playSteps(history ...any) *stepStream {
 
 func (b *testBed) openSteps(t *testing.T) compatv1.V1Dispatcher_DurableTaskClient {
 	t.Helper()
-	conn, err := grpc.NewClient(b.addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithPerRPCCredentials(bearerToken("t")))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = conn.Close() })
-	s, err := compatv1.NewV1DispatcherClient(conn).DurableTask(t.Context())
+	s, err := compatv1.NewV1DispatcherClient(b.dialProxy(t, "t")).DurableTask(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,59 +120,63 @@ func (b *testBed) openSteps(t *testing.T) compatv1.V1Dispatcher_DurableTaskClien
 }
 
 func TestStepStreamMovesToOtherNode(t *testing.T) {
-	b := newTestBed(t)
-	program := b.openSteps(t)
-	if err := errors.Join(program.Send(registerRequest()), program.Send(waitRequest("a"))); err != nil {
-		t.Fatal(err)
-	}
-	var ids []string
-	var node *nodetest.StepStream
-	for i, n := range b.nodes {
-		node = n.StepStream(t)
-		if got := node.Header.Get(limpetv1.HeaderIncarnation); !slices.Equal(got, []string{"incarnation-1"}) {
-			t.Errorf("the stream has the incarnation %q, want incarnation-1", got)
+	testkit.Within(t, firstPause, func(t *testing.T) {
+		b := newTestBed(t)
+		program := b.openSteps(t)
+		if err := errors.Join(program.Send(registerRequest()), program.Send(waitRequest("a"))); err != nil {
+			t.Fatal(err)
 		}
-		if got := node.Receive(t); !proto.Equal(got, registerRequest()) {
-			t.Fatalf("the stream begins with %v, want the registration", got)
+		var ids []string
+		var node *nodetest.StepStream
+		for i, n := range b.nodes {
+			node = n.StepStream(t)
+			if got := node.Header.Get(limpetv1.HeaderIncarnation); !slices.Equal(got, []string{"incarnation-1"}) {
+				t.Errorf("the stream has the incarnation %q, want incarnation-1", got)
+			}
+			if got := node.Receive(t); !proto.Equal(got, registerRequest()) {
+				t.Fatalf("the stream begins with %v, want the registration", got)
+			}
+			ids = append(ids, node.Receive(t).GetRequestId())
+			node.Send(t, registerAck())
+			want := registerAck()
+			if i == 1 { // the program must not receive a second answer to its registration
+				want = waitAck("a", 1)
+				node.Send(t, want)
+			}
+			if got, err := program.Recv(); err != nil || !proto.Equal(got, want) {
+				t.Fatalf("the program got %v, %v; want %v", got, err, want)
+			}
+			if i == 0 {
+				n.Stop()
+			}
 		}
-		ids = append(ids, node.Receive(t).GetRequestId())
-		node.Send(t, registerAck())
-		want := registerAck()
-		if i == 1 { // the program must not receive a second answer to its registration
-			want = waitAck("a", 1)
-			node.Send(t, want)
+		if ids[0] == "" || ids[0] != ids[1] {
+			t.Errorf("the step has the request IDs %q, want the same one twice", ids)
 		}
-		if got, err := program.Recv(); err != nil || !proto.Equal(got, want) {
-			t.Fatalf("the program got %v, %v; want %v", got, err, want)
+		if b.proxy.evictWaitingTasks(); node.Receive(t).GetEvictInvocation() == nil {
+			t.Error("the waiting task was not evicted")
 		}
-		if i == 0 {
-			n.Stop()
+		if err := program.CloseSend(); err != nil {
+			t.Fatal(err)
 		}
-	}
-	if ids[0] == "" || ids[0] != ids[1] {
-		t.Errorf("the step has the request IDs %q, want the same one twice", ids)
-	}
-	if b.proxy.evictWaitingTasks(); node.Receive(t).GetEvictInvocation() == nil {
-		t.Error("the waiting task was not evicted")
-	}
-	if err := program.CloseSend(); err != nil {
-		t.Fatal(err)
-	}
-	if got, err := program.Recv(); !errors.Is(err, io.EOF) {
-		t.Errorf("after the program has closed the stream, it got %v, %v; want EOF", got, err)
-	}
+		if got, err := program.Recv(); !errors.Is(err, io.EOF) {
+			t.Errorf("after the program has closed the stream, it got %v, %v; want EOF", got, err)
+		}
+	})
 }
 
 // Three SDKs never open the stream again if it ends with Canceled. A message that no node accepts must not be repeated.
 func TestErrorsThatEndStepStream(t *testing.T) {
-	b := newTestBed(t)
-	program := b.openSteps(t)
-	for i, err := range []error{nil, nodetest.UnavailableError(), status.Error(codes.Canceled, ""), status.Error(codes.ResourceExhausted, "too large")} {
-		b.nodes[i%2].StepStream(t).End(err)
-	}
-	if _, err := program.Recv(); status.Code(err) != codes.ResourceExhausted {
-		t.Errorf("the stream ended with %v, want ResourceExhausted", err)
-	}
+	testkit.Within(t, (1+2+4)*firstPause, func(t *testing.T) {
+		b := newTestBed(t)
+		program := b.openSteps(t)
+		for i, err := range []error{nil, nodetest.UnavailableError(), status.Error(codes.Canceled, ""), status.Error(codes.ResourceExhausted, "too large")} {
+			b.nodes[i%2].StepStream(t).End(err)
+		}
+		if _, err := program.Recv(); status.Code(err) != codes.ResourceExhausted {
+			t.Errorf("the stream ended with %v, want ResourceExhausted", err)
+		}
+	})
 }
 
 func TestRequestsForNextNode(t *testing.T) {
@@ -265,7 +263,7 @@ func TestTasksThatDrainEvicts(t *testing.T) {
 		"a request without an answer": {[]any{waitRequest("a"), waitAck("a", 1), memoRequest("a")}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
 				s := playSteps(c.history...)
 				s.evictWaitingTasks()
 				s.evictWaitingTasks()

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // After a restore from a backup, the cluster may assign an attempt number again that the program has already received.
@@ -24,35 +25,37 @@ func TestForwardedAssignments(t *testing.T) {
 	cancel := order("r1", 0, "p1")
 	cancel.ActionType = compat.ActionType_CANCEL_STEP_RUN
 	all := []*compat.AssignedAction{order("r1", 0, "p1"), order("r1", 0, "p2"), order("r1", 1, "p1"), order("r2", 0, "p1"), cancel}
-	for name, listen := range map[string]func(*testBed) (compat.Dispatcher_ListenV2Client, error){
-		"Listen": func(b *testBed) (compat.Dispatcher_ListenV2Client, error) {
-			return b.program.Listen(t.Context(), &compat.WorkerListenRequest{WorkerId: "w"})
+	for name, listen := range map[string]func(context.Context, *testBed) (compat.Dispatcher_ListenV2Client, error){
+		"Listen": func(ctx context.Context, b *testBed) (compat.Dispatcher_ListenV2Client, error) {
+			return b.program.Listen(ctx, &compat.WorkerListenRequest{WorkerId: "w"})
 		},
-		"ListenV2": func(b *testBed) (compat.Dispatcher_ListenV2Client, error) {
-			return b.program.ListenV2(t.Context(), &compat.WorkerListenRequest{WorkerId: "w"})
+		"ListenV2": func(ctx context.Context, b *testBed) (compat.Dispatcher_ListenV2Client, error) {
+			return b.program.ListenV2(ctx, &compat.WorkerListenRequest{WorkerId: "w"})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newTestBed(t)
-			b.registerWorker(t)
-			for range 2 { // the second stream must receive all assignments again, because the program may have lost those of the first stream
-				s, err := listen(b)
-				if err != nil {
-					t.Fatal(err)
-				}
-				node := b.nodes[0].Stream(t)
-				for _, a := range all {
-					node.Send(a)
-					node.Send(a)
-				}
-				last := order("last", 0, "p1")
-				node.Send(last)
-				for i, want := range append(slices.Clip(all), cancel, last) { // only the cancellation arrives twice, because the agent does not remove its duplicate
-					if got, err := s.Recv(); err != nil || !proto.Equal(got, want) {
-						t.Fatalf("assignment %d is %v, %v; want %v", i, got, err, want)
+			testkit.AtOnce(t, func(t *testing.T) {
+				b := newTestBed(t)
+				b.registerWorker(t)
+				for range 2 { // the second stream must receive all assignments again, because the program may have lost those of the first stream
+					s, err := listen(t.Context(), b)
+					if err != nil {
+						t.Fatal(err)
+					}
+					node := b.nodes[0].Stream(t)
+					for _, a := range all {
+						node.Send(a)
+						node.Send(a)
+					}
+					last := order("last", 0, "p1")
+					node.Send(last)
+					for i, want := range append(slices.Clip(all), cancel, last) { // only the cancellation arrives twice, because the agent does not remove its duplicate
+						if got, err := s.Recv(); err != nil || !proto.Equal(got, want) {
+							t.Fatalf("assignment %d is %v, %v; want %v", i, got, err, want)
+						}
 					}
 				}
-			}
+			})
 		})
 	}
 }
@@ -61,55 +64,57 @@ func TestForwardedAssignments(t *testing.T) {
 // new start. If a worker unsubscribes twice, its number must be freed only once, because a newer worker may already use
 // it.
 func TestLateCallsDoNotAffectCurrentWorker(t *testing.T) {
-	b := newTestBed(t)
-	seat := func() int {
-		t.Helper()
-		data, err := proto.Marshal(&compat.WorkerRegisterRequest{WorkerName: "gpu"})
-		if err != nil {
-			t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestBed(t)
+		seat := func() int {
+			t.Helper()
+			data, err := proto.Marshal(&compat.WorkerRegisterRequest{WorkerName: "gpu"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			c := &call{request: rawMessage{data}}
+			if err := b.proxy.addIdentity(c); err != nil {
+				t.Fatal(err)
+			}
+			return c.number
 		}
-		c := &call{request: rawMessage{data}}
-		if err := b.proxy.addIdentity(c); err != nil {
-			t.Fatal(err)
+		admit := func(incarnation, id string) {
+			t.Helper()
+			data, err := proto.Marshal(&compat.WorkerRegisterResponse{WorkerId: id})
+			if err != nil {
+				t.Fatal(err)
+			}
+			b.proxy.recordWorker(&call{name: "gpu", number: 1, incarnation: incarnation, reply: rawMessage{data}})
 		}
-		return c.number
-	}
-	admit := func(incarnation, id string) {
-		t.Helper()
-		data, err := proto.Marshal(&compat.WorkerRegisterResponse{WorkerId: id})
-		if err != nil {
-			t.Fatal(err)
+		leave := func(id string) {
+			t.Helper()
+			data, err := proto.Marshal(&compat.WorkerUnsubscribeRequest{WorkerId: id})
+			if err != nil {
+				t.Fatal(err)
+			}
+			b.proxy.recordUnsubscribe(data)
 		}
-		b.proxy.recordWorker(&call{name: "gpu", number: 1, incarnation: incarnation, reply: rawMessage{data}})
-	}
-	leave := func(id string) {
-		t.Helper()
-		data, err := proto.Marshal(&compat.WorkerUnsubscribeRequest{WorkerId: id})
-		if err != nil {
-			t.Fatal(err)
+		b.proxy.recordStart("incarnation-2", "generation-1")
+		first := seat()
+		b.proxy.releaseWorkerNumber("incarnation-1", "gpu", 1)
+		if second := seat(); first != 1 || second != 2 {
+			t.Errorf("after a failed registration of an earlier start, the workers have the numbers %d and %d, want 1 and 2", first, second)
 		}
-		b.proxy.recordUnsubscribe(data)
-	}
-	b.proxy.recordStart("incarnation-2", "generation-1")
-	first := seat()
-	b.proxy.releaseWorkerNumber("incarnation-1", "gpu", 1)
-	if second := seat(); first != 1 || second != 2 {
-		t.Errorf("after a failed registration of an earlier start, the workers have the numbers %d and %d, want 1 and 2", first, second)
-	}
-	if b.proxy.markFenced("incarnation-1"); isClosed(b.proxy.fenced) {
-		t.Error("the current program is stopped because an earlier start was replaced")
-	}
-	admit("incarnation-1", "old")
-	if _, workers := b.proxy.activeWorkers(); len(workers) != 0 || len(b.proxy.dataDir.copyOfLastStart().Workers) != 0 {
-		t.Errorf("the workers %v of an earlier start count as current ones, want none", workers)
-	}
-	admit("incarnation-2", "w1")
-	leave("w1")
-	next := seat()
-	leave("w1")
-	if third := seat(); next != 1 || third != 3 {
-		t.Errorf("after a worker has unsubscribed twice, the next workers have the numbers %d and %d, want 1 and 3", next, third)
-	}
+		if b.proxy.markFenced("incarnation-1"); isClosed(b.proxy.fenced) {
+			t.Error("the current program is stopped because an earlier start was replaced")
+		}
+		admit("incarnation-1", "old")
+		if _, workers := b.proxy.activeWorkers(); len(workers) != 0 || len(b.proxy.dataDir.copyOfLastStart().Workers) != 0 {
+			t.Errorf("the workers %v of an earlier start count as current ones, want none", workers)
+		}
+		admit("incarnation-2", "w1")
+		leave("w1")
+		next := seat()
+		leave("w1")
+		if third := seat(); next != 1 || third != 3 {
+			t.Errorf("after a worker has unsubscribed twice, the next workers have the numbers %d and %d, want 1 and 3", next, third)
+		}
+	})
 }
 
 func isClosed(c <-chan struct{}) bool {
@@ -123,27 +128,31 @@ func isClosed(c <-chan struct{}) bool {
 
 // The program must receive the error if the cluster does not know the worker.
 func TestRefusedHeartbeatReturnsError(t *testing.T) {
-	b := newTestBed(t)
-	b.nodes[0].FailCalls("Heartbeat", status.Error(codes.NotFound, "no such worker"))
-	if _, err := b.program.Heartbeat(t.Context(), &compat.HeartbeatRequest{WorkerId: "w"}); status.Code(err) != codes.NotFound {
-		t.Errorf("got the error %v, want NotFound", err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestBed(t)
+		b.nodes[0].FailCalls("Heartbeat", status.Error(codes.NotFound, "no such worker"))
+		if _, err := b.program.Heartbeat(t.Context(), &compat.HeartbeatRequest{WorkerId: "w"}); status.Code(err) != codes.NotFound {
+			t.Errorf("got the error %v, want NotFound", err)
+		}
+	})
 }
 
 // A worker that opens a new stream after it has unsubscribed is active again. The agent must drain it, and keep its
 // stream open.
 func TestWorkerIsActiveAfterNewStream(t *testing.T) {
-	b := newTestBed(t)
-	b.registerWorker(t)
-	if _, err := b.program.Unsubscribe(t.Context(), &compat.WorkerUnsubscribeRequest{WorkerId: "w"}); err != nil {
-		t.Fatal(err)
-	}
-	_, stop := context.WithCancel(t.Context())
-	defer stop()
-	if _, ok := b.proxy.replaceStream("w", stop); !ok || b.proxy.isUnsubscribed("w") {
-		t.Error("the worker can't open a stream, or still counts as unsubscribed")
-	}
-	if _, workers := b.proxy.activeWorkers(); len(workers) != 1 {
-		t.Errorf("the workers are %v, want one worker", workers)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestBed(t)
+		b.registerWorker(t)
+		if _, err := b.program.Unsubscribe(t.Context(), &compat.WorkerUnsubscribeRequest{WorkerId: "w"}); err != nil {
+			t.Fatal(err)
+		}
+		_, stop := context.WithCancel(t.Context())
+		defer stop()
+		if _, ok := b.proxy.replaceStream("w", stop); !ok || b.proxy.isUnsubscribed("w") {
+			t.Error("the worker can't open a stream, or still counts as unsubscribed")
+		}
+		if _, workers := b.proxy.activeWorkers(); len(workers) != 1 {
+			t.Errorf("the workers are %v, want one worker", workers)
+		}
+	})
 }

@@ -18,6 +18,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/member"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
 
@@ -73,37 +74,39 @@ func (s *fakeTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func TestHTTPRequestsFallBackToOtherNodes(t *testing.T) {
-	away, broke := &net.OpError{Op: "dial", Err: errors.New("refused")}, &net.OpError{Op: "read", Err: errors.New("reset")}
-	all := []*limpetv1.MemberNode{{Http: "dead"}, {Alive: true}, {Http: "a", Alive: true}, {Http: "b", Alive: true}}
-	for _, c := range []struct {
-		method string
-		fails  map[string]error
-		want   []string
-		err    string
-	}{
-		{http.MethodGet, nil, []string{"a"}, ""},
-		{http.MethodGet, map[string]error{"a": broke}, []string{"a", "b"}, ""},
-		{http.MethodGet, map[string]error{"a": broke, "b": away}, []string{"a", "b", "dead"}, ""},
-		{http.MethodPost, map[string]error{"a": away}, []string{"a", "b"}, ""},
-		{http.MethodPost, map[string]error{"a": broke}, []string{"a"}, "reset"}, // no second try, because the first node may have executed the request
-		{http.MethodPut, map[string]error{"a": broke}, []string{"a"}, "reset"},
-		{http.MethodPatch, map[string]error{"a": broke}, []string{"a"}, "reset"},
-		{http.MethodDelete, map[string]error{"a": away, "b": broke}, []string{"a", "b"}, "reset"},
-		{http.MethodGet, map[string]error{"a": broke, "b": broke, "dead": away}, []string{"a", "b", "dead"}, "refused"},
-	} {
-		next := &fakeTransport{errorByHost: c.fails}
-		r, err := http.NewRequestWithContext(t.Context(), c.method, "http://a-node/", strings.NewReader("a run"))
-		if err != nil {
-			t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		away, broke := &net.OpError{Op: "dial", Err: errors.New("refused")}, &net.OpError{Op: "read", Err: errors.New("reset")}
+		all := []*limpetv1.MemberNode{{Http: "dead"}, {Alive: true}, {Http: "a", Alive: true}, {Http: "b", Alive: true}}
+		for _, c := range []struct {
+			method string
+			fails  map[string]error
+			want   []string
+			err    string
+		}{
+			{http.MethodGet, nil, []string{"a"}, ""},
+			{http.MethodGet, map[string]error{"a": broke}, []string{"a", "b"}, ""},
+			{http.MethodGet, map[string]error{"a": broke, "b": away}, []string{"a", "b", "dead"}, ""},
+			{http.MethodPost, map[string]error{"a": away}, []string{"a", "b"}, ""},
+			{http.MethodPost, map[string]error{"a": broke}, []string{"a"}, "reset"}, // no second try, because the first node may have executed the request
+			{http.MethodPut, map[string]error{"a": broke}, []string{"a"}, "reset"},
+			{http.MethodPatch, map[string]error{"a": broke}, []string{"a"}, "reset"},
+			{http.MethodDelete, map[string]error{"a": away, "b": broke}, []string{"a", "b"}, "reset"},
+			{http.MethodGet, map[string]error{"a": broke, "b": broke, "dead": away}, []string{"a", "b", "dead"}, "refused"},
+		} {
+			next := &fakeTransport{errorByHost: c.fails}
+			r, err := http.NewRequestWithContext(t.Context(), c.method, "http://a-node/", strings.NewReader("a run"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			res, err := (&nodeTransport{nodes: func() []*limpetv1.MemberNode { return all }, next: next}).RoundTrip(r)
+			if err == nil {
+				_ = res.Body.Close()
+			}
+			if !slices.Equal(next.hosts, c.want) || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
+				t.Errorf("%s, with the failures %v: %v after %q, want %q after %q", c.method, c.fails, err, next.hosts, c.err, c.want)
+			}
 		}
-		res, err := (&nodeTransport{nodes: func() []*limpetv1.MemberNode { return all }, next: next}).RoundTrip(r)
-		if err == nil {
-			_ = res.Body.Close()
-		}
-		if !slices.Equal(next.hosts, c.want) || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
-			t.Errorf("%s, with the failures %v: %v after %q, want %q after %q", c.method, c.fails, err, next.hosts, c.err, c.want)
-		}
-	}
+	})
 }
 
 func TestCancelledRequestIsNotRepeated(t *testing.T) {
@@ -132,7 +135,7 @@ func TestTheProgramReachesTheNodesOverHTTP(t *testing.T) {
 	}))
 	defer web.Close()
 	for addr, want := range map[string]string{web.Listener.Addr().String(): "life-1 asks for /api/v1/x?y=1", "": "the HTTP address of the nodes is not known yet; try again"} {
-		node := nodetest.Start(t)
+		node := nodetest.StartOnPort(t)
 		node.SetHTTP(addr)
 		set, err := newNodeSet([]string{node.Addr}, nil)
 		if err != nil {

@@ -13,10 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // eventTimeout limits the wait for events that normally happen at once.
-const eventTimeout = 20 * time.Second
+const eventTimeout = testkit.Patience
 
 // prompt is the prompt of the shell in these tests.
 const prompt = "ready> "
@@ -71,7 +72,7 @@ func openShell(t *testing.T, restart Restart, script string, command ...string) 
 	}
 	defer func() { _ = tty.Close() }()
 	s := &screen{t: t, userEnd: keys, cmd: exec.CommandContext(t.Context(), command[0], command[1:]...)}
-	s.cmd.Env = append(os.Environ(), testActionVariable+"=agent "+nodetest.Start(t).Addr+" "+t.TempDir()+" "+script, "RESTART="+string(restart), "PS1="+prompt)
+	s.cmd.Env = append(os.Environ(), testActionVariable+"=agent "+nodetest.StartOnPort(t).Addr+" "+t.TempDir()+" "+script, "RESTART="+string(restart), "PS1="+prompt)
 	s.cmd.Stdin, s.cmd.Stdout = tty, tty
 	if len(command) > 1 {
 		s.cmd.Stderr = tty // shells print their prompt to standard error

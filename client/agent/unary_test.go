@@ -17,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // programCall is a call of the program. It ends when ctx is done.
@@ -48,22 +49,24 @@ func (c *programCall) RecvMsg(into any) error {
 
 // If the program finds no node, it registers again, and must get the same identity.
 func TestFailedRegistrationFreesNumber(t *testing.T) {
-	b := newTestBed(t)
-	for _, n := range b.nodes {
-		n.FailCalls("Register", slices.Repeat([]error{nodetest.UnavailableError()}, 1000)...)
-	}
-	request, err := proto.Marshal(&compat.WorkerRegisterRequest{WorkerName: "w"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if err := b.proxy.forwardUnary(&programCall{ctx: ctx, request: request}, methodRegister); status.Code(err) != codes.Unavailable {
-		t.Fatalf("a registration without a node got the error %v, want Unavailable", err)
-	}
-	if len(b.proxy.usedNumbers["w"]) != 0 {
-		t.Errorf("numbers are still in use: %v", b.proxy.usedNumbers)
-	}
+	testkit.Within(t, 50*time.Millisecond, func(t *testing.T) {
+		b := newTestBed(t)
+		for _, n := range b.nodes {
+			n.FailCalls("Register", slices.Repeat([]error{nodetest.UnavailableError()}, 1000)...)
+		}
+		request, err := proto.Marshal(&compat.WorkerRegisterRequest{WorkerName: "w"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		if err := b.proxy.forwardUnary(&programCall{ctx: ctx, request: request}, methodRegister); status.Code(err) != codes.Unavailable {
+			t.Fatalf("a registration without a node got the error %v, want Unavailable", err)
+		}
+		if len(b.proxy.usedNumbers["w"]) != 0 {
+			t.Errorf("numbers are still in use: %v", b.proxy.usedNumbers)
+		}
+	})
 }
 
 // newTestProxy returns a proxy for two nodes. The function node handles their calls.
@@ -122,26 +125,28 @@ func TestCallTimeouts(t *testing.T) {
 }
 
 func TestProgramReceivesWholeResponse(t *testing.T) {
-	for _, fails := range []error{nil, status.Error(codes.NotFound, "no such run")} {
-		p := newTestProxy(t, func(_ context.Context, _ string, request, reply any, _ *grpc.ClientConn, _ grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-			for _, o := range opts {
-				switch o := o.(type) {
-				case grpc.HeaderCallOption:
-					*o.HeaderAddr = metadata.Pairs("h", "1")
-				case grpc.TrailerCallOption:
-					*o.TrailerAddr = metadata.Pairs("t", "2")
+	testkit.AtOnce(t, func(t *testing.T) {
+		for _, fails := range []error{nil, status.Error(codes.NotFound, "no such run")} {
+			p := newTestProxy(t, func(_ context.Context, _ string, request, reply any, _ *grpc.ClientConn, _ grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+				for _, o := range opts {
+					switch o := o.(type) {
+					case grpc.HeaderCallOption:
+						*o.HeaderAddr = metadata.Pairs("h", "1")
+					case grpc.TrailerCallOption:
+						*o.TrailerAddr = metadata.Pairs("t", "2")
+					}
 				}
+				reply.(*rawMessage).data = append([]byte("to "), request.(*rawMessage).data...) //nolint:forcetypeassert // the proxy sends only this type
+				return fails
+			})
+			program, want := &programCall{ctx: t.Context(), request: []byte("a question")}, "to a question"
+			if fails != nil {
+				want = ""
 			}
-			reply.(*rawMessage).data = append([]byte("to "), request.(*rawMessage).data...) //nolint:forcetypeassert // the proxy sends only this type
-			return fails
-		})
-		program, want := &programCall{ctx: t.Context(), request: []byte("a question")}, "to a question"
-		if fails != nil {
-			want = ""
+			err := p.forwardUnary(program, "/a.Service/Method")
+			if status.Code(err) != status.Code(fails) || string(program.reply) != want || !slices.Equal(program.header.Get("h"), []string{"1"}) || !slices.Equal(program.trailer.Get("t"), []string{"2"}) {
+				t.Errorf("got the error %v, the response %q, the header %v and the trailer %v", err, program.reply, program.header, program.trailer)
+			}
 		}
-		err := p.forwardUnary(program, "/a.Service/Method")
-		if status.Code(err) != status.Code(fails) || string(program.reply) != want || !slices.Equal(program.header.Get("h"), []string{"1"}) || !slices.Equal(program.trailer.Get("t"), []string{"2"}) {
-			t.Errorf("got the error %v, the response %q, the header %v and the trailer %v", err, program.reply, program.header, program.trailer)
-		}
-	}
+	})
 }

@@ -5,13 +5,13 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/hashicorp/memberlist"
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // The nodes use the published metadata to find out which workers are affected when a process dies.
@@ -53,9 +53,7 @@ func TestNodesSeeWorkerProcessAndItsLeaving(t *testing.T) {
 		return meta
 	}
 	// The method join returns before the node knows the new member.
-	for end := time.Now().Add(10 * time.Second); !node.members.Known()[process.addr] && time.Now().Before(end); {
-		time.Sleep(time.Millisecond)
-	}
+	testkit.WaitFor(t, "the node to know the process", func() bool { return node.members.Known()[process.addr] })
 	if got := metaOf(process.NodeMeta(0)); !node.members.Known()[process.addr] || !proto.Equal(got, want) {
 		t.Errorf("got metadata %v at %s, want %v; node knows %v", got, process.addr, want, node.members.Known())
 	}

@@ -1,9 +1,7 @@
 package member
 
 import (
-	"context"
 	"log/slog"
-	"net"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -11,50 +9,33 @@ import (
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
-// rejectingServer rejects every token.
-type rejectingServer struct {
-	limpetv1.UnimplementedMemberServer
-}
-
-func (rejectingServer) GetNodes(context.Context, *limpetv1.GetNodesRequest) (*limpetv1.GetNodesResponse, error) {
-	return nil, status.Error(codes.Unauthenticated, "unknown key")
-}
-
 func TestRejectedTokenIsLoggedOnce(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	server := grpc.NewServer()
-	limpetv1.RegisterMemberServer(server, rejectingServer{})
-	go func() { _ = server.Serve(ln) }()
-	defer server.Stop()
-	set, err := nodes.New([]string{ln.Addr().String()}, insecure.NewCredentials())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer set.Close()
-	var log strings.Builder
-	m := &Member{cfg: Config{Nodes: set, Logger: slog.New(slog.NewTextHandler(&log, nil))}}
-	for range 3 {
-		if m.refresh(t.Context()) {
-			t.Error("refresh returned true for a rejected token")
+	testkit.AtOnce(t, func(t *testing.T) {
+		set := newNodes(t, func(string) (*limpetv1.GetNodesResponse, error) {
+			return nil, status.Error(codes.Unauthenticated, "unknown key")
+		}, "a:1")
+		defer set.Close()
+		var log strings.Builder
+		m := &Member{cfg: Config{Nodes: set, Logger: slog.New(slog.NewTextHandler(&log, nil))}}
+		for range 3 {
+			if m.refresh(t.Context()) {
+				t.Error("refresh returned true for a rejected token")
+			}
 		}
-	}
-	if got := strings.Count(log.String(), "the cluster rejected the token"); got != 1 {
-		t.Errorf("got %d warnings, want 1: %s", got, log.String())
-	}
+		if got := strings.Count(log.String(), "level=WARN"); got != 1 {
+			t.Errorf("got %d warnings, want 1: %s", got, log.String())
+		}
+	})
 }
 
 // newNodes returns simulated nodes, which run in the test process. The function answer returns
@@ -71,17 +52,19 @@ func newNodes(t *testing.T, answer func(node string) (*limpetv1.GetNodesResponse
 // A token can be deleted while the process runs. The log must then mention the rejection, even if
 // the log already contains a rejection from before the token worked.
 func TestTokenIsLoggedAgainAfterItWorked(t *testing.T) {
-	var rejection error
-	set := newNodes(t, func(string) (*limpetv1.GetNodesResponse, error) { return nil, rejection }, "a:1")
-	defer set.Close()
-	var log strings.Builder
-	m := &Member{cfg: Config{Nodes: set, Logger: slog.New(slog.NewTextHandler(&log, nil))}}
-	for _, rejection = range []error{status.Error(codes.Unauthenticated, "no"), nil, status.Error(codes.Unauthenticated, "no"), status.Error(codes.Unauthenticated, "no")} {
-		m.refresh(t.Context())
-	}
-	if got := strings.Count(log.String(), "the cluster rejected the token"); got != 2 {
-		t.Errorf("got %d warnings, want 2: %s", got, log.String())
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		var rejection error
+		set := newNodes(t, func(string) (*limpetv1.GetNodesResponse, error) { return nil, rejection }, "a:1")
+		defer set.Close()
+		var log strings.Builder
+		m := &Member{cfg: Config{Nodes: set, Logger: slog.New(slog.NewTextHandler(&log, nil))}}
+		for _, rejection = range []error{status.Error(codes.Unauthenticated, "no"), nil, status.Error(codes.Unauthenticated, "no"), status.Error(codes.Unauthenticated, "no")} {
+			m.refresh(t.Context())
+		}
+		if got := strings.Count(log.String(), "level=WARN"); got != 2 {
+			t.Errorf("got %d warnings, want 2: %s", got, log.String())
+		}
+	})
 }
 
 // A worker that only got the address of one node must still work when this node has gone.
@@ -138,6 +121,29 @@ func TestServerWithoutGossipIsNotAskedOften(t *testing.T) {
 		synctest.Wait()
 		if calls > 5 {
 			t.Errorf("got %d requests within a minute, want at most 5", calls)
+		}
+	})
+}
+
+func TestListIsRequestedSoonAfterEachFailureAndRarelyOtherwise(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const s = time.Second
+		began, times := time.Now(), []time.Duration(nil)
+		set := newNodes(t, func(string) (*limpetv1.GetNodesResponse, error) {
+			if times = append(times, time.Since(began)); slices.Contains([]int{3, 4, 6}, len(times)) {
+				return nil, nodetest.UnavailableError()
+			}
+			return &limpetv1.GetNodesResponse{}, nil
+		}, "a:1")
+		defer set.Close()
+		m, err := Start(t.Context(), Config{Nodes: set, Disabled: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(70 * s)
+		m.Close()
+		if want := []time.Duration{0, 0, 20 * s, 21 * s, 22 * s, 42 * s, 43 * s, 63 * s}; !slices.Equal(times, want) {
+			t.Errorf("got requests at %v, want %v", times, want)
 		}
 	})
 }

@@ -24,3 +24,20 @@ func AnsweringNodes(t *testing.T, answer func(node string, request, reply any) e
 	}
 	return set
 }
+
+// Connect returns a set with the given nodes of the network, which is closed at the end of the test. The first node is
+// the current one.
+func (w *Network) Connect(t *testing.T, list ...*Node) *nodes.Set {
+	t.Helper()
+	set, err := nodes.New([]string{list[0].Addr}, insecure.NewCredentials(), w.DialOption())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(set.Close)
+	var addrs []string
+	for _, n := range list {
+		addrs = append(addrs, n.Addr)
+	}
+	set.SetAddrs(addrs)
+	return set
+}

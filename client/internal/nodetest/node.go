@@ -29,7 +29,7 @@ type Call struct {
 	Header  metadata.MD
 }
 
-// Node is a fake node that listens on a port of its own.
+// Node is a fake node. It listens in memory, or on a port of its own.
 type Node struct {
 	compat.UnimplementedDispatcherServer
 	compatv1.UnimplementedAdminServiceServer
@@ -61,17 +61,22 @@ type Stream struct {
 	ctx         context.Context //nolint:containedctx // the context of the stream
 }
 
-// Start starts a node, which stops at the end of the test.
-func Start(tb testing.TB) *Node {
+// StartOnPort starts a node that other processes can call. It stops at the end of the test.
+func StartOnPort(tb testing.TB) *Node {
 	tb.Helper()
 	var lc net.ListenConfig
 	ln, err := lc.Listen(tb.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		tb.Fatal(err)
 	}
+	return serve(tb, ln, ln.Addr().String())
+}
+
+func serve(tb testing.TB, ln net.Listener, addr string) *Node {
+	tb.Helper()
 	const many = 1000
 	n := &Node{
-		Addr: ln.Addr().String(), Calls: make(chan Call, many), Streams: make(chan *Stream, many), queuedErrors: map[string][]error{},
+		Addr: addr, Calls: make(chan Call, many), Streams: make(chan *Stream, many), queuedErrors: map[string][]error{},
 		resultRequests: make(chan resultRequest, many), stepStreams: make(chan *StepStream, many),
 	}
 	n.server = grpc.NewServer(grpc.UnaryInterceptor(n.unary))
@@ -243,6 +248,7 @@ func (workflowService) TriggerWorkflow(context.Context, *compatv1.TriggerWorkflo
 
 // resultRequest is a request for the result of a run.
 type resultRequest struct {
+	run      string
 	stream   compat.Dispatcher_SubscribeToWorkflowRunsServer
 	answered chan struct{}
 }
@@ -252,10 +258,11 @@ type resultRequest struct {
 func (n *Node) SubscribeToWorkflowRuns(s compat.Dispatcher_SubscribeToWorkflowRunsServer) error {
 	var all []resultRequest
 	for {
-		if _, err := s.Recv(); err != nil {
+		r, err := s.Recv()
+		if err != nil {
 			break
 		}
-		q := resultRequest{s, make(chan struct{})}
+		q := resultRequest{r.GetWorkflowRunId(), s, make(chan struct{})}
 		all = append(all, q)
 		n.resultRequests <- q
 	}
@@ -280,15 +287,33 @@ func (n *Node) SubscribeToWorkflowEvents(r *compat.SubscribeToWorkflowEventsRequ
 // SendResult answers the next request for the result of a run.
 func (n *Node) SendResult(tb testing.TB, e *compat.WorkflowRunEvent) {
 	tb.Helper()
+	n.nextResultRequest(tb).answer(tb, e)
+}
+
+// AnswerResultRequest answers the next request for the result of a run with an empty result, and returns the run's id.
+func (n *Node) AnswerResultRequest(tb testing.TB) string {
+	tb.Helper()
+	q := n.nextResultRequest(tb)
+	q.answer(tb, &compat.WorkflowRunEvent{WorkflowRunId: q.run})
+	return q.run
+}
+
+func (n *Node) nextResultRequest(tb testing.TB) (q resultRequest) {
+	tb.Helper()
 	select {
-	case q := <-n.resultRequests:
-		if err := q.stream.Send(e); err != nil {
-			tb.Fatal(err)
-		}
-		close(q.answered)
+	case q = <-n.resultRequests:
 	case <-time.After(callWaitTimeout):
 		tb.Fatalf("nobody waits for a result at node %s", n.Addr)
 	}
+	return q
+}
+
+func (q resultRequest) answer(tb testing.TB, e *compat.WorkflowRunEvent) {
+	tb.Helper()
+	if err := q.stream.Send(e); err != nil {
+		tb.Fatal(err)
+	}
+	close(q.answered)
 }
 
 // SetDrained sets whether the cluster has no more tasks for draining workers. The default is true.
