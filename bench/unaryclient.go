@@ -26,6 +26,7 @@ type unaryClient struct {
 	tls     *tls.Config // nil for plain text
 	streams *grpc.ClientConn
 	headers []hpack.HeaderField // headers of all calls
+	dial    func(ctx context.Context, network, addr string) (net.Conn, error)
 
 	mu   sync.Mutex
 	conn *http2Conn // nil if there is no connection
@@ -33,7 +34,8 @@ type unaryClient struct {
 
 // newUnaryClient returns a client that connects when it makes its first call.
 func newUnaryClient(addr, token string, config *tls.Config, streams *grpc.ClientConn) *unaryClient {
-	c := &unaryClient{addr: addr, tls: config, streams: streams, headers: []hpack.HeaderField{
+	const dialTimeout = 5 * time.Second
+	c := &unaryClient{addr: addr, tls: config, streams: streams, dial: (&net.Dialer{Timeout: dialTimeout}).DialContext, headers: []hpack.HeaderField{
 		{Name: "content-type", Value: "application/grpc"}, {Name: "te", Value: "trailers"}, {Name: "user-agent", Value: "grpc-go/" + grpc.Version},
 	}}
 	if token != "" {
@@ -112,9 +114,7 @@ func (c *unaryClient) openConn(ctx context.Context) (*http2Conn, error) {
 	if c.conn != nil && c.conn.canStartCall() {
 		return c.conn, nil
 	}
-	const patience = 5 * time.Second
-	dialer := &net.Dialer{Timeout: patience}
-	conn, err := dialer.DialContext(ctx, "tcp", c.addr)
+	conn, err := c.dial(ctx, "tcp", c.addr)
 	if err != nil {
 		return nil, status.Errorf(codes.Unavailable, "connect to %s: %v", c.addr, err)
 	}

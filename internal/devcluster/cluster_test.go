@@ -5,17 +5,15 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // Old releases stored the cluster key in dev.json. This release must find it there, and move it to the file
 // cluster.key.
 func TestAClusterOfAnEarlierBuildKeepsItsKey(t *testing.T) {
 	const key = "MDEyMzQ1Njc4OWFiY2RlZg=="
-	// Use low ports, because outgoing connections of other tests use higher ones.
-	d := &Cluster{Dir: t.TempDir(), Base: 19070, Nodes: 1}
-	if err := d.findPorts(false); err != nil {
-		t.Fatal(err)
-	}
+	d := &Cluster{Dir: t.TempDir(), Base: testkit.FreePorts(t), Nodes: 1}
 	old := fmt.Sprintf(`{"base_port":%d,"cluster_key":%q,"nodes":1}`, d.Base, key)
 	if err := os.WriteFile(d.Path("dev.json"), []byte(old), 0o600); err != nil {
 		t.Fatal(err)
@@ -33,9 +31,9 @@ func TestAClusterOfAnEarlierBuildKeepsItsKey(t *testing.T) {
 
 // After a restart without --tls, clients must not send their tokens without encryption.
 func TestAClusterKeepsItsTLS(t *testing.T) {
-	dir := t.TempDir()
+	dir, base := t.TempDir(), testkit.FreePorts(t)
 	for _, c := range []struct{ asked, want string }{{"", ""}, {WithTLS, WithTLS}, {"", WithTLS}, {WithMTLS, WithMTLS}, {"", WithMTLS}} {
-		d := &Cluster{Dir: dir, Base: 21000, Nodes: 1, TLS: c.asked}
+		d := &Cluster{Dir: dir, Base: base, Nodes: 1, TLS: c.asked}
 		if _, err := d.Prepare(false); err != nil {
 			t.Fatal(err)
 		}

@@ -5,6 +5,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 func TestStopSignal(t *testing.T) {
@@ -42,9 +44,7 @@ func TestStopKillsAProcessThatIgnoresTheSignal(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.Kill)
-	for readValue(log) != "ready" {
-		time.Sleep(time.Millisecond)
-	}
+	testkit.WaitFor(t, "the trap", func() bool { return readValue(log) == "ready" })
 	if err := p.Stop(syscall.SIGTERM, 10*time.Millisecond); err == nil || p.Running() {
 		t.Errorf("got error %v and running %v, want an error and false", err, p.Running())
 	}

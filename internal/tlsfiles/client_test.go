@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
 
@@ -138,15 +139,17 @@ func TestClientReloadsFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	serial := func() string { return config().Certificates[0].Leaf.SerialNumber.String() }
-	first := serial()
-	b.issue(t, "client", 100*day)
-	second := serial()
-	if first == second {
-		t.Error("the client still uses the old certificate")
-	}
-	overwrite(t, b.file("client.key"), "nonsense")
-	if serial() != second {
-		t.Error("an invalid file replaced the certificate")
+	for range 3 {
+		old := serial()
+		b.issue(t, "client", 100*day)
+		renewed := serial()
+		if renewed == old {
+			t.Error("the client still uses the old certificate")
+		}
+		overwrite(t, b.file("client.key"), "nonsense")
+		if serial() != renewed {
+			t.Error("an invalid file replaced the certificate")
+		}
 	}
 }
 
@@ -220,19 +223,21 @@ func TestInvalidClientFiles(t *testing.T) {
 
 // A call to a dead node must not take longer than the caller's context allows.
 func TestHandshakeRespectsContext(t *testing.T) {
-	b := newTestFiles(t)
-	config, err := tlsfiles.Settings{TLS: "true", CA: b.file("ca.crt")}.Config()
-	if err != nil {
-		t.Fatal(err)
-	}
-	theirs, ours := net.Pipe()
-	defer func() { _ = theirs.Close() }()
-	go func() { _, _ = io.Copy(io.Discard, theirs) }()
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, _, err := tlsfiles.Credentials(config).ClientHandshake(ctx, "node:7077", ours); err == nil {
-		t.Error("handshake succeeded without a server")
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestFiles(t)
+		config, err := tlsfiles.Settings{TLS: "true", CA: b.file("ca.crt")}.Config()
+		if err != nil {
+			t.Fatal(err)
+		}
+		theirs, ours := net.Pipe()
+		defer func() { _ = theirs.Close() }()
+		go func() { _, _ = io.Copy(io.Discard, theirs) }()
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if _, _, err := tlsfiles.Credentials(config).ClientHandshake(ctx, "node:7077", ours); err == nil {
+			t.Error("handshake succeeded without a server")
+		}
+	})
 }
 
 func TestWarningAboutCleartext(t *testing.T) {

@@ -95,7 +95,7 @@ func TestInvalidFilesAreIgnored(t *testing.T) {
 			c.spoil(t, b)
 			s.Reload()
 			s.Reload() // the error is logged only once
-			if log := b.log.String(); strings.Count(log, "keeping the old one") != 1 || !strings.Contains(log, c.want) {
+			if log := b.log.String(); strings.Count(log, "[ERROR]") != 1 || !strings.Contains(log, c.want) {
 				t.Errorf("got log\n%s\nwant once %q", log, c.want)
 			}
 			if !s.Expires().Equal(before) {
@@ -169,7 +169,7 @@ func TestExpiryWarnings(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		go s.Watch(ctx)
-		told := func() int { synctest.Wait(); return strings.Count(b.log.String(), "expires soon") }
+		told := func() int { synctest.Wait(); return strings.Count(b.log.String(), "[WARN]") }
 		time.Sleep(time.Hour - time.Minute)
 		if n := told(); n != 0 {
 			t.Errorf("got %d warnings with more than 30 days left, want none", n)
@@ -199,7 +199,7 @@ func TestServerStartsWithExpiredCertificate(t *testing.T) {
 		defer stop()
 		go b.server(t, b.files()).Watch(ctx)
 		synctest.Wait()
-		if log := b.log.String(); !strings.Contains(log, "has expired, clients reject it") {
+		if log := b.log.String(); !strings.Contains(log, "[ERROR]") || !strings.Contains(log, "expired=") {
 			t.Errorf("got log %q, want a warning that the certificate has expired", log)
 		}
 	})
@@ -263,4 +263,31 @@ func TestClientWithoutTLSIsLogged(t *testing.T) {
 	if !strings.Contains(b.log.String(), "refused connection without TLS") {
 		t.Errorf("got log %q, want a warning about a connection without TLS", b.log.String())
 	}
+}
+
+func TestEachNewCertificateIsLoadedWithinTenSeconds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestFiles(t)
+		s := b.server(t, b.files())
+		go s.Watch(t.Context())
+		nextCheck := func() {
+			time.Sleep(10 * time.Second)
+			synctest.Wait()
+		}
+		for round := 1; round <= 3; round++ {
+			before := s.Expires()
+			overwrite(t, b.file("node.crt"), "half a file")
+			if nextCheck(); !s.Expires().Equal(before) || strings.Count(b.log.String(), "[ERROR]") != round {
+				t.Errorf("in round %d, an invalid file has replaced the certificate, or was not logged once:\n%s", round, b.log.String())
+			}
+			life := time.Duration(100+round) * day
+			want := time.Now().Add(life)
+			b.issue(t, "node", life, "127.0.0.1")
+			nextCheck()
+			config, err := s.Config(tlsfiles.RequireCertificate, "h2").GetConfigForClient(nil)
+			if err != nil || !config.Certificates[0].Leaf.NotAfter.Equal(want) || !s.Expires().Equal(want) {
+				t.Errorf("in round %d, the certificate expires %s, %v; want %s", round, s.Expires(), err, want)
+			}
+		}
+	})
 }
