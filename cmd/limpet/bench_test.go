@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/bench"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // TestMain lets the test binary run as `limpet`, because `limpet bench` and `limpet dev` start their own binary as
@@ -25,12 +26,14 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	time.Local = time.UTC // commands print times in the local time zone; set it before other goroutines read it
+	testkit.SetParallel(6)
 	code := m.Run()
 	_ = os.RemoveAll(home)
 	os.Exit(code)
 }
 
 func TestBenchWithSelfCluster(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	var out, errs strings.Builder
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "bench", "throughput", "--self-cluster", "3", "--dir", dir,

@@ -22,9 +22,9 @@ func TestCheckReturnsNagiosExitCodes(t *testing.T) {
 		code      grade
 		out, errs string
 	}{
-		{"--addr 127.0.0.1:1 --timeout 2s --node", gradeCritical, "LIMPET CRITICAL: 127.0.0.1:1: ", ""},
-		{"--addr 127.0.0.1:1 --timeout 2s --token-file token", gradeCritical, "LIMPET CRITICAL: 127.0.0.1:1: ", ""},
-		{"--addr 127.0.0.1:1 --timeout 2s --node --healthcheck", gradeWarning, "LIMPET CRITICAL: 127.0.0.1:1: ", ""}, // exit code 1, because Docker reserves 2
+		{"--addr 127.0.0.1:1 --node", gradeCritical, "LIMPET CRITICAL: 127.0.0.1:1: ", ""},
+		{"--addr 127.0.0.1:1 --token-file token", gradeCritical, "LIMPET CRITICAL: 127.0.0.1:1: ", ""},
+		{"--addr 127.0.0.1:1 --node --healthcheck", gradeWarning, "LIMPET CRITICAL: 127.0.0.1:1: ", ""}, // exit code 1, because Docker reserves 2
 		{"--addr 127.0.0.1:1 --healthcheck", gradeWarning, "", "no token"},
 		{"--nope", gradeUnknown, "", "unknown flag: --nope"},
 		{"--disk-warning 3", gradeUnknown, "", "must be percentages from 0 to 100"},

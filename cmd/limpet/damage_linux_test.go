@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/recovery"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // damageFuncs contains ways to damage a file.
@@ -45,13 +46,14 @@ const unprivilegedUser = 65534
 
 // TestDamagedFilesAreReported damages each file of a data directory in each way. The node must either
 // start with all its data, or exit with a code from the table in the documentation and a message that says what to do.
-func TestDamagedFilesAreReported(t *testing.T) { //nolint:tparallel // if all nodes started at the same time, they would exceed processTimeout
+func TestDamagedFilesAreReported(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("a file of another user needs root")
 	}
 	shared := t.TempDir()
 	base := &testNode{T: t, dir: filepath.Join(shared, "whole"), name: "node-1"}
+	base.sharedProgram() // once, before the subtests need it
 	base.run(nil)
 	left, err := recovery.Open(base.dir) // recover the node, because this writes a snapshot, which the test can then damage too
 	if err == nil {
@@ -89,6 +91,7 @@ func TestDamagedFilesAreReported(t *testing.T) { //nolint:tparallel // if all no
 	for _, file := range files {
 		for how, damage := range damageFuncs {
 			t.Run(kinds.ReplaceAllString(file, "N")+" "+how, func(t *testing.T) {
+				t.Parallel()
 				b := &testNode{T: t, dir: filepath.Join(shared, strings.NewReplacer("/", "-", " ", "-").Replace(t.Name())), name: "node-1"}
 				if err := os.CopyFS(b.dir, os.DirFS(base.dir)); err != nil {
 					t.Fatal(err)
@@ -153,7 +156,7 @@ var leaderLogLine = regexp.MustCompile(`leading: term=\d+ seq=(\d+)`)
 // state.
 func (b *testNode) startAs(user uint32) (code string, seq int, last string) {
 	b.Helper()
-	ctx, cancel := context.WithTimeout(b.Context(), processTimeout)
+	ctx, cancel := context.WithTimeout(b.Context(), testkit.Patience)
 	defer cancel()
 	b.user = user
 	cmd := b.serverCommand(b.args...)

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // unpackBundle returns the files of a bundle by their names without the directory. It also decompresses the profiles.
@@ -49,8 +51,9 @@ func unpackBundle(t *testing.T, file string) map[string][]byte {
 }
 
 func TestDebugBundleContainsNoSecrets(t *testing.T) {
+	t.Parallel()
 	b := &testNode{T: t, dir: filepath.Join(t.TempDir(), "data"), name: "node-1"}
-	grpc, http := freePort(t), freePort(t)
+	grpc, http := testkit.FreeAddr(t), testkit.FreeAddr(t)
 	b.args = []string{"--grpc", grpc, "--http", http}
 	file, adminToken := filepath.Join(t.TempDir(), "bundle.tar.gz"), filepath.Join(b.dir, "admin.token")
 	var token, admin string

@@ -5,11 +5,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"testing"
-	"time"
 
 	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
@@ -18,14 +17,10 @@ import (
 // Both addresses must work while any one of the nodes is down.
 func TestTokenAddressWorksWithoutAnyOneNode(t *testing.T) {
 	t.Parallel()
-	d := &devcluster.Cluster{Dir: t.TempDir(), Base: 32077, Nodes: 3, TLS: devcluster.WithTLS, Program: os.Args[0], Balanced: true}
-	if _, err := d.Prepare(false); err != nil {
-		t.Fatal(err)
-	}
+	d := prepareTestCluster(t, &devcluster.Cluster{Nodes: 3, TLS: devcluster.WithTLS, Balanced: true})
 	if err := d.Balance(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(d.Stop)
 	formed, err := d.Start(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -38,7 +33,7 @@ func TestTokenAddressWorksWithoutAnyOneNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	client := &http.Client{Transport: tlsfiles.Transport(secure), Timeout: 20 * time.Second}
+	client := &http.Client{Transport: tlsfiles.Transport(secure), Timeout: testkit.Patience}
 	get := func() error {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, fmt.Sprintf("%s/api/v1/tenants/%s/workflows/crons", claims.ServerURL, claims.Tenant), http.NoBody)
 		if err != nil {
@@ -82,6 +77,9 @@ func TestTokenAddressWorksWithoutAnyOneNode(t *testing.T) {
 		}
 		if err := get(); err != nil {
 			t.Errorf("%s has restarted: %v", name, err)
+		}
+		if _, err := d.AwaitFormed(t.Context()); err != nil { // the next node may only die when this one has returned
+			t.Fatal(err)
 		}
 	}
 	act(d.Freeze(t.Context(), d.Name(0)))

@@ -4,14 +4,18 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // The test kills the leader and a worker. The runs of the demo notice if this loses any data.
 func TestDemoLosesNoData(t *testing.T) {
 	t.Parallel()
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "dev", "--demo", "--check", "--demo-runs", "8", "--demo-step", "100ms")
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "dev", "--demo", "--check", "--demo-runs", "8", "--demo-step", "100ms",
+		"--base-port", strconv.Itoa(testkit.FreePorts(t)))
 	cmd.Dir = t.TempDir()
 	raw, err := cmd.CombinedOutput()
 	out := string(raw)

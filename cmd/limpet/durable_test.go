@@ -8,6 +8,7 @@ import (
 	"time"
 
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 type number struct{ N int }
@@ -34,27 +35,27 @@ func startWorkers(t *testing.T, c *limpet.Client, workflows []limpet.Definition,
 // startRun starts a run as soon as a worker has registered the task.
 func startRun[In, Out any](ctx context.Context, t *testing.T, task *limpet.StandaloneTask[In, Out], in In) *limpet.TypedRef[Out] {
 	t.Helper()
-	for {
-		r, err := task.RunNoWait(ctx, in)
-		if err == nil {
-			return r
-		}
-		if ctx.Err() != nil {
-			t.Fatal(err)
-		}
-	}
+	var ref *limpet.TypedRef[Out]
+	testkit.WaitFor(t, "a worker to register the task", func() bool {
+		ref, _ = task.RunNoWait(ctx, in)
+		return ref != nil
+	})
+	return ref
 }
 
 // A durable task starts child runs and waits for an event that names its run. It is evicted in the meantime, and continues on
 // its worker without repeating its steps.
 func TestDurableTaskContinuesOnItsWorker(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
 	_, c := startThreeNodes(t)
 	type attempt struct {
 		worker  string
 		resumed limpet.Resumed
 		evicted bool
+		// waited is true if the attempt has reached the wait for the event.
+		waited bool
 	}
 	type result struct{ Sum, Approved, Memo int }
 	attempts, children, memos := make(chan attempt, 100), atomic.Int32{}, atomic.Int32{}
@@ -63,7 +64,10 @@ func TestDurableTaskContinuesOnItsWorker(t *testing.T) {
 		return number{2 * in.N}, nil
 	})
 	agent := limpet.NewStandaloneDurableTask(c, "agent", func(ctx limpet.DurableContext, _ struct{}) (out result, err error) {
-		defer func() { attempts <- attempt{ctx.Worker().ID(), ctx.Resumed(), errors.Is(err, limpet.ErrEvicted)} }()
+		waited := false
+		defer func() {
+			attempts <- attempt{ctx.Worker().ID(), ctx.Resumed(), errors.Is(err, limpet.ErrEvicted), waited}
+		}()
 		if out.Memo, err = limpet.Memo(ctx, "count", func() (int, error) { return int(memos.Add(1)), nil }); err != nil {
 			return out, err
 		}
@@ -79,6 +83,7 @@ func TestDurableTaskContinuesOnItsWorker(t *testing.T) {
 			out.Sum += n.N
 		}
 		var approval number
+		waited = ctx.Err() == nil
 		err = ctx.WaitForEvent("approved", &approval, limpet.WithScope(ctx.RunID()), limpet.WithExpression("input.N > 1"))
 		out.Approved = approval.N
 		return out, err
@@ -88,6 +93,9 @@ func TestDurableTaskContinuesOnItsWorker(t *testing.T) {
 	first := <-attempts
 	if !first.evicted || first.resumed != limpet.NotResumed {
 		t.Errorf("the first attempt is %+v, want an evicted one", first)
+	}
+	for latest := first; !latest.waited; { // on a slow machine, the task is also evicted while it waits for its children
+		latest = <-attempts
 	}
 	for _, e := range []struct {
 		n     int
@@ -101,7 +109,11 @@ func TestDurableTaskContinuesOnItsWorker(t *testing.T) {
 	if want := (result{12, 8, 1}); err != nil || got != want {
 		t.Errorf("the agent returns %+v, %v; want %+v", got, err, want)
 	}
-	if last := <-attempts; last != (attempt{first.worker, limpet.ResumedWarm, false}) {
+	last := <-attempts
+	for last.evicted {
+		last = <-attempts
+	}
+	if last != (attempt{first.worker, limpet.ResumedWarm, false, true}) {
 		t.Errorf("after the event, the attempt is %+v, want a warm one on worker %s", last, first.worker)
 	}
 	if children.Load() != 3 || memos.Load() != 1 {
@@ -112,14 +124,16 @@ func TestDurableTaskContinuesOnItsWorker(t *testing.T) {
 // Nodes are killed while a durable task takes steps. The task must not notice this. A replay takes the same steps again, so it
 // fails if a step was lost or applied twice.
 func TestKilledNodesDontFailDurableTask(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
 	d, c := startThreeNodes(t)
-	const steps, kills = 150, 3
-	taken, attempts := make(chan int, 2*steps), atomic.Int32{}
+	// The task can't get further ahead of the test than maxLead steps, so each kill happens while it takes steps.
+	const steps, kills, maxLead = 45, 3, 5
+	taken, attempts := make(chan int, maxLead), atomic.Int32{}
 	child := limpet.NewStandaloneTask(c, "child", func(_ limpet.Context, in number) (number, error) { return in, nil })
 	counter := limpet.NewStandaloneDurableTask(c, "counter", func(ctx limpet.DurableContext, _ struct{}) (out number, err error) {
-		attempts.Add(1)
+		isReplay := attempts.Add(1) > 1
 		for i := range steps {
 			n, err := limpet.Memo(ctx, "n", func() (int, error) { return i, nil })
 			if err != nil {
@@ -133,7 +147,12 @@ func TestKilledNodesDontFailDurableTask(t *testing.T) {
 				return out, err
 			}
 			out.N += one.N
-			taken <- i
+			if !isReplay {
+				select {
+				case taken <- i:
+				case <-ctx.Done():
+				}
+			}
 		}
 		return out, nil
 	})
@@ -150,9 +169,7 @@ func TestKilledNodesDontFailDurableTask(t *testing.T) {
 			if _, err := d.Kill(ctx, node); err != nil {
 				t.Fatal(err)
 			}
-			if _, _, err := d.Restart(ctx, node); err != nil {
-				t.Fatal(err)
-			}
+			restartNode(t, d, node)
 		}
 	}
 	const want = steps * (steps - 1) / 2

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/cluster/backup/buckettest"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // createImageRoot creates the file system of the container image: this program, the certificates, and a data directory. There
@@ -52,7 +53,7 @@ func TestABackupInABucketIsRestoredWithinTheImage(t *testing.T) {
 	store := buckettest.Start("key", "hush")
 	defer store.Close()
 	b := &testNode{T: t, dir: filepath.Join(t.TempDir(), "data"), name: "node-1"}
-	at := freePort(t)
+	at := testkit.FreeAddr(t)
 	b.args = []string{"--grpc", at}
 	b.run(func() {
 		token := readLine(filepath.Join(b.dir, "admin.token"))

@@ -9,7 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 func TestFirstAddressCanBeIPv6(t *testing.T) {
@@ -45,15 +46,16 @@ func TestThreeNodesFormAClusterOverIPv6(t *testing.T) {
 	} else {
 		_ = ln.Close()
 	}
+	nextPort := testkit.FreePorts(t)
 	port := func() string {
-		_, port, _ := net.SplitHostPort(freePort(t))
-		return port
+		nextPort++
+		return strconv.Itoa(nextPort)
 	}
 	gossip := []string{port(), port(), port()}
 	var grpc string
 	var dirs []string
 	for i, own := range gossip {
-		b := &testNode{T: t, dir: filepath.Join(t.TempDir(), "data"), name: "node-" + strconv.Itoa(i+1)}
+		b := &testNode{T: t, dir: filepath.Join(t.TempDir(), "data"), name: "node-" + strconv.Itoa(i+1), env: []string{raftTimeout(3)}}
 		var seeds []string
 		for _, other := range gossip {
 			if other != own {
@@ -78,11 +80,7 @@ func TestThreeNodesFormAClusterOverIPv6(t *testing.T) {
 		dirs = append(dirs, b.dir)
 	}
 	token := filepath.Join(dirs[2], "admin.token")
-	for began := time.Now(); readLine(token) == ""; time.Sleep(10 * time.Millisecond) {
-		if time.Since(began) > processTimeout {
-			t.Fatal("the cluster did not form")
-		}
-	}
+	testkit.WaitFor(t, "the cluster to form", func() bool { return readLine(token) != "" })
 	var out, errs bytes.Buffer
 	if code := run(t.Context(), []string{"cluster", "status", "--addr", grpc, "--token-file", token, "-o", "json"}, stdio{strings.NewReader(""), &out, &errs}); code != exitOK {
 		t.Errorf("exit %d: %s%s", code, out.String(), errs.String())

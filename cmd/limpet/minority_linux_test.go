@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"io"
 	"net/http"
 	"os"
@@ -20,16 +21,19 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
 // Operators need their tools most while a node is down. The test kills or freezes the leader of three nodes. Then it
 // runs the scripts of all commands, and makes all reading calls of the HTTP API and the dashboard.
 func TestEverythingWorksWithOneNodeDown(t *testing.T) {
+	t.Parallel()
 	for name, fault := range map[string]func(*devcluster.Cluster, context.Context, string) (devcluster.Act, error){
 		"killed": (*devcluster.Cluster).Kill, "frozen": (*devcluster.Cluster).Freeze,
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			d := startTestCluster(t, 3)
 			act, err := fault(d, t.Context(), devcluster.Leader)
 			if err != nil {
@@ -37,6 +41,11 @@ func TestEverythingWorksWithOneNodeDown(t *testing.T) {
 			}
 			down := slices.Index([]string{d.Name(0), d.Name(1), d.Name(2)}, act.Name)
 			up := (down + 1) % d.Nodes
+			testkit.WaitFor(t, "another leader", func() bool {
+				_, out, _ := runCLI(t, "cluster", "status", "--addr", d.GRPC(up), "--token-file", d.Path("node-1", "admin.token"), "-o", "json")
+				var st struct{ Leader string }
+				return json.Unmarshal([]byte(out), &st) == nil && st.Leader != "" && st.Leader != act.Name
+			})
 			token := startTestWorkers(t, d, up)
 
 			t.Run("HTTP", func(t *testing.T) { requestAllPages(t, d.HTTP(up), readLine(token)) })
@@ -49,8 +58,9 @@ func TestEverythingWorksWithOneNodeDown(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				forSingleNode := []string{"cluster.txt", "released.txt"}
-				files = slices.DeleteFunc(files, func(file string) bool { return slices.Contains(forSingleNode, filepath.Base(file)) })
+				// Two scripts expect a single node. local.txt calls no node, and changes the contexts that all tests share.
+				others := []string{"cluster.txt", "released.txt", "local.txt"}
+				files = slices.DeleteFunc(files, func(file string) bool { return slices.Contains(others, filepath.Base(file)) })
 				runScripts(t, d.GRPC(up), token, testscript.Params{Files: files})
 			})
 		})

@@ -141,6 +141,22 @@ func firstControlCharacter(text string) string {
 	return ""
 }
 
+// textsToEscape returns the bad texts that a response of a node can contain. With -short, it joins all but the long ones
+// to a single text.
+func textsToEscape() []badinput.Text {
+	texts := slices.DeleteFunc(badinput.Texts(), func(x badinput.Text) bool { return !utf8.ValidString(x.Value) })
+	if !testing.Short() {
+		return texts
+	}
+	joined := badinput.Text{Name: "all short texts together"}
+	for _, x := range texts {
+		if len(x.Value) < 100 {
+			joined.Value += x.Value
+		}
+	}
+	return []badinput.Text{joined}
+}
+
 // If commands printed control characters, the name of a worker could clear the screen of a user who lists the workers,
 // and a line break in the name would break the table.
 func TestOutputEscapesControlCharacters(t *testing.T) {
@@ -160,10 +176,8 @@ func TestOutputEscapesControlCharacters(t *testing.T) {
 		if plain == "" {
 			t.Errorf("%v prints nothing: %s", args, errs)
 		}
-		for _, bad := range badinput.Texts() {
-			if n.text = bad.Value; !utf8.ValidString(n.text) {
-				continue // responses of nodes can't contain invalid UTF-8
-			}
+		for _, bad := range textsToEscape() {
+			n.text = bad.Value
 			for _, as := range []string{"table", "json"} {
 				n.code = codes.OK
 				out, errs := ask(append(args, "-o", as)...)

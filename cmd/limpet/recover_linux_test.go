@@ -5,12 +5,15 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // The test recovers a cluster in both ways: from a backup, and from a remaining node.
 func TestRecoverFromBackupAndFromRemainingNode(t *testing.T) {
+	t.Parallel()
 	b := &testNode{T: t, dir: filepath.Join(t.TempDir(), "data"), name: "node-1"}
-	grpc, backup, token := freePort(t), filepath.Join(t.TempDir(), "backup"), filepath.Join(b.dir, "admin.token")
+	grpc, backup, token := testkit.FreeAddr(t), filepath.Join(t.TempDir(), "backup"), filepath.Join(b.dir, "admin.token")
 	b.args = []string{"--grpc", grpc}
 	try := func(code int, want string, args ...string) {
 		t.Helper()

@@ -64,11 +64,14 @@ func sampleValues() map[string][]string {
 // Each line of commands.txt is `COMMAND` or `COMMAND --FLAG SHORTHAND TYPE DEFAULT`.
 func TestCommandsAndFlagsOfEarlierReleasesAreAccepted(t *testing.T) {
 	for release, lines := range readReleased(t, "commands.txt") {
-		for _, line := range lines {
+		var root *cobra.Command
+		for i, line := range lines {
 			name, flag, hasFlag := strings.Cut(line, " --")
-			root := newRoot(stdio{strings.NewReader(""), &strings.Builder{}, &strings.Builder{}})
-			root.InitDefaultHelpCmd()
-			root.InitDefaultCompletionCmd()
+			if i == 0 || !strings.HasPrefix(lines[i-1], name+" --") { // each command gets new flags, because the test changes them
+				root = newRoot(stdio{strings.NewReader(""), &strings.Builder{}, &strings.Builder{}})
+				root.InitDefaultHelpCmd()
+				root.InitDefaultCompletionCmd()
+			}
 			cmd, rest, err := root.Find(strings.Fields(name)[1:])
 			if err != nil || len(rest) > 0 {
 				t.Errorf("%s had the command `%s`, which is gone", release, name)
@@ -427,6 +430,7 @@ func TestRoutesOfEarlierReleasesAreKept(t *testing.T) {
 
 // TestANodeServesEarlierReleases asks one node for the metrics and the HTTP requests that earlier releases served.
 func TestANodeServesEarlierReleases(t *testing.T) {
+	t.Parallel()
 	addr, tokenFile := startTestNode(t)
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil {

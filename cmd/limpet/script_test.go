@@ -17,6 +17,7 @@ import (
 
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 type emptyObject struct{}
@@ -28,17 +29,48 @@ func startTestNode(t *testing.T) (addr, tokenFile string) {
 	return d.GRPC(0), startTestWorkers(t, d, 0)
 }
 
-func startTestCluster(t *testing.T, nodes int) *devcluster.Cluster {
+// raftTimeout returns the environment variable with the Raft timeout for a cluster with the given number of nodes. A
+// single node can't lose its leadership, so it elects itself as soon as possible. A leader of several nodes must keep
+// its leadership even if a busy machine delays it.
+func raftTimeout(nodes int) string {
+	if nodes == 1 {
+		return "LIMPET_RAFT_TIMEOUT=50ms"
+	}
+	return "LIMPET_RAFT_TIMEOUT=1s"
+}
+
+// prepareTestCluster returns a cluster that has not started yet, and that stops at the end of the test. It sets the
+// directory, the ports and the program of d.
+func prepareTestCluster(t *testing.T, d *devcluster.Cluster) *devcluster.Cluster {
 	t.Helper()
-	d := &devcluster.Cluster{Dir: filepath.Join(t.TempDir(), "dev"), Base: 31077, Nodes: nodes, Program: os.Args[0]}
-	if _, err := d.Prepare(false); err != nil {
+	d.Dir, d.Base, d.Program = filepath.Join(t.TempDir(), "dev"), testkit.FreePorts(t), os.Args[0]
+	d.Settings = append(d.Settings, raftTimeout(d.Nodes))
+	if _, err := d.Prepare(true); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(d.Stop)
+	return d
+}
+
+// startTestCluster starts a cluster whose nodes have the given environment variables.
+func startTestCluster(t *testing.T, nodes int, env ...string) *devcluster.Cluster {
+	t.Helper()
+	d := prepareTestCluster(t, &devcluster.Cluster{Nodes: nodes, Settings: env})
 	if _, err := d.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	return d
+}
+
+// restartNode starts a node again, and waits until all nodes know the leader.
+func restartNode(t *testing.T, d *devcluster.Cluster, name string) {
+	t.Helper()
+	if _, _, err := d.Restart(t.Context(), name); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := d.AwaitFormed(t.Context()); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // startTestWorkers connects the workers that the scripts need to a node. It returns the path of an admin token.
@@ -87,15 +119,16 @@ func startTestWorkers(t *testing.T, d *devcluster.Cluster, node int) (tokenFile 
 			t.Log(err)
 		}
 	})
-	for live := 0; live < 2; {
+	testkit.WaitFor(t, "both workers", func() bool {
 		_, out, _ := runCLI(t, "worker", "list", "--lease", "live", "--no-headers", "--addr", d.GRPC(node), "--token-file", tokenFile)
-		live = strings.Count(out, "active")
-	}
+		return strings.Count(out, "active") == 2
+	})
 	return tokenFile
 }
 
 // TestScripts runs the commands in testdata/script against a real node. There is a file for each group of commands.
 func TestScripts(t *testing.T) {
+	t.Parallel()
 	addr, token := startTestNode(t)
 	runScripts(t, addr, token, testscript.Params{Dir: "testdata/script"})
 }
@@ -129,7 +162,7 @@ func runScripts(t *testing.T, addr, token string, scripts testscript.Params) {
 			// The line "await PATTERN ARG..." repeats a command until its output matches the pattern.
 			"await": func(ts *testscript.TestScript, _ bool, args []string) {
 				pattern := regexp.MustCompile(args[0])
-				for {
+				for end := time.Now().Add(testkit.Patience); ; time.Sleep(50 * time.Millisecond) {
 					var out strings.Builder
 					full := append(slices.Clone(args[1:]), "--addr", addr, "--token-file", token)
 					if code := run(context.Background(), full, stdio{strings.NewReader(""), &out, ts.Stderr()}); code != exitOK {
@@ -138,6 +171,9 @@ func runScripts(t *testing.T, addr, token string, scripts testscript.Params) {
 					if pattern.MatchString(out.String()) {
 						_, _ = ts.Stdout().Write([]byte(out.String()))
 						return
+					}
+					if time.Now().After(end) {
+						ts.Fatalf("the output is still:\n%s", &out)
 					}
 				}
 			},

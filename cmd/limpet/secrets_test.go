@@ -35,7 +35,7 @@ func TestATokenIsReadFromAFile(t *testing.T) {
 }
 
 func TestWarningForTokenInArguments(t *testing.T) {
-	code, _, errs := runCLI(t, "run", "list", "--addr", "127.0.0.1:1", "--token", "x", "--timeout", "1s")
+	code, _, errs := runCLI(t, "run", "list", "--addr", "127.0.0.1:1", "--token", "x")
 	if code != exitUnavailable || strings.Count(errs, "use --token-file or the environment variable LIMPET_TOKEN") != 1 {
 		t.Errorf("exit %d with %q, want exit code 6 and one warning about --token", code, errs)
 	}

@@ -128,7 +128,7 @@ func TestExitCodesAndErrors(t *testing.T) {
 		{"a URL without a port", []string{"run", "list", "--addr", "http://here", "--token", "x"}, exitUsage, `--addr is "http://here": must be host:port`},
 		{"no length of a list of acts", []string{"audit", "--limit", "0"}, exitUsage, `--limit "0": must be a whole number from 1`},
 		{"no port", []string{"run", "list", "--addr", "here:", "--token", "x"}, exitUsage, `--addr is "here:": must be host:port`},
-		{"nobody there", []string{"run", "list", "--addr", "127.0.0.1:1", "--token", "x", "--timeout", "2s"}, exitUnavailable, "could not connect: connection refused; is a node running there?"},
+		{"nobody there", []string{"run", "list", "--addr", "127.0.0.1:1", "--token", "x"}, exitUnavailable, "could not connect: connection refused; is a node running there?"},
 		{"no length of a list", []string{"run", "list", "--limit", "-1"}, exitUsage, `--limit "-1": must be a whole number from 1`},
 		{"no length of a list of pins", []string{"pin", "list", "--limit", "0"}, exitUsage, `--limit "0": must be a whole number from 1`},
 		{"a token of the past", []string{"token", "create", "--ttl", "-5h"}, exitUsage, "--ttl is -5h0m0s: must be 1s or more"},

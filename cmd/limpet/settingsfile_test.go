@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/spf13/pflag"
+
 	"github.com/limpet-dev/limpet/internal/badinput"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
@@ -99,13 +101,20 @@ var settingsErrorPosition = regexp.MustCompile(`limpet\.yaml(:[0-9]+: |: yaml: )
 // A bad value must either be accepted, or rejected with an error that names the line.
 func TestSettingsFileWithBadInput(t *testing.T) {
 	testkit.SkipSlow(t)
-	for name := range knownSettings() {
-		for _, v := range append(badinput.Texts(), badinput.JSON()...) {
-			if _, err := loadSettings(t, nil, name+": "+v.Value+"\n", nil); err != nil && !settingsErrorPosition.MatchString(err.Error()) {
-				t.Errorf("%s is %s: %v", name, v.Name, err)
+	flags, testedTypes := pflag.NewFlagSet("", pflag.ContinueOnError), map[string]bool{}
+	defaultSettings().bind(flags)
+	values := append(badinput.Texts(), badinput.JSON()...)
+	flags.VisitAll(func(f *pflag.Flag) {
+		if testing.Short() && testedTypes[f.Value.Type()] {
+			return // settings of the same type share their parser
+		}
+		testedTypes[f.Value.Type()] = true
+		for _, v := range values {
+			if _, err := loadSettings(t, nil, f.Name+": "+v.Value+"\n", nil); err != nil && !settingsErrorPosition.MatchString(err.Error()) {
+				t.Errorf("%s is %s: %v", f.Name, v.Name, err)
 			}
 		}
-	}
+	})
 }
 
 func FuzzSettings(f *testing.F) {

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -26,10 +27,8 @@ import (
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
-
-// processTimeout limits each wait for a process. It is long, so that tests also pass on slow machines.
-const processTimeout = time.Minute
 
 // testNode is a node that runs as a separate process. Tests can prepare its directory and flags so that it can't start.
 type testNode struct {
@@ -38,7 +37,8 @@ type testNode struct {
 	dir  string // data directory
 	name string
 	args []string
-	user uint32 // ID of the user who runs the node, if the test is root; 0 for the user of the test
+	env  []string // more environment variables
+	user uint32   // ID of the user who runs the node, if the test is root; 0 for the user of the test
 }
 
 // serverCommand returns the command for a node that is its own cluster and uses free ports.
@@ -52,7 +52,7 @@ func (b *testNode) serverCommand(more ...string) *exec.Cmd {
 		program = b.sharedProgram()
 	}
 	cmd := exec.CommandContext(b.Context(), program, append(args, more...)...)
-	cmd.Env = append(os.Environ(), "LIMPET_CLUSTER_KEY="+testClusterKey)
+	cmd.Env = slices.Concat(os.Environ(), []string{"LIMPET_CLUSTER_KEY=" + testClusterKey, raftTimeout(1)}, b.env)
 	if b.user != 0 {
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: b.user, Gid: b.user}}
 	}
@@ -96,19 +96,25 @@ func (b *testNode) run(do func()) {
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	for token := filepath.Join(b.dir, "admin.token"); readLine(token) == ""; {
-		select {
-		case err := <-ended:
-			b.Fatalf("the node did not start: %v, %s", err, log.String())
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
+	b.awaitToken(ended, &log)
 	if do != nil {
 		do()
 	}
 	if err := errors.Join(cmd.Process.Signal(syscall.SIGTERM), <-ended); err != nil {
 		b.Fatalf("stop the node: %v, %s", err, log.String())
 	}
+}
+
+// awaitToken waits until the node has written its admin token, which shows that its cluster has formed. The channel
+// ended receives the result of the node's process.
+func (b *testNode) awaitToken(ended <-chan error, log *bytes.Buffer) {
+	b.Helper()
+	testkit.WaitFor(b, "the admin token", func() bool {
+		if len(ended) > 0 {
+			b.Fatalf("the node did not start: %v, %s", <-ended, log)
+		}
+		return readLine(filepath.Join(b.dir, "admin.token")) != ""
+	})
 }
 
 // mountDisk mounts a separate file system of the given size at the data directory.
@@ -169,7 +175,7 @@ var faultSetups = map[string]func(b *testNode){
 	},
 	"key-refused": func(b *testNode) {
 		other := &testNode{T: b.T, dir: b.dir + "-other", name: "other"}
-		port := freePort(b.T)
+		port := testkit.FreeAddr(b.T)
 		key, err := devcluster.NewKey()
 		if err != nil {
 			b.Fatal(err)
@@ -183,7 +189,8 @@ var faultSetups = map[string]func(b *testNode){
 			_ = cmd.Process.Kill()
 			_ = cmd.Wait()
 		})
-		b.args = []string{"--bootstrap-expect", "3", "--join", port, "--lab-key-patience", "3s"}
+		testkit.WaitFor(b, "the other node to serve", func() bool { return readLine(filepath.Join(other.dir, "admin.token")) != "" })
+		b.args = []string{"--bootstrap-expect", "3", "--join", port, "--lab-key-patience", "1s"}
 	},
 	"access-denied": func(b *testNode) {
 		b.run(nil)
@@ -223,21 +230,10 @@ var faultSetups = map[string]func(b *testNode){
 	},
 }
 
-// freePort returns a local address on which no program listens.
-func freePort(t *testing.T) string {
-	t.Helper()
-	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = ln.Close() }()
-	return ln.Addr().String()
-}
-
 func (b *testNode) openLog() *logstore.Store {
 	b.Helper()
 	store, err := logstore.Open(logstore.Config{
-		Dir: b.dir, Node: b.name, Snapshots: 2, Disk: logstore.DiskConfig{WriteDeadline: processTimeout, Failures: 1}, Fatal: func(err error) { b.Error(err) }, Log: hclog.NewNullLogger(),
+		Dir: b.dir, Node: b.name, Snapshots: 2, Disk: logstore.DiskConfig{WriteDeadline: testkit.Patience, Failures: 1}, Fatal: func(err error) { b.Error(err) }, Log: hclog.NewNullLogger(),
 	})
 	if err != nil {
 		b.Fatal(err)
@@ -288,7 +284,7 @@ func TestStartFaultsMatchDocumentedExitCodes(t *testing.T) {
 			b := &testNode{T: t, dir: filepath.Join(t.TempDir(), "data"), name: "node-1"}
 			prepare(b)
 			var errs bytes.Buffer
-			ctx, cancel := context.WithTimeout(t.Context(), processTimeout)
+			ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 			defer cancel()
 			cmd := b.serverCommand(b.args...)
 			cmd.Stderr = &errs

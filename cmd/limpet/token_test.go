@@ -16,6 +16,7 @@ const sampleToken = "eyJhbGciOiJFUzI1NiIsImtpZCI6ImsifQ.eyJsaW1wZXRfcm9sZSI6InJl
 
 // A running node must replace its admin token within seconds after the token was revoked.
 func TestRevokedAdminTokenIsReplaced(t *testing.T) {
+	t.Parallel()
 	addr, file := startTestNode(t)
 	revoked := readLine(file)
 	claims, err := auth.UnverifiedClaims(revoked)

@@ -24,6 +24,7 @@ import (
 
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 var pictureFile = flag.String("picture", "", "file for a picture of the trace that the test gets: docs/img/trace.svg is one")
@@ -81,19 +82,11 @@ func (s *spanCollector) awaitSpans(ctx context.Context, n int) ([]*tracepb.Span,
 	}
 }
 
-// startThreeNodes starts a cluster with three nodes, and returns a client for it.
-func startThreeNodes(t *testing.T) (*devcluster.Cluster, *limpet.Client) {
+// startThreeNodes starts a cluster whose three nodes have the given environment variables, and returns a client for it.
+func startThreeNodes(t *testing.T, env ...string) (*devcluster.Cluster, *limpet.Client) {
 	t.Helper()
-	d := &devcluster.Cluster{Dir: t.TempDir(), Base: devcluster.BasePort, Nodes: 3}
-	if _, err := d.Prepare(false); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(d.Stop)
-	formed, err := d.Start(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	c, err := limpet.New(limpet.WithToken(formed.Token), limpet.WithEndpoints(d.GRPC(0), d.GRPC(1), d.GRPC(2)))
+	d := startTestCluster(t, 3, env...)
+	c, err := limpet.New(limpet.WithToken(readLine(d.Path("node-1", "admin.token"))), limpet.WithEndpoints(d.GRPC(0), d.GRPC(1), d.GRPC(2)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -104,14 +97,14 @@ func startThreeNodes(t *testing.T) (*devcluster.Cluster, *limpet.Client) {
 // A run with a child run continues while the leader is killed. The trace must contain all spans of both runs once,
 // below the span of the caller.
 func TestTraceContinuesAfterLeaderIsKilled(t *testing.T) {
+	t.Parallel()
 	const trace, caller = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
 	got := &spanCollector{newSpans: make(chan struct{}, 1)}
 	receiver := httptest.NewServer(got)
 	t.Cleanup(receiver.Close)
-	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", receiver.URL)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
 	defer cancel()
-	d, c := startThreeNodes(t)
+	d, c := startThreeNodes(t, "OTEL_EXPORTER_OTLP_ENDPOINT="+receiver.URL)
 	began, goOn := make(chan struct{}, 1), make(chan struct{})
 	work := func() {
 		if *pictureFile != "" { // the tasks must be long enough to see them in the picture
@@ -144,9 +137,10 @@ func TestTraceContinuesAfterLeaderIsKilled(t *testing.T) {
 	go func() { _ = w.Run(ctx); close(ended) }()
 	defer func() { w.Stop(); <-ended }()
 	var ref *limpet.RunRef
-	for ref == nil && ctx.Err() == nil { // until the worker has registered the workflow
+	testkit.WaitFor(t, "the worker to register the workflow", func() bool {
 		ref, _ = dag.RunNoWait(ctx, struct{}{}, limpet.WithRunMetadata(map[string]any{"traceparent": "00-" + trace + "-" + caller + "-01"}))
-	}
+		return ref != nil
+	})
 	<-began
 	killed := time.Now()
 	old, err := d.Kill(ctx, devcluster.Leader)
