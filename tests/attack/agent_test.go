@@ -2,23 +2,20 @@ package attack
 
 import (
 	"context"
-	"net"
 	"os"
 	"os/exec"
-	"strconv"
 	"syscall"
 	"testing"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // All users of a machine can connect to the local port of an agent. Idle connections must not use up the file
 // descriptors that the agent needs for its worker program and the nodes.
 func TestIdleConnectionsDoNotBlockAgent(t *testing.T) {
+	t.Parallel()
 	c := sharedCluster(t)
-	base, err := freePorts()
-	if err != nil {
-		t.Fatal(err)
-	}
-	local, token := net.JoinHostPort("127.0.0.1", strconv.Itoa(base)), c.token(t)
+	local, token := testkit.FreeAddr(t), c.token(t)
 	agent := exec.CommandContext(context.WithoutCancel(t.Context()), "sh", "-c", `ulimit -n 300 && exec "$0" "$@"`,
 		programPath, "agent", "--data-dir", t.TempDir(), "--addr", c.addr(0, grpcPort), "--listen", local, "--drain-timeout", "1s", "--", "sleep", "600")
 	agent.Env = append(os.Environ(), "LIMPET_TOKEN="+token)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -30,10 +29,13 @@ import (
 const (
 	nodeCount    = 3
 	portsPerNode = 10
-	// patience limits each wait for a condition. It is long because other tests may use the machine at the same time.
-	patience  = 120 * time.Second
-	pollEvery = 20 * time.Millisecond
+	patience     = testkit.Patience
+	pollEvery    = 20 * time.Millisecond
 )
+
+// steadyLeader is a setting with which a leader keeps its leadership even if a busy machine delays it. Tests can then
+// treat a new leader as a result of their requests.
+const steadyLeader = "LIMPET_RAFT_TIMEOUT=1500ms"
 
 // Offsets of a node's ports from the first of its ten ports.
 const (
@@ -74,17 +76,19 @@ func run(m *testing.M) int {
 			}
 		}
 	}()
+	testkit.SetParallel(6)
 	return m.Run()
 }
 
 // cluster is a cluster that the test has started on this machine, usually with `limpet dev`.
 type cluster struct {
-	dir        string
-	basePort   int
-	adminToken string // token with the role admin
-	cmd        *exec.Cmd
-	ended      chan struct{}
-	tls        *tls.Config // for clients; nil for plain text
+	dir          string
+	basePort     int
+	adminToken   string // token with the role admin
+	cmd          *exec.Cmd
+	ended        chan struct{}
+	releasePorts func()
+	tls          *tls.Config // for clients; nil for plain text
 }
 
 // sharedCluster returns the cluster that several tests share. These tests must leave it unchanged. After each test, all
@@ -117,7 +121,7 @@ func ownCluster(tb testing.TB, settings ...string) *cluster {
 // startCluster starts a cluster with its data in dir. settings are environment variables of the nodes, or flags of
 // `limpet dev`.
 func startCluster(dir string, settings ...string) (*cluster, error) {
-	base, err := freePorts()
+	base, releasePorts, err := testkit.ReservePorts()
 	if err != nil {
 		return nil, err
 	}
@@ -129,8 +133,8 @@ func startCluster(dir string, settings ...string) (*cluster, error) {
 		return nil, err
 	}
 	defer func() { _ = log.Close() }()
-	c := &cluster{dir: dir, basePort: base, ended: make(chan struct{})}
-	args, env := []string{"dev", "--nodes", strconv.Itoa(nodeCount), "--data-dir", dir, "--base-port", strconv.Itoa(base)}, os.Environ()
+	c := &cluster{dir: dir, basePort: base, ended: make(chan struct{}), releasePorts: releasePorts}
+	args, env := []string{"dev", "--nodes", strconv.Itoa(nodeCount), "--data-dir", dir, "--base-port", strconv.Itoa(base)}, append(os.Environ(), steadyLeader)
 	for _, s := range settings {
 		if strings.HasPrefix(s, "--") {
 			args = append(args, s)
@@ -171,6 +175,7 @@ func startCluster(dir string, settings ...string) (*cluster, error) {
 
 // stop stops all nodes.
 func (c *cluster) stop() {
+	defer c.releasePorts()
 	_ = c.cmd.Process.Signal(syscall.SIGTERM)
 	select {
 	case <-c.ended:
@@ -267,7 +272,7 @@ func (c *cluster) mustAcceptWrites(tb testing.TB) {
 	tb.Helper()
 	for node := range nodeCount {
 		events := compat.NewEventsServiceClient(c.conn(tb, node))
-		waitFor(tb, nodeName(node)+" to take a write", func() bool {
+		testkit.WaitFor(tb, nodeName(node)+" to take a write", func() bool {
 			ctx, cancel := context.WithTimeout(withToken(context.Background(), c.adminToken), 5*time.Second)
 			defer cancel()
 			_, err := events.Push(ctx, &compat.PushEventRequest{Key: "still-there", Payload: "{}", EventTimestamp: timestamppb.Now()})
@@ -281,7 +286,7 @@ func (c *cluster) mustAcceptWrites(tb testing.TB) {
 func (c *cluster) callAsAdmin(tb testing.TB, what string, call func(context.Context, limpetv1.AdminClient) error) {
 	tb.Helper()
 	node := 0
-	waitFor(tb, "the cluster to "+what, func() bool {
+	testkit.WaitFor(tb, "the cluster to "+what, func() bool {
 		ctx, cancel := context.WithTimeout(withToken(context.Background(), c.adminToken), 5*time.Second)
 		defer cancel()
 		node++
@@ -297,15 +302,12 @@ func withToken(ctx context.Context, token string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
 }
 
-// waitFor waits until is() returns true. If this takes too long, the test fails with an error that contains what, the
-// name of the condition.
-func waitFor(tb testing.TB, what string, is func() bool) {
-	tb.Helper()
-	for end := time.Now().Add(patience); !is(); time.Sleep(pollEvery) {
-		if time.Now().After(end) {
-			tb.Fatalf("waited %s for %s", patience, what)
-		}
+// floodTime returns how long a test sends requests without a pause: full, or one second with -short.
+func floodTime(full time.Duration) time.Duration {
+	if testing.Short() {
+		return time.Second
 	}
+	return full
 }
 
 func nodeName(node int) string { return "node-" + strconv.Itoa(node+1) }
@@ -316,24 +318,4 @@ func readLine(file string) string {
 		return ""
 	}
 	return strings.TrimSpace(string(text))
-}
-
-// freePorts returns the first port of a free block of ports on the loopback interface.
-func freePorts() (int, error) {
-	const first, step, tries = 21000, 100, 90
-	for i := range tries {
-		// Begin with a different block in each process, because several test programs may run at the same time.
-		base := first + step*((os.Getpid()+i)%tries)
-		free := true
-		for port := base; port < base+nodeCount*portsPerNode && free; port++ {
-			ln, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(port))
-			if free = err == nil; free {
-				_ = ln.Close()
-			}
-		}
-		if free {
-			return base, nil
-		}
-	}
-	return 0, fmt.Errorf("found no %d consecutive free ports between %d and %d", nodeCount*portsPerNode, first, first+step*tries)
 }

@@ -1,13 +1,11 @@
 package attack
 
 import (
-	"context"
 	"io"
 	"net/http"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -15,6 +13,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // workflowWith60Conditions returns a workflow whose task waits for an event. The task has 60 conditions for this event, with the same
@@ -49,6 +48,7 @@ func TestExpensiveExpressionsAreRefusedAtRegistration(t *testing.T) {
 // The cost of an expression may depend on the event. So conditions are evaluated outside of the log, and a new leader
 // must continue the evaluation.
 func TestSlowConditionsDoNotBlockLeader(t *testing.T) {
+	t.Parallel()
 	c := ownCluster(t)
 	conn, ctx := c.conn(t, 0), withToken(t.Context(), c.token(t))
 	admin := compatv1.NewAdminServiceClient(conn)
@@ -68,16 +68,17 @@ func TestSlowConditionsDoNotBlockLeader(t *testing.T) {
 	if _, err := compat.NewEventsServiceClient(conn).Push(ctx, &compat.PushEventRequest{Key: "slow", Payload: list}); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "the evaluation of the conditions to start", func() bool {
+	hasOpenConditions := func() bool {
 		text := readMetricsPage(t, c, 0)
 		return strings.Contains(text, "\nlimpet_open_conditions ") && !strings.Contains(text, "\nlimpet_open_conditions 0\n")
-	})
-	for range 20 { // during the evaluation
-		call, cancel := context.WithTimeout(ctx, 5*time.Second)
-		_, err := admin.TriggerWorkflowRun(call, &compatv1.TriggerWorkflowRunRequest{WorkflowName: "slow"})
-		cancel()
-		if err != nil {
+	}
+	testkit.WaitFor(t, "the evaluation of the conditions to start", hasOpenConditions)
+	for i := range 20 {
+		if _, err := admin.TriggerWorkflowRun(contextWithToken(t, c.adminToken), &compatv1.TriggerWorkflowRunRequest{WorkflowName: "slow"}); err != nil {
 			t.Fatalf("a trigger during the evaluation failed: %v", err)
+		}
+		if i == 0 && !hasOpenConditions() {
+			t.Error("a trigger was answered only after the evaluation")
 		}
 	}
 	if now := c.status(t).GetLeader(); now != leader {
@@ -90,7 +91,7 @@ func TestSlowConditionsDoNotBlockLeader(t *testing.T) {
 			}
 		}
 	}
-	waitFor(t, "the next leader to evaluate all conditions", func() bool {
+	testkit.WaitFor(t, "the next leader to evaluate all conditions", func() bool {
 		now := c.status(t).GetLeader()
 		for node := range nodeCount {
 			if nodeName(node) == now && now != leader {

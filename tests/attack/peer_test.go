@@ -115,6 +115,7 @@ func TestTokenDoesNotOpenPeerPort(t *testing.T) {
 }
 
 func TestPeerPortIgnoresInvalidData(t *testing.T) {
+	t.Parallel()
 	c := sharedCluster(t)
 	for _, text := range []string{
 		"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "R\x0100000000000000000000000000000000", "P\x0100000000000000000000000000000000",
@@ -136,6 +137,7 @@ func TestPeerPortIgnoresInvalidData(t *testing.T) {
 
 // Connections without a complete handshake must not prevent a node from connecting, and must be closed after some time.
 func TestIncompletePeerHandshakesAreClosed(t *testing.T) {
+	t.Parallel()
 	const strangers = 1000
 	c := sharedCluster(t)
 	conns := make([]net.Conn, strangers)

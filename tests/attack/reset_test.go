@@ -56,7 +56,8 @@ func callRepeatedly(addr, path, token string, reset bool, end time.Time, calls *
 // A node must not read more calls from a connection while the previous ones wait for a processor or a lock. Otherwise,
 // 50 connections could fill 1 GiB of memory within seconds.
 func TestResetCallsDoNotFillMemory(t *testing.T) {
-	const conns, lasts = 50, 4 * time.Second
+	const conns = 50
+	lasts := floodTime(4 * time.Second)
 	// GOGC=50 collects garbage often, so that the memory usage shows how much the node stores. With this GOMEMLIMIT,
 	// the node accepts 16,384 calls at a time.
 	c := startSingleNode(t, "GOGC=50 GOMEMLIMIT=1GiB")
@@ -94,6 +95,7 @@ func TestResetCallsDoNotFillMemory(t *testing.T) {
 // The gRPC port limits what clients can do with HTTP/2. The HTTP port has no such limits, so it must not support
 // HTTP/2.
 func TestHTTPPortRejectsHTTP2(t *testing.T) {
+	t.Parallel()
 	c := securedCluster(t)
 	config := &tls.Config{RootCAs: c.tls.RootCAs, ServerName: c.tls.ServerName, NextProtos: []string{"h2"}}
 	if conn, err := tls.Dial("tcp", c.addr(0, httpPort), config); err == nil {

@@ -15,7 +15,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -25,6 +24,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // maxMemoryGrowth limits in MiB how much the memory usage of a node may grow while clients without a token use as many
@@ -98,7 +98,7 @@ func startIncompleteCalls(conn net.Conn) {
 func mustServeNewClient(t *testing.T, addr, token string) {
 	t.Helper()
 	start := time.Now()
-	waitFor(t, addr+" to serve a caller with a token", func() bool {
+	testkit.WaitFor(t, addr+" to serve a caller with a token", func() bool {
 		conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 		if err != nil {
 			t.Fatal(err)
@@ -124,13 +124,11 @@ type singleNode struct {
 // for example to limit its resources.
 func startSingleNode(t *testing.T, limits string) *singleNode {
 	t.Helper()
-	base, err := freePorts()
-	if err != nil {
-		t.Fatal(err)
-	}
+	base := testkit.FreePorts(t)
 	l := &singleNode{cluster: &cluster{dir: t.TempDir(), basePort: base}}
 	l.cmd = exec.CommandContext(context.WithoutCancel(t.Context()), "sh", "-c", limits+` exec "$0" "$@"`, programPath, "server", "--dev", "--name", "node-1", "--data-dir", l.dir,
 		"--grpc", l.addr(0, grpcPort), "--peer", l.addr(0, peerPort), "--gossip", l.addr(0, gossipPort), "--http", l.addr(0, httpPort))
+	l.cmd.Env = append(os.Environ(), "LIMPET_RAFT_TIMEOUT=50ms") // a single node can elect itself at once
 	l.logFile = filepath.Join(t.TempDir(), "log")
 	log, err := os.Create(l.logFile)
 	if err != nil {
@@ -142,13 +140,13 @@ func startSingleNode(t *testing.T, limits string) *singleNode {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		_ = l.cmd.Process.Signal(syscall.SIGTERM)
+		_ = l.cmd.Process.Kill() // a stopping node would still work on the requests that it has received
 		_ = l.cmd.Wait()
 		if text := readLine(l.logFile); t.Failed() {
 			t.Logf("the node said: %s", text[max(0, len(text)-5000):])
 		}
 	})
-	waitFor(t, "a token of the node", func() bool { l.token = readLine(filepath.Join(l.dir, "admin.token")); return l.token != "" })
+	testkit.WaitFor(t, "a token of the node", func() bool { l.token = readLine(filepath.Join(l.dir, "admin.token")); return l.token != "" })
 	if err := os.WriteFile(filepath.Join(l.dir, "node-1.pid"), []byte(strconv.Itoa(l.cmd.Process.Pid)), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -184,6 +182,7 @@ func TestConnectionsWithoutTokenNeedLittleMemory(t *testing.T) {
 }
 
 func TestUnknownMethodsDoNotFillMetrics(t *testing.T) {
+	t.Parallel()
 	c := sharedCluster(t)
 	conn := c.conn(t, 0)
 	for i := range 300 {
@@ -206,6 +205,7 @@ func TestUnknownMethodsDoNotFillMetrics(t *testing.T) {
 
 // The limits of all ports together must leave file descriptors for clients with a token.
 func TestNodeWithFewDescriptorsStaysAvailable(t *testing.T) {
+	t.Parallel()
 	const limit = 300
 	c := startSingleNode(t, fmt.Sprintf("ulimit -n %d &&", limit))
 	holdConnections(t, c.addr(0, httpPort), 400, func(net.Conn) {})
@@ -227,19 +227,21 @@ func TestNodeWithFewDescriptorsStaysAvailable(t *testing.T) {
 // Connections that always have another request ready must not use all processor time. Otherwise, the leader's
 // heartbeats would be late, and the cluster would lose its leader.
 func TestRequestsWithoutTokenDoNotUseAllProcessorTime(t *testing.T) {
-	const conns, lasts, most = 200, 3 * time.Second, 2 * 1000 // most is the maximum number of answers per second
+	const conns, most = 200, 2 * 1000 // most is the maximum number of answers per second
+	lasts := floodTime(3 * time.Second)
 	c := sharedCluster(t)
 	for _, request := range []string{"GET /metrics", "GET /livez", "GET /nothing", "OPTIONS *"} {
 		t.Run(request, func(t *testing.T) {
 			var answers atomic.Int64
 			var wg sync.WaitGroup
 			many := []byte(strings.Repeat(request+" HTTP/1.1\r\nHost: limpet\r\n\r\n", 1000))
+			end := time.Now().Add(lasts)
 			for range conns {
 				conn, err := net.Dial("tcp", c.addr(0, httpPort))
 				if err != nil {
 					t.Fatal(err)
 				}
-				_ = conn.SetDeadline(time.Now().Add(lasts))
+				_ = conn.SetDeadline(end)
 				go func() { _, _ = conn.Write(many) }() // ends when the connection is closed
 				wg.Go(func() {
 					defer func() { _ = conn.Close() }()

@@ -20,6 +20,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // otherUsersPermissions contains the permission bits of all users except for the owner.
@@ -148,38 +149,40 @@ func newKey(t *testing.T) string {
 // Other users must not be able to read the data directory. Its files must not contain the private key that signs tokens
 // in plain text.
 func TestDataDirectoryIsPrivate(t *testing.T) {
-	base, err := freePorts()
-	if err != nil {
-		t.Fatal(err)
-	}
+	t.Parallel()
+	base := testkit.FreePorts(t)
 	s := &snapshottingNode{dir: filepath.Join(t.TempDir(), "data"), cluster: &cluster{basePort: base}}
 	s.keyFile = s.dir + ".key"
 	if err := os.Mkdir(s.dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	first, next := newKey(t), newKey(t)
-	s.setKeys(t, first)
+	key := newKey(t)
+	s.setKeys(t, key)
 	s.start(t)
-	waitFor(t, "the token of the node", func() bool {
+	testkit.WaitFor(t, "the token of the node", func() bool {
 		s.cluster.adminToken = readLine(filepath.Join(s.dir, "admin.token"))
 		return s.cluster.adminToken != ""
 	})
 	events := compat.NewEventsServiceClient(s.cluster.conn(t, 0))
-	waitFor(t, "a snapshot", func() bool {
+	testkit.WaitFor(t, "a snapshot", func() bool {
 		_, _ = events.Push(withToken(t.Context(), s.cluster.adminToken), &compat.PushEventRequest{Key: "k", Payload: "{}", EventTimestamp: timestamppb.Now()})
 		found, err := filepath.Glob(filepath.Join(s.dir, "snapshots", "*[0-9]", "state.bin"))
 		return err == nil && len(found) > 0
 	})
 	s.checkDataDirectory(t)
 
-	// After a change of the cluster key, old tokens stay valid, and new tokens can be created.
-	s.setKeys(t, next, first)
-	if err := s.cmd.Process.Signal(syscall.SIGHUP); err != nil {
-		t.Fatal(err)
+	// After each change of the cluster key, old tokens stay valid, and new tokens can be created.
+	for range 2 {
+		old := key
+		key = newKey(t)
+		s.setKeys(t, key, old)
+		if err := s.cmd.Process.Signal(syscall.SIGHUP); err != nil {
+			t.Fatal(err)
+		}
+		s.revokeTokensOfOldKey(t)
 	}
-	s.revokeTokensOfOldKey(t)
 	s.stop()
-	s.setKeys(t, next)
+	s.setKeys(t, key)
 	s.start(t)
 	if s.cluster.token(t) == "" {
 		t.Error("a node that only has the new key creates no tokens")
@@ -192,7 +195,7 @@ func TestDataDirectoryIsPrivate(t *testing.T) {
 func (s *snapshottingNode) revokeTokensOfOldKey(t *testing.T) {
 	t.Helper()
 	old := s.cluster.adminToken
-	waitFor(t, "a token that a new key has signed", func() bool {
+	testkit.WaitFor(t, "a token that a new key has signed", func() bool {
 		s.cluster.adminToken = readLine(filepath.Join(s.dir, "admin.token"))
 		return s.cluster.adminToken != "" && s.cluster.adminToken != old
 	})
@@ -204,7 +207,7 @@ func (s *snapshottingNode) revokeTokensOfOldKey(t *testing.T) {
 	if err := retire(old); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "your own token") {
 		t.Errorf("with a token that would be revoked, got %v, want FailedPrecondition", err)
 	}
-	waitFor(t, "the old key to be retired", func() bool { return retire(s.cluster.adminToken) == nil })
+	testkit.WaitFor(t, "the old key to be retired", func() bool { return retire(s.cluster.adminToken) == nil })
 	if _, err := api.GetClusterStatus(withToken(t.Context(), old), &limpetv1.GetClusterStatusRequest{}); status.Code(err) != codes.Unauthenticated {
 		t.Errorf("with a token that the old key signed, got %v, want Unauthenticated", err)
 	}
@@ -218,11 +221,11 @@ func (s *snapshottingNode) checkDataDirectory(t *testing.T) {
 	private := []byte{0x04, 0x6d, 0x30, 0x6b, 0x02, 0x01, 0x01, 0x04, 0x20}
 	err := filepath.WalkDir(s.dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
-			return err
+			return ignoreRemoved(err)
 		}
 		info, err := d.Info()
 		if err != nil {
-			return err
+			return ignoreRemoved(err)
 		}
 		if info.Mode().Perm()&otherUsersPermissions != 0 {
 			t.Errorf("other users can access %s: mode %04o", path, info.Mode().Perm())
@@ -234,9 +237,17 @@ func (s *snapshottingNode) checkDataDirectory(t *testing.T) {
 		if bytes.Contains(text, private) {
 			t.Errorf("%s contains a private key in plain text", path)
 		}
-		return err
+		return ignoreRemoved(err)
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// ignoreRemoved returns nil for the error about a missing file, because a running node renames its temporary files.
+func ignoreRemoved(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }

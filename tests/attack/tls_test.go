@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc/codes"
@@ -87,6 +88,7 @@ func (c *cluster) isAnswered(t *testing.T, port int, config *tls.Config) bool {
 }
 
 func TestInvalidCertificatesAreRefused(t *testing.T) {
+	t.Parallel()
 	c := securedCluster(t)
 	file := func(name string) []byte { return []byte(readLine(filepath.Join(c.dir, "tls", name)) + "\n") }
 	own, err := tlsfiles.ReadAuthority(tlsfiles.Files{Cert: file("ca.crt"), Key: file("ca.key")})
@@ -143,22 +145,27 @@ func TestInvalidCertificatesAreRefused(t *testing.T) {
 // Handshakes are expensive for a node. Clients that start many handshakes without completing them must not block
 // others, and their connections must be closed after some time.
 func TestIncompleteHandshakesDoNotBlockOthers(t *testing.T) {
+	t.Parallel()
 	c := securedCluster(t)
 	hello := "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" // the first 11 of 512 bytes of a TLS handshake message
-	for _, port := range []int{grpcPort, httpPort} {
-		holdConnections(t, c.addr(0, port), 1000, func(conn net.Conn) { _, _ = io.WriteString(conn, hello) })
-		holdConnections(t, c.addr(0, port), 500, func(net.Conn) {})
-		c.mustAcceptWrites(t)
-		conn, err := net.Dial("tcp", c.addr(1, port))
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, _ = io.WriteString(conn, hello)
-		_ = conn.SetReadDeadline(time.Now().Add(patience))
-		if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("port %d waited more than %s for the rest of a handshake", port, patience)
-		}
-		_ = conn.Close()
+	for name, port := range map[string]int{"gRPC": grpcPort, "HTTP": httpPort} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			// No other test needs the third node, which may close connections that have shown no token yet.
+			holdConnections(t, c.addr(2, port), 1000, func(conn net.Conn) { _, _ = io.WriteString(conn, hello) })
+			holdConnections(t, c.addr(2, port), 500, func(net.Conn) {})
+			c.mustAcceptWrites(t)
+			conn, err := net.Dial("tcp", c.addr(1, port))
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, _ = io.WriteString(conn, hello)
+			_ = conn.SetReadDeadline(time.Now().Add(patience))
+			if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
+				t.Errorf("port %d waited more than %s for the rest of a handshake", port, patience)
+			}
+			_ = conn.Close()
+		})
 	}
 }
 
@@ -197,7 +204,7 @@ func (c *cluster) newHTTP2Client(t *testing.T) *http2Client {
 		_, _ = io.Copy(io.Discard, conn)
 	}()
 	t.Cleanup(func() {
-		_ = conn.Close()
+		_ = conn.NetConn().Close() // conn.Close would wait until the node has read everything
 		<-a.ended
 	})
 	return a
@@ -220,7 +227,8 @@ func (a *http2Client) encodeHeaders(token string) []byte {
 	return a.block.Bytes()
 }
 
-func TestFrameFloodsDoNotBlockOthers(t *testing.T) {
+func TestFrameFloodsDoNotBlockOthers(t *testing.T) { //nolint:tparallel // each case measures the memory of the same node
+	t.Parallel()
 	const most = 32 << 20 // maximum number of bytes that a node may read before it closes the connection
 	c := securedCluster(t)
 	token := c.token(t)
@@ -252,7 +260,7 @@ func TestFrameFloodsDoNotBlockOthers(t *testing.T) {
 				before = c.memory(t, 0)
 				a := c.newHTTP2Client(t)
 				var err error
-				for i, end := uint32(0), time.Now().Add(2*time.Second); err == nil && a.sent < most && time.Now().Before(end); i++ {
+				for i, end := uint32(0), time.Now().Add(floodTime(2*time.Second)); err == nil && a.sent < most && time.Now().Before(end); i++ {
 					err = flood.send(a, i)
 				}
 				c.mustAcceptWrites(t)
@@ -275,6 +283,7 @@ func TestFrameFloodsDoNotBlockOthers(t *testing.T) {
 // If a proxy and a node interpret a request differently, an attacker could hide a second request in it. So a node must
 // refuse ambiguous requests.
 func TestAmbiguousRequestsAreRefused(t *testing.T) {
+	t.Parallel()
 	c := securedCluster(t)
 	const inner = "GET /status.json HTTP/1.1\r\nHost: limpet\r\n\r\n"
 	length := fmt.Sprintf("Content-Length: %d", len(inner))
@@ -321,13 +330,15 @@ func TestAmbiguousRequestsAreRefused(t *testing.T) {
 
 // A token must only be valid for its own tenant.
 func TestTokenIsOnlyValidForItsTenant(t *testing.T) {
+	t.Parallel()
 	c := securedCluster(t)
 	ctx := withToken(t.Context(), c.adminToken)
 	admin := limpetv1.NewAdminClient(c.conn(t, 0))
-	if _, err := admin.CreateTenant(ctx, &limpetv1.CreateTenantRequest{Name: "other"}); err != nil {
+	other := "t" + uuid.NewString() // the cluster is shared with repetitions of this test
+	if _, err := admin.CreateTenant(ctx, &limpetv1.CreateTenantRequest{Name: other}); err != nil {
 		t.Fatal(err)
 	}
-	theirs, err := admin.CreateToken(ctx, &limpetv1.CreateTokenRequest{Role: "sdk", Tenant: "other"})
+	theirs, err := admin.CreateToken(ctx, &limpetv1.CreateTokenRequest{Role: "sdk", Tenant: other})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // badTokens returns invalid tokens by description. Most of them are changed copies of a valid token.
@@ -129,7 +130,7 @@ func TestUnusualPathsAreRefused(t *testing.T) {
 // Most tests attack the shared cluster. This test notices if they have made it lose a voter or its leader.
 func TestSharedClusterHasThreeVotersAndLeader(t *testing.T) {
 	c := sharedCluster(t)
-	waitFor(t, "three voters and a leader", func() bool {
+	testkit.WaitFor(t, "three voters and a leader", func() bool {
 		st := c.status(t)
 		voters := 0
 		for _, n := range st.GetNodes() {

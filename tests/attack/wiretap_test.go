@@ -30,6 +30,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // wiretap forwards connections to the ports of nodes, and records the transferred data.
@@ -140,10 +141,7 @@ type tappedCluster struct {
 
 func startTappedCluster(t *testing.T, count int, secure bool) *tappedCluster {
 	t.Helper()
-	base, err := freePorts()
-	if err != nil {
-		t.Fatal(err)
-	}
+	base := testkit.FreePorts(t)
 	c := &tappedCluster{dir: t.TempDir(), key: make([]byte, 32), wiretap: wiretap{recorded: map[int][]*bytes.Buffer{}}}
 	_, _ = rand.Read(c.key)
 	own := func(node, port int) string { return "127.0.0.1:" + strconv.Itoa(base+portsPerNode*node+port) }
@@ -218,7 +216,7 @@ func (c *tappedCluster) makeCertificates(t *testing.T) {
 // keys, so that the test can search for them in the recorded data.
 func (c *tappedCluster) sendEventAndGetGossipKeys(t *testing.T, payload string) (token string, keys [][]byte) {
 	t.Helper()
-	waitFor(t, "a token", func() bool {
+	testkit.WaitFor(t, "a token", func() bool {
 		token = readLine(filepath.Join(c.dir, nodeName(0), "admin.token"))
 		return token != ""
 	})
@@ -232,7 +230,7 @@ func (c *tappedCluster) sendEventAndGetGossipKeys(t *testing.T, payload string) 
 	}
 	defer func() { _ = conn.Close() }()
 	var event *compat.Event
-	waitFor(t, "the cluster to take a payload", func() bool {
+	testkit.WaitFor(t, "the cluster to take a payload", func() bool {
 		ctx, cancel := context.WithTimeout(withToken(t.Context(), token), 5*time.Second)
 		defer cancel()
 		event, err = compat.NewEventsServiceClient(conn).Push(ctx, &compat.PushEventRequest{Key: "k", Payload: fmt.Sprintf("{%q:1}", payload), EventTimestamp: timestamppb.Now()})
@@ -261,10 +259,19 @@ func (c *tappedCluster) sendEventAndGetGossipKeys(t *testing.T, payload string) 
 }
 
 func TestNetworkTrafficIsEncrypted(t *testing.T) {
+	t.Parallel()
 	const payload = "a-payload-that-nobody-else-may-read"
 	c := startTappedCluster(t, nodeCount, true)
 	token, keys := c.sendEventAndGetGossipKeys(t, payload)
-	waitFor(t, "all nodes to have the payload", func() bool {
+	testkit.WaitFor(t, "enough data on each port", func() bool { // otherwise, the wiretap is in the wrong place
+		for port := range httpPort + 1 {
+			if _, all := c.contains(port, nil); all < 1000 {
+				return false
+			}
+		}
+		return true
+	})
+	testkit.WaitFor(t, "all nodes to have the payload", func() bool {
 		for node := range nodeCount {
 			if readLine(filepath.Join(c.dir, nodeName(node), "admin.token")) == "" {
 				return false
@@ -274,12 +281,8 @@ func TestNetworkTrafficIsEncrypted(t *testing.T) {
 	})
 	for port, name := range []string{"gRPC", "the peer port", "gossip", "HTTP"} {
 		for what, secret := range secretsOnTheWire(payload, token, append(keys, c.key)) {
-			found, all := c.contains(port, secret)
-			if found {
+			if found, _ := c.contains(port, secret); found {
 				t.Errorf("%s is readable in the data of %s", what, name)
-			}
-			if all < 1000 {
-				t.Errorf("recorded only %d bytes of %s: the wiretap is in the wrong place", all, name)
 			}
 		}
 	}
@@ -287,6 +290,7 @@ func TestNetworkTrafficIsEncrypted(t *testing.T) {
 
 // Without TLS, the wiretap must find the secrets. Otherwise, TestNetworkTrafficIsEncrypted proves nothing.
 func TestWiretapFindsUnencryptedSecrets(t *testing.T) {
+	t.Parallel()
 	const payload = "a-payload-that-everybody-may-read"
 	c := startTappedCluster(t, 1, false)
 	token, keys := c.sendEventAndGetGossipKeys(t, payload)

@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // victim is a worker with a running task. Tests try to disturb it with the tokens of other workers.
@@ -99,7 +100,7 @@ func (w *victim) mustFinish(t *testing.T) {
 	if err := w.report(t, w.token, w.assignment, compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, `{"by":"its worker"}`); err != nil {
 		t.Errorf("the worker's own report was refused: %v", err)
 	}
-	waitFor(t, "the run's end", func() bool {
+	testkit.WaitFor(t, "the run's end", func() bool {
 		run, err := compatv1.NewAdminServiceClient(w.cluster.conn(t, 0)).GetRunDetails(contextWithToken(t, w.token), &compatv1.GetRunDetailsRequest{ExternalId: w.assignment.GetWorkflowRunId()})
 		if err != nil || !run.GetDone() {
 			return false
