@@ -59,9 +59,11 @@ type tenantEnv struct {
 // nodeThatCannotLeave is an operator whose node can't leave its cluster.
 type nodeThatCannotLeave struct{}
 
+var errCannotLeave = errors.New("the test cluster cannot be left")
+
 // Leave implements [admin.Leaver].
 func (nodeThatCannotLeave) Leave(context.Context) error {
-	return errors.New("the bed cannot be left")
+	return errCannotLeave
 }
 
 const victimIncarnation = "start-1"
@@ -389,7 +391,7 @@ func TestEveryCallHandlesBadInput(t *testing.T) {
 					if i == 0 && err != nil {
 						t.Logf("error with valid input: %v", err)
 					}
-					if code == codes.Unimplemented && i == 0 && strings.Contains(err.Error(), "is not supported by this version") {
+					if code == codes.Unimplemented && i == 0 && transporttest.ErrorInfo(err) == nil {
 						return
 					}
 					if fault := findErrorFault(err); fault != "" {
@@ -416,7 +418,7 @@ func findErrorFault(err error) string {
 	case err != nil && badinput.RepeatsLongText(err.Error()):
 		return fmt.Sprintf("the error repeats a long value: %.80s", err)
 	case slices.Contains([]codes.Code{codes.Internal, codes.Unknown, codes.DataLoss, codes.DeadlineExceeded}, code),
-		code == codes.Unavailable && !strings.Contains(err.Error(), "the bed"):
+		code == codes.Unavailable && !transporttest.Unavailable(errCannotLeave).Matches(err):
 		return err.Error()
 	case code == codes.InvalidArgument && !fieldErrorPattern.MatchString(status.Convert(err).Message()):
 		return "the error doesn't begin with the field and its value: " + err.Error()

@@ -46,7 +46,7 @@ func TestInvalidUTF8EndsOnlyItsOwnTask(t *testing.T) {
 			if err != nil {
 				t.Fatalf("the run could not be decoded: %v", err)
 			}
-			if task := run.GetTaskRuns()["t"]; run.GetStatus() != compatv1.RunStatus_FAILED || !strings.Contains(task.GetError(), "is not valid UTF-8") {
+			if task := run.GetTaskRuns()["t"]; run.GetStatus() != compatv1.RunStatus_FAILED || !strings.Contains(task.GetError(), "UTF-8") {
 				t.Errorf("got run %v, want a failure because of invalid UTF-8", run)
 			}
 		}

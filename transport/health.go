@@ -85,7 +85,7 @@ func (h *healthService) Watch(r *healthv1.HealthCheckRequest, to grpc.ServerStre
 			if said == healthv1.HealthCheckResponse_SERVING {
 				continue // don't end the stream before it has reported NOT_SERVING
 			}
-			return Unavailable("this node is shutting down")
+			return Unavailable("%w", ErrShuttingDown)
 		case <-to.Context().Done():
 			return to.Context().Err()
 		case <-tick.C:

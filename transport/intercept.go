@@ -280,7 +280,7 @@ func (i *interceptor) authenticate(ctx context.Context, method string, need auth
 	if err != nil {
 		if e, ok := errors.AsType[*auth.Error](err); !ok || e.Kind != auth.NotReady { // don't count the refusal while the node can't verify tokens, because the token may be valid
 			netlimit.ConnOfCall(ctx).CountRefusal()
-			if ok && e.Foreign {
+			if ok && e.Flaw == auth.KeyUnknown {
 				i.log.Warn(logs.UnknownToken, "from", callerAddr(ctx))
 			}
 		}

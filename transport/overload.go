@@ -11,6 +11,9 @@ import (
 	"github.com/limpet-dev/limpet/internal/seam"
 )
 
+// ErrUnknownOutcome means that a command was sent, but its result has not arrived.
+var ErrUnknownOutcome = errors.New("the cluster did not confirm the change in time, so it may or may not take effect")
+
 // retryError is an error with the time to wait before the next try.
 type retryError struct {
 	error
@@ -60,7 +63,7 @@ func ProposalError(what string, err error) error {
 			Hint: "try again in a second, and double the wait after each failure, or use another node",
 		}
 	}
-	return Unavailable("%s: the cluster did not confirm the change in time, so it may or may not take effect: %v", what, err)
+	return Unavailable("%s: %w: %s", what, ErrUnknownOutcome, err.Error())
 }
 
 // Exhausted returns a refusal of a call that exceeds a limit.

@@ -3,49 +3,46 @@ package transport_test
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
+// ResourceExhausted promises that nothing was changed.
 func TestOverloadDiffersFromUnknownOutcome(t *testing.T) {
-	over := fmt.Errorf("%w: 100 wait", seam.ErrOverloaded)
-	s := status.Convert(transport.Status(transport.ProposalError("start workflow w", over)))
-	if s.Code() != codes.ResourceExhausted || !strings.Contains(s.Message(), "nothing was changed") || !strings.Contains(s.Message(), "try again in a second") {
-		t.Errorf("overloaded node: got %v: %s", s.Code(), s.Message())
+	const what = "start workflow w"
+	exhausted := func(names ...string) transporttest.Error {
+		return transporttest.Error{Code: codes.ResourceExhausted, Field: "call", Got: what, Names: names}
 	}
-	full := fmt.Errorf("propose: %w", &seam.SaturatedError{After: 3 * time.Second})
-	s = status.Convert(transport.Status(transport.ProposalError("start workflow w", full)))
-	if s.Code() != codes.ResourceExhausted || !strings.Contains(s.Message(), "nothing was changed") || !strings.Contains(s.Message(), "try again in 3s") {
-		t.Errorf("saturated cluster: got %v: %s", s.Code(), s.Message())
-	}
-	if after := transport.RetryAfter(transport.ProposalError("start workflow w", full)); after != 3*time.Second {
-		t.Errorf("saturated cluster: got retry after %v, want 3s", after)
-	}
-	if after := transport.RetryAfter(transport.ProposalError("start workflow w", over)); after != 0 {
-		t.Errorf("overloaded node: got retry after %v, want 0", after)
-	}
-	if !errors.Is(full, seam.ErrOverloaded) {
-		t.Error("SaturatedError doesn't wrap ErrOverloaded")
-	}
-	short := transport.ProposalError("start workflow w", fmt.Errorf("propose: %w", &seam.MemoryError{Memory: seam.Memory{Node: "node-2", Limit: 1 << 30, Used: 800 << 20}, After: 2 * time.Second}))
-	s = status.Convert(transport.Status(short))
-	if s.Code() != codes.ResourceExhausted || transport.RetryAfter(short) != 2*time.Second {
-		t.Errorf("node without memory: got %v and retry after %v, want ResourceExhausted and 2s", s.Code(), transport.RetryAfter(short))
-	}
-	for _, want := range []string{"nothing was changed", "node-2", "800.0 MiB", "1.0 GiB", "when runs have finished"} {
-		if !strings.Contains(s.Message(), want) {
-			t.Errorf("node without memory: got message %q, want it to contain %q", s.Message(), want)
+	saturated := &seam.SaturatedError{After: 3 * time.Second}
+	for _, c := range []struct {
+		err        error
+		want       transporttest.Error
+		retryAfter time.Duration
+	}{
+		{seam.ErrOverloaded, exhausted(seam.ErrOverloaded.Error()), 0},
+		{saturated, exhausted("3s"), 3 * time.Second},
+		{
+			&seam.MemoryError{Memory: seam.Memory{Node: "node-2", Limit: 1 << 30, Used: 800 << 20}, After: 2 * time.Second},
+			exhausted("node-2", "800.0 MiB", "1.0 GiB", "max-live-bytes"), 2 * time.Second,
+		},
+		{errors.New("no leader"), transporttest.Unavailable(transport.ErrUnknownOutcome, what, "no leader"), 0},
+	} {
+		err := transport.ProposalError(what, fmt.Errorf("propose: %w", c.err))
+		transporttest.WantError(t, err, c.want)
+		if got := transport.RetryAfter(err); got != c.retryAfter {
+			t.Errorf("%v: got retry after %v, want %v", c.err, got, c.retryAfter)
+		}
+		if c.want.Code == codes.ResourceExhausted && transporttest.ErrorInfo(err).GetMetadata()["hint"] == "" {
+			t.Errorf("%v: the refusal has no hint", c.err)
 		}
 	}
-	s = status.Convert(transport.Status(transport.ProposalError("start workflow w", errors.New("no leader"))))
-	if s.Code() != codes.Unavailable || !strings.Contains(s.Message(), "may or may not take effect") {
-		t.Errorf("unknown outcome: got %v: %s", s.Code(), s.Message())
+	if !errors.Is(saturated, seam.ErrOverloaded) {
+		t.Error("SaturatedError doesn't wrap ErrOverloaded")
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf8"
+
+	"github.com/limpet-dev/limpet/fsm"
 )
 
 // matchesAfterDecoding computes the expected result of [matchPairs] for one pair, by decoding the metadata.
@@ -90,7 +92,7 @@ func TestSearchStopsAtItsLimits(t *testing.T) {
 		t.Errorf("got error %v at the limit, want nil", err)
 	}
 	s.Matches(metadata)
-	if err := s.CheckLimits(t.Context()); err == nil || !strings.Contains(err.Error(), "add other conditions to the filter") {
-		t.Errorf("got error %v above the limit, want a hint to add conditions", err)
+	if no, ok := RefusalOf(s.CheckLimits(t.Context())); !ok || no.Code != fsm.CodeInvalid || no.Field != "metadata" || no.Hint == "" {
+		t.Errorf("got error %v above the limit, want a refusal of the metadata with a hint", no)
 	}
 }

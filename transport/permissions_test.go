@@ -125,11 +125,11 @@ func (d *tenantEnv) grpcCall(t *testing.T, m protoreflect.MethodDescriptor, c *t
 	case codes.Unauthenticated:
 		said.verdict = unauthenticated
 	case codes.PermissionDenied:
-		if strings.Contains(st.Message(), "this token has the role") { // otherwise, the caller has permission, but the call was refused because another worker owns the objects
+		if transporttest.ErrorInfo(err) == nil && strings.Contains(st.Message(), "--role ") { // otherwise, the caller has permission, but the call was refused because another worker owns the objects
 			said.verdict = denied
 		}
 	case codes.Unavailable, codes.Internal, codes.Unknown, codes.DeadlineExceeded:
-		if !strings.Contains(st.Message(), "the bed") {
+		if !transporttest.Unavailable(errCannotLeave).Matches(err) {
 			t.Errorf("%s as %s: got unexpected error %v", m.FullName(), c.name, err)
 		}
 	}
@@ -161,7 +161,7 @@ func (d *tenantEnv) httpCall(t *testing.T, handler http.Handler, route string, c
 	case http.StatusUnauthorized:
 		return reply{unauthenticated, w.Body.String()}
 	case http.StatusForbidden:
-		if strings.Contains(w.Body.String(), "this token has the role") {
+		if strings.Contains(w.Body.String(), "--role ") {
 			return reply{denied, w.Body.String()}
 		}
 	}

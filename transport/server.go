@@ -82,6 +82,9 @@ const (
 	defaultHandlerGoroutines = 256
 )
 
+// ErrShuttingDown is the reason with which streams end when their node stops.
+var ErrShuttingDown = errors.New("this node is shutting down")
+
 // ServerConfig configures a [Server].
 type ServerConfig struct {
 	Verifier *auth.Verifier
@@ -220,7 +223,7 @@ func (s *Server) Serve(l net.Listener) error {
 func (s *Server) Stop(ctx context.Context) {
 	s.stopOnce.Do(func() { close(s.stopping) })
 	if s.endStreams != nil {
-		s.endStreams("this node is shutting down")
+		s.endStreams(ErrShuttingDown.Error())
 	}
 	done := make(chan struct{})
 	go func() {

@@ -153,17 +153,20 @@ func StreamStatus(err error) error {
 }
 
 // unavailableError is an error after which the client can repeat the call at this node or another.
-type unavailableError struct{ text string }
+type unavailableError struct{ error }
 
-// Error returns a sentence for the client.
-func (e *unavailableError) Error() string { return e.text }
+// Unwrap returns the error with the text for the client.
+func (e *unavailableError) Unwrap() error { return e.error }
 
 // GRPCStatus implements the interface with which gRPC finds the status of an error.
-func (e *unavailableError) GRPCStatus() *status.Status { return status.New(codes.Unavailable, e.text) }
+func (e *unavailableError) GRPCStatus() *status.Status {
+	return status.New(codes.Unavailable, e.Error())
+}
 
-// Unavailable returns an error that asks the client to repeat the call at this node or another.
+// Unavailable returns an error that asks the client to repeat the call at this node or another. It formats like
+// [fmt.Errorf].
 func Unavailable(format string, args ...any) error {
-	return &unavailableError{fmt.Sprintf(format, args...)}
+	return &unavailableError{fmt.Errorf(format, args...)}
 }
 
 func authErrorCode(k auth.Kind) codes.Code {

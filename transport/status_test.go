@@ -89,7 +89,8 @@ func TestStatusDetailsDescribeRefusal(t *testing.T) {
 		return out
 	}
 	got := info(no)
-	want := map[string]string{"kind": "INVALID", "field": "run_id", "got": "x?", "want": "must be a UUID", "hint": "`limpet audit` shows the IDs of tokens that were used"}
+	allowed, hint := no.Sentence()
+	want := map[string]string{"kind": "INVALID", "field": "run_id", "got": "x?", "want": allowed, "hint": hint}
 	if got.GetReason() != "MUST_BE_UUID" || !maps.Equal(got.GetMetadata(), want) {
 		t.Errorf("refusal of the state machine: got %v", got)
 	}

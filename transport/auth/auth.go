@@ -44,13 +44,32 @@ const (
 	NotReady
 )
 
+// Flaw tells why a token is not accepted.
+type Flaw string
+
+// The flaws of tokens.
+const (
+	TokenMissing    Flaw = "missing"
+	HeaderMalformed Flaw = "header malformed"
+	TokenMalformed  Flaw = "malformed"
+	TokenTooLong    Flaw = "too long"
+	AlgorithmWrong  Flaw = "algorithm wrong"
+	SignatureWrong  Flaw = "signature wrong"
+	ClaimInvalid    Flaw = "claim invalid"
+	TokenExpired    Flaw = "expired"
+	TokenRevoked    Flaw = "revoked"
+	TenantUnknown   Flaw = "tenant unknown"
+	// KeyUnknown means that this cluster does not know the key that signed the token. The token is then probably from
+	// another cluster.
+	KeyUnknown Flaw = "key unknown"
+)
+
 // Error is the reason for refusing a call. Text is a sentence for the caller.
 type Error struct {
 	Kind Kind
 	Text string
-	// Foreign is true if this cluster does not know the key that signed the token. The token is then probably from
-	// another cluster.
-	Foreign bool
+	// Flaw is set if a [Verifier] has refused the token.
+	Flaw Flaw
 }
 
 // Error implements the error interface.

@@ -112,6 +112,17 @@ func signClaims(t *testing.T, method jwt.SigningMethod, key any, kid string, cla
 	return text
 }
 
+// flawOf returns why a token was refused, or "" if err is nil.
+func flawOf(err error) auth.Flaw {
+	if e, ok := errors.AsType[*auth.Error](err); ok && e.Kind == auth.Unauthenticated && e.Flaw != "" {
+		return e.Flaw
+	}
+	if err != nil {
+		return "another error"
+	}
+	return ""
+}
+
 func TestInvalidTokens(t *testing.T) {
 	view, keyID, der := newTestState(t)
 	parsed, err := x509.ParsePKCS8PrivateKey(der)
@@ -135,27 +146,28 @@ func TestInvalidTokens(t *testing.T) {
 	es := jwt.SigningMethodES256
 	token := issueToken(t, view, newGrant())
 	for _, c := range []struct {
-		name, token, want string
+		name, token string
+		flaw        auth.Flaw
+		want        string // a value that the text must name
 	}{
-		{"two parts", "a.b", "but has 2"},
-		{"not base64", "a.!.c", "malformed token"},
-		{"cut", token[:len(token)/2], "malformed token"},
-		{"another signature", signClaims(t, es, stranger, keyID, good), "bad signature"},
-		{"another cluster", signClaims(t, es, stranger, "0190d3a4-0000-7000-8000-00000000000f", good), "where FILE is admin.token in the data directory of a node"},
-		{"no key", signClaims(t, es, parsed, "", good), "unknown key"},
-		{"another algorithm", signClaims(t, jwt.SigningMethodHS256, []byte("secret"), keyID, good), "alg must be ES256"},
-		{"no algorithm", signClaims(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, keyID, good), "alg must be ES256"},
-		{"expired", signClaims(t, es, parsed, keyID, with("exp", issueTime.Add(-time.Hour).Unix())), "expired at 2030-01-02T02:04:05Z, 1h0m0s ago"},
-		{"no expiry", signClaims(t, es, parsed, keyID, with("exp", nil)), "exp"},
-		{"another issuer", signClaims(t, es, parsed, keyID, with("iss", "x")), "iss"},
-		{"another role", signClaims(t, es, parsed, keyID, with("limpet_role", "root")), `limpet_role "root"`},
-		{"unknown tenant", signClaims(t, es, parsed, keyID, with("sub", "0190d3a4-0000-7000-8000-00000000000e")), "does not exist in this cluster"},
+		{"two parts", "a.b", auth.TokenMalformed, "2"},
+		{"not base64", "a.!.c", auth.TokenMalformed, ""},
+		{"cut", token[:len(token)/2], auth.TokenMalformed, ""},
+		{"another signature", signClaims(t, es, stranger, keyID, good), auth.SignatureWrong, ""},
+		{"another cluster", signClaims(t, es, stranger, "0190d3a4-0000-7000-8000-00000000000f", good), auth.KeyUnknown, "admin.token"},
+		{"no key", signClaims(t, es, parsed, "", good), auth.KeyUnknown, ""},
+		{"another algorithm", signClaims(t, jwt.SigningMethodHS256, []byte("secret"), keyID, good), auth.AlgorithmWrong, "ES256"},
+		{"no algorithm", signClaims(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, keyID, good), auth.AlgorithmWrong, "ES256"},
+		{"expired", signClaims(t, es, parsed, keyID, with("exp", issueTime.Add(-time.Hour).Unix())), auth.TokenExpired, "2030-01-02T02:04:05Z, 1h0m0s"},
+		{"no expiry", signClaims(t, es, parsed, keyID, with("exp", nil)), auth.ClaimInvalid, "exp"},
+		{"another issuer", signClaims(t, es, parsed, keyID, with("iss", "x")), auth.ClaimInvalid, "iss"},
+		{"another role", signClaims(t, es, parsed, keyID, with("limpet_role", "root")), auth.ClaimInvalid, `limpet_role "root"`},
+		{"unknown tenant", signClaims(t, es, parsed, keyID, with("sub", "0190d3a4-0000-7000-8000-00000000000e")), auth.TenantUnknown, "00000000000e"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			_, err := newVerifier(view, issueTime).Verify(c.token)
-			var e *auth.Error
-			if !errors.As(err, &e) || e.Kind != auth.Unauthenticated || !strings.Contains(e.Text, c.want) {
-				t.Errorf("refused with %v, want %q", err, c.want)
+			if flawOf(err) != c.flaw || !strings.Contains(err.Error(), c.want) {
+				t.Errorf("refused with %v, want the flaw %q and %q", err, c.flaw, c.want)
 			}
 		})
 	}
@@ -173,7 +185,7 @@ func TestCachedTokenExpires(t *testing.T) {
 		t.Fatal(err)
 	}
 	now = issueTime.Add(time.Hour)
-	if _, err := v.Verify(token); err == nil || !strings.Contains(err.Error(), "expired") {
+	if _, err := v.Verify(token); flawOf(err) != auth.TokenExpired {
 		t.Errorf("got %v for an expired token in the cache, want an error", err)
 	}
 }
@@ -194,15 +206,15 @@ func TestAuthorizationHeader(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		header []string
-		want   string // "" if the token is accepted
+		want   auth.Flaw // "" if the token is accepted
 	}{
 		{"Bearer", []string{"Bearer " + token}, ""},
 		{"bearer", []string{"bearer " + token}, ""},
-		{"none", nil, "missing token"},
-		{"empty", []string{""}, "missing token"},
-		{"no token", []string{"Bearer "}, "malformed authorization"},
-		{"no scheme", []string{token}, "malformed authorization"},
-		{"another scheme", []string{"Basic " + token}, "malformed authorization"},
+		{"none", nil, auth.TokenMissing},
+		{"empty", []string{""}, auth.TokenMissing},
+		{"no token", []string{"Bearer "}, auth.HeaderMalformed},
+		{"no scheme", []string{token}, auth.HeaderMalformed},
+		{"another scheme", []string{"Basic " + token}, auth.HeaderMalformed},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			ctx := metadata.NewIncomingContext(context.Background(), metadata.MD{"authorization": c.header})
@@ -211,7 +223,7 @@ func TestAuthorizationHeader(t *testing.T) {
 			r.Header["Authorization"] = c.header
 			_, fromRequest := v.VerifyRequest(r)
 			for _, err := range []error{fromCall, fromRequest} {
-				if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
+				if flawOf(err) != c.want {
 					t.Errorf("got %v, want %q", err, c.want)
 				}
 			}
@@ -260,7 +272,7 @@ func TestIssueRefusesInvalidGrants(t *testing.T) {
 		change func(*auth.Grant)
 		want   string
 	}{
-		{"tenant", func(g *auth.Grant) { g.Tenant = "x" }, `tenant "x" does not exist`},
+		{"tenant", func(g *auth.Grant) { g.Tenant = "x" }, `tenant "x"`},
 		{"role", func(g *auth.Grant) { g.Role = "x" }, `role "x"`},
 		{"ttl", func(g *auth.Grant) { g.TTL = 0 }, "ttl"},
 	} {
@@ -286,14 +298,14 @@ func TestTokenExpiresByBothClocks(t *testing.T) {
 	for _, x := range []struct {
 		own, leads time.Time
 		revoked    bool
-		want       string
-	}{{in, in, false, ""}, {after, in, false, ""}, {in, after, false, ""}, {after, after, false, "expired"}, {in, in, true, "was revoked"}} {
+		want       auth.Flaw
+	}{{in, in, false, ""}, {after, in, false, ""}, {in, after, false, ""}, {after, after, false, auth.TokenExpired}, {in, in, true, auth.TokenRevoked}} {
 		s := view.Clone()
 		if x.revoked {
 			s.AddRevocation(&state.Revocation{Tenant: c.Tenant, Token: c.TokenID})
 		}
 		err := newVerifier(s.View, x.own).WithLeaderClock(func() time.Time { return x.leads }).CheckValid(c)
-		if (err == nil) != (x.want == "") || err != nil && !strings.Contains(err.Error(), x.want) {
+		if flawOf(err) != x.want {
 			t.Errorf("at %v, %v by the leader, revoked %v: %v", x.own, x.leads, x.revoked, err)
 		}
 	}

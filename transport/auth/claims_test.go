@@ -58,7 +58,7 @@ func TestClaimsOfTokensAndSessions(t *testing.T) {
 	want.ServerURL, want.GRPCAddress, want.KeyID, want.Issued, want.TokenExpires = "", "", second.GetId(), issueTime.Add(time.Minute), want.Expires
 	got, err = newVerifier(m.View(), issueTime.Add(time.Minute)).VerifySession(session)
 	is("the session", got, err)
-	if _, err := auth.VerifySignature(m.View(), issueTime.Add(2*time.Hour), session); err == nil || !strings.Contains(err.Error(), "issuer") {
+	if _, err := auth.VerifySignature(m.View(), issueTime.Add(2*time.Hour), session); flawOf(err) != auth.ClaimInvalid || !strings.Contains(err.Error(), "iss") {
 		t.Errorf("an expired session is accepted as a token: %v", err)
 	}
 	only, err := auth.NewKey(nil)
@@ -77,8 +77,8 @@ func TestClaimsOfTokensAndSessions(t *testing.T) {
 
 func TestLongTokenIsRefused(t *testing.T) {
 	view, _, _ := newTestState(t)
-	for size, want := range map[int]string{4096: "but has 1", 4097: "it has 4097 bytes"} {
-		if _, err := newVerifier(view, issueTime).Verify(strings.Repeat("x", size)); err == nil || !strings.Contains(err.Error(), want) {
+	for size, want := range map[int]auth.Flaw{4096: auth.TokenMalformed, 4097: auth.TokenTooLong} {
+		if _, err := newVerifier(view, issueTime).Verify(strings.Repeat("x", size)); flawOf(err) != want {
 			t.Errorf("token with %d bytes: got %v, want %q", size, err, want)
 		}
 	}
@@ -112,7 +112,7 @@ func TestNeedListsSufficientRoles(t *testing.T) {
 		if need.String() != want || need.Reads() != (want == "read") {
 			t.Errorf("%s needs %q, and Reads returns %t", call, need, need.Reads())
 		}
-		if err := worker.Require(need); (err == nil) != (want == "none") || err != nil && !strings.Contains(err.Error(), "has the role worker, but the call needs "+want) {
+		if err := worker.Require(need); (err == nil) != (want == "none") || err != nil && (!strings.Contains(err.Error(), "worker") || !strings.Contains(err.Error(), "--role "+want)) {
 			t.Errorf("a worker that calls %s gets %v", call, err)
 		}
 	}

@@ -69,7 +69,7 @@ func TestSnapshotDoesNotRevealSigningKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := auth.Issue(copied.View(), nil, newGrant()); err == nil || !strings.Contains(err.Error(), "encrypted with a cluster key") {
+	if _, err := auth.Issue(copied.View(), nil, newGrant()); err == nil || !strings.Contains(err.Error(), secret.ErrSealed.Error()) {
 		t.Errorf("got %v without the cluster key, want an error", err)
 	}
 	if _, err := x509.ParsePKCS8PrivateKey(copied.View().Keys()[0].Private); err == nil {
@@ -103,7 +103,7 @@ func TestTokensStayValidAfterClusterKeyChange(t *testing.T) {
 	}{
 		{"a key in the clear is sealed", nil, secret.NewKeys(oldKey, nil), 1, ""},
 		{"the old key is accepted beside the new one", secret.NewKeys(oldKey, nil), secret.NewKeys(newKey, [][]byte{oldKey}), 2, ""},
-		{"the old key is gone", secret.NewKeys(oldKey, nil), secret.NewKeys(newKey, nil), 2, "encrypted with a cluster key"},
+		{"the old key is gone", secret.NewKeys(oldKey, nil), secret.NewKeys(newKey, nil), 2, secret.ErrSealed.Error()},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := newTestMachine(t, plain)
@@ -217,7 +217,7 @@ func TestSessionEndsWithKeyOfItsToken(t *testing.T) {
 	apply(t, m, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: 5}}})
 	apply(t, m, &limpetv1.Command{Kind: &limpetv1.Command_RevokeToken{RevokeToken: &limpetv1.RevokeToken{TenantId: tenantID, OnlyKeyId: present}}})
 	for name, c := range map[string]*auth.Claims{"made after the change": late, "renewed after the change": again} {
-		if err := newVerifier(m.View(), issueTime).CheckValid(c); c.KeyID != present || err == nil || !strings.Contains(err.Error(), "unknown key") {
+		if err := newVerifier(m.View(), issueTime).CheckValid(c); c.KeyID != present || flawOf(err) != auth.KeyUnknown {
 			t.Errorf("a session that was %s: %v", name, err)
 		}
 	}

@@ -54,7 +54,7 @@ func TestSessionsAndTokensAreNotInterchangeable(t *testing.T) {
 					if err := c.right(v, c.text); err != nil {
 						t.Fatal(err)
 					}
-					if err := c.wrong(v, c.text); err == nil || !strings.Contains(err.Error(), "issuer") {
+					if err := c.wrong(v, c.text); flawOf(err) != auth.ClaimInvalid || !strings.Contains(err.Error(), "iss") {
 						t.Errorf("got %v, want an error about the issuer", err)
 					}
 				}

@@ -63,11 +63,11 @@ func (v *Verifier) VerifyRequest(r *http.Request) (*Claims, error) {
 
 func (v *Verifier) verifyAuthorizationHeader(values []string) (*Claims, error) {
 	if len(values) == 0 || strings.TrimSpace(values[0]) == "" {
-		return nil, unauthenticatedError("missing token: send the header `authorization: Bearer <token>`; to create a token, use `limpet token create`")
+		return nil, unauthenticatedError(TokenMissing, "missing token: send the header `authorization: Bearer <token>`; to create a token, use `limpet token create`")
 	}
 	scheme, token, ok := strings.Cut(strings.TrimSpace(values[0]), " ")
 	if !ok || !strings.EqualFold(scheme, "bearer") {
-		return nil, unauthenticatedError("malformed authorization header: must be `Bearer <token>`")
+		return nil, unauthenticatedError(HeaderMalformed, "malformed authorization header: must be `Bearer <token>`")
 	}
 	return v.Verify(strings.TrimSpace(token))
 }
@@ -129,7 +129,7 @@ func (v *Verifier) cache(name cacheKey, c *Claims) {
 // checkValid returns an error if the token has expired or was revoked, its key was retired, or its tenant was deleted.
 func checkValid(view state.View, now time.Time, c *Claims) error {
 	if !now.Before(c.Expires) {
-		return unauthenticatedError("token %s expired at %s, %s ago; create a new token with `limpet token create`, or load the env file of `limpet dev` again, which gets a new token at each start",
+		return unauthenticatedError(TokenExpired, "token %s expired at %s, %s ago; create a new token with `limpet token create`, or load the env file of `limpet dev` again, which gets a new token at each start",
 			c.TokenID, c.Expires.UTC().Format(time.RFC3339), now.Sub(c.Expires).Round(time.Second))
 	}
 	if _, ok := view.Key(c.KeyID); !ok {
@@ -141,10 +141,10 @@ func checkValid(view state.View, now time.Time, c *Claims) error {
 		}
 	}
 	if view.IsRevoked(c.Tenant, c.TokenID) {
-		return unauthenticatedError("token %s was revoked; create a new token with `limpet token create`", c.TokenID)
+		return unauthenticatedError(TokenRevoked, "token %s was revoked; create a new token with `limpet token create`", c.TokenID)
 	}
 	if _, ok := view.LiveTenant(c.Tenant); !ok {
-		return unauthenticatedError("token %s is for tenant %q, which does not exist in this cluster", c.TokenID, c.Tenant)
+		return unauthenticatedError(TenantUnknown, "token %s is for tenant %q, which does not exist in this cluster", c.TokenID, c.Tenant)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func VerifySignature(view state.View, now time.Time, token string) (*Claims, err
 
 func readClaims(view state.View, now time.Time, token, issuer string) (*Claims, error) {
 	if len(token) > maxTokenSize {
-		return nil, unauthenticatedError("malformed token: it has %d bytes, but tokens have less than 1,000", len(token))
+		return nil, unauthenticatedError(TokenTooLong, "malformed token: it has %d bytes, but tokens have less than 1,000", len(token))
 	}
 	return parseToken(view, now, token, issuer)
 }
@@ -212,11 +212,11 @@ func parseToken(view state.View, now time.Time, token, issuer string) (*Claims, 
 		return nil, describeTokenError(token, err)
 	}
 	if w.ExpiresAt == nil {
-		return nil, unauthenticatedError("malformed token: it has no expiry time (claim exp)")
+		return nil, unauthenticatedError(ClaimInvalid, "malformed token: it has no expiry time (claim exp)")
 	}
 	c := w.claims(kid)
 	if !c.Role.Valid() {
-		return nil, unauthenticatedError("malformed token: limpet_role %.64q: must be %s", c.Role, RoleNames())
+		return nil, unauthenticatedError(ClaimInvalid, "malformed token: limpet_role %.64q: must be %s", c.Role, RoleNames())
 	}
 	return c, nil
 }
@@ -236,27 +236,25 @@ func describeTokenError(token string, err error) error {
 	switch {
 	case errors.Is(err, jwt.ErrTokenMalformed):
 		if n := strings.Count(token, ".") + 1; n != 3 {
-			return unauthenticatedError("malformed token: it must have 3 parts with dots between them, but has %d; check that you copied the whole token", n)
+			return unauthenticatedError(TokenMalformed, "malformed token: it must have 3 parts with dots between them, but has %d; check that you copied the whole token", n)
 		}
-		return unauthenticatedError("malformed token: %s", detail)
+		return unauthenticatedError(TokenMalformed, "malformed token: %s", detail)
 	case errors.Is(err, jwt.ErrTokenSignatureInvalid):
 		if t, _, bad := jwt.NewParser().ParseUnverified(token, jwt.MapClaims{}); bad == nil && t.Method != jwt.SigningMethodES256 {
-			return unauthenticatedError("malformed token: its alg must be ES256")
+			return unauthenticatedError(AlgorithmWrong, "malformed token: its alg must be ES256")
 		}
-		return unauthenticatedError("bad signature: the token was changed, or was not signed with the key that it names")
+		return unauthenticatedError(SignatureWrong, "bad signature: the token was changed, or was not signed with the key that it names")
 	default:
-		return unauthenticatedError("token not accepted: %s", detail)
+		return unauthenticatedError(ClaimInvalid, "token not accepted: %s", detail)
 	}
 }
 
 func unknownKeyError(kid string) error {
 	// The message does not suggest the env file of `limpet dev`: after the restore of a backup, this file contains the
 	// refused token.
-	err := unauthenticatedError("unknown key %.64q: the token was issued by another cluster, or signed with a key that is no longer valid, or a backup was restored; create a new token with `limpet token create --token-file FILE`, where FILE is admin.token in the data directory of a node (.limpet-dev/node-1 with `limpet dev`)", kid)
-	err.Foreign = true
-	return err
+	return unauthenticatedError(KeyUnknown, "unknown key %.64q: the token was issued by another cluster, or signed with a key that is no longer valid, or a backup was restored; create a new token with `limpet token create --token-file FILE`, where FILE is admin.token in the data directory of a node (.limpet-dev/node-1 with `limpet dev`)", kid)
 }
 
-func unauthenticatedError(format string, args ...any) *Error {
-	return &Error{Kind: Unauthenticated, Text: fmt.Sprintf(format, args...)}
+func unauthenticatedError(flaw Flaw, format string, args ...any) *Error {
+	return &Error{Kind: Unauthenticated, Flaw: flaw, Text: fmt.Sprintf(format, args...)}
 }

@@ -4,6 +4,7 @@ package call
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -16,6 +17,9 @@ import (
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
+
+// ErrNotUpToDate means that a node could not make sure that it has applied all committed entries.
+var ErrNotUpToDate = errors.New("this node cannot confirm that its data is up to date")
 
 // Cluster proposes commands to the cluster and reads its state, through one node.
 type Cluster struct {
@@ -80,7 +84,7 @@ func (d *Cluster) WaitUpToDate(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, d.ReadTimeout)
 		defer cancel()
 		if err := d.Backend.Barrier(ctx); err != nil {
-			return transport.Unavailable("this node cannot confirm that its data is up to date: %v", err)
+			return transport.Unavailable("%w: %s", ErrNotUpToDate, err.Error())
 		}
 		return nil
 	})

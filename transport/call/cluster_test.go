@@ -106,7 +106,7 @@ func TestLaggingNodeWaitsBeforeNotFound(t *testing.T) {
 		d := &call.Cluster{Backend: n}
 		n.barrierErr = errors.New("no leader")
 		err := find(d, tenant, worker, run)
-		if _, denied := transport.RefusalOf(err); err == nil || denied {
+		if _, denied := transport.RefusalOf(err); !errors.Is(err, call.ErrNotUpToDate) || denied {
 			t.Errorf("%s: a node that can't check returned %v, want no refusal", name, err)
 		}
 		n.barrierErr = nil
@@ -165,18 +165,18 @@ func TestProposeReportsOutcome(t *testing.T) {
 		name   string
 		answer fsm.Result
 		err    error
-		want   string
+		want   error
 		code   fsm.Code // code of the refusal, if there is one
 	}{
-		{"done", fsm.Result{IDs: []string{"x"}}, nil, "", fsm.CodeNone},
-		{"refused", fsm.Result{Refusal: refused}, nil, `run_id "": the run has finished`, fsm.CodeConflict},
-		{"unknown", fsm.Result{}, errors.New("no leader"), "move the pin: the cluster did not confirm the change in time, so it may or may not take effect: no leader", fsm.CodeNone},
-		{"overloaded", fsm.Result{}, fmt.Errorf("full: %w", seam.ErrOverloaded), "", fsm.CodeExhausted},
+		{"done", fsm.Result{IDs: []string{"x"}}, nil, nil, fsm.CodeNone},
+		{"refused", fsm.Result{Refusal: refused}, nil, refused, fsm.CodeConflict},
+		{"unknown", fsm.Result{}, errors.New("no leader"), transport.ErrUnknownOutcome, fsm.CodeNone},
+		{"overloaded", fsm.Result{}, fmt.Errorf("full: %w", seam.ErrOverloaded), nil, fsm.CodeExhausted},
 	} {
 		d := &call.Cluster{Backend: &laggingNode{result: c.answer, err: c.err}}
 		res, err := d.Propose(context.Background(), "move the pin", &limpetv1.Command{})
 		no, denied := transport.RefusalOf(err)
-		if denied != (c.code != fsm.CodeNone) || denied && no.Code != c.code || c.want != "" && (err == nil || err.Error() != c.want) || c.name == "done" && (err != nil || len(res.IDs) != 1) {
+		if denied != (c.code != fsm.CodeNone) || denied && no.Code != c.code || c.want != nil && !errors.Is(err, c.want) || c.name == "done" && (err != nil || len(res.IDs) != 1) {
 			t.Errorf("%s: %v, %v", c.name, res, err)
 		}
 	}

@@ -66,7 +66,7 @@ func TestEventFromCall(t *testing.T) {
 		{"invalid UTF-8", trigger.Webhook{Source: generic, Key: "'k'"}, nil, "{\"a\":\"\xff\"}", "", "body"},
 		{"an empty key", trigger.Webhook{Source: generic, Key: "input.a"}, nil, `{"a":""}`, "", "eventKeyExpression"},
 		{"a missing key", trigger.Webhook{Source: generic, Key: "input.b"}, nil, `{"a":""}`, "", "no such key"},
-		{"a key that is not a string", trigger.Webhook{Source: generic, Key: "input.a"}, nil, `{"a":1}`, "", "must be a string"},
+		{"a key that is not a string", trigger.Webhook{Source: generic, Key: "input.a"}, nil, `{"a":1}`, "", "string"},
 		{"a missing scope", trigger.Webhook{Source: generic, Key: "'k'", Scope: "input.b"}, nil, `{}`, "", "scopeExpression"},
 		{"expressions can't read the password", trigger.Webhook{Source: generic, Key: "'k'", Scope: "headers.authorization"}, newHeader("Authorization", "x"), `{}`, "", "no such key"},
 		{"expressions can't read cookies", trigger.Webhook{Source: generic, Key: "headers.cookie"}, newHeader("Cookie", "x"), `{}`, "", "no such key"},

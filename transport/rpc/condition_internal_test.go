@@ -55,7 +55,7 @@ func TestConvertConditions(t *testing.T) {
 		}, ""},
 		{"an unsupported expression", newEventCondition("e", nil, &compatv1.BaseMatchCondition{Expression: "input.frobnicate()", Action: compatv1.Action_QUEUE}), []*limpetv1.Condition{
 			{Kind: limpetv1.ConditionKind_CONDITION_KIND_EVENT, EventKey: "e", Expression: "input.frobnicate()"},
-		}, `the expression "input.frobnicate()"`},
+		}, `"input.frobnicate()"`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got, unserved, err := convertConditions(t.Context(), "tasks[0]", c.in)
@@ -78,13 +78,13 @@ func TestInvalidConditionError(t *testing.T) {
 	two := newParentCondition(long, queue)
 	two.SleepConditions, two.UserEventConditions = newSleepCondition("10s", queue).GetSleepConditions(), newEventCondition("e", nil, queue).GetUserEventConditions()
 	for want, c := range map[string]*compatv1.TaskConditions{
-		"parent_override_conditions[0].parent_readable_id":                                two,
-		`sleep_conditions[0].sleep_for "soon"`:                                            newSleepCondition("soon", queue),
-		"user_event_conditions[0].user_event_key":                                         newEventCondition(long, nil, queue),
-		"user_event_conditions[0].event_scope":                                            newEventCondition("e", &long, queue),
-		"user_event_conditions[0].consider_events_since":                                  past,
-		`user_event_conditions[0].base.action "9": must be CREATE, QUEUE, CANCEL or SKIP`: newEventCondition("e", nil, &compatv1.BaseMatchCondition{Action: 9}),
-		`parent_override_conditions[0].base.expression "output.": `:                       newParentCondition("a", &compatv1.BaseMatchCondition{Action: compatv1.Action_QUEUE, Expression: "output."}),
+		"parent_override_conditions[0].parent_readable_id":        two,
+		`sleep_conditions[0].sleep_for "soon"`:                    newSleepCondition("soon", queue),
+		"user_event_conditions[0].user_event_key":                 newEventCondition(long, nil, queue),
+		"user_event_conditions[0].event_scope":                    newEventCondition("e", &long, queue),
+		"user_event_conditions[0].consider_events_since":          past,
+		`user_event_conditions[0].base.action "9"`:                newEventCondition("e", nil, &compatv1.BaseMatchCondition{Action: 9}),
+		`parent_override_conditions[0].base.expression "output."`: newParentCondition("a", &compatv1.BaseMatchCondition{Action: compatv1.Action_QUEUE, Expression: "output."}),
 	} {
 		if _, _, err := convertConditions(t.Context(), "tasks[0]", c); err == nil || !strings.Contains(err.Error(), "tasks[0].conditions."+want) {
 			text := "nothing"

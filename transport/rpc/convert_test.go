@@ -150,7 +150,7 @@ func TestInvalidDefinitionError(t *testing.T) {
 		change func(*compatv1.CreateWorkflowVersionRequest)
 		want   string
 	}{
-		{"no name", func(r *compatv1.CreateWorkflowVersionRequest) { r.Name = " " }, `name " ": must not be empty`},
+		{"no name", func(r *compatv1.CreateWorkflowVersionRequest) { r.Name = " " }, `name " "`},
 		{"no tasks", func(r *compatv1.CreateWorkflowVersionRequest) { r.Tasks = nil }, `tasks`},
 		{"no task name", func(r *compatv1.CreateWorkflowVersionRequest) { r.Tasks[0].ReadableId = "" }, `tasks[0].readable_id`},
 		{"no action", func(r *compatv1.CreateWorkflowVersionRequest) { r.Tasks[0].Action = "" }, `tasks[0].action`},
@@ -163,7 +163,7 @@ func TestInvalidDefinitionError(t *testing.T) {
 		}, `tasks[0].worker_labels["x"]`},
 		{"double label", func(r *compatv1.CreateWorkflowVersionRequest) {
 			r.Tasks[0].WorkerLabels = map[string]*compatv1.DesiredWorkerLabels{"x": {StrValue: new("a"), IntValue: proto.Int32(1)}}
-		}, "not both"},
+		}, `tasks[0].worker_labels["x"]`},
 		{"priority", func(r *compatv1.CreateWorkflowVersionRequest) { r.DefaultPriority = proto.Int32(4) }, "priority must be between 1 and 3, got 4"},
 		{"sticky", func(r *compatv1.CreateWorkflowVersionRequest) { r.Sticky = compatv1.StickyStrategy(9).Enum() }, `sticky "9"`},
 	} {
@@ -215,7 +215,7 @@ func TestWorkerSlots(t *testing.T) {
 			"both", &compat.WorkerRegisterRequest{Slots: proto.Int32(5), SlotConfig: map[string]int32{"default": 1}}, nil,
 			"either slot_config or slots (deprecated) must be provided, not both",
 		},
-		{"webhook", &compat.WorkerRegisterRequest{WebhookId: new("x")}, nil, "webhook workers are not supported"},
+		{"webhook", &compat.WorkerRegisterRequest{WebhookId: new("x")}, nil, `webhook_id "x"`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			c.in.WorkerName = "w"

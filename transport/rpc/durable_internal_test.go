@@ -26,7 +26,7 @@ func TestResultTooLargeForWorker(t *testing.T) {
 	stream := &recordedStream{}
 	s := &durableStream{durableService: &durableService{Services: &Services{cfg: Config{MaxMessage: 1000}}}, stream: stream, sending: make(longLock, 1)}
 	s.sendCompletion(&compatv1.DurableTaskEventLogEntryCompletedResponse{Payload: []byte(`{"text":"` + strings.Repeat("x", 989) + `"}`)})
-	if got := stream.last.GetEntryCompleted(); !got.GetIsFailure() || len(got.GetPayload()) != 0 || !strings.Contains(got.GetErrorMessage(), "at most 1000") {
+	if got := stream.last.GetEntryCompleted(); !got.GetIsFailure() || len(got.GetPayload()) != 0 || !strings.Contains(got.GetErrorMessage(), "1000") {
 		t.Errorf("a result of 1000 bytes is sent as %v, want an error that names the limit", got)
 	}
 }

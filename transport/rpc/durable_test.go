@@ -2,6 +2,8 @@ package rpc_test
 
 import (
 	"context"
+	"errors"
+	"io"
 	"strings"
 	"testing"
 	"time"
@@ -531,7 +533,7 @@ func TestEveryFrameOfDurableTaskIsAnswered(t *testing.T) {
 		if err := quiet.CloseSend(); err != nil {
 			t.Fatal(err)
 		}
-		if e, err := quiet.Recv(); e != nil || err == nil || err.Error() != "EOF" {
+		if e, err := quiet.Recv(); e != nil || !errors.Is(err, io.EOF) {
 			t.Errorf("the stream ended with %v, %v, want EOF", e, err)
 		}
 	})

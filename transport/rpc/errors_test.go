@@ -12,6 +12,8 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -22,6 +24,7 @@ const (
 	maxTestMessage = 64 << 10
 )
 
+// The few sentences in this table are those of the published engine, on which programs can depend.
 func TestInvalidCalls(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		cluster := transporttest.New(t, transporttest.Config{MaxMessage: maxTestMessage})
@@ -59,79 +62,84 @@ func TestInvalidCalls(t *testing.T) {
 		for _, c := range []struct {
 			name string
 			call func(context.Context) error
-			code codes.Code
-			part string
+			want transporttest.Error
 		}{
-			{"unknown workflow", start(func(r *compatv1.TriggerWorkflowRequest) { r.Name = "nowhere" }), codes.NotFound, `name "nowhere"`},
-			{"no workflow", start(func(r *compatv1.TriggerWorkflowRequest) { r.Name = "" }), codes.InvalidArgument, "name"},
-			{"bad priority", start(func(r *compatv1.TriggerWorkflowRequest) { r.Priority = proto.Int32(7) }), codes.InvalidArgument, "priority must be between 1 and 3, got 7"},
-			{"bad input", start(func(r *compatv1.TriggerWorkflowRequest) { r.Input = `{"a":` }), codes.InvalidArgument, `input "{\"a\":": must be valid JSON`},
-			{"bad metadata", start(func(r *compatv1.TriggerWorkflowRequest) { r.AdditionalMetadata = textPointer("[1]") }), codes.InvalidArgument, "must be a JSON object"},
-			{"bad desired worker", start(func(r *compatv1.TriggerWorkflowRequest) { r.DesiredWorkerId = textPointer("x") }), codes.InvalidArgument, `desired_worker_id "x": must be a valid UUID`},
-			{"bad parent", start(func(r *compatv1.TriggerWorkflowRequest) { r.ParentTaskRunExternalId = textPointer("x") }), codes.InvalidArgument, `parent_task_run_external_id "x"`},
-			{"unknown desired worker", start(func(r *compatv1.TriggerWorkflowRequest) { r.Name, r.DesiredWorkerId = "s", textPointer(noSuchID) }), codes.InvalidArgument, noSuchID},
-			{"large input", start(func(r *compatv1.TriggerWorkflowRequest) { r.Input = `"` + strings.Repeat("x", maxTestMessage-1) + `"` }), codes.InvalidArgument, "the limit is 65536 bytes"},
-			{"very large input", start(func(r *compatv1.TriggerWorkflowRequest) { r.Input = `"` + strings.Repeat("x", 8*maxTestMessage) + `"` }), codes.ResourceExhausted, "larger than max"},
+			{"unknown workflow", start(func(r *compatv1.TriggerWorkflowRequest) { r.Name = "nowhere" }), transporttest.Error{Code: codes.NotFound, Field: "name", Got: "nowhere"}},
+			{"no workflow", start(func(r *compatv1.TriggerWorkflowRequest) { r.Name = "" }), transporttest.Invalid("name")},
+			{"bad priority", start(func(r *compatv1.TriggerWorkflowRequest) { r.Priority = proto.Int32(7) }), transporttest.Invalid("priority", "priority must be between 1 and 3, got 7")},
+			{"bad input", start(func(r *compatv1.TriggerWorkflowRequest) { r.Input = `{"a":` }), transporttest.Error{Code: codes.InvalidArgument, Field: "input", Got: `{"a":`}},
+			{"bad metadata", start(func(r *compatv1.TriggerWorkflowRequest) { r.AdditionalMetadata = textPointer("[1]") }), transporttest.Error{Code: codes.InvalidArgument, Field: "additional_metadata", Got: "[1]"}},
+			{"bad desired worker", start(func(r *compatv1.TriggerWorkflowRequest) { r.DesiredWorkerId = textPointer("x") }), transporttest.Error{Code: codes.InvalidArgument, Field: "desired_worker_id", Got: "x", Reason: fsm.CodeInvalid.String()}},
+			{"bad parent", start(func(r *compatv1.TriggerWorkflowRequest) { r.ParentTaskRunExternalId = textPointer("x") }), transporttest.Invalid("parent_task_run_external_id", `"x"`)},
+			{"unknown desired worker", start(func(r *compatv1.TriggerWorkflowRequest) { r.Name, r.DesiredWorkerId = "s", textPointer(noSuchID) }), transporttest.Error{Code: codes.InvalidArgument, Cause: cause.DesiredWorkerUnknown, Got: noSuchID}},
+			{"large input", start(func(r *compatv1.TriggerWorkflowRequest) { r.Input = `"` + strings.Repeat("x", maxTestMessage-1) + `"` }), transporttest.Invalid("request", "65536")},
+			{"very large input", start(func(r *compatv1.TriggerWorkflowRequest) { r.Input = `"` + strings.Repeat("x", 8*maxTestMessage) + `"` }), transporttest.Error{Code: codes.ResourceExhausted, Names: []string{"262144"}}},
 			{"bulk", func(ctx context.Context) error {
 				_, err := client.Workflows.BulkTriggerWorkflow(ctx, &compat.BulkTriggerWorkflowRequest{
 					Workflows: []*compatv1.TriggerWorkflowRequest{triggerRequest("w", "{}"), triggerRequest("w", "x")},
 				})
 				return err
-			}, codes.InvalidArgument, `workflows[1].input "x"`},
-			{"cycle", put(workflowWithTasks("loop", "a<b", "b<a")), codes.InvalidArgument, "the parents form a cycle"},
-			{"unknown parent", put(workflowWithTasks("lost", "a<z")), codes.InvalidArgument, "z"},
-			{"task twice", put(workflowWithTasks("twice", "a", "a")), codes.InvalidArgument, "a"},
-			{"no tasks", put(workflowWithTasks("none")), codes.InvalidArgument, "must have at least one task"},
-			{"unknown worker listens", listen(noSuchID), codes.NotFound, noSuchID},
-			{"bad worker listens", listen("x"), codes.InvalidArgument, `worker_id "x"`},
+			}, transporttest.Invalid("workflows[1].input", `"x"`)},
+			{"cycle", put(workflowWithTasks("loop", "a<b", "b<a")), transporttest.Error{Code: codes.InvalidArgument, Cause: cause.ParentsInCircle}},
+			{"unknown parent", put(workflowWithTasks("lost", "a<z")), transporttest.Error{Code: codes.InvalidArgument, Cause: cause.TaskParentUnknown, Got: "z"}},
+			{"task twice", put(workflowWithTasks("twice", "a", "a")), transporttest.Error{Code: codes.InvalidArgument, Cause: cause.TaskNameTaken, Got: "a"}},
+			{"no tasks", put(workflowWithTasks("none")), transporttest.Invalid("tasks")},
+			{"unknown worker listens", listen(noSuchID), transporttest.Error{Code: codes.NotFound, Field: "worker_id", Got: noSuchID}},
+			{"bad worker listens", listen("x"), transporttest.Invalid("worker_id", `"x"`)},
 			{"unknown worker's heartbeat", func(ctx context.Context) error {
 				_, err := client.Dispatcher.Heartbeat(ctx, &compat.HeartbeatRequest{WorkerId: noSuchID})
 				return err
-			}, codes.NotFound, noSuchID},
+			}, transporttest.Error{Code: codes.NotFound, Field: "worker_id", Got: noSuchID}},
 			{"unknown worker's labels", func(ctx context.Context) error {
 				_, err := client.Dispatcher.UpsertWorkerLabels(ctx, &compat.UpsertWorkerLabelsRequest{WorkerId: noSuchID})
 				return err
-			}, codes.NotFound, noSuchID},
-			{"bad task run", event("x", compat.StepActionEventType_STEP_EVENT_TYPE_STARTED), codes.InvalidArgument, `task_run_external_id "x"`},
-			{"unknown task run", event(noSuchID, compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED), codes.InvalidArgument, "invalid task external run id"},
-			{"no event type", event(noSuchID, compat.StepActionEventType_STEP_EVENT_TYPE_UNKNOWN), codes.InvalidArgument, "event_type"},
+			}, transporttest.Error{Code: codes.NotFound, Field: "worker_id", Got: noSuchID}},
+			{"bad task run", event("x", compat.StepActionEventType_STEP_EVENT_TYPE_STARTED), transporttest.Invalid("task_run_external_id", `"x"`)},
+			{"unknown task run", event(noSuchID, compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED), transporttest.Invalid("task_run_external_id", "invalid task external run id")},
+			{"no event type", event(noSuchID, compat.StepActionEventType_STEP_EVENT_TYPE_UNKNOWN), transporttest.Invalid("event_type")},
 			{"unknown run", func(ctx context.Context) error {
 				_, err := client.Admin.GetRunDetails(ctx, &compatv1.GetRunDetailsRequest{ExternalId: noSuchID})
 				return err
-			}, codes.NotFound, "workflow run not found"},
+			}, transporttest.Error{Code: codes.NotFound, Cause: cause.RunNotHere, Names: []string{"workflow run not found"}}},
 			{"cancel nothing", func(ctx context.Context) error {
 				_, err := client.Admin.CancelTasks(ctx, &compatv1.CancelTasksRequest{})
 				return err
-			}, codes.InvalidArgument, "either external_ids or filter"},
+			}, transporttest.Invalid("external_ids", "filter")},
 			{"bad filter", func(ctx context.Context) error {
 				_, err := client.Admin.CancelTasks(ctx, &compatv1.CancelTasksRequest{Filter: &compatv1.TasksFilter{Statuses: []string{"LOST"}}})
 				return err
-			}, codes.InvalidArgument, `filter.statuses[0] "LOST"`},
+			}, transporttest.Invalid("filter.statuses[0]", "LOST")},
 			{"an input that is not an object", func(ctx context.Context) error {
 				_, err := client.Admin.TriggerWorkflowRun(ctx, &compatv1.TriggerWorkflowRunRequest{WorkflowName: "w", Input: []byte("[1,2]")})
 				return err
-			}, codes.InvalidArgument, `input "[1,2]": must be a JSON object`},
+			}, transporttest.Error{Code: codes.InvalidArgument, Field: "input", Got: "[1,2]"}},
 			{"a method that is not supported", func(ctx context.Context) error {
 				_, err := client.Dispatcher.SendGroupKeyActionEvent(ctx, &compat.GroupKeyActionEvent{})
 				return err
-			}, codes.Unimplemented, "method /Dispatcher/SendGroupKeyActionEvent is not supported by this version of Limpet"},
+			}, transporttest.Error{Code: codes.Unimplemented, Names: []string{"/Dispatcher/SendGroupKeyActionEvent", "Limpet"}}},
 			{"a rate limit without a key", func(ctx context.Context) error {
 				_, err := client.Workflows.PutRateLimit(ctx, &compat.PutRateLimitRequest{Limit: 1})
 				return err
-			}, codes.InvalidArgument, "key"},
+			}, transporttest.Invalid("key")},
 			{"a call for a durable task", func(ctx context.Context) error {
 				_, err := client.Durable.RegisterDurableEvent(ctx, &compatv1.RegisterDurableEventRequest{})
 				return err
-			}, codes.Unimplemented, "method /v1.V1Dispatcher/RegisterDurableEvent is not supported"},
+			}, transporttest.Error{Code: codes.Unimplemented, Names: []string{"/v1.V1Dispatcher/RegisterDurableEvent"}}},
 			{"an unknown method", func(ctx context.Context) error {
 				return client.Conn.Invoke(ctx, "/Dispatcher/Dance", &compat.GetVersionRequest{}, &compat.GetVersionResponse{})
-			}, codes.Unimplemented, "method /Dispatcher/Dance is not supported"},
+			}, transporttest.Error{Code: codes.Unimplemented, Names: []string{"/Dispatcher/Dance"}}},
 		} {
 			transporttest.Case(t, c.name, func() {
-				wantStatus(t, c.call(transporttest.Context(t)), c.code, c.part)
+				transporttest.WantError(t, c.call(transporttest.Context(t)), c.want)
 			})
 		}
 	})
+}
+
+// tokenError describes the error with which the node's verifier refuses an authorization header.
+func tokenError(node *transporttest.Node, header string) transporttest.Error {
+	_, err := node.Verifier.VerifyCall(metadata.NewIncomingContext(context.Background(), metadata.Pairs("authorization", header)))
+	return transporttest.Error{Code: codes.Unauthenticated, Is: err}
 }
 
 func TestCallsAndStreamsNeedToken(t *testing.T) {
@@ -139,23 +147,23 @@ func TestCallsAndStreamsNeedToken(t *testing.T) {
 		cluster := transporttest.New(t, transporttest.Config{})
 		node := cluster.Nodes[0]
 		client := compat.NewDispatcherClient(node.Dial(t, ""))
-		for _, c := range []struct{ name, header, part string }{
-			{"none", "", "missing token"},
-			{"no scheme", "x", "malformed authorization"},
-			{"not a JWT", "bearer x.y", "malformed token: it must have 3 parts"},
+		for _, c := range []struct{ name, header string }{
+			{"none", ""},
+			{"no scheme", "x"},
+			{"not a JWT", "bearer x.y"},
 		} {
 			transporttest.Case(t, c.name, func() {
-				ctx := transporttest.Context(t)
+				ctx, want := transporttest.Context(t), tokenError(node, c.header)
 				if c.header != "" {
 					ctx = metadata.AppendToOutgoingContext(ctx, "authorization", c.header)
 				}
 				_, err := client.GetVersion(ctx, &compat.GetVersionRequest{})
-				wantStatus(t, err, codes.Unauthenticated, c.part)
+				transporttest.WantError(t, err, want)
 				stream, err := client.ListenV2(ctx, &compat.WorkerListenRequest{WorkerId: noSuchID})
 				if err == nil {
 					_, err = stream.Recv()
 				}
-				wantStatus(t, err, codes.Unauthenticated, c.part)
+				transporttest.WantError(t, err, want)
 			})
 		}
 		if n := transporttest.MetricValue(t, node.Metrics, `limpet_calls_total{code="Unauthenticated",method="/Dispatcher/GetVersion"}`); n == 0 {
@@ -174,7 +182,7 @@ func TestTooLargeTaskFails(t *testing.T) {
 		for range 2 {
 			stream.Completed(t, stream.Next(t), `"`+strings.Repeat("x", maxTestMessage*3/4)+`"`)
 		}
-		if got := resultsByTask(s.next())["c"]; !strings.Contains(got, "!the task cannot be delivered") || !strings.Contains(got, "the limit is 65536 bytes") {
+		if got := resultsByTask(s.next())["c"]; !strings.HasPrefix(got, "!") || !strings.Contains(got, "65536") {
 			t.Errorf("got result %.200q", got)
 		}
 	})
@@ -192,7 +200,7 @@ func TestTooLargeReportEndsAttempt(t *testing.T) {
 			name, want string
 			report     func(a *compat.AssignedAction, text string)
 		}{
-			{"an output", "the output of the task has 131074 bytes, but the limit is 65536 bytes", func(a *compat.AssignedAction, text string) { stream.Completed(t, a, `"`+text+`"`) }},
+			{"an output", "131074", func(a *compat.AssignedAction, text string) { stream.Completed(t, a, `"`+text+`"`) }},
 			{"an error", "xxxx", func(a *compat.AssignedAction, text string) { stream.Failed(t, a, text) }},
 		} {
 			run := client.Trigger(t, triggerRequest("w", "{}"))

@@ -30,16 +30,16 @@ func TestEventWithEmptyKey(t *testing.T) {
 		} {
 			event, err := client.Events.Push(metadata.AppendToOutgoingContext(transporttest.Context(t), c.headers...), request)
 			if !c.accepted {
-				wantStatus(t, err, codes.InvalidArgument, "must not be empty")
+				transporttest.WantError(t, err, transporttest.Invalid("key"))
 				continue
 			}
 			if err != nil || event.GetEventId() == "" {
 				t.Fatalf("%s got %v and %v, want an event with an id", c.caller, event, err)
 			}
 			_, err = client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: event.GetEventId()})
-			wantStatus(t, err, codes.NotFound, event.GetEventId())
+			transporttest.WantError(t, err, transporttest.Error{Code: codes.NotFound, Got: event.GetEventId()})
 		}
 		_, err := client.Events.BulkPush(transporttest.Context(t), &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{request}})
-		wantStatus(t, err, codes.InvalidArgument, "must not be empty")
+		transporttest.WantError(t, err, transporttest.Invalid("events[0].key"))
 	})
 }

@@ -52,7 +52,7 @@ func TestFailedExpressionError(t *testing.T) {
 				func(r flow) { r.Idempotency = &compatv1.IdempotencyConfig{Expression: "input.none", TtlMs: 1000} },
 				[]string{"idempotency.expression", `"input.none"`, "no such key: none"},
 			},
-			"long key": {limit(&compatv1.Concurrency{Expression: "input.long"}), []string{"concurrency expression", `"input.long"`, "more than 1024 bytes"}},
+			"long key": {limit(&compatv1.Concurrency{Expression: "input.long"}), []string{"concurrency expression", `"input.long"`, "1024"}},
 		} {
 			cluster := transporttest.New(t, transporttest.Config{})
 			client := cluster.Nodes[0].Client(t)
@@ -122,7 +122,7 @@ func TestUnsupportedExpressionRefusesRuns(t *testing.T) {
 		client.PutWorkflow(t, waits("good", "input.x.trim().lowerAscii().split(',')[0] == 'a' && additional_metadata.from == 'web' && event_key == 'e'"))
 
 		_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("bad", "{}"))
-		if status.Code(err) != codes.Unimplemented || !strings.Contains(err.Error(), "undeclared reference to 'frobnicate'") {
+		if status.Code(err) != codes.Unimplemented || !strings.Contains(err.Error(), "'frobnicate'") {
 			t.Errorf("starting the workflow with the unknown function returned %v", err)
 		}
 

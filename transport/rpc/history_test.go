@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -94,7 +95,7 @@ func TestRunInHistoryIsNotReplayed(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		_, client, run := newRunInHistory(t)
 		_, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{ExternalIds: []string{string(run)}})
-		wantStatus(t, err, codes.FailedPrecondition, "moved to the history")
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.FailedPrecondition, Reason: fsm.CodeConflict.String(), Got: string(run), Names: []string{"limpet run replay"}})
 		got, err := client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{ExternalIds: []string{string(run)}})
 		if err != nil || len(got.GetCancelledTasks()) != 0 {
 			t.Errorf("cancelling a run in the history returned %v, %v", got, err)

@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
@@ -99,9 +100,9 @@ func TestRestartedWorkerKeepsItsID(t *testing.T) {
 		if err == nil {
 			_, err = zombie.Recv()
 		}
-		wantStatus(t, err, codes.FailedPrecondition, "newer process")
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.FailedPrecondition, Cause: cause.ProcessReplaced})
 		_, err = one.client.Dispatcher.Heartbeat(one.ctx(), &compat.HeartbeatRequest{WorkerId: string(id)})
-		wantStatus(t, err, codes.FailedPrecondition, "newer process")
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.FailedPrecondition, Cause: cause.ProcessReplaced})
 		if w, _ := cluster.View().Worker(id); w.Lease.State != state.LeaseLive {
 			t.Errorf("the first process ended the lease of the second: %s", w.Lease.Reason)
 		}
@@ -144,9 +145,9 @@ func TestRegistrationTimesOut(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := workerProcess{t, one.client, "p2"}.register("gpu-1", "")
-		wantStatus(t, err, codes.Unavailable, "gpu-1", "lease is live")
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.Unavailable, Cause: cause.IdentityTaken, Got: "gpu-1"})
 		_, err = workerProcess{t, one.client, "p3"}.register(" ", "")
-		wantStatus(t, err, codes.InvalidArgument, limpetv1.LabelIdentity, "must not be empty")
+		transporttest.WantError(t, err, transporttest.Invalid("labels["+limpetv1.LabelIdentity+"]"))
 	})
 }
 
@@ -232,15 +233,15 @@ func TestDrainWorker(t *testing.T) {
 			t.Errorf("got lease %s, want lost", w.Lease.State)
 		}
 		_, err := limpetv1.NewMemberClient(client.Conn).DrainWorker(transporttest.Context(t), &limpetv1.DrainWorkerRequest{WorkerId: "x"})
-		wantStatus(t, err, codes.InvalidArgument, "worker_id", "UUID")
+		transporttest.WantError(t, err, transporttest.Invalid("worker_id", "UUID"))
 		// Only operators can drain the workers of other processes.
 		_, err = limpetv1.NewMemberClient(stranger.Conn).DrainWorker(transporttest.Context(t), &limpetv1.DrainWorkerRequest{WorkerId: string(id)})
-		wantStatus(t, err, codes.InvalidArgument, "limpet-incarnation", "limpet worker drain")
+		transporttest.WantError(t, err, transporttest.Invalid("header "+limpetv1.HeaderIncarnation, "limpet worker drain"))
 		other := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderIncarnation, "another")
 		_, err = limpetv1.NewMemberClient(stranger.Conn).DrainWorker(other, &limpetv1.DrainWorkerRequest{WorkerId: string(id)})
-		wantStatus(t, err, codes.FailedPrecondition, "a newer process has replaced this one")
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.FailedPrecondition, Cause: cause.ProcessReplaced})
 		_, err = limpetv1.NewMemberClient(client.Conn).ReportExit(transporttest.Context(t), &limpetv1.ReportExitRequest{WorkerId: string(id)})
-		wantStatus(t, err, codes.InvalidArgument, "incarnation")
+		transporttest.WantError(t, err, transporttest.Invalid("incarnation"))
 	})
 }
 
@@ -263,7 +264,7 @@ func TestOnLostMetadata(t *testing.T) {
 				t.Errorf("got on_lost %q", r.OnLost)
 			}
 		}
-		wantStatus(t, start(`{"limpet.on_lost":"later"}`), codes.InvalidArgument, "limpet.on_lost", "later", "wait, fail, repin or restart")
-		wantStatus(t, start(`{"limpet.on_lost":3}`), codes.InvalidArgument, "limpet.on_lost", "wait, fail, repin or restart")
+		transporttest.WantError(t, start(`{"limpet.on_lost":"later"}`), transporttest.Invalid("additional_metadata.limpet.on_lost", "later", "wait", "fail", "repin", "restart"))
+		transporttest.WantError(t, start(`{"limpet.on_lost":3}`), transporttest.Invalid("additional_metadata.limpet.on_lost", "wait", "fail", "repin", "restart"))
 	})
 }

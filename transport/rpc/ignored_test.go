@@ -147,11 +147,11 @@ func TestEveryWayToStartRunsWarnsAboutMetadata(t *testing.T) {
 		client := cluster.Nodes[0].Client(t)
 		client.PutWorkflow(t, workflowV1("w", func(r *compatv1.CreateWorkflowVersionRequest) { r.Sticky = new(compatv1.StickyStrategy_HARD) }))
 		for text, want := range map[string]string{
-			`{"limpet.onlost":"fail"}`:                    "did you mean limpet.on_lost?",
-			`{"Limpet.On_Lost":"fail"}`:                   "did you mean limpet.on_lost?",
-			`{"limpet_on_lost":"fail"}`:                   "did you mean limpet.on_lost?",
+			`{"limpet.onlost":"fail"}`:                    "limpet.on_lost?",
+			`{"Limpet.On_Lost":"fail"}`:                   "limpet.on_lost?",
+			`{"limpet_on_lost":"fail"}`:                   "limpet.on_lost?",
 			`{"limpet.größe":"1"}`:                        `limpet.gr\u00f6\u00dfe`,
-			`{"limpet.missed":"skip"}`:                    "only for crons",
+			`{"limpet.missed":"skip"}`:                    "crons",
 			`{"limpet.on_lost":"fail"}`:                   "",
 			`{"limpets":"3","note":"limpet.onlost is 1"}`: "",
 		} {
@@ -171,7 +171,7 @@ func TestEveryWayToStartRunsWarnsAboutMetadata(t *testing.T) {
 		}
 		client.PutWorkflow(t, oneTaskWorkflow("loose"))
 		loose := &compatv1.TriggerWorkflowRequest{Name: "loose", AdditionalMetadata: new(`{"limpet.on_lost":"fail"}`)}
-		wantWarning(t, "not HARD", warningsOf(t, client, compat.WorkflowService_TriggerWorkflow_FullMethodName, loose), "is not HARD")
+		wantWarning(t, "not HARD", warningsOf(t, client, compat.WorkflowService_TriggerWorkflow_FullMethodName, loose), "HARD")
 		log.Lock()
 		defer log.Unlock()
 		if !strings.Contains(log.String(), "limpet.onlost") {
@@ -188,15 +188,15 @@ func TestLabelsWithoutEffectCauseWarnings(t *testing.T) {
 		}
 		r := workerRequest("w:w")
 		r.Labels = labels("limpet.identiy", "a")
-		wantWarning(t, "registration", warningsOf(t, client, compat.Dispatcher_Register_FullMethodName, r), "did you mean limpet.identity?")
+		wantWarning(t, "registration", warningsOf(t, client, compat.Dispatcher_Register_FullMethodName, r), "limpet.identity?")
 		r.Labels = labels("limpet.identity", "a")
 		id := client.Register(t, r)
 		for _, c := range []struct{ key, value, want string }{
 			{"limpet.identity", "a", ""},
 			{"gpu", "b", ""},
-			{"limpet.identity", "b", `stays "a"`},
-			{"limpet.generation", "2", `stays ""`},
-			{"limpet.generations", "2", "did you mean limpet.generation?"},
+			{"limpet.identity", "b", `"a"`},
+			{"limpet.generation", "2", `""`},
+			{"limpet.generations", "2", "limpet.generation?"},
 		} {
 			request := &compat.UpsertWorkerLabelsRequest{WorkerId: string(id), Labels: labels(c.key, c.value)}
 			wantWarning(t, c.key, warningsOf(t, client, compat.Dispatcher_UpsertWorkerLabels_FullMethodName, request), c.want)
@@ -261,7 +261,7 @@ func TestCleanupWorkflowAppliesAfterTheUpgrade(t *testing.T) {
 		if _, err := client.Admin.PutWorkflow(ctx, workflowV1("w", hard), grpc.Header(&header)); err != nil {
 			t.Fatal(err)
 		}
-		wantWarning(t, "registration", strings.Join(header.Get(limpetv1.HeaderWarning), "\n"), "when all nodes are upgraded")
+		wantWarning(t, "registration", strings.Join(header.Get(limpetv1.HeaderWarning), "\n"), `"free"`)
 		time.Sleep(time.Minute)
 		cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: state.NewestLevel}}})
 		time.Sleep(2 * time.Second)

@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"google.golang.org/grpc/codes"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -55,7 +55,7 @@ func TestIsolationEndsWaitingStreams(t *testing.T) {
 				synctest.Wait()
 				began := time.Now()
 				node.Hub.SetIsolated(true)
-				wantStatus(t, recv(), codes.Unavailable, "majority")
+				transporttest.WantError(t, recv(), transporttest.Unavailable(session.ErrIsolated))
 				if took := time.Since(began); took != 0 {
 					t.Errorf("the stream ended after %v, want at once", took)
 				}

@@ -3,6 +3,7 @@ package rpc
 import (
 	"fmt"
 	"runtime"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -64,7 +65,7 @@ func TestLargeResultsAreNotCopied(t *testing.T) {
 	for _, r := range e.GetResults() {
 		if r.Error == nil {
 			whole++
-		} else if !strings.Contains(r.GetError(), "is left out") {
+		} else if r.Output != nil || !strings.Contains(r.GetError(), strconv.Itoa(len(output))) {
 			t.Error(r.GetError())
 		}
 	}

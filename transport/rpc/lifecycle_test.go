@@ -187,11 +187,11 @@ func TestPushReportsTheTasksThatWaitedForTheKey(t *testing.T) {
 			name, result string
 			waits        []*compatv1.UserEventMatchCondition
 		}{
-			{"any", "WOKEN the task is QUEUED", []*compatv1.UserEventMatchCondition{event("paid", "", nil)}},
-			{"large", "WOKEN the task is QUEUED", []*compatv1.UserEventMatchCondition{event("paid", "input.sum > 5", nil)}},
-			{"huge", `NO_MATCH "input.sum > 50" is not true for this event`, []*compatv1.UserEventMatchCondition{event("paid", "input.sum > 50", nil)}},
-			{"scoped", `OTHER_SCOPE the task waits for the scope "eu"`, []*compatv1.UserEventMatchCondition{event("paid", "", textPointer("eu"))}},
-			{"both", `MATCHED the task still waits for the event "sent"`, []*compatv1.UserEventMatchCondition{event("paid", "", nil), event("sent", "", nil)}},
+			{"any", "WOKEN QUEUED", []*compatv1.UserEventMatchCondition{event("paid", "", nil)}},
+			{"large", "WOKEN QUEUED", []*compatv1.UserEventMatchCondition{event("paid", "input.sum > 5", nil)}},
+			{"huge", `NO_MATCH "input.sum > 50"`, []*compatv1.UserEventMatchCondition{event("paid", "input.sum > 50", nil)}},
+			{"scoped", `OTHER_SCOPE "eu"`, []*compatv1.UserEventMatchCondition{event("paid", "", textPointer("eu"))}},
+			{"both", `MATCHED "sent"`, []*compatv1.UserEventMatchCondition{event("paid", "", nil), event("sent", "", nil)}},
 			{"other", "", []*compatv1.UserEventMatchCondition{event("sent", "", nil)}},
 		} {
 			flow := oneTaskWorkflow(c.name)
@@ -211,8 +211,8 @@ func TestPushReportsTheTasksThatWaitedForTheKey(t *testing.T) {
 			if err := proto.Unmarshal([]byte(raw), l); err != nil {
 				t.Fatal(err)
 			}
-			if got := l.GetOutcome() + " " + l.GetMessage(); want[l.GetRunId()] == "" || !strings.HasPrefix(got, want[l.GetRunId()]) {
-				t.Errorf("workflow %s: got %q, want %q", l.GetWorkflow(), got, want[l.GetRunId()])
+			if outcome, name, _ := strings.Cut(want[l.GetRunId()], " "); l.GetOutcome() != outcome || !strings.Contains(l.GetMessage(), name) {
+				t.Errorf("workflow %s: got %v, want %q", l.GetWorkflow(), l, want[l.GetRunId()])
 			}
 			delete(want, l.GetRunId())
 		}
@@ -261,7 +261,7 @@ func TestAnEventMeetsAConditionAndStartsARun(t *testing.T) {
 			t.Errorf("pushing the event again started %v", a)
 		}
 		_, err = client.Events.BulkPush(transporttest.Context(t), &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{{Key: "x"}, {Key: "y", Payload: "nonsense"}}})
-		wantStatus(t, err, codes.InvalidArgument, "events[1].payload")
+		transporttest.WantError(t, err, transporttest.Invalid("events[1].payload"))
 	})
 }
 
@@ -290,7 +290,7 @@ func TestReplayByIDAndFilter(t *testing.T) {
 			stream.Failed(t, a, "boom")
 		}
 		_, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{})
-		wantStatus(t, err, codes.InvalidArgument, "either external_ids or filter")
+		transporttest.WantError(t, err, transporttest.Invalid("external_ids", "filter"))
 	})
 }
 
@@ -336,7 +336,7 @@ func TestRefreshTimeoutReleaseSlotAndLogs(t *testing.T) {
 			t.Error(left, err)
 		}
 		_, err = client.Dispatcher.RefreshTimeout(transporttest.Context(t), &compat.RefreshTimeoutRequest{TaskRunExternalId: id, IncrementTimeoutBy: "soon"})
-		wantStatus(t, err, codes.InvalidArgument, "increment_timeout_by")
+		transporttest.WantError(t, err, transporttest.Invalid("increment_timeout_by"))
 		other := client.Trigger(t, triggerRequest("w", "{}"))
 		if _, err := client.Dispatcher.ReleaseSlot(transporttest.Context(t), &compat.ReleaseSlotRequest{TaskRunExternalId: id}); err != nil {
 			t.Fatal(err)
@@ -406,7 +406,7 @@ func TestTypeScriptFetchesLargeResultsOverHTTP(t *testing.T) {
 		}
 		errs := 0
 		for _, r := range subscribe(t, client, run).next().GetResults() {
-			if strings.Contains(r.GetError(), "is left out") {
+			if r.Output == nil && strings.Contains(r.GetError(), "1511") {
 				errs++
 			}
 		}

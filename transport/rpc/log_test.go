@@ -59,6 +59,6 @@ func TestReplayUnknownEvent(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
 		_, err := client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: "0190d3a4-0000-7000-8000-00000000000a"})
-		wantStatus(t, err, codes.NotFound, "no such event")
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.NotFound, Field: "event_id"})
 	})
 }

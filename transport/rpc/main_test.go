@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
@@ -105,17 +103,6 @@ func resultsByTask(e *compat.WorkflowRunEvent) map[string]string {
 		}
 	}
 	return out
-}
-
-// wantStatus checks that err has the code and contains all parts.
-func wantStatus(tb testing.TB, err error, code codes.Code, parts ...string) {
-	tb.Helper()
-	s := status.Convert(err)
-	for _, part := range parts {
-		if s.Code() != code || !strings.Contains(s.Message(), part) {
-			tb.Errorf("got %s %q, want %s and %q", s.Code(), s.Message(), code, part)
-		}
-	}
 }
 
 func triggerRequest(name, input string) *compatv1.TriggerWorkflowRequest {

@@ -1,7 +1,6 @@
 package rpc
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -38,16 +37,14 @@ func TestInvalidRateLimitIsRefused(t *testing.T) {
 	for want, in := range map[string]*compatv1.CreateTaskRateLimit{
 		"x[0].key":               {},
 		"x[0].key_expr":          {KeyExpr: text("1 + 1")},
-		"x[0].units ":            {Key: "k", Units: proto.Int32(-1)},
+		"x[0].units":             {Key: "k", Units: proto.Int32(-1)},
 		"x[0].units_expr":        {Key: "k", UnitsExpr: text("input.")},
 		"x[0].limit_values_expr": {Key: "k", LimitValuesExpr: text("-2")},
 		"x[0].duration":          {Key: "k", Duration: compatv1.RateLimitDuration(7).Enum()},
 	} {
-		if _, err := convertRateLimits(t.Context(), "x", []*compatv1.CreateTaskRateLimit{in}); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v: %v, want %q", in, err, want)
-		}
+		_, err := convertRateLimits(t.Context(), "x", []*compatv1.CreateTaskRateLimit{in})
+		wantInvalid(t, err, want)
 	}
-	if _, err := convertRateLimits(t.Context(), "x", make([]*compatv1.CreateTaskRateLimit, 11)); err == nil || !strings.Contains(err.Error(), "at most 10 rate limits") {
-		t.Errorf("eleven rate limits returned %v", err)
-	}
+	_, err := convertRateLimits(t.Context(), "x", make([]*compatv1.CreateTaskRateLimit, 11))
+	wantInvalid(t, err, "x")
 }

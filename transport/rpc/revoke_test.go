@@ -1,7 +1,6 @@
 package rpc_test
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -79,7 +78,7 @@ func TestRevokedTokenEndsStreams(t *testing.T) {
 			for err == nil { // skip the messages that the node sent before it ended the stream
 				err = s.RecvMsg(&emptypb.Empty{})
 			}
-			if status.Code(err) != codes.Unauthenticated || !strings.Contains(err.Error(), "was revoked") {
+			if !tokenError(node, "Bearer "+stolen).Matches(err) {
 				t.Errorf("%s ended with %v, want an error that the token was revoked", method, err)
 			}
 		}

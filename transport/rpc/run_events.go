@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -29,6 +30,10 @@ const (
 	// removeOldRuns.
 	runsBeforeFirstCleanup = 10_000
 )
+
+// ErrMissedChanges ends a stream that follows runs by metadata if the node can't tell which of the runs have changed.
+var ErrMissedChanges = errors.New("this stream missed changes of runs, because it was read too slowly or this node had fallen behind; " +
+	"subscribe again, read faster, or subscribe to single runs")
 
 type eventStream = grpc.ServerStreamingServer[compat.WorkflowEvent]
 
@@ -83,8 +88,7 @@ func (d *dispatcherService) SubscribeToWorkflowEvents(r *compat.SubscribeToWorkf
 			err = ctx.Err()
 		case <-f.watcher.C():
 			if err = f.sendChanges(f.watcher.Changed()...); err == nil && f.watcher.MissedChanges() {
-				err = transport.Unavailable("this stream missed changes of runs, because it was read too slowly or this node had fallen behind; " +
-					"subscribe again, read faster, or subscribe to single runs")
+				err = transport.Unavailable("%w", ErrMissedChanges)
 			}
 		case <-ticker.C:
 			err = f.sendChanges(slices.Collect(maps.Keys(f.runsWithMissingChunks))...)

@@ -7,8 +7,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -16,6 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/rpc"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -36,7 +35,7 @@ func TestFollowerIsToldOfMissedChanges(t *testing.T) {
 		}
 		cluster.Nodes[0].Hub.Reset()
 		_, err = events.Recv()
-		wantStatus(t, err, codes.Unavailable, "subscribe again")
+		transporttest.WantError(t, err, transporttest.Unavailable(rpc.ErrMissedChanges))
 	})
 }
 

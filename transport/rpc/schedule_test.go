@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/testing/protocmp"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -56,6 +55,6 @@ func TestScheduleWorkflow(t *testing.T) {
 		}
 		r.Schedules = nil
 		_, err = client.Workflows.ScheduleWorkflow(transporttest.Context(t), r)
-		wantStatus(t, err, codes.InvalidArgument, "schedules", "at least one time")
+		transporttest.WantError(t, err, transporttest.Invalid("schedules"))
 	})
 }

@@ -5,14 +5,15 @@ import (
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -34,7 +35,7 @@ func TestReconnectedWorkerGetsUnstartedTasks(t *testing.T) {
 		if b.GetWorkflowRunId() != string(waiting) || b.GetRetryCount() != 0 {
 			t.Errorf("run %s was sent again, want %s", b.GetWorkflowRunId(), waiting)
 		}
-		wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "newer stream")
+		transporttest.WantError(t, stream.WaitForEnd(), transporttest.Unavailable(session.ErrReplaced))
 		third := first.Trigger(t, triggerRequest("w", `{"n":3}`))
 		if c := again.Next(t); c.GetWorkflowRunId() != string(third) {
 			t.Errorf("run %s was sent, want %s", c.GetWorkflowRunId(), third)
@@ -74,7 +75,7 @@ func TestNewerStreamReplacesOldOne(t *testing.T) {
 		id := client.Register(t, workerRequest("w:w"))
 		old := client.Listen(t, id)
 		now := client.Listen(t, id)
-		wantStatus(t, old.WaitForEnd(), codes.Unavailable, "newer stream")
+		transporttest.WantError(t, old.WaitForEnd(), transporttest.Unavailable(session.ErrReplaced))
 		run := client.Trigger(t, triggerRequest("w", "{}"))
 		if a := now.Next(t); a.GetWorkflowRunId() != string(run) {
 			t.Errorf("got order %v", a)
@@ -95,15 +96,15 @@ func TestIsolatedNodeEndsStreams(t *testing.T) {
 		s.waitUntilServed()
 
 		node.Hub.SetIsolated(true)
-		wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "majority")
+		transporttest.WantError(t, stream.WaitForEnd(), transporttest.Unavailable(session.ErrIsolated))
 		_, err := s.stream.Recv()
-		wantStatus(t, err, codes.Unavailable, "majority")
+		transporttest.WantError(t, err, transporttest.Unavailable(session.ErrIsolated))
 		refused, err := client.Dispatcher.ListenV2(transporttest.Context(t), &compat.WorkerListenRequest{WorkerId: string(id)})
 		if err != nil {
 			t.Fatal(err)
 		}
 		_, err = refused.Recv()
-		wantStatus(t, err, codes.Unavailable, "majority")
+		transporttest.WantError(t, err, transporttest.Unavailable(session.ErrIsolated))
 
 		node.Hub.SetIsolated(false)
 		if a := client.Listen(t, id).Next(t); a.GetTaskName() != "w" {
@@ -124,9 +125,9 @@ func TestStoppingNodeEndsStreams(t *testing.T) {
 		stream.Next(t)
 		s.waitUntilServed()
 		node.Stop()
-		wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "shutting down")
+		transporttest.WantError(t, stream.WaitForEnd(), transporttest.Unavailable(transport.ErrShuttingDown))
 		_, err := s.stream.Recv()
-		wantStatus(t, err, codes.Unavailable, "shutting down")
+		transporttest.WantError(t, err, transporttest.Unavailable(transport.ErrShuttingDown))
 		if err := node.Hub.Close(transporttest.Context(t)); err != nil {
 			t.Fatal(err)
 		}
@@ -264,7 +265,7 @@ func TestLostLeaseEndsStream(t *testing.T) {
 		if res.Refusal != nil {
 			t.Fatal(res.Refusal)
 		}
-		wantStatus(t, stream.WaitForEnd(), codes.Unavailable, "not heard of")
+		transporttest.WantError(t, stream.WaitForEnd(), transporttest.Unavailable(session.ErrLeaseLost, "not heard of"))
 		// The worker is still alive. It connects again, gets a new lease, and receives the next attempt of the task run.
 		again := client.Listen(t, id)
 		b := again.Next(t)
@@ -346,7 +347,7 @@ func TestCallsWithoutLeaderTimeOut(t *testing.T) {
 		client.PutWorkflow(t, oneTaskWorkflow("w"))
 		cluster.SetLeader(false)
 		_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("w", "{}"))
-		wantStatus(t, err, codes.Unavailable, "start workflow w: the cluster did not confirm the change")
+		transporttest.WantError(t, err, transporttest.Unavailable(transport.ErrUnknownOutcome, "workflow w"))
 		// Without the cluster, the node can't check whether a worker exists, so it must not send the worker away.
 		const unknown = "0190d3a4-0000-7000-8000-00000000000a"
 		if _, err := client.Dispatcher.Heartbeat(transporttest.Context(t), &compat.HeartbeatRequest{WorkerId: unknown}); err != nil {
@@ -357,7 +358,7 @@ func TestCallsWithoutLeaderTimeOut(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = stream.Recv()
-		wantStatus(t, err, codes.Unavailable, "cannot confirm")
+		transporttest.WantError(t, err, transporttest.Unavailable(call.ErrNotUpToDate))
 	})
 }
 

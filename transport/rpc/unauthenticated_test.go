@@ -8,9 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/internal/testkit"
@@ -31,12 +29,12 @@ func openCall(ctx context.Context, tb testing.TB, conn *grpc.ClientConn, method 
 func TestTokenIsCheckedBeforeMessage(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		node := transporttest.New(t, transporttest.Config{}).Nodes[0]
-		for token, want := range map[string]string{"": "missing token", "a.b": "malformed token"} {
+		for token, header := range map[string]string{"": "", "a.b": "Bearer a.b"} {
 			conn := node.Dial(t, token)
 			for _, method := range []string{"/Dispatcher/Heartbeat", "/Dispatcher/ListenV2", "/Dispatcher/SubscribeToWorkflowRuns", "/Dispatcher/None"} {
 				err := openCall(transporttest.Context(t), t, conn, method).RecvMsg(&compat.HeartbeatResponse{})
-				if status.Code(err) != codes.Unauthenticated || !strings.Contains(err.Error(), want) {
-					t.Errorf("%s with the token %q: %v, want Unauthenticated with %q", method, token, err, want)
+				if want := tokenError(node, header); !want.Matches(err) {
+					t.Errorf("%s with the token %q: %v, want %+v", method, token, err, want)
 				}
 			}
 		}

@@ -28,10 +28,8 @@ func TestWaiterWithMostRunsIsEvicted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, part := range []string{"workflow_run_id", `"80 runs"`, "can wait for 100 runs", "use another node"} {
-		if ended == nil || !strings.Contains(ended.Error(), part) {
-			t.Errorf("error %v does not contain %q", ended, part)
-		}
+	if no, ok := transport.RefusalOf(ended); !ok || no.Code != fsm.CodeExhausted || no.Field != "workflow_run_id" || no.Got != "80 runs" || !strings.Contains(no.Want, "100") || no.Hint == "" {
+		t.Errorf("the stream ended with %v, want a refusal of its 80 runs that names the limit", ended)
 	}
 	if err := a.addRun(many); !errors.Is(err, ended) {
 		t.Errorf("an evicted stream can add a run: %v", err)

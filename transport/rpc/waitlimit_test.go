@@ -38,7 +38,7 @@ func TestStreamWithMostRunsIsEvicted(t *testing.T) {
 		_, runs, fair, most := newNodeAtWaitLimit(t)
 		fair.sendRunID(runs[1])
 		_, err := most.stream.Recv()
-		wantStatus(t, err, codes.Unavailable, `workflow_run_id "9 runs"`, "can wait for 10 runs", "wait for fewer runs at a time")
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.Unavailable, Names: []string{`workflow_run_id "9 runs"`, "10 runs"}})
 		for _, run := range runs {
 			fair.sendRunID(run)
 		}

@@ -3,8 +3,6 @@ package rpc_test
 import (
 	"testing"
 
-	"google.golang.org/grpc/codes"
-
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -55,7 +53,7 @@ func TestGetPlace(t *testing.T) {
 		}
 		for _, r := range []*limpetv1.GetPlaceRequest{{}, {Identity: "gpu-1", WorkerId: string(id)}} {
 			_, err := member.GetPlace(transporttest.Context(t), r)
-			wantStatus(t, err, codes.InvalidArgument, "worker_id")
+			transporttest.WantError(t, err, transporttest.Invalid("worker_id"))
 		}
 	})
 }

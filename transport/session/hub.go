@@ -8,6 +8,7 @@ package session
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -167,7 +168,7 @@ func (h *Hub) SetIsolated(isolated bool) {
 	switch {
 	case h.stopped:
 	case isolated:
-		h.gate.close("this node cannot reach a majority of the cluster; use another node")
+		h.gate.close(ErrIsolated)
 	case h.gate.closed():
 		h.gate = newGate()
 	}
@@ -178,13 +179,13 @@ func (h *Hub) Shutdown(reason string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.stopped = true
-	h.gate.close(reason)
+	h.gate.close(errors.New(reason))
 }
 
 // Close calls Shutdown, and waits until the end of all sessions has been reported to the cluster. If ctx ends first,
 // Close returns an error, and the leases of the remaining workers expire.
 func (h *Hub) Close(ctx context.Context) error {
-	h.Shutdown("this node is shutting down")
+	h.Shutdown(transport.ErrShuttingDown.Error())
 	done := make(chan struct{})
 	go func() {
 		h.background.Wait()
@@ -265,7 +266,7 @@ func (h *Hub) removeSession(ctx context.Context, s *session, why cause.Code) {
 type EndSignal struct {
 	ctx    context.Context //nolint:containedctx // cancelled when streams must end
 	cancel context.CancelFunc
-	reason string // set before ctx is cancelled
+	reason error // set before ctx is cancelled
 }
 
 func newGate() *EndSignal {
@@ -298,12 +299,12 @@ func (g *EndSignal) Reason(err error) error {
 }
 
 // Err returns the reason why streams must end. Call it only after Done is closed.
-func (g *EndSignal) Err() error { return transport.Unavailable("%s", g.reason) }
+func (g *EndSignal) Err() error { return transport.Unavailable("%w", g.reason) }
 
 func (g *EndSignal) closed() bool { return g.ctx.Err() != nil }
 
 // close tells the streams to end, for the given reason. The caller must hold the hub's lock.
-func (g *EndSignal) close(reason string) {
+func (g *EndSignal) close(reason error) {
 	if !g.closed() {
 		g.reason = reason
 		g.cancel()

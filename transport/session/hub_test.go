@@ -2,6 +2,7 @@ package session_test
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -99,7 +100,7 @@ func TestIsolatedNodeRefusesStreams(t *testing.T) {
 		}
 		b.hub.SetIsolated(true)
 		synctest.Wait()
-		if within.Err() == nil || !strings.Contains(gate.Reason(within.Err()).Error(), "majority") || gate.Reason(nil) != nil {
+		if within.Err() == nil || !errors.Is(gate.Reason(within.Err()), session.ErrIsolated) || gate.Reason(nil) != nil {
 			t.Errorf("the isolation did not cancel the context: %v", within.Err())
 		}
 		admits("isolated", false)

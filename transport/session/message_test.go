@@ -1,6 +1,7 @@
 package session_test
 
 import (
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/session"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // reportAttemptEnd reports the end of an attempt. The text is an output, or "!" and an error.
@@ -220,7 +222,7 @@ func TestTooLargeTaskFails(t *testing.T) {
 				t.Errorf("with an order of %d bytes and a limit of %d, the worker got %v", size, limit, a)
 			}
 			task := b.firstTask("a")
-			if failed := task.Status == state.Failed && strings.Contains(task.Error, "cannot be delivered"); failed == fits || b.metric("limpet_oversized_total")+b.metric("limpet_dispatched_total") != 1 {
+			if failed := task.Status == state.Failed && strings.Contains(task.Error, strconv.Itoa(limit)); failed == fits || b.metric("limpet_oversized_total")+b.metric("limpet_dispatched_total") != 1 {
 				t.Errorf("with a limit of %d, the task run is %s: %s", limit, task.Status, task.Error)
 			}
 			b.startRun("b", "w") // the stream must still be open, and the worker gets the next task
@@ -229,14 +231,14 @@ func TestTooLargeTaskFails(t *testing.T) {
 	}
 	testkit.AtOnce(t, func(t *testing.T) { // if the cluster can't store that the task has failed, the stream ends, so that the next stream tries again
 		_, s := give(t, len(input), &failingNode{maxFailures: 1, shouldFail: func(c fsm.Command) bool { return c.GetReportFailed() != nil }})
-		s.wantEnd("which cannot be delivered: no quorum")
+		transporttest.WantError(t, s.endError(), transporttest.Unavailable(errNoQuorum))
 	})
 }
 
 // Older versions accepted texts that are not valid UTF-8. Such texts can't be sent.
 func TestTaskWithInvalidUTF8Fails(t *testing.T) {
 	for what, spec := range map[string]*limpetv1.RunSpec{
-		"its input": {Input: []byte("{\"n\":\"J\xfcrg\"}")}, "its metadata": {Input: []byte("{}"), Metadata: []byte("{\"n\":\"J\xfcrg\"}")},
+		"input": {Input: []byte("{\"n\":\"J\xfcrg\"}")}, "metadata": {Input: []byte("{}"), Metadata: []byte("{\"n\":\"J\xfcrg\"}")},
 	} {
 		testkit.AtOnce(t, func(t *testing.T) {
 			b := newTestNode(t, session.Config{})

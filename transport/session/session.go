@@ -2,6 +2,7 @@ package session
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"strings"
 	"time"
@@ -33,6 +34,16 @@ const (
 	// evictedTaskDelay is how long a durable task that had to leave its worker is not sent to the same worker again. Hatchet's
 	// Go SDK stops the earlier invocation by the id of the task, so it could stop the next invocation instead.
 	evictedTaskDelay = time.Second
+)
+
+// These are the reasons why a node ends a worker's stream with the code Unavailable. The worker can open a new stream.
+var (
+	ErrIsolated       = errors.New("this node cannot reach a majority of the cluster; use another node")
+	ErrNotConfirmed   = errors.New("the cluster did not confirm the connection in time")
+	ErrReplaced       = errors.New("a newer stream has replaced this stream")
+	ErrLeaseLost      = errors.New("its lease was lost")
+	ErrWorkerLeft     = errors.New("it has left the cluster; open a new stream to return")
+	ErrWorkerReturned = errors.New("it accepts tasks again; open a new stream")
 )
 
 // Stream is a call that tells a worker which tasks to start and which to cancel.
@@ -157,7 +168,7 @@ func (s *session) attachToLease(ctx context.Context) error {
 		},
 	}})
 	if err != nil {
-		return transport.Unavailable("open the stream of worker %q: the cluster did not confirm the connection in time: %v", s.stream.Worker, err)
+		return transport.Unavailable("open the stream of worker %q: %w: %s", s.stream.Worker, ErrNotConfirmed, err.Error())
 	}
 	if res.Refusal != nil {
 		return res.Refusal
@@ -213,7 +224,7 @@ func (s *session) sendTaskChanges(ctx context.Context) error {
 	switch w.Lease.State {
 	case state.LeaseLost:
 		// The worker sent no heartbeat for too long. If it is alive, it reconnects and gets a new lease.
-		return transport.Unavailable("the lease of worker %q was lost: %s", w.ID, say.Lease(w.Lease.Because()))
+		return transport.Unavailable("worker %q: %w: %s", w.ID, ErrLeaseLost, say.Lease(w.Lease.Because()))
 	case state.LeaseSuspect:
 		// The cluster considered this node dead, but the stream is still open. The session attaches again with a new
 		// id, because a command that ends the lease of the old session may already be on its way.
@@ -382,10 +393,10 @@ func (s *session) waitForClose(ctx context.Context) error {
 			return replacedError(s.stream.Worker)
 		case <-s.wake:
 			if w, ok := s.hub.cfg.Backend.View().Worker(s.stream.Worker); ok && w.Mode != state.ModeDraining {
-				return transport.Unavailable("worker %q accepts tasks again; open a new stream", s.stream.Worker)
+				return transport.Unavailable("worker %q: %w", s.stream.Worker, ErrWorkerReturned)
 			}
 		case <-timer.C:
-			return transport.Unavailable("worker %q has left the cluster; open a new stream to return", s.stream.Worker)
+			return transport.Unavailable("worker %q: %w", s.stream.Worker, ErrWorkerLeft)
 		}
 	}
 }
@@ -423,5 +434,5 @@ func (h *Hub) reportStreamEnd(ctx context.Context, s *session, why cause.Code) {
 }
 
 func replacedError(w state.WorkerID) error {
-	return transport.Unavailable("a newer stream of worker %q has replaced this stream", w)
+	return transport.Unavailable("worker %q: %w", w, ErrReplaced)
 }

@@ -1,22 +1,22 @@
 package session_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
@@ -157,18 +157,18 @@ func TestNewAttemptIsSentAtOnce(t *testing.T) {
 
 func TestReplacedStreamEndsWithUnavailable(t *testing.T) {
 	for _, c := range []struct {
-		name   string
-		how    func(b *testNode, w state.WorkerID)
-		reason string
-		lease  state.LeaseState // expected at the end
+		name  string
+		how   func(b *testNode, w state.WorkerID)
+		want  transporttest.Error
+		lease state.LeaseState // expected at the end
 	}{
-		{"the lease is lost", func(b *testNode, w state.WorkerID) { b.cluster.LoseLease(b.t, w, "not heard of") }, "was lost: not heard of", state.LeaseLost},
-		{"a newer stream here", func(b *testNode, w state.WorkerID) { b.listen(w) }, "a newer stream", state.LeaseLive},
+		{"the lease is lost", func(b *testNode, w state.WorkerID) { b.cluster.LoseLease(b.t, w, "not heard of") }, transporttest.Unavailable(session.ErrLeaseLost, "not heard of"), state.LeaseLost},
+		{"a newer stream here", func(b *testNode, w state.WorkerID) { b.listen(w) }, transporttest.Unavailable(session.ErrReplaced), state.LeaseLive},
 		{"a newer stream elsewhere", func(b *testNode, w state.WorkerID) {
 			b.propose(&limpetv1.Command{Kind: &limpetv1.Command_AttachSession{AttachSession: &limpetv1.AttachSession{WorkerId: string(w), Node: "n2", Session: "another"}}})
-		}, "a newer stream", state.LeaseLive},
-		{"the node is isolated", func(b *testNode, _ state.WorkerID) { b.hub.SetIsolated(true) }, "majority", state.LeaseSuspect},
-		{"the node stops", func(b *testNode, _ state.WorkerID) { b.hub.Shutdown("gone fishing") }, "gone fishing", state.LeaseSuspect},
+		}, transporttest.Unavailable(session.ErrReplaced), state.LeaseLive},
+		{"the node is isolated", func(b *testNode, _ state.WorkerID) { b.hub.SetIsolated(true) }, transporttest.Unavailable(session.ErrIsolated), state.LeaseSuspect},
+		{"the node stops", func(b *testNode, _ state.WorkerID) { b.hub.Shutdown("gone fishing") }, transporttest.Unavailable(nil, "gone fishing"), state.LeaseSuspect},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
@@ -179,10 +179,7 @@ func TestReplacedStreamEndsWithUnavailable(t *testing.T) {
 					t.Fatalf("the stream is not open: %v", s.endError())
 				}
 				c.how(b, w)
-				s.wantEnd(c.reason)
-				if code := status.Code(s.endError()); code != codes.Unavailable {
-					t.Errorf("the stream ended with %s, but SDKs only reconnect after Unavailable", code)
-				}
+				transporttest.WantError(t, s.endError(), c.want) // SDKs only reconnect after Unavailable
 				if got := b.lease(w).State; got != c.lease {
 					t.Errorf("got lease %s, want %s", got, c.lease)
 				}
@@ -217,19 +214,19 @@ func TestLeavingWorkerCanCloseItsStream(t *testing.T) {
 				b.t.Errorf("the stream ended with %v", err)
 			}
 			time.Sleep(time.Nanosecond)
-			s.wantEnd("has left the cluster; open a new stream")
+			s.wantEnd(session.ErrWorkerLeft)
 		}},
 		{"the worker closes the stream", func(_ *testNode, _ state.WorkerID, s *stream) {
 			s.end()
-			s.wantEnd("canceled")
+			s.wantEnd(context.Canceled)
 		}},
 		{"the worker opens a new stream", func(b *testNode, w state.WorkerID, s *stream) {
 			b.listen(w)
-			s.wantEnd("a newer stream")
+			s.wantEnd(session.ErrReplaced)
 		}},
 		{"an operator activates the worker", func(b *testNode, w state.WorkerID, s *stream) {
 			b.setMode(w, limpetv1.WorkerMode_WORKER_MODE_ACTIVE)
-			s.wantEnd("accepts tasks again")
+			s.wantEnd(session.ErrWorkerReturned)
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -322,7 +319,7 @@ func TestNewStreamWaitsForLeader(t *testing.T) {
 			t.Fatalf("the stream ended with %v, opened is %v", s.endError(), s.opened)
 		}
 		time.Sleep(time.Nanosecond)
-		s.wantEnd("the cluster did not confirm the connection")
+		s.wantEnd(session.ErrNotConfirmed)
 		again := b.listen(w)
 		b.cluster.SetLeader(true)
 		synctest.Wait()
@@ -330,10 +327,8 @@ func TestNewStreamWaitsForLeader(t *testing.T) {
 			t.Errorf("with a leader, the stream ended with %v, opened is %v", again.endError(), again.opened)
 		}
 		again.end()
-		again.wantEnd("canceled")
-		if no := b.listen("nobody").endError(); no == nil || !strings.Contains(no.Error(), "nobody") {
-			t.Errorf("an unknown worker got %v", no)
-		}
+		again.wantEnd(context.Canceled)
+		transporttest.WantError(t, b.listen("nobody").endError(), transporttest.Error{Code: codes.NotFound, Got: "nobody"})
 	})
 }
 
@@ -346,11 +341,11 @@ func TestEndOfStreamIsReported(t *testing.T) {
 		outage  time.Duration
 		suspect bool
 		end     func(b *testNode, s *stream)
-		reason  string
+		reason  cause.Code
 	}{
-		{"by the worker", 0, true, func(_ *testNode, s *stream) { s.end() }, "the worker closed its connection, or the connection broke"},
-		{"by the node", 0, true, func(b *testNode, _ *stream) { b.hub.SetIsolated(true) }, "its node closed the connection"},
-		{"during an election", patience - time.Second, true, func(_ *testNode, s *stream) { s.end() }, "broke"},
+		{"by the worker", 0, true, func(_ *testNode, s *stream) { s.end() }, cause.StreamBroke},
+		{"by the node", 0, true, func(b *testNode, _ *stream) { b.hub.SetIsolated(true) }, cause.StreamEndedBy},
+		{"during an election", patience - time.Second, true, func(_ *testNode, s *stream) { s.end() }, cause.StreamBroke},
 		{"during an outage", patience + time.Second, false, func(_ *testNode, s *stream) { s.end() }, ""}, // the node gives up before there is a leader again, and the lease expires
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -364,7 +359,7 @@ func TestEndOfStreamIsReported(t *testing.T) {
 				b.cluster.SetLeader(true)
 				synctest.Wait()
 				got := b.lease(w)
-				if (got.State == state.LeaseSuspect) != c.suspect || !strings.Contains(say.Lease(got.Because()), c.reason) {
+				if (got.State == state.LeaseSuspect) != c.suspect || c.suspect && got.Because().Code != c.reason {
 					t.Errorf("got lease %s: %s", got.State, say.Lease(got.Because()))
 				}
 				if n := b.metric("limpet_sessions"); n != 0 || len(b.hub.Sessions()) != 0 {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -45,10 +44,12 @@ type failingNode struct {
 	failed      atomic.Int64
 }
 
+var errNoQuorum = errors.New("no quorum")
+
 // ProposeWithin implements [transport.Backend].
 func (s *failingNode) ProposeWithin(ctx context.Context, hold time.Duration, cmd fsm.Command) (fsm.Result, error) {
 	if s.shouldFail(cmd) && s.failed.Add(1) <= s.maxFailures {
-		return fsm.Result{}, errors.New("no quorum")
+		return fsm.Result{}, errNoQuorum
 	}
 	return s.Node.ProposeWithin(ctx, hold, cmd)
 }
@@ -266,10 +267,10 @@ func (s *stream) endError() error {
 	}
 }
 
-// wantEnd checks that the stream has ended with an error that contains part.
-func (s *stream) wantEnd(part string) {
+// wantEnd checks that the stream has ended with an error that wraps want.
+func (s *stream) wantEnd(want error) {
 	s.node.t.Helper()
-	if err := s.endError(); err == nil || !strings.Contains(err.Error(), part) {
-		s.node.t.Errorf("the stream ended with %v, want %q", err, part)
+	if err := s.endError(); !errors.Is(err, want) {
+		s.node.t.Errorf("the stream ended with %v, want %q", err, want)
 	}
 }

@@ -1,6 +1,7 @@
 package transporttest
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -22,6 +23,8 @@ type Error struct {
 	Reason string
 	// Field and Got are the name and the value of the refused argument in the ErrorInfo.
 	Field, Got string
+	// Is is an error that err must wrap. An error that has crossed the network must contain its text instead.
+	Is error
 	// Names contains IDs, names and numbers that the message must contain. It is not for sentences.
 	Names []string
 }
@@ -29,6 +32,11 @@ type Error struct {
 // Invalid describes the refusal of an invalid value in a field. The message must contain the names.
 func Invalid(field string, names ...string) Error {
 	return Error{Code: codes.InvalidArgument, Field: field, Names: names}
+}
+
+// Unavailable describes an error that asks the client to repeat its call, for the given reason.
+func Unavailable(why error, names ...string) Error {
+	return Error{Code: codes.Unavailable, Is: why, Names: names}
 }
 
 // WantError fails the test unless err matches want, and reports whether it matches. err is the error of a gRPC call,
@@ -53,6 +61,7 @@ func (e Error) Matches(err error) bool {
 		}
 	}
 	return s.Code() == e.Code &&
+		(e.Is == nil || errors.Is(err, e.Is) || strings.Contains(s.Message(), e.Is.Error())) &&
 		(e.Cause == "" || info.GetReason() == e.Cause.Name()) &&
 		(e.Reason == "" || info.GetReason() == e.Reason) &&
 		(e.Field == "" || info.GetMetadata()["field"] == e.Field) &&
