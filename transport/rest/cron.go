@@ -67,15 +67,12 @@ func (s *server) createCron(r *http.Request, tenant state.TenantID) (any, error)
 
 func (s *server) listCrons(r *http.Request, tenant state.TenantID) (any, error) {
 	q := newQuery(r)
-	f, name := q.readScheduleFilter("createdAt", "name"), q.text("cronName")
+	f := q.readScheduleFilter("createdAt", "name")
+	f.cronName = q.text("cronName")
 	if q.err != nil {
 		return nil, q.err
 	}
 	view := s.Backend.View()
-	limit, offset := f.limit, f.offset
-	if name != "" {
-		f.limit, f.offset = maxRows, 0
-	}
 	rows, total, err := f.selectPage(r.Context(), view, tenant, true, func(x *state.Schedule) string {
 		if f.sortField == "name" {
 			return x.Name
@@ -85,17 +82,10 @@ func (s *server) listCrons(r *http.Request, tenant state.TenantID) (any, error) 
 	if err != nil {
 		return nil, err
 	}
-	out := cronList{Rows: []cronItem{}}
+	out := cronList{Rows: []cronItem{}, Pagination: newPagination(f.limit, f.offset, total)}
 	for _, x := range rows {
-		if name == "" || x.Name == name {
-			out.Rows = append(out.Rows, describeCron(view, x))
-		}
+		out.Rows = append(out.Rows, describeCron(view, x))
 	}
-	if name != "" {
-		total = len(out.Rows)
-		out.Rows = out.Rows[min(offset, total):min(offset+limit, total)]
-	}
-	out.Pagination = newPagination(limit, offset, total)
 	return out, nil
 }
 

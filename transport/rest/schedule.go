@@ -82,6 +82,18 @@ func (s *server) describeOneTimeSchedule(view state.View, x *state.Schedule) one
 	return out
 }
 
+// statusOfSchedule returns the status by which a list selects a one-time schedule. It is the status of the schedule's
+// run, or SCHEDULED if there is no such run in memory.
+func statusOfSchedule(view state.View, x *state.Schedule) string {
+	if r, ok := view.Run(x.Run); ok {
+		return strings.Replace(sdkStatusName(r.Status), "COMPLETED", "SUCCEEDED", 1)
+	}
+	if x.Run == "" && x.LastResult == cause.Dropped {
+		return "CANCELLED"
+	}
+	return "SCHEDULED"
+}
+
 type scheduleRequest struct {
 	Input     json.RawMessage `json:"input"`
 	Extra     json.RawMessage `json:"additionalMetadata"`
@@ -156,6 +168,8 @@ func (s *server) putSchedule(r *http.Request, tenant state.TenantID, spec *limpe
 type scheduleFilter struct {
 	workflow      state.WorkflowID
 	name          string // of the workflow
+	cronName      string
+	statuses      []string // of one-time schedules; see statusOfSchedule
 	run           state.RunID
 	taskRun       state.TaskRunID
 	search        transport.Search
@@ -198,6 +212,9 @@ func (f *scheduleFilter) selectPage(
 			f.run != "" && x.ParentRun != f.run || f.taskRun != "" && x.ParentTaskRun != f.taskRun || !f.search.Matches(x.Metadata) {
 			continue
 		}
+		if f.cronName != "" && x.Name != f.cronName || len(f.statuses) > 0 && !slices.Contains(f.statuses, statusOfSchedule(v, x)) {
+			continue
+		}
 		rows = append(rows, x)
 	}
 	slices.SortStableFunc(rows, func(a, b *state.Schedule) int {
@@ -214,15 +231,12 @@ func (f *scheduleFilter) selectPage(
 // listOneTimeSchedules lists the one-time schedules that are waiting, and the newest of those that have started their run.
 func (s *server) listOneTimeSchedules(r *http.Request, tenant state.TenantID) (any, error) {
 	q := newQuery(r)
-	f, statuses := q.readScheduleFilter("triggerAt", "createdAt"), q.list("statuses")
+	f := q.readScheduleFilter("triggerAt", "createdAt")
+	f.statuses = q.list("statuses")
 	if q.err != nil {
 		return nil, q.err
 	}
 	view := s.Backend.View()
-	limit, offset := f.limit, f.offset
-	if len(statuses) > 0 { // the statuses are those of the runs, so all schedules must be read
-		f.limit, f.offset = maxRows, 0
-	}
 	rows, total, err := f.selectPage(r.Context(), view, tenant, false, func(x *state.Schedule) string {
 		if f.sortField == "createdAt" {
 			return ""
@@ -232,18 +246,10 @@ func (s *server) listOneTimeSchedules(r *http.Request, tenant state.TenantID) (a
 	if err != nil {
 		return nil, err
 	}
-	out := oneTimeScheduleList{Rows: []oneTimeScheduleItem{}}
+	out := oneTimeScheduleList{Rows: []oneTimeScheduleItem{}, Pagination: newPagination(f.limit, f.offset, total)}
 	for _, x := range rows {
-		item := s.describeOneTimeSchedule(view, x)
-		if len(statuses) == 0 || slices.Contains(statuses, cmp.Or(strings.Replace(item.RunStatus, "COMPLETED", "SUCCEEDED", 1), "SCHEDULED")) {
-			out.Rows = append(out.Rows, item)
-		}
+		out.Rows = append(out.Rows, s.describeOneTimeSchedule(view, x))
 	}
-	if len(statuses) > 0 {
-		total = len(out.Rows)
-		out.Rows = out.Rows[min(offset, total):min(offset+limit, total)]
-	}
-	out.Pagination = newPagination(limit, offset, total)
 	return out, nil
 }
 

@@ -3,11 +3,15 @@ package rest_test
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -172,6 +176,34 @@ func TestDeletionsReturnStatus200(t *testing.T) {
 			if w := b.do(http.MethodDelete, path, ""); w.Code != http.StatusOK {
 				t.Errorf("the deletion of %s gets status %d, but the Go SDK accepts only 200", path, w.Code)
 			}
+		}
+	})
+}
+
+// A page has up to 10,000 rows, but the filters by name and by status must search all schedules.
+func TestFiltersSearchMoreSchedulesThanFitOnAPage(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+		const all = 10_001
+		var specs []*limpetv1.ScheduleSpec
+		for i := range all {
+			specs = append(specs,
+				&limpetv1.ScheduleSpec{Id: uuid.NewString(), Workflow: "w", Name: fmt.Sprintf("%05d", i), Cron: "@daily"},
+				&limpetv1.ScheduleSpec{Id: uuid.NewString(), Workflow: "w", Due: b.cluster.Wall().Add(time.Duration(i) * time.Second).UnixNano()})
+		}
+		for part := range slices.Chunk(specs, fsm.MaxSchedulesAtOnce) {
+			if res := b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSchedules{PutSchedules: &limpetv1.PutSchedules{TenantId: string(b.cluster.Tenant), Schedules: part}}}); res.Refusal != nil {
+				t.Fatal(res.Refusal)
+			}
+		}
+
+		path := "/api/v1/tenants/" + string(b.cluster.Tenant) + "/workflows/"
+		if got := b.listSchedules(path+"crons", "cronName=00000&orderByField=name"); got != "00000 of 1" {
+			t.Errorf("the search for the last cron of the list returns %q", got)
+		}
+		if got := b.listSchedules(path+"scheduled", "statuses=SCHEDULED&limit=1&offset=10000"); got != "0 of 10001" {
+			t.Errorf("the last page of the waiting schedules is %q", got)
 		}
 	})
 }
