@@ -18,10 +18,12 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/timeline"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -29,10 +31,12 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // testCluster is a test cluster with the admin service of one of its nodes, and the context of an operator.
 type testCluster struct {
-	cluster *transporttest.Cluster
-	node    *transporttest.Node
-	admin   *admin.Service
-	ctx     context.Context //nolint:containedctx // contains the claims of an operator
+	cluster  *transporttest.Cluster
+	node     *transporttest.Node
+	admin    *admin.Service
+	timeline *timeline.Timeline // of the service that the node offers over gRPC
+	budget   *cpubudget.Budget
+	ctx      context.Context //nolint:containedctx // contains the claims of an operator
 }
 
 func newTestCluster(t *testing.T) *testCluster {
@@ -44,14 +48,35 @@ func newTestCluster(t *testing.T) *testCluster {
 // level is the number of these rules. 0 means the newest ones.
 func newTestClusterAt(t *testing.T, level int32) *testCluster {
 	t.Helper()
-	c := transporttest.New(t, transporttest.Config{Level: level, Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
-		limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: n.Wall, Explainer: scheduler.Explainer{}}))
+	line, budget := timeline.New(time.Now), cpubudget.New(cpubudget.Config{})
+	c := transporttest.New(t, transporttest.Config{Level: level, Budget: budget, Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
+		limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: n.Wall, Explainer: scheduler.Explainer{}, Timeline: line}))
 	}})
 	synctest.Wait() // a server must not be stopped before it has started
 	n := c.Nodes[0]
 	return &testCluster{
-		cluster: c, node: n, admin: admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: c.Wall, Explainer: scheduler.Explainer{}}),
+		cluster: c, node: n, timeline: line, budget: budget, admin: admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: c.Wall, Explainer: scheduler.Explainer{}}),
 		ctx: auth.WithClaims(t.Context(), &auth.Claims{Tenant: c.Tenant, Role: auth.RoleAdmin, TokenID: "t-1"}),
+	}
+}
+
+// must returns a function that stops the test if a call has failed. It accepts the two results of the call.
+func must(t *testing.T) func(any, error) {
+	t.Helper()
+	return func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// wantNoPermitInUse checks that all calls over gRPC have given back their permits for expensive work.
+func (b *testCluster) wantNoPermitInUse(t *testing.T) {
+	t.Helper()
+	synctest.Wait()
+	if stats := b.budget.Stats(); stats.Running+stats.Waiting != 0 {
+		t.Fatalf("the budget is %+v, want no running or waiting call", stats)
 	}
 }
 

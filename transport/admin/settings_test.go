@@ -104,3 +104,24 @@ func TestChangeSettings(t *testing.T) {
 		}
 	})
 }
+
+func TestSeveralSettingsChangeInOneCall(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		must(t)(b.admin.ChangeSettings(b.ctx, &limpetv1.ChangeSettingsRequest{Settings: map[string]string{"max-requeues": "3", "memory-runs": "7", "soft-patience": "2s"}}))
+		got, err := b.admin.ChangeSettings(b.withRequestID("ChangeSettings", "one"), &limpetv1.ChangeSettingsRequest{Settings: map[string]string{"max-requeues": "4", "soft-patience": ""}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantMessage(t, "the answer", got, &limpetv1.ChangeSettingsResponse{Changes: []*limpetv1.SettingChange{
+			{Name: "max-requeues", From: "3", To: "4"}, {Name: "soft-patience", From: "2s", To: "500ms"},
+		}})
+		view := b.cluster.View()
+		if x := view.Settings(); x.MaxRequeues != 4 || x.RetentionRuns != 7 || x.SoftPatience != 500*time.Millisecond {
+			t.Errorf("got the settings %+v, want the values of both calls", x)
+		}
+		if acts := view.Audits(b.cluster.Tenant, 0); len(acts) != 2 || acts[0].Target != "max-requeues, soft-patience" {
+			t.Errorf("got the audit log %+v, want an entry with the settings of each call", acts)
+		}
+	})
+}

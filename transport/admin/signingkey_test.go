@@ -3,6 +3,7 @@ package admin_test
 import (
 	"bytes"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -45,6 +46,33 @@ func TestRevokeOldSigningKeys(t *testing.T) {
 		for _, r := range []*limpetv1.RevokeTokenRequest{{OldKeys: true, Token: "x"}, {OldKeys: true, Tenant: "x"}} {
 			_, err := b.admin.RevokeToken(b.ctx, r)
 			transporttest.WantError(t, err, refusal(codes.InvalidArgument, "old_keys", "true"))
+		}
+	})
+}
+
+func TestEachRotationRevokesTheTokensBeforeIt(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		tokens := []string{b.node.Token(t, auth.RoleAdmin)}
+		for rotation := range 3 {
+			key, err := auth.NewKey(nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			b.cluster.Advance(time.Second)
+			b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutKey{PutKey: key}})
+			must(t)(b.node.Verifier.Verify(tokens[rotation]))
+
+			tokens = append(tokens, b.node.Token(t, auth.RoleAdmin))
+			api := limpetv1.NewAdminClient(b.node.Dial(t, tokens[rotation+1]))
+			if got, err := api.RevokeToken(t.Context(), &limpetv1.RevokeTokenRequest{OldKeys: true}); err != nil || got.GetAlready() {
+				t.Fatalf("rotation %d: got %v, %v; want a revocation", rotation, got, err)
+			}
+			for i, token := range tokens {
+				if _, err := b.node.Verifier.Verify(token); (err == nil) != (i > rotation) {
+					t.Errorf("after rotation %d, token %d gets the error %v; want only the newest token to be valid", rotation, i, err)
+				}
+			}
 		}
 	})
 }

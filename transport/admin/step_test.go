@@ -1,11 +1,15 @@
 package admin_test
 
 import (
+	"fmt"
+	"slices"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
@@ -120,5 +124,70 @@ func TestRunWithStepsIsNotReplayedFromHistory(t *testing.T) {
 		b.cluster.Advance(16 * time.Second)
 		_, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: string(task.Run)})
 		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "id", string(task.Run), "limpet run trigger"))
+	})
+}
+
+// startDurableTasks starts a run with three durable tasks. Each of them has stored a value and waits for an event.
+func (b *testCluster) startDurableTasks(t *testing.T) (run string, tasks []transporttest.DurableTask) {
+	t.Helper()
+	client := b.node.Client(t)
+	like := b.cluster.StartDurableTask(t, client)
+	workflow := &compatv1.CreateWorkflowVersionRequest{Name: "three"}
+	for _, name := range []string{"a", "b", "c"} {
+		workflow.Tasks = append(workflow.Tasks, &compatv1.CreateTaskOpts{ReadableId: name, Action: "three:" + name, IsDurable: true, SlotRequests: map[string]int32{"durable": 1}})
+	}
+	client.PutWorkflow(t, workflow)
+	client.Listen(t, client.Register(t, &compat.WorkerRegisterRequest{Actions: []string{"three:a", "three:b", "three:c"}, SlotConfig: map[string]int32{"durable": 3}}))
+	runID := client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "three"})
+	started, _ := b.cluster.View().Run(runID)
+	for _, id := range started.Tasks {
+		task := *like
+		task.ID, task.Run = id, started.ID
+		task.Remember(t, "plan", `"ship"`)
+		task.Wait(t, "", transporttest.Event("paid", "a"))
+		tasks = append(tasks, task)
+	}
+	return string(started.ID), tasks
+}
+
+func TestPagesOfStepsContinueInTheNextTask(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		run, _ := b.startDurableTasks(t)
+		for task, whole := range map[string][]string{"": {"a1", "a2", "b1", "b2", "c1", "c2"}, "b": {"b1", "b2"}} {
+			for size := range len(whole) + 1 {
+				wantPages(t, whole, size+1, func(limit int32, cursor string) (page, error) {
+					got, err := b.admin.ListSteps(b.ctx, &limpetv1.ListStepsRequest{Id: run, Task: task, Limit: limit, Cursor: cursor})
+					return pageOf(got.GetSteps(), func(x *limpetv1.StepInfo) string { return fmt.Sprint(x.GetTask(), x.GetNumber()) }, got.GetNext() != "", got.GetNext()), err
+				})
+			}
+		}
+	})
+}
+
+func TestRestoreRunRestoresEachEvictedTask(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		run, tasks := b.startDurableTasks(t)
+		for round := range 2 {
+			var want []string
+			for _, task := range tasks[1:] { // the first task stays on its worker
+				if round > 0 { // the new attempt repeats its steps
+					task.Remember(t, "plan", `"ship"`)
+					task.Wait(t, "", transporttest.Event("paid", "a"))
+				}
+				task.Evict(t)
+				want = append(want, string(task.ID))
+			}
+			got, err := b.admin.RestoreRun(b.withRequestID("RestoreRun", fmt.Sprint(round)), &limpetv1.RestoreRunRequest{Id: run})
+			if err != nil || !slices.Equal(got.GetTaskRuns(), want) {
+				t.Fatalf("round %d: got %v, %v; want %q", round, got, err, want)
+			}
+			for _, task := range tasks {
+				if x, _ := b.cluster.View().TaskRun(task.ID); !x.Status.Held() {
+					t.Errorf("round %d: task run %d is %s, want it on the worker", round, x.Index, x.Status)
+				}
+			}
+		}
 	})
 }

@@ -137,7 +137,7 @@ func TestRevokeWithCreatedTokens(t *testing.T) {
 		if got := b.tokenStates(t); got["ops"] != "revoked" || got["child"] != "holds" || got["grandchild"] != "holds" {
 			t.Errorf("after the token itself was revoked: got %v", got)
 		}
-		res, err = b.admin.RevokeToken(b.ctx, &limpetv1.RevokeTokenRequest{Token: ops, WithMade: true})
+		res, err = b.admin.RevokeToken(b.withRequestID("RevokeToken", "one"), &limpetv1.RevokeTokenRequest{Token: ops, WithMade: true})
 		if err != nil || !res.GetAlready() || len(res.GetMade()) != 2 {
 			t.Errorf("%v, %v", res, err)
 		}

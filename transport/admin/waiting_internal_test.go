@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -35,6 +36,22 @@ func TestWaitingListIsShared(t *testing.T) {
 		ask("b", time.Microsecond)
 		if made != 2 || len(w.lists) > 2 {
 			t.Errorf("got %d lists of a short queue, want 2; %d lists are cached", made, len(w.lists))
+		}
+	})
+}
+
+func TestRecentRunsAreCountedAgainAfterAFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var cache recentRunsCache
+		for i, c := range []struct {
+			err  error
+			want int // the round whose result the cache must return
+		}{{nil, 0}, {context.Canceled, 0}, {nil, 2}, {context.Canceled, 2}, {context.Canceled, 2}, {nil, 5}} {
+			got := cache.get("a", func() (recentRuns, error) { return recentRuns{points: make([]*limpetv1.RunPoint, i+1)}, c.err })
+			if len(got.points) != c.want+1 {
+				t.Errorf("round %d: got the result of round %d, want that of round %d", i, len(got.points)-1, c.want)
+			}
+			time.Sleep(minSeriesReuse)
 		}
 	})
 }

@@ -3,10 +3,13 @@ package rest_test
 import (
 	"context"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/rest"
@@ -45,6 +48,67 @@ func TestClusterStatusHasAllFields(t *testing.T) {
 		b.handler = rest.New(rest.Config{Backend: node, Verifier: node.Verifier, Metrics: node.Metrics})
 		if w := b.do(http.MethodGet, "/readyz?leader", ""); w.Code != http.StatusServiceUnavailable {
 			t.Errorf("got %d %s without a leader, want 503", w.Code, w.Body)
+		}
+	})
+}
+
+// slowStatusNode is a node whose requests for the status of the cluster wait for a value from the test.
+type slowStatusNode struct {
+	*transporttest.Node
+
+	leaders chan state.NodeID // an empty name makes the request fail
+}
+
+func (n slowStatusNode) ClusterStatus(ctx context.Context, _ seam.StatusDetail) (seam.ClusterStatus, error) {
+	select {
+	case leader := <-n.leaders:
+		if leader == "" {
+			return seam.ClusterStatus{}, seam.ErrUnavailable
+		}
+		return seam.ClusterStatus{Leader: leader}, nil
+	case <-ctx.Done():
+		return seam.ClusterStatus{}, ctx.Err()
+	}
+}
+
+// Only one caller at a time requests the status. The next caller must get its turn however that request ends.
+func TestPublicStatusIsRequestedAgainAfterEachOutcome(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		node := slowStatusNode{b.node, make(chan state.NodeID)}
+		b.handler = rest.New(rest.Config{Backend: node, Verifier: node.Verifier, Metrics: node.Metrics})
+		load := func(ctx context.Context) *transporttest.Pending[*httptest.ResponseRecorder] {
+			return transporttest.Start(func() (*httptest.ResponseRecorder, error) {
+				return b.serve(httptest.NewRequestWithContext(ctx, http.MethodGet, "/status.json", nil)), nil
+			})
+		}
+		want := func(call *transporttest.Pending[*httptest.ResponseRecorder], leader string) {
+			t.Helper()
+			w, _ := call.Now(t)
+			if leader == "" {
+				wantError(t, w, withStatus(http.StatusServiceUnavailable))
+			} else if !strings.Contains(w.Body.String(), `"leader":"`+leader+`"`) {
+				t.Errorf("got %d %s, want the leader %s", w.Code, w.Body, leader)
+			}
+		}
+
+		for _, leader := range []string{"n1", "n2", "n1"} {
+			ctx, leave := context.WithCancel(t.Context())
+			asking, queued := load(ctx), load(ctx)
+			leave()
+			want(asking, "")
+			want(queued, "")
+
+			failing, first, second := load(t.Context()), load(t.Context()), load(t.Context())
+			node.leaders <- ""
+			want(failing, "")
+			node.leaders <- state.NodeID(leader)
+			want(first, leader)
+			want(second, leader)
+
+			time.Sleep(time.Second - 1)
+			want(load(t.Context()), leader)
+			time.Sleep(1)
 		}
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/rest"
@@ -28,6 +29,7 @@ type testCluster struct {
 	node    *transporttest.Node
 	handler http.Handler
 	token   string
+	budget  *cpubudget.Budget
 
 	contract *apiContract // part of the API's description with which each answer is compared
 }
@@ -42,9 +44,9 @@ func newTestClusterAt(tb testing.TB, i int, ready func() (bool, string)) *testCl
 	tb.Helper()
 	cluster := transporttest.New(tb, transporttest.Config{Nodes: 2})
 	synctest.Wait() // a server must not be stopped before it has started
-	node := cluster.Nodes[i]
-	return &testCluster{tb: tb, cluster: cluster, node: node, token: cluster.Token, contract: readContract(tb), handler: rest.New(rest.Config{
-		Backend: node, Verifier: node.Verifier, Metrics: node.Metrics, Ready: ready, Version: "v1.2.3",
+	node, budget := cluster.Nodes[i], cpubudget.New(cpubudget.Config{})
+	return &testCluster{tb: tb, cluster: cluster, node: node, token: cluster.Token, budget: budget, contract: readContract(tb), handler: rest.New(rest.Config{
+		Backend: node, Verifier: node.Verifier, Metrics: node.Metrics, Ready: ready, Budget: budget, Version: "v1.2.3",
 		Explain: admin.New(admin.Config{Backend: node, Hub: node.Hub, Now: cluster.Wall, Explainer: scheduler.Explainer{}}).Explain,
 	})}
 }
@@ -56,6 +58,8 @@ func (b *testCluster) do(method, path, body string) *httptest.ResponseRecorder {
 	return b.serve(r)
 }
 
+// serve sends a request with the current token. It checks that the answer matches the contract, and that the request has
+// given back its permit for expensive work.
 func (b *testCluster) serve(r *http.Request) *httptest.ResponseRecorder {
 	if b.token != "" {
 		r.Header.Set("Authorization", "Bearer "+b.token)
@@ -63,6 +67,9 @@ func (b *testCluster) serve(r *http.Request) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	b.handler.ServeHTTP(w, r)
 	b.contract.check(b.tb, r, w)
+	if stats := b.budget.Stats(); stats.Running != 0 {
+		b.tb.Fatalf("%s %s still holds a permit: %+v", r.Method, r.URL, stats)
+	}
 	return w
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -12,6 +13,7 @@ import (
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/metrics"
@@ -161,6 +163,29 @@ func TestMetricsHideNamesOfOtherTenants(t *testing.T) {
 					}
 				}
 			}
+		}
+	})
+}
+
+// The two tenants of the sample have the same objects, except for one worker and two runs of the durable task.
+func TestMetricsOfATenantCountOnlyItsObjects(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := newSampleCluster(t)
+		view := s.cluster.View()
+		neighbour := view.Tenants()[slices.IndexFunc(view.Tenants(), func(x *state.Tenant) bool { return !x.First() })].ID
+		s.token = s.node.TokenOf(t, neighbour, auth.RoleAdmin)
+		page := s.do(http.MethodGet, "/api/v1/tenants/"+string(neighbour)+"/prometheus-metrics", "").Body.String()
+		for _, line := range []string{
+			`limpet_live_runs 15`, `limpet_workers{lease="suspect"} 2`, `limpet_slots_used{type="default"} 6`,
+			`limpet_pinned_runs{strategy="hard",worker="active"} 3`, `limpet_pinned_runs{strategy="soft",worker="active"} 3`,
+			`limpet_queue_depth{reason="NO_WORKER_REGISTERED",workflow="bill"} 4`, `limpet_queue_depth{reason="NO_WORKER_REGISTERED",workflow="mail"} 5`,
+		} {
+			if !strings.Contains(page, line+"\n") {
+				t.Errorf("the metrics have no line %s:\n%s", line, page)
+			}
+		}
+		if strings.Contains(page, `"pack"`) || strings.Contains(page, `"durable"`) {
+			t.Errorf("the metrics contain a name of the other tenant:\n%s", page)
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/uuid"
@@ -15,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/rest"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestHealthChecks(t *testing.T) {
@@ -231,6 +233,32 @@ func TestGetTenant(t *testing.T) {
 		if got.Metadata.ID != string(b.cluster.Tenant) || !got.Metadata.CreatedAt.Equal(b.cluster.Wall()) || got.Metadata.UpdatedAt.IsZero() ||
 			got.Name != "default" || got.Slug != "default" || got.Version != "V1" {
 			t.Errorf("the tenant is %+v, want the tenant default of this cluster", got)
+		}
+	})
+}
+
+func TestCallsWithoutLeaderEndInTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		worker := "/api/v1/workers/" + string(b.node.Client(t).Register(t, workerRequest("w", "w:w")))
+		for _, c := range []struct {
+			method, path, body string
+			limit              time.Duration
+			status             int // with a leader
+		}{
+			{http.MethodPatch, worker, `{"isPaused":true}`, 8 * time.Second, http.StatusOK}, // a stopping SDK waits for 10 s
+			{http.MethodGet, "/api/v1/workers/" + uuid.NewString(), "", 3 * time.Second, http.StatusNotFound},
+			{http.MethodPost, b.tenantPath("webhooks/unknown"), "{}", 3 * time.Second, http.StatusNotFound},
+		} {
+			b.cluster.SetLeader(false)
+			testkit.Takes(t, c.limit, func() { wantError(t, b.do(c.method, c.path, c.body), withStatus(http.StatusServiceUnavailable)) })
+
+			call := transporttest.Start(func() (int, error) { return b.do(c.method, c.path, c.body).Code, nil })
+			call.WantWaiting(t)
+			b.cluster.SetLeader(true)
+			if got, _ := call.Now(t); got != c.status {
+				t.Errorf("%s %s: got %d when the leader is back, want %d", c.method, c.path, got, c.status)
+			}
 		}
 	})
 }

@@ -34,10 +34,10 @@ func TestTaskStatistics(t *testing.T) {
 
 		tenant, w, still := "/api/v1/tenants/"+string(b.cluster.Tenant), b.workflowID("w"), b.workflowID("still")
 		for path, want := range map[string]string{
-			tenant + "/task-stats?taskNames=make,none": `{
+			tenant + "/task-stats?taskNames=make,,none&taskNames=other": `{
 			"make":{"queued":{"total":2,"queues":{"w:make":2},"concurrency":[{"expression":"input.user","type":"GROUP_ROUND_ROBIN","keys":{"ada":1}}],"oldest":"T","oldestExcludingRetries":"T"},
 				"running":{"total":1,"concurrency":[{"expression":"input.user","type":"GROUP_ROUND_ROBIN","keys":{"ada":1}}],"oldest":"T","oldestExcludingRetries":"T"}},
-			"none":{"queued":{"total":0},"running":{"total":0}},
+			"none":{"queued":{"total":0},"running":{"total":0}},"other":{"queued":{"total":0},"running":{"total":0}},
 			"rest":{"queued":{"total":1,"queues":{"still:rest":1},"oldest":"T","oldestExcludingRetries":"T"}}}`,
 			tenant + "/queue-metrics": `{"total":{"numQueued":3,"numRunning":1,"numPending":3},
 			"workflow":{"` + w + `":{"numQueued":2,"numRunning":1,"numPending":3},"` + still + `":{"numQueued":1,"numRunning":0,"numPending":0}},

@@ -36,7 +36,7 @@ func TestVerifiedWebhookIsChargedToItsTenant(t *testing.T) {
 		budget := cpubudget.New(cpubudget.Config{Processors: 2})
 		cluster := transporttest.New(t, transporttest.Config{Budget: budget})
 		node := cluster.Nodes[0]
-		b := &testCluster{tb: t, cluster: cluster, node: node, token: cluster.Token, contract: readContract(t), handler: rest.New(rest.Config{
+		b := &testCluster{tb: t, cluster: cluster, node: node, token: cluster.Token, budget: budget, contract: readContract(t), handler: rest.New(rest.Config{
 			Backend: slowEventNode{node}, Verifier: node.Verifier, Metrics: node.Metrics, Budget: budget,
 		})}
 		path := b.createWebhook("h", "GENERIC", "HMAC", `"algorithm":"SHA256","encoding":"HEX","signatureHeaderName":"X-Signature","signingSecret":"s3cret"`)

@@ -311,3 +311,26 @@ func TestUnauthenticatedWebhookBodyIsNotRead(t *testing.T) {
 		}
 	})
 }
+
+func TestWebhookCanBeCreatedAgainWithAnotherSecret(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		keys := []string{"first", "second", "third"}
+		for round, current := range keys {
+			path := b.createWebhook("w", "GITHUB", "API_KEY", `"headerName":"X-Key","apiKey":"`+current+`"`)
+			b.cluster.ReloadSnapshot(t)
+			for _, key := range keys {
+				for _, delivery := range []string{"d1", "d2", "d1"} {
+					if w := b.callWebhook(path, webhookBody, map[string]string{"X-Key": key, "X-GitHub-Delivery": delivery}); (w.Code == http.StatusOK) != (key == current) {
+						t.Errorf("the webhook has the key %s, and the key %s gets %d %s", current, key, w.Code, w.Body)
+					}
+				}
+			}
+			if n := len(b.cluster.View().Events(b.cluster.Tenant)); n != 2*(round+1) {
+				t.Errorf("got %d events, want two for each of %d webhooks", n, round+1)
+			}
+			b.read(http.MethodDelete, path, "", new(row))
+			wantError(t, b.callWebhook(path, webhookBody, map[string]string{"X-Key": current}), withStatus(http.StatusNotFound))
+		}
+	})
+}

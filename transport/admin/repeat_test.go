@@ -1,0 +1,86 @@
+package admin_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/auth"
+)
+
+// change is a call that changes an object, and the value that a field of the object must have afterwards.
+type change struct{ method, query, want string }
+
+// Each case makes its changes three times, with a snapshot before the last time. So it finds state that the first
+// change leaves behind, and state that a snapshot loses.
+func TestChangesCanBeUndoneAndRepeated(t *testing.T) {
+	const worker, limit = "worker=gpu-1&mode=WORKER_MODE_", "key=api-0&"
+	until := fmt.Sprint(time.Date(2030, 2, 1, 0, 0, 0, 0, time.UTC).UnixMilli())
+	for name, c := range map[string]struct {
+		list    // its options select the object
+		field   string
+		changes []change
+	}{
+		"mode of a worker": {list{method: "ListWorkers", options: "name=gpu-1", member: "workers"}, "mode", []change{
+			{"SetMode", worker + "PAUSED", "paused"}, {"SetMode", worker + "PAUSED", "paused"}, {"SetMode", worker + "ACTIVE", "active"},
+			{"SetMode", worker + "DRAINING", "draining"}, {"SetMode", worker + "ACTIVE", "active"},
+		}},
+		"pause of a workflow": {list{method: "ListWorkflows", options: "name=mail", member: "workflows"}, "pause.crons", []change{
+			{"PauseWorkflow", "workflow=mail&crons=drop", "drop"}, {"PauseWorkflow", "workflow=mail", "queue"},
+			{"UnpauseWorkflow", "workflow=mail", ""}, {"UnpauseWorkflow", "workflow=mail", ""},
+		}},
+		"pause of a rate limit": {list{method: "ListRateLimits", options: "search=api-0", member: "rate_limits"}, "paused_until_ms", []change{
+			{"PauseRateLimit", limit + "until_ms=" + until, until}, {"PauseRateLimit", limit + "until_ms=0", ""},
+		}},
+		"rate limit": {list{method: "ListRateLimits", options: "search=api-0", member: "rate_limits"}, "limit", []change{
+			{"PutRateLimit", limit + "limit=3&window=hour", "3"}, {"PutRateLimit", limit + "limit=4&window=hour", "4"}, {"DeleteRateLimit", limit, ""},
+		}},
+		"cron": {list{method: "ListSchedules", options: "workflow=bill", member: "schedules"}, "enabled", []change{
+			{"CreateSchedule", "workflow=bill&name=daily&cron=@daily", "true"}, {"SetSchedule", "schedule=daily&enabled=false", ""},
+			{"SetSchedule", "schedule=daily&enabled=true", "true"}, {"DeleteSchedule", "schedule=daily", ""},
+		}},
+		"webhook": {list{method: "ListWebhooks", member: "webhooks"}, "name", []change{
+			{"CreateWebhook", "name=a&source=generic&event_key='k'&auth_type=api_key&header=x-key&secret=0123456789abcdef", "a"}, {"DeleteWebhook", "name=a", "hook-0"},
+		}},
+		"token": {list{method: "ListTokens", member: "tokens"}, "state", []change{
+			{"CreateToken", "name=ci", "holds"}, {"RevokeToken", "token=ci", "revoked"},
+		}},
+		"pin": {list{method: "ListRuns", options: "id_prefix={run}", member: "runs"}, "pinned_name", []change{
+			{"MoveRunPin", "run_id={run}&worker=gpu-1&reason=test", "gpu-1"}, {"MoveRunPin", "run_id={run}&worker=gpu-0&reason=test", "gpu-0"},
+		}},
+		"status of a run": {list{method: "ListRuns", options: "id_prefix={run}", member: "runs"}, "status", []change{
+			{"CancelRun", "id={run}", "CANCELLED"}, {"ReplayRun", "id={run}", "QUEUED"},
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				s := newSampleCluster(t)
+				s.call("PauseWorkflow", "workflow=hard") // so that no worker gets the run
+				withRun := strings.NewReplacer("{run}", s.call("TriggerRun", "workflow=hard&desired_worker=gpu-0").Text("id")).Replace
+				for round := range 3 {
+					if round == 2 {
+						s.cluster.ReloadSnapshot(t)
+					}
+					for _, x := range c.changes {
+						s.cluster.Advance(time.Second)
+						s.call(x.method, withRun(x.query))
+						rows := append(c.rowsIn(s.call(c.method, withRun(c.options))), row{})
+						if got := rows[0].Text(c.field); got != x.want {
+							t.Fatalf("round %d, after %s %s: %s is %q, want %q", round, x.method, x.query, c.field, got, x.want)
+						}
+					}
+				}
+			})
+		})
+	}
+}
+
+// withRequestID returns the operator's context for a call with a request ID. A repeated call needs a new context.
+func (b *testCluster) withRequestID(method, id string) context.Context {
+	claims, _ := auth.FromContext(b.ctx)
+	return transport.WithRequestID(b.ctx, method, claims, id)
+}
