@@ -226,3 +226,22 @@ func TestLabIsOnlyForAdmins(t *testing.T) {
 		}
 	})
 }
+
+// The page repeats a call at another node if it gets no answer.
+func TestRequestIDOfThePageStartsOneRun(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.cluster.Nodes[0].Client(t).PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
+		session := b.session(auth.RoleAdmin)
+		for i, c := range []struct {
+			id   string
+			runs int
+		}{{"one", 1}, {"one", 1}, {"two", 2}, {"", 3}, {"", 4}} {
+			r := b.request(http.MethodPost, "/ui/call/TriggerRun", `{"workflow":"w"}`, session)
+			r.Header.Set(limpetv1.HeaderRequestID, c.id)
+			if b.wantJSON(b.do(i%2, r), http.StatusOK); b.cluster.View().Counts().Runs != c.runs {
+				t.Errorf("call %d with the ID %q: got %d runs, want %d", i, c.id, b.cluster.View().Counts().Runs, c.runs)
+			}
+		}
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -236,5 +237,68 @@ func TestRequestsFromOtherSitesAreRefused(t *testing.T) {
 		r := b.request(http.MethodGet, "/ui/watch", "", s)
 		r.Header.Set("Sec-Fetch-Site", "same-site")
 		b.wantJSON(b.do(0, r), http.StatusForbidden)
+	})
+}
+
+// A node stores 64 links, and allows 10 failed logins. Used links and successful logins must count for neither limit.
+func TestManyLoginsInARow(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		newLink := func(session *http.Cookie) string {
+			path, _ := b.wantJSON(b.do(0, b.request(http.MethodPost, "/ui/link", "", session)), http.StatusOK)["path"].(string)
+			return path
+		}
+		wantRole := func(link string, role auth.Role) {
+			t.Helper()
+			_, session := b.loginResult(b.do(0, b.request(http.MethodGet, link, "", nil)))
+			if got := b.wantJSON(b.do(0, b.request(http.MethodGet, "/ui/session", "", session)), http.StatusOK); got["role"] != string(role) {
+				t.Fatalf("got the session %v, want the role %s", got, role)
+			}
+		}
+
+		oldest := newLink(b.session(auth.RoleOperate))
+		for i := range 65 {
+			role := []auth.Role{auth.RoleRead, auth.RoleAdmin}[i%2]
+			session := b.session(role)
+			wantRole(newLink(session), role)
+			w := b.do(0, b.request(http.MethodPost, "/ui/logout", "", session))
+			if cookies := w.Result().Cookies(); w.Code != http.StatusOK || len(cookies) != 1 || cookies[0].Name != session.Name || cookies[0].Value != "" {
+				t.Fatalf("logout: got %d and the cookies %v, want an empty session cookie", w.Code, cookies)
+			}
+		}
+		wantRole(oldest, auth.RoleOperate)
+		b.wantJSON(b.do(0, b.request(http.MethodPost, "/ui/login", `{"token":"wrong"}`, nil)), http.StatusUnauthorized)
+	})
+}
+
+func TestLinkOfRevokedTokenOpensNoSession(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		token := b.cluster.Nodes[0].Token(t, auth.RoleAdmin)
+		link, _ := b.wantJSON(b.do(0, b.request(http.MethodPost, "/ui/link", "", b.login(token))), http.StatusOK)["path"].(string)
+		b.wantJSON(b.do(0, b.request(http.MethodPost, "/ui/call/RevokeToken", `{"token":"`+token+`"}`, b.session(auth.RoleAdmin))), http.StatusOK)
+		if _, session := b.loginResult(b.do(0, b.request(http.MethodGet, link, "", nil))); session != nil {
+			t.Errorf("got the session %v, want none", session)
+		}
+	})
+}
+
+func TestFailedLoginsAreLimitedInEachMinute(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		for minute := range 3 {
+			for i := range 12 { // one attempt each second
+				w := b.do(0, b.request(http.MethodPost, "/ui/login", `{"token":"wrong"}`, nil))
+				status, retryAfter := http.StatusUnauthorized, ""
+				if i >= 10 {
+					status, retryAfter = http.StatusTooManyRequests, strconv.Itoa(60-i)
+				}
+				if w.Code != status || w.Header().Get("Retry-After") != retryAfter {
+					t.Fatalf("minute %d, attempt %d: got %d with Retry-After %q, want %d with %q", minute, i, w.Code, w.Header().Get("Retry-After"), status, retryAfter)
+				}
+				b.cluster.Advance(time.Second)
+			}
+			b.cluster.Advance(48 * time.Second)
+		}
 	})
 }

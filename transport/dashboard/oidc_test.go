@@ -36,6 +36,7 @@ type fakeProvider struct {
 	codeChallenge string
 	nonce         string // nonce for the ID token
 	userInfo      map[string]any
+	isDown        bool
 }
 
 func newProvider(t *testing.T) *fakeProvider {
@@ -46,7 +47,13 @@ func newProvider(t *testing.T) *fakeProvider {
 	}
 	p := &fakeProvider{key: key}
 	mux := http.NewServeMux()
-	p.client = transporttest.ServeHTTP(t, mux)
+	p.client = transporttest.ServeHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if p.isDown {
+			http.Error(w, "down", http.StatusBadGateway)
+			return
+		}
+		mux.ServeHTTP(w, r)
+	}))
 	tell := func(w http.ResponseWriter, v any) {
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(v)
@@ -101,6 +108,15 @@ func newProvider(t *testing.T) *fakeProvider {
 	return p
 }
 
+// configure lets a dashboard use the provider.
+func (p *fakeProvider) configure(c *dashboard.Config) {
+	p.now = c.Now
+	c.OIDC = &dashboard.OIDC{
+		Issuer: providerURL, ClientID: "limpet", Groups: "realm.groups", BaseURL: "http://example.com", Client: p.client,
+		Roles: map[string]auth.Role{"dev": auth.RoleRead, "ops": auth.RoleOperate},
+	}
+}
+
 // loginByProvider makes the requests of a browser that logs in. change can modify the parameters with which the
 // provider redirects the browser to the dashboard. loginByProvider returns the path of the last redirect with the
 // reason for a refusal, and the session cookie if there is one.
@@ -146,13 +162,7 @@ func (b *testCluster) loginResult(w *httptest.ResponseRecorder) (ends string, se
 func TestLoginByIdentityProvider(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		p := newProvider(t)
-		b := newTestClusterWith(t, func(c *dashboard.Config) {
-			p.now = c.Now
-			c.OIDC = &dashboard.OIDC{
-				Issuer: providerURL, ClientID: "limpet", Groups: "realm.groups", BaseURL: "http://example.com", Client: p.client,
-				Roles: map[string]auth.Role{"dev": auth.RoleRead, "ops": auth.RoleOperate},
-			}
-		})
+		b := newTestClusterWith(t, p.configure)
 		for range 11 { // a page of another site can redirect browsers to this path, so these requests must not count as failed logins
 			b.do(1, b.request(http.MethodGet, "/ui/oidc/callback", "", nil))
 		}
@@ -207,13 +217,7 @@ func TestGroupsCanComeFromUserInfo(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
 				p := newProvider(t)
 				p.groups, p.userInfo = c.token, c.userInfo
-				b := newTestClusterWith(t, func(cfg *dashboard.Config) {
-					p.now = cfg.Now
-					cfg.OIDC = &dashboard.OIDC{
-						Issuer: providerURL, ClientID: "limpet", Groups: "realm.groups", BaseURL: "http://example.com", Client: p.client,
-						Roles: map[string]auth.Role{"dev": auth.RoleRead, "ops": auth.RoleOperate},
-					}
-				})
+				b := newTestClusterWith(t, p.configure)
 				ends, session := b.loginByProvider(p, func(url.Values) {})
 				if session != nil {
 					ends = fmt.Sprint(b.wantJSON(b.do(0, b.request(http.MethodGet, "/ui/session", "", session)), http.StatusOK)["role"])
@@ -237,6 +241,45 @@ func TestProviderLoginStartsOnBaseURL(t *testing.T) {
 		// If a proxy replaces the Host header, the browser must not be redirected forever.
 		if got := b.do(0, b.request(http.MethodGet, "/ui/oidc/login?moved=1", "", nil)).Header().Get("Location"); got != "/ui/#/login" {
 			t.Errorf("got second redirect to %s, want /ui/#/login", got)
+		}
+	})
+}
+
+// The provider is down at the first login. Later logins must work, and each must get its own role and record.
+func TestEachProviderLoginGetsItsOwnSession(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		p := newProvider(t)
+		b := newTestClusterWith(t, p.configure)
+		p.isDown = true
+		if got := b.do(0, b.request(http.MethodGet, "/ui/oidc/login", "", nil)).Header().Get("Location"); got != "/ui/#/login" {
+			t.Errorf("without the provider: got a redirect to %s, want /ui/#/login", got)
+		}
+		p.isDown = false
+
+		for i := range 12 { // more than the limit for failed logins
+			p.groups = []string{"dev", "ops"}[i%2]
+			_, session := b.loginByProvider(p, func(url.Values) {})
+			got := b.wantJSON(b.do(0, b.request(http.MethodGet, "/ui/session", "", session)), http.StatusOK)
+			if records := len(b.cluster.View().Tokens(b.cluster.Tenant)); got["role"] != []string{"read", "operate"}[i%2] || records != i+1 {
+				t.Fatalf("login %d in the group %s: got the session %v and %d records", i, p.groups, got, records)
+			}
+		}
+	})
+}
+
+func TestFailedProviderLoginsAreLimitedForAMinute(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		p := newProvider(t)
+		p.groups = "ops"
+		b := newTestClusterWith(t, p.configure)
+		for range 2 {
+			for failures := range 11 {
+				if _, session := b.loginByProvider(p, func(url.Values) {}); (session != nil) != (failures < 10) {
+					t.Fatalf("after %d failed logins: got the session %v", failures, session)
+				}
+				b.loginByProvider(p, func(v url.Values) { v.Set("code", "bad") })
+			}
+			b.cluster.Advance(time.Minute)
 		}
 	})
 }

@@ -1,7 +1,10 @@
 package dashboard_test
 
 import (
+	"context"
+	"io"
 	"net/http"
+	"net/url"
 	"strings"
 	"sync"
 	"testing"
@@ -15,9 +18,10 @@ import (
 
 // streamRecorder records what the node sends to the stream of an open dashboard page.
 type streamRecorder struct {
-	mu     sync.Mutex
-	status int
-	text   strings.Builder
+	mu       sync.Mutex
+	status   int
+	text     strings.Builder
+	isBroken bool // all further writes fail
 }
 
 func (*streamRecorder) Header() http.Header              { return http.Header{} }
@@ -35,6 +39,9 @@ func (p *streamRecorder) Write(b []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	if p.isBroken {
+		return 0, io.ErrClosedPipe
+	}
 	return p.text.Write(b)
 }
 
@@ -48,8 +55,14 @@ func (p *streamRecorder) read() (code int, text string) {
 // stream is over.
 func (b *testCluster) openPage(session *http.Cookie, ended chan<- *streamRecorder) *streamRecorder {
 	b.t.Helper()
+	return b.openPageWith(b.t.Context(), session, "", ended)
+}
+
+// openPageWith is like openPage, for a page with the calls in q. The page closes when ctx ends.
+func (b *testCluster) openPageWith(ctx context.Context, session *http.Cookie, q string, ended chan<- *streamRecorder) *streamRecorder {
+	b.t.Helper()
 	p := &streamRecorder{}
-	r := b.request(http.MethodGet, "/ui/watch?q=", "", session)
+	r := b.request(http.MethodGet, "/ui/watch?q="+url.QueryEscape(q), "", session).WithContext(ctx)
 	b.streams.Go(func() {
 		b.handlers[0].ServeHTTP(p, r)
 		ended <- p
@@ -114,4 +127,61 @@ func TestTenantCantUseAllStreams(t *testing.T) {
 		b.dashboards[0].Stop()
 		b.streams.Wait()
 	})
+}
+
+// A node updates 64 pages at a time. However a stream ends, it must give back its place, and end in time.
+func TestEndedStreamsGiveBackTheirPlaces(t *testing.T) {
+	const all = 64
+	type page struct {
+		*streamRecorder
+
+		token string
+		close func()
+	}
+	for name, c := range map[string]struct {
+		end   func(*testCluster, page)
+		after time.Duration
+	}{
+		"the page is closed": {func(_ *testCluster, p page) { p.close() }, 0},
+		"the connection breaks": {func(_ *testCluster, p page) {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.isBroken = true
+		}, time.Second},
+		"the token is revoked": {func(b *testCluster, p page) {
+			b.wantJSON(b.do(0, b.request(http.MethodPost, "/ui/call/RevokeToken", `{"token":"`+p.token+`"}`, b.session(auth.RoleAdmin))), http.StatusOK)
+		}, time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newTestCluster(t)
+				ended := make(chan *streamRecorder, 2*all)
+				for i := range all + 1 {
+					ctx, cancel := context.WithCancel(t.Context())
+					token := b.cluster.Nodes[0].Token(t, auth.RoleRead)
+					p := b.openPageWith(ctx, b.login(token), `[{"id":"a","call":"ListRuns"}]`, ended)
+					if code, text := p.read(); code != 0 || !strings.Contains(text, "event: data") {
+						t.Fatalf("page %d: got %d %s, want data at once", i, code, text)
+					}
+					c.end(b, page{p, token, cancel})
+					testkit.TakesBetween(t, 0, c.after, func() { <-ended })
+					cancel()
+				}
+
+				session := b.session(auth.RoleRead)
+				for range 2 { // refused pages must not keep a place either
+					ctx, cancel := context.WithCancel(t.Context())
+					for i := range all + 2 {
+						if code, text := b.openPageWith(ctx, session, "", ended).read(); (code == http.StatusTooManyRequests) != (i >= all) {
+							t.Fatalf("with %d open pages: got %d %s", min(i, all), code, text)
+						}
+					}
+					cancel()
+					for range all + 2 {
+						testkit.Takes(t, 0, func() { <-ended })
+					}
+				}
+			})
+		})
+	}
 }

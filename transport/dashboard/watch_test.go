@@ -2,10 +2,13 @@ package dashboard_test
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -71,5 +74,103 @@ func TestStreamRefusesOtherCalls(t *testing.T) {
 				t.Errorf("query %s: got error %v, want one for field q", q, got)
 			}
 		}
+	})
+}
+
+// watch opens a page with the calls in q, and returns a function that returns the data of its new events "data".
+func (b *testCluster) watch(session *http.Cookie, q string) (newData func() []string) {
+	b.t.Helper()
+	page, seen := b.openPageWith(b.t.Context(), session, q, make(chan *streamRecorder, 1)), 0
+	return func() (data []string) {
+		synctest.Wait()
+		_, text := page.read()
+		for event := range strings.SplitSeq(text[seen:], "\n\n") {
+			if body, ok := strings.CutPrefix(event, "event: data\ndata: "); ok {
+				data = append(data, body)
+			}
+		}
+		seen = len(text)
+		return data
+	}
+}
+
+// wantData checks that there is one event for each text, which contains this text.
+func wantData(t *testing.T, when string, got []string, want ...string) {
+	t.Helper()
+	if !slices.EqualFunc(got, want, strings.Contains) {
+		t.Fatalf("%s: got the events %q, want %q", when, got, want)
+	}
+}
+
+// The object is created, changed, changed back and deleted, several times. Each open page must show each step after a
+// second, even if it has shown the same answer before. A page of another tenant must get nothing.
+func TestEveryChangeReachesEveryPageInASecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		node := b.cluster.Nodes[0]
+		const q = `[{"id":"a","call":"ListWebhooks"},{"id":"b","call":"ListRateLimits"}]`
+		pages := []func() []string{b.watch(b.session(auth.RoleAdmin), q), b.watch(b.session(auth.RoleAdmin), q)}
+		foreign := b.watch(b.login(node.TokenOf(t, b.cluster.AddTenant(t, "other"), auth.RoleAdmin)), q)
+		for _, page := range append(pages, foreign) {
+			wantData(t, "at the start", page(), `"webhooks":[]`, `"rateLimits":[]`)
+		}
+
+		session := b.session(auth.RoleAdmin)
+		for round := range 3 {
+			for _, c := range []struct{ method, request, want string }{
+				{"PutRateLimit", `{"key":"api","limit":1,"window":"hour"}`, `"limit":"1"`},
+				{"PutRateLimit", `{"key":"api","limit":2,"window":"hour"}`, `"limit":"2"`},
+				{"DeleteRateLimit", `{"key":"api"}`, `"rateLimits":[]`},
+			} {
+				b.wantJSON(b.do(1, b.request(http.MethodPost, "/ui/call/"+c.method, c.request, session)), http.StatusOK)
+				if round == 1 {
+					b.cluster.ReloadSnapshot(t)
+				}
+				time.Sleep(time.Second)
+				for _, page := range pages {
+					wantData(t, fmt.Sprint("round ", round, " of ", c.request), page(), c.want)
+				}
+				wantData(t, "another tenant", foreign())
+			}
+		}
+		time.Sleep(time.Minute)
+		wantData(t, "without a change", pages[0]())
+	})
+}
+
+func TestStreamRecoversFromErrorsOfACall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		session := b.session(auth.RoleAdmin)
+		page := b.watch(session, `[{"id":"a","call":"ListTokens","request":{"tenant":"acme"}}]`)
+		wantData(t, "at the start", page(), `"code":"NotFound"`)
+		for range 2 {
+			for _, c := range []struct{ method, request, want string }{
+				{"CreateTenant", `{"name":"acme"}`, `"tokens":[]`},
+				{"DeleteTenant", `{"tenant":"acme"}`, `"code":"NotFound"`},
+			} {
+				b.wantJSON(b.do(0, b.request(http.MethodPost, "/ui/call/"+c.method, c.request, session)), http.StatusOK)
+				time.Sleep(time.Second)
+				wantData(t, "after "+c.method, page(), c.want)
+			}
+		}
+	})
+}
+
+// Without a leader, the search for an unknown run takes long. The calls after it must wait for only half a second, and
+// its own answer must be part of the next update.
+func TestSlowCallsDontDelayTheOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		session := b.session(auth.RoleAdmin)
+		b.cluster.SetLeader(false)
+		page := b.watch(session, `[{"id":"a","call":"GetRun","request":{"id":"x"}},{"id":"b","call":"ListRuns"},`+
+			`{"id":"c","call":"GetRun","request":{"id":"y"}},{"id":"d","call":"ListPins"}]`)
+		time.Sleep(500 * time.Millisecond)
+		wantData(t, "without a leader", page(), `"id":"b"`, `"id":"d"`)
+
+		b.cluster.SetLeader(true)
+		time.Sleep(time.Second)
+		wantData(t, "with a leader", page(), `"id":"a","error":{"code":"NotFound"`, `"id":"c","error":{"code":"NotFound"`)
 	})
 }

@@ -1,6 +1,7 @@
 package handbook_test
 
 import (
+	"fmt"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
@@ -125,5 +126,25 @@ func TestHandbookEscapesHTML(t *testing.T) {
 	}
 	if _, body := get(t, h, "/docs/c"); !strings.Contains(body, `<a href="/docs/index#b">in</a>`) || !strings.Contains(body, "out") {
 		t.Errorf("the page has the wrong links: %s", body)
+	}
+}
+
+// A search must not depend on the searches before it. It returns up to 20 sections, which contain all of its words.
+func TestSearchesAreIndependent(t *testing.T) {
+	pages := fstest.MapFS{"index.md": {Data: []byte("# Index\n")}}
+	for _, name := range []string{"a", "b"} {
+		text := "# Page\n"
+		for i := range 12 {
+			text += fmt.Sprintf("\n## Part %d\n\nlease %s\n", i, []string{"pin", "fence", "pin fence"}[i%3])
+		}
+		pages[name+".md"] = &fstest.MapFile{Data: []byte(text)}
+	}
+	h, hit := handbook.New(pages), regexp.MustCompile(`href="/docs/[ab]#part-`)
+	for range 3 {
+		for query, want := range map[string]int{"lease": 20, "pin": 16, "pin+fence": 8, "fen+lease+PIN": 8, "lease+quorum": 0} {
+			if _, body := get(t, h, handbook.Prefix+"?q="+query); len(hit.FindAllString(body, -1)) != want {
+				t.Errorf("%s: got %d sections, want %d", query, len(hit.FindAllString(body, -1)), want)
+			}
+		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc/codes"
 
 	"github.com/limpet-dev/limpet/fsm"
@@ -272,6 +273,95 @@ func TestDocsListEveryMetric(t *testing.T) {
 	for name := range documented {
 		if own[name] == nil {
 			t.Errorf("docs/metrics.md has a row for %s, but there is no such metric", name)
+		}
+	}
+}
+
+// Each event is recorded three times, and must change only its own series. The limit of the series for failed calls
+// counts series, and not calls.
+func TestEachEventIsCountedInItsSeries(t *testing.T) {
+	m, call, _, routes := newTestMetrics()
+	for range maxFailureSeries + 1 {
+		call.Ended(codes.Internal, 0)
+		routes.Answered(testRoute, http.StatusConflict, 0)
+	}
+	values := func() map[string]float64 {
+		own, _ := gather(t, m)
+		all := map[string]float64{}
+		for name, f := range own {
+			for labels, value := range f.series {
+				all[strings.TrimSpace(strings.TrimPrefix(name, "limpet_")+" "+labels)] = value
+			}
+		}
+		return all
+	}
+	for _, c := range []struct {
+		record func()
+		series []string
+	}{
+		{func() { m.Refused(fsm.CodeInvalid) }, []string{"refusals_total INVALID"}},
+		{func() { m.Refused(fsm.CodeDenied) }, []string{"refusals_total DENIED"}},
+		{func() { m.EventStart(cause.FilterBroken) }, []string{"event_starts_total FILTER_BROKEN"}},
+		{func() { m.WebhookRefused("too_old") }, []string{"webhook_refusals_total too_old"}},
+		{func() { m.AssignmentSent("PINNED") }, []string{"assignments_total PINNED", "dispatched_total"}},
+		{func() { m.AssignmentSent("UNKNOWN") }, []string{"assignments_total OTHER", "dispatched_total"}},
+		{func() { call.Ended(codes.NotFound, 0) }, []string{"calls_total NotFound " + testMethod, "call_duration_seconds NotFound " + testMethod}},
+		{func() { call.Ended(codes.Unauthenticated, 0) }, []string{"calls_total Unauthenticated " + testMethod, "call_duration_seconds Unauthenticated other"}},
+		{func() { routes.Answered(testRoute, http.StatusBadRequest, 0) }, []string{"request_duration_seconds 400 " + testRoute}},
+		{func() { m.CommitTime.Observe(0) }, []string{"commit_duration_seconds"}},
+		{func() { m.DispatchTime.Observe(0) }, []string{"dispatch_duration_seconds"}},
+	} {
+		want := values()
+		for range 3 {
+			c.record()
+			for _, series := range c.series {
+				want[series]++
+			}
+		}
+		if diff := cmp.Diff(want, values()); diff != "" {
+			t.Errorf("%q (-want +got):\n%s", c.series, diff)
+		}
+	}
+}
+
+// busyNode is a node whose figures all differ, and are multiples of factor.
+type busyNode struct {
+	idleNode
+
+	factor int64
+}
+
+func (n *busyNode) Standing() seam.Standing { return seam.Standing{Term: uint64(n.factor)} }
+func (n *busyNode) Load() seam.Load         { return seam.Load{Refused: 2 * n.factor, Repeats: 3 * n.factor} }
+
+func (n *busyNode) WorkerGossip() seam.WorkerGossip {
+	f := n.factor
+	return seam.WorkerGossip{Alive: 4 * f, Dead: 5 * f, Left: 6 * f, Deaths: 7 * f, ProbedAlive: 8 * f, ProbedGone: 9 * f, ProbedUnsure: 10 * f}
+}
+
+func (n *busyNode) DiskHealth() seam.DiskHealth {
+	f := uint64(n.factor)
+	return seam.DiskHealth{Writes: 11 * f, Failures: 12 * f, Stalls: 13 * f}
+}
+
+func (n *busyNode) DiskSpace() (free, size uint64) {
+	return 14 * uint64(n.factor), 15 * uint64(n.factor)
+}
+
+func TestEachCollectionReadsTheNodeAgain(t *testing.T) {
+	m, node := New("v"), &busyNode{}
+	m.AddNodeMetrics(node, netlimit.New(netlimit.Config{}))
+	for node.factor = 1; node.factor <= 2; node.factor++ {
+		own, _ := gather(t, m)
+		for i, series := range []string{
+			"elections_total", "saturation_refusals_total", "repeated_commands_total", "gossip_workers alive", "gossip_workers dead", "gossip_workers left",
+			"gossip_worker_deaths_total", "probes_total alive", "probes_total gone", "probes_total unsure",
+			"disk_writes_total", "disk_write_failures_total", "disk_write_stalls_total", "disk_free_bytes", "disk_size_bytes",
+		} {
+			name, label, _ := strings.Cut(series, " ")
+			if got, want := own["limpet_"+name].series[label], float64(int64(i+1)*node.factor); got != want {
+				t.Errorf("collection %d: %s is %v, want %v", node.factor, series, got, want)
+			}
 		}
 	}
 }

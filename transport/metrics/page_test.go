@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"compress/gzip"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -176,4 +177,47 @@ func TestHiddenNamesAreCountedAsOther(t *testing.T) {
 			t.Errorf("%s is not on the page", name)
 		}
 	}
+}
+
+// The cache keeps a text for each kind of caller, format and compression. All of them must show a new value after a
+// second, also after a collection that failed.
+func TestEveryFormOfThePageIsRenewed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := New("v")
+		var failure error
+		m.pages.gather = func() ([]*dto.MetricFamily, error) {
+			families, _ := m.registry.Gather()
+			return families, failure
+		}
+		h := m.Page(NamesNone, func(r *http.Request) bool { return r.Header.Get("Authorization") != "" })
+		for count := 1; count <= 3; count++ {
+			m.Results.Inc()
+			for _, token := range []string{"", "Bearer x"} {
+				unpacked, err := gzip.NewReader(requestPage(t, h, "/metrics", "Authorization", token, "Accept-Encoding", "gzip").Body)
+				if err != nil {
+					t.Fatal(err)
+				}
+				for form, body := range map[string]io.Reader{
+					"compressed": unpacked,
+					"plain":      requestPage(t, h, "/metrics", "Authorization", token).Body,
+					"selected":   requestPage(t, h, "/metrics?name[]=limpet_batches_total&name[]=limpet_results_total", "Authorization", token).Body,
+				} {
+					if text, err := io.ReadAll(body); err != nil || !strings.Contains(string(text), fmt.Sprintf("\nlimpet_results_total %d\n", count)) {
+						t.Errorf("the %s page for the token %q doesn't count %d results: %v", form, token, count, err)
+					}
+				}
+			}
+
+			time.Sleep(pageAge)
+			if count == 2 {
+				failure = errors.New("planted")
+				w := httptest.NewRecorder()
+				if h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil)); w.Code != http.StatusInternalServerError {
+					t.Errorf("got %d after a failed collection, want 500", w.Code)
+				}
+				failure = nil
+				time.Sleep(pageAge)
+			}
+		}
+	})
 }

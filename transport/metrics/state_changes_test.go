@@ -80,7 +80,7 @@ func (n *replayingNode) endWorker(age time.Duration, sdk string, unsubscribes bo
 // expectChanges waits for the next comparison of the state, and checks all series of lease changes that are not 0.
 func (n *replayingNode) expectChanges(when string, want map[string]float64) {
 	n.t.Helper()
-	time.Sleep(2 * observeInterval)
+	time.Sleep(observeInterval)
 	synctest.Wait()
 	own, _ := gather(n.t, n.metrics)
 	got := own["limpet_lease_changes_total"].series
@@ -161,6 +161,62 @@ func TestStoppedWorkerHasALostLease(t *testing.T) {
 			if got := workerState(w); got != "lost" {
 				t.Errorf("runs that are pinned to a %s worker have the label %q, want lost", w.Status(), got)
 			}
+		}
+	})
+}
+
+// Two workers connect and are lost several times. Each change counts once, at the next comparison. Between the rounds,
+// the node restores a backup.
+func TestEachChangeOfALeaseIsCountedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startReplayingNode(t)
+		close(n.caughtUp)
+		synctest.Wait()
+		want, workers := map[string]float64{}, []string{uuid.NewString(), uuid.NewString()}
+		for _, id := range workers {
+			n.apply(0, &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{TenantId: n.tenant, WorkerId: id}}})
+		}
+		want[cause.Registered.String()+" suspect"] = 2
+		n.expectChanges("after the registration", want)
+
+		connect := func() {
+			for _, id := range workers {
+				n.apply(0, &limpetv1.Command{Kind: &limpetv1.Command_AttachSession{AttachSession: &limpetv1.AttachSession{WorkerId: id, Node: "n1", Session: uuid.NewString()}}})
+			}
+		}
+		lose := func() {
+			for w := range n.View().Workers() {
+				n.apply(0, &limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
+					WorkerId: string(w.ID), Epoch: w.Lease.Epoch, Session: string(w.Lease.Session), Cause: limpetv1.LeaseCause(cause.Silent),
+				}}})
+			}
+		}
+		live := cause.LeaseNone.String() + " live"
+		for era := range int64(3) {
+			connect()
+			want[live] += 2
+			n.expectChanges("after the workers have connected", want)
+
+			lose()
+			connect()
+			want[live] += 2
+			want[unobservedLossCause+" lost"] += 2
+			n.expectChanges("after a loss between two comparisons", want)
+
+			lose()
+			want["SILENT lost"] += 2
+			n.expectChanges("after a loss", want)
+			n.apply(0, &limpetv1.Command{Kind: &limpetv1.Command_RecordAct{RecordAct: &limpetv1.RecordAct{TenantId: n.tenant, Actor: "ops", Action: "test"}}})
+			n.expectChanges("after another command", want)
+
+			n.mu.Lock()
+			n.machine.Resume(fsm.ResumeOptions{ClusterID: "c", Era: era + 2})
+			n.mu.Unlock()
+			n.expectChanges("after a restore", want)
+		}
+		own, _ := gather(t, n.metrics)
+		if losses := own["limpet_workers_lost_total"].series; losses["SILENT"] != 6 || losses[unobservedLossCause] != 6 {
+			t.Errorf("got the lost workers %v, want 6 that were silent and 6 that were not seen", losses)
 		}
 	})
 }

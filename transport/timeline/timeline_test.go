@@ -172,3 +172,65 @@ func TestNewestEventsAreKept(t *testing.T) {
 		t.Errorf("got the events %+v after position 4990", got)
 	}
 }
+
+// A backup brings task runs that were queued long ago. They must not count as enqueued, but the task runs after each
+// restore must.
+func TestRestoredTaskRunsAreNotCountedAsEnqueued(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		line, n, tenant := New(time.Now), &node{machine: fsm.NewMachine()}, uuid.NewString()
+		n.standing.Store(&seam.Standing{})
+		apply := func(cmd fsm.Command) {
+			entry := &fsm.Entry{Stamp: state.Stamp{Instant: n.View().Now() + 1, Wall: time.Now().UnixNano()}, Commands: []fsm.Command{cmd}}
+			if r := n.machine.Apply(entry).Results[0]; r.Refusal != nil {
+				t.Fatal(r.Refusal)
+			}
+		}
+		enqueue := func(number int) {
+			for range number {
+				apply(&limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: tenant, Runs: []*limpetv1.RunSpec{{RunId: uuid.NewString(), Workflow: "w"}}}}})
+			}
+		}
+		wantEnqueued := func(when string, want float64) {
+			t.Helper()
+			time.Sleep(PointInterval)
+			line.observe(n, true)
+			if points := line.Points(); points[len(points)-1].Enqueued != want {
+				t.Errorf("%s: got %v task runs per second, want %v", when, points[len(points)-1].Enqueued, want)
+			}
+		}
+		def, err := proto.Marshal(&limpetv1.WorkflowDefinition{Name: "w", Tasks: []*limpetv1.TaskDefinition{{Name: "a", Action: "w:a"}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		apply(&limpetv1.Command{Kind: &limpetv1.Command_Bootstrap{Bootstrap: &limpetv1.Bootstrap{TenantId: tenant, ClusterId: "c", KeyId: "k", Key: []byte{1}, Level: state.NewestLevel}}})
+		apply(&limpetv1.Command{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{TenantId: tenant, WorkflowId: uuid.NewString(), VersionId: uuid.NewString(), Definition: def}}})
+
+		wantEnqueued("at the start", 0)
+		for era := range int64(3) {
+			enqueue(5)
+			wantEnqueued("before a restore", 1)
+			enqueue(20)
+			n.machine.Resume(fsm.ResumeOptions{ClusterID: "c", Era: era + 2})
+			wantEnqueued("at a restore", 0)
+		}
+	})
+}
+
+// After a point with many assignments, the next point must store each wait time again.
+func TestEachPointSamplesFromTheStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		line, n := New(time.Now), &node{}
+		n.standing.Store(&seam.Standing{})
+		for range 2 {
+			line.RecordEntry(stamp(time.Now()), make([]time.Duration, 8*maxSamples+1), nil)
+			line.observe(n, true)
+			for _, waited := range [][]time.Duration{{time.Minute, time.Second}, {time.Second, time.Hour}} {
+				line.RecordEntry(stamp(time.Now()), waited, nil)
+				line.observe(n, true)
+				if points := line.Points(); points[len(points)-1].AssignP99 != slices.Max(waited) {
+					t.Errorf("got the percentile %v for the wait times %v", points[len(points)-1].AssignP99, waited)
+				}
+			}
+		}
+	})
+}

@@ -118,8 +118,8 @@ func TestLimitsOfOpenTelemetry(t *testing.T) {
 				return c.value
 			}
 			return ""
-		}).apply([]*tracepb.Span{s})
-		if len(s.GetAttributes()) != c.attributes || len(s.GetEvents()) != c.events || len(s.GetEvents()[0].GetAttributes()) != c.eventAttributes || s.GetAttributes()[0].GetValue().GetStringValue() != strings.Repeat("é", c.chars) {
+		}).apply([]*tracepb.Span{{}, s})
+		if len(s.GetAttributes()) != c.attributes || len(s.GetEvents()) != c.events || len(s.GetEvents()[c.events-1].GetAttributes()) != c.eventAttributes || s.GetAttributes()[c.attributes-1].GetValue().GetStringValue() != strings.Repeat("é", c.chars) {
 			t.Errorf("%s=%s: %v", c.variable, c.value, s)
 		}
 	}

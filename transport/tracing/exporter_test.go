@@ -1,0 +1,114 @@
+package tracing
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"go.opentelemetry.io/otel/exporters/otlp/otlptrace"
+	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/seam"
+)
+
+// runningExporter is an exporter together with its node and its collector, which the test controls. Runs end in the
+// history of the node. The test must call synctest.Wait before it uses the fields.
+type runningExporter struct {
+	node
+	otlptrace.Client
+
+	t        *testing.T
+	isLeader bool
+	isDown   bool // the collector answers no message
+	refusals int  // the number of further messages with spans that the collector refuses
+	received int  // spans, one for each run
+}
+
+func startExporter(t *testing.T) *runningExporter {
+	t.Helper()
+	x := &runningExporter{node: node{view: fsm.NewMachine().View(), traced: &state.RunEnd{At: 1}}, t: t, isLeader: true}
+	e := &Exporter{client: x, sampler: sampler{ratio: 1}, limits: readSpanLimits(func(string) string { return "" }), log: hclog.NewNullLogger()}
+	go e.Run(t.Context(), x)
+	synctest.Wait()
+	return x
+}
+
+func (x *runningExporter) Load() seam.Load             { return seam.Load{Leads: x.isLeader} }
+func (x *runningExporter) Start(context.Context) error { return nil }
+func (x *runningExporter) Stop(context.Context) error  { return nil }
+
+func (x *runningExporter) UploadTraces(_ context.Context, spans []*tracepb.ResourceSpans) error {
+	switch {
+	case x.isDown:
+		return errors.New("connection refused")
+	case len(spans) == 0:
+	case x.refusals > 0:
+		x.refusals--
+		return errors.New("413 Request Entity Too Large")
+	default:
+		x.received += len(spans[0].GetScopeSpans()[0].GetSpans())
+	}
+	return nil
+}
+
+func (x *runningExporter) endRuns(number int) {
+	for range number {
+		x.past = append(x.past, &state.Archived{Run: &state.Run{ID: state.RunID(strconv.Itoa(len(x.past))), FinishedAt: state.Instant(len(x.past) + 2)}})
+	}
+}
+
+// wantReceived lets time pass, and checks how many runs the collector has received meanwhile.
+func (x *runningExporter) wantReceived(within time.Duration, want int) {
+	x.t.Helper()
+	x.received = 0
+	time.Sleep(within)
+	synctest.Wait()
+	if x.received != want {
+		x.t.Fatalf("got the traces of %d runs within %v, want %d", x.received, within, want)
+	}
+}
+
+// The exporter must not pause between the batches of a backlog, and must be quick again after each outage.
+func TestTracesAreSentWithinASecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := startExporter(t)
+		for range 2 {
+			for _, runs := range []int{1, 2*maxBatchRuns + 1, 0, 1} {
+				x.endRuns(runs)
+				x.wantReceived(pollInterval, runs)
+			}
+
+			x.isDown = true
+			x.endRuns(3)
+			x.wantReceived(time.Hour, 0)
+			x.isDown = false
+			x.wantReceived(maxRetryDelay, 3)
+
+			x.isLeader = false
+			x.endRuns(2)
+			x.wantReceived(time.Hour, 0)
+			x.isLeader = true
+			x.wantReceived(pollInterval, 2)
+		}
+	})
+}
+
+// A batch is dropped only after maxRefusals refusals, or if the batch before it was dropped too.
+func TestRefusalsAreCountedForEachBatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := startExporter(t)
+		for _, c := range []struct{ refusals, received int }{
+			{maxRefusals - 1, 1}, {maxRefusals - 1, 1}, {maxRefusals, 0}, {1, 0}, {0, 1}, {maxRefusals - 1, 1},
+		} {
+			x.refusals = c.refusals
+			x.endRuns(1)
+			x.wantReceived(5*time.Minute, c.received)
+		}
+	})
+}
