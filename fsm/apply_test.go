@@ -63,11 +63,11 @@ func TestClusterIsBootstrappedOnce(t *testing.T) {
 	}
 	b := &testCluster{t: t, m: fsm.NewMachine()}
 	for want, change := range map[string]func(*limpetv1.Bootstrap){
-		`INVALID tenant_id "default": must be a UUID`:             func(c *limpetv1.Bootstrap) { c.TenantId = "default" },
-		`INVALID bootstrap "": needs a cluster ID and a key`:      func(c *limpetv1.Bootstrap) { c.ClusterId = "" },
-		`INVALID bootstrap "c1": needs a cluster ID and a key`:    func(c *limpetv1.Bootstrap) { c.KeyId = "" },
-		`INVALID bootstrap "c1": needs a cluster ID and a key...`: func(c *limpetv1.Bootstrap) { c.Key = nil },
-		`INVALID max_requeues "-1": must not be negative...`:      func(c *limpetv1.Bootstrap) { c.Settings.MaxRequeues = -1 },
+		`INVALID tenant_id "default": MUST_BE_UUID`:               func(c *limpetv1.Bootstrap) { c.TenantId = "default" },
+		`INVALID bootstrap "": BOOTSTRAP_INCOMPLETE`:              func(c *limpetv1.Bootstrap) { c.ClusterId = "" },
+		`INVALID bootstrap "c1": BOOTSTRAP_INCOMPLETE`:            func(c *limpetv1.Bootstrap) { c.KeyId = "" },
+		`INVALID bootstrap "c1": BOOTSTRAP_INCOMPLETE...`:         func(c *limpetv1.Bootstrap) { c.Key = nil },
+		`INVALID max_requeues "-1": MUST_NOT_BE_NEGATIVE/SETTING`: func(c *limpetv1.Bootstrap) { c.Settings.MaxRequeues = -1 },
 	} {
 		b.expectRefusal(found(change), want)
 	}

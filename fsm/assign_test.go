@@ -21,42 +21,42 @@ func assignCommand(task, worker string) func(p *scenarioPlayer) fsm.Command {
 // An assignment must be refused if the state has changed since the scheduler made its decision.
 func TestOutdatedAssignmentIsRefused(t *testing.T) {
 	given := "no-scheduler\nworkflow w NONE a:retries=3\nworkflow other NONE a\nregister one 1 w other\nattach one\ntrigger r w\ntrigger s other"
-	const over, gone = `STALE task_run_id "...": is not queued with that attempt`, `STALE worker_id "one": has no live lease with that epoch`
+	const over, gone = `STALE task_run_id "...": TASK_RUN_NOT_QUEUED`, `STALE worker_id "one": EPOCH_OVER`
 	expectRefusals(t, given, assignCommand("r.a", "one"), []refusalCase{
 		{"unknown task run", "", func(c fsm.Command) { c.GetAssign().TaskRunId = "x" }, over},
 		{"assigned task run", "assign r.a one", nil, over},
 		{"cancelled task run", "cancel r", nil, over},
 		{"later attempt", "", func(c fsm.Command) { c.GetAssign().Attempt = 1 }, over},
 		{"earlier attempt", "assign r.a one\nfail r.a", nil, over},
-		{"unknown worker", "", func(c fsm.Command) { c.GetAssign().WorkerId = "x" }, `STALE worker_id "x": has no live lease...`},
+		{"unknown worker", "", func(c fsm.Command) { c.GetAssign().WorkerId = "x" }, `STALE worker_id "x": EPOCH_OVER`},
 		{"worker without a stream", "detach one", nil, gone},
 		{"lost worker", "lose one", nil, gone},
 		{"worker that was lost and is back", "lose one\nattach one", nil, gone},
-		{"paused worker", "pause one", nil, `STALE worker_id "one": accepts no new tasks because it is paused`},
-		{"draining worker", "assign s.a one\ndrain one", nil, `STALE worker_id "one": accepts no new runs because it is draining`},
-		{"full worker", "assign s.a one", nil, `STALE worker_id "one": has no free slot`},
-		{"borrowed slots without a parent", "", func(c fsm.Command) { c.GetAssign().Borrow = true }, `STALE borrow "...": its parent has no slots to lend on the worker`},
+		{"paused worker", "pause one", nil, `STALE worker_id "one": WORKER_REJECTS[WORKER_PAUSED]`},
+		{"draining worker", "assign s.a one\ndrain one", nil, `STALE worker_id "one": WORKER_REJECTS[WORKER_DRAINING]`},
+		{"full worker", "assign s.a one", nil, `STALE worker_id "one": WORKER_REJECTS[SLOTS_TAKEN]`},
+		{"borrowed slots without a parent", "", func(c fsm.Command) { c.GetAssign().Borrow = true }, `STALE borrow "...": NOTHING_TO_LEND`},
 	})
 }
 
 func TestAssignmentToUnsuitableWorkerIsRefused(t *testing.T) {
 	given := "no-scheduler\nworkflow w NONE a:label=disk=ssd;required b:slots=2\nregister one 2 disk=ssd w\nattach one\n"
 	expectRefusals(t, given+"trigger r w", assignCommand("r.a", "one"), []refusalCase{
-		{"without the label", "label one disk=hdd", nil, `STALE worker_id "one": does not match the required label "disk"`},
-		{"with other labels of the run", "trigger s w label=zone:a", func(c fsm.Command) { c.GetAssign().TaskRunId = "" }, `STALE task_run_id...`},
+		{"without the label", "label one disk=hdd", nil, `STALE worker_id "one": WORKER_REJECTS[LABEL_MISSING(disk)]`},
+		{"with other labels of the run", "trigger s w label=zone:a", func(c fsm.Command) { c.GetAssign().TaskRunId = "" }, `STALE task_run_id "": TASK_RUN_NOT_QUEUED`},
 	})
 	playWithRestores(t, given+"register two 1 w:a\nattach two", []scenario{
-		{"without the action", "trigger r w\nassign r.b two\n? refusal => STALE worker_id \"two\": has not registered the action \"w:b\""},
-		{"the run's labels count instead of the task's", "trigger r w label=zone:a\nassign r.a one\n? refusal => STALE worker_id \"one\": does not match the required label \"zone\""},
-		{"the run's labels count for all its tasks", "trigger r w label=disk:ssd\nassign r.b one\n? refusal => none\nassign r.b two\n? refusal => STALE..."},
+		{"without the action", "trigger r w\nassign r.b two\n? refusal => STALE worker_id \"two\": WORKER_REJECTS[ACTION_MISSING(w:b)]"},
+		{"the run's labels count instead of the task's", "trigger r w label=zone:a\nassign r.a one\n? refusal => STALE worker_id \"one\": WORKER_REJECTS[LABEL_MISSING(zone)]"},
+		{"the run's labels count for all its tasks", "trigger r w label=disk:ssd\nassign r.b one\n? refusal => none\nassign r.b two\n? refusal => STALE task_run_id \"...\": TASK_RUN_NOT_QUEUED"},
 	})
 }
 
 // An assignment must not exceed a concurrency limit, or separate a run from its batch.
 func TestAssignmentBeyondLimitOrBatchIsRefused(t *testing.T) {
 	for want, f := range map[string]batchWorkflow{
-		`STALE task_run_id "...": a concurrency limit is reached for the key "all"`: {limits: []*limpetv1.Concurrency{concurrencyLimit(definition.GroupRoundRobin, 1, "'all'")}},
-		`STALE task_run_id "...": is not queued with that attempt`:                  {batch: &limpetv1.Batch{MaxSize: 2, MaxInterval: int64(time.Hour)}},
+		`STALE task_run_id "...": NO_PLACE_AT_LIMIT(all)`: {limits: []*limpetv1.Concurrency{concurrencyLimit(definition.GroupRoundRobin, 1, "'all'")}},
+		`STALE task_run_id "...": TASK_RUN_NOT_QUEUED`:    {batch: &limpetv1.Batch{MaxSize: 2, MaxInterval: int64(time.Hour)}},
 	} {
 		b := newBatchCluster(t, f, 9)
 		b.withoutScheduler = f.batch != nil // the test needs the scheduler for limits, because the scheduler computes their keys

@@ -37,8 +37,8 @@ func TestWorkerModesAreNotAudited(t *testing.T) {
 
 func TestAuditRecordIsComplete(t *testing.T) {
 	b := newTestCluster(t)
-	b.expectRefusal(recordAct("another", "ops", "cluster remove"), `INVALID tenant_id "another": no such tenant`)
-	b.expectRefusal(recordAct(testTenant, "ops", ""), `INVALID action "": must name the action of the operator`)
+	b.expectRefusal(recordAct("another", "ops", "cluster remove"), `INVALID tenant_id "another": TENANT_UNKNOWN/ACT`)
+	b.expectRefusal(recordAct(testTenant, "ops", ""), `INVALID action "": MUST_NOT_BE_EMPTY/ACT`)
 	b.now = 41
 	b.apply(recordAct(testTenant, "ops", "cluster remove"), recordAct(testTenant, "", "cluster add"))
 	acts := b.m.View().Audits(testTenant, 0)

@@ -61,12 +61,12 @@ func TestCancelSeveralRunsAndTasks(t *testing.T) {
 	b.reportTaskRun("completed", "other", -1, "")
 	child := string(b.task("child").ID)
 	both := []string{b.id("other"), b.id("top"), b.id("top"), child, child}
-	b.expectRefusal(cancelRunsCommand(append(both, "x")...), `NOT_FOUND external_ids[5] "x": ...`)
+	b.expectRefusal(cancelRunsCommand(append(both, "x")...), `NOT_FOUND external_ids[5] "x": RUN_UNKNOWN/CANCEL`)
 	foreign := cancelRunsCommand(both...)
 	foreign.GetCancelTasks().TenantId = b.createTenant("acme", nil)
-	b.expectRefusal(foreign, `NOT_FOUND external_ids[0]...`)
+	b.expectRefusal(foreign, `NOT_FOUND external_ids[0] "...": RUN_UNKNOWN/CANCEL`)
 	foreign.GetCancelTasks().Ids = []string{child}
-	b.expectRefusal(foreign, `NOT_FOUND external_ids[0]...`)
+	b.expectRefusal(foreign, `NOT_FOUND external_ids[0] "...": RUN_UNKNOWN/CANCEL`)
 	res := b.apply(cancelRunsCommand(both...))
 	if want := []string{string(b.task("top").ID), child}; !slices.Equal(res.IDs, want) {
 		t.Errorf("the result has the IDs %q, want %q", res.IDs, want)

@@ -117,11 +117,11 @@ func TestInvalidCleanupIsRefused(t *testing.T) {
 		return func(c fsm.Command) { c.GetSetWorkflow().Workflow, c.GetSetWorkflow().Cleanup = workflow, &free }
 	}
 	expectRefusals(t, "workflow free HARD free\nworkflow w HARD a b\nworkflow n SOFT a\nworkflow two HARD a b", func(*scenarioPlayer) fsm.Command { return setCleanup("w", "Free") }, []refusalCase{
-		{"unknown workflow", "", set("x", "free"), `NOT_FOUND workflow "x": no workflow with this name is registered...`},
-		{"unknown cleanup workflow", "", set("w", "x"), `NOT_FOUND cleanup "x": no workflow with this name is registered...`},
-		{"workflow that is not HARD", "", set("n", "free"), `INVALID cleanup "free": workflow "n" doesn't have the sticky strategy HARD...`},
-		{"cleanup workflow that is not HARD", "", set("w", "n"), `INVALID cleanup "n": must be a workflow with one task and the sticky strategy HARD...`},
-		{"cleanup workflow with two tasks", "", set("w", "two"), `INVALID cleanup "two": must be a workflow with one task...`},
+		{"unknown workflow", "", set("x", "free"), `NOT_FOUND workflow "x": WORKFLOW_UNKNOWN`},
+		{"unknown cleanup workflow", "", set("w", "x"), `NOT_FOUND cleanup "x": WORKFLOW_UNKNOWN/TRIGGER`},
+		{"workflow that is not HARD", "", set("n", "free"), `INVALID cleanup "free": CLEANUP_NOT_HARD(n)`},
+		{"cleanup workflow that is not HARD", "", set("w", "n"), `INVALID cleanup "n": CLEANUP_UNFIT`},
+		{"cleanup workflow with two tasks", "", set("w", "two"), `INVALID cleanup "two": CLEANUP_UNFIT`},
 	})
 }
 

@@ -80,9 +80,9 @@ func TestPrecedenceOfConditions(t *testing.T) {
 			complete r.a
 			push go
 			? r.b => SKIPPED attempt=0
-			? error r.b => its skip condition is true
+			? error r.b => SKIP_CONDITION
 			? r.c => CANCELLED attempt=0
-			? error r.c => its cancel condition is true
+			? error r.c => CANCEL_CONDITION
 			? r.d => ASSIGNED...`},
 		{"conditions that are not evaluated yet", `
 			workflow w NONE a:wait=event/go;skip=event/go/input.n>5
@@ -102,8 +102,8 @@ func TestPrecedenceOfConditions(t *testing.T) {
 			trigger r w
 			complete r.a output={"yes":true,"no":false}
 			? r.b => SKIPPED attempt=0
-			? error r.c => its cancel condition is true
-			? error r.d => its wait cannot end...`},
+			? error r.c => CANCEL_CONDITION
+			? error r.d => CONDITION_UNMET`},
 		{"tasks without parents", `
 			workflow w NONE a:skip=sleep/5s b<a c d<c f:onfailure
 			worker one 9 w
@@ -238,13 +238,13 @@ func TestWrongConditionsAreRefused(t *testing.T) {
 		good, bad *limpetv1.Condition
 		want      string
 	}{
-		{&limpetv1.Condition{Kind: parent, Parent: "a"}, &limpetv1.Condition{Kind: parent, Parent: "x"}, `.parent_readable_id "x": is not the name of a parent of the task...`},
-		{&limpetv1.Condition{Kind: parent, Parent: "a"}, &limpetv1.Condition{Kind: parent, Parent: "b"}, `.parent_readable_id "b": is not the name of a parent of the task...`},
-		{&limpetv1.Condition{Kind: sleep, Sleep: 1}, &limpetv1.Condition{Kind: sleep}, `.sleep_for "0s": must be longer than 0...`},
-		{&limpetv1.Condition{Kind: sleep, Sleep: 1}, &limpetv1.Condition{Kind: sleep, Sleep: -1}, `.sleep_for "-1ns": must be longer than 0...`},
-		{&limpetv1.Condition{Kind: event, EventKey: "e"}, &limpetv1.Condition{Kind: event}, `.user_event_key "": must not be empty...`},
-		{&limpetv1.Condition{Kind: event, EventKey: "e"}, &limpetv1.Condition{Kind: 3, EventKey: "e"}, `.kind "3": is a kind of condition that this version does not know...`},
-		{&limpetv1.Condition{Kind: sleep, Sleep: 1, Action: 2}, &limpetv1.Condition{Kind: sleep, Sleep: 1, Action: 3}, `.action "3": must be QUEUE, CANCEL or SKIP...`},
+		{&limpetv1.Condition{Kind: parent, Parent: "a"}, &limpetv1.Condition{Kind: parent, Parent: "x"}, `.parent_readable_id "x": CONDITION_PARENT_UNKNOWN`},
+		{&limpetv1.Condition{Kind: parent, Parent: "a"}, &limpetv1.Condition{Kind: parent, Parent: "b"}, `.parent_readable_id "b": CONDITION_PARENT_UNKNOWN`},
+		{&limpetv1.Condition{Kind: sleep, Sleep: 1}, &limpetv1.Condition{Kind: sleep}, `.sleep_for "0s": MUST_BE_POSITIVE/DURATION(10s)`},
+		{&limpetv1.Condition{Kind: sleep, Sleep: 1}, &limpetv1.Condition{Kind: sleep, Sleep: -1}, `.sleep_for "-1ns": MUST_BE_POSITIVE/DURATION(10s)`},
+		{&limpetv1.Condition{Kind: event, EventKey: "e"}, &limpetv1.Condition{Kind: event}, `.user_event_key "": MUST_NOT_BE_EMPTY/AWAITED_EVENT`},
+		{&limpetv1.Condition{Kind: event, EventKey: "e"}, &limpetv1.Condition{Kind: 3, EventKey: "e"}, `.kind "3": CONDITION_KIND_UNKNOWN`},
+		{&limpetv1.Condition{Kind: sleep, Sleep: 1, Action: 2}, &limpetv1.Condition{Kind: sleep, Sleep: 1, Action: 3}, `.action "3": CONDITION_ACTION_UNKNOWN`},
 	} {
 		b := newTestCluster(t)
 		def := newDefinition("w", "a", "b", "c")

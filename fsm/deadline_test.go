@@ -20,7 +20,7 @@ func TestTimeoutReasons(t *testing.T) {
 			worker one 1 w:b
 			trigger r w
 			sleep 20s
-			? error r.a => SCHEDULE_TIMEOUT: no worker took the task "a" within its schedule timeout of 20s; NO_WORKER_REGISTERED: no worker has registered...
+			? error r.a => SCHEDULE_TIMEOUT(a, 20s)[NO_WORKER_REGISTERED(w:a)]
 			? r => QUEUED`},
 		{"schedule, by default", `
 			workflow w HARD a
@@ -28,7 +28,7 @@ func TestTimeoutReasons(t *testing.T) {
 			detach one
 			trigger r w desired=one
 			sleep 5m
-			? error r.a => SCHEDULE_TIMEOUT: no worker took the task "a" within its schedule timeout of 5m0s; PIN_STREAM_DOWN: ...`},
+			? error r.a => SCHEDULE_TIMEOUT(a, 5m0s)[PIN_STREAM_DOWN(HARD, one, one, r, 5m0s)[stream broke]]`},
 		{"execution", `
 			workflow w NONE a:timeout=7s;retries=1 b
 			worker one 2 w
@@ -37,7 +37,7 @@ func TestTimeoutReasons(t *testing.T) {
 			start r.b
 			sleep 1m
 			? r.a => ASSIGNED attempt=2...
-			? error r.b => TIMED_OUT: Task exceeded timeout of 1m0s`},
+			? error r.b => EXECUTION_TIMEOUT(1m0s)`},
 	})
 	for path, want := range map[string]string{"r.a": "SCHEDULE_TIMEOUT", "r.b": "EXECUTION_TIMEOUT"} {
 		p := &scenarioPlayer{testCluster: newTestCluster(t)}
@@ -211,12 +211,12 @@ func TestNextDeadline(t *testing.T) {
 // To explain why a task run timed out, the machine checks every worker. With too many workers or task runs, it writes a
 // short error instead.
 func TestTimeoutReasonWithManyWorkers(t *testing.T) {
-	const short, long = `...; NO_WORKER_FREE: none of %d workers accepted the task; see ...limpet worker list...`, `...; NO_WORKER_REGISTERED: ...`
+	const short, long = `SCHEDULE_TIMEOUT(t0, 5m0s)[NO_WORKER_FREE(%d)]`, `SCHEDULE_TIMEOUT(t0, 5m0s)[NO_WORKER_REGISTERED(w:t0)]`
 	for _, c := range []struct {
 		workers, tasks int
 		pinned         bool
 		want           string
-	}{{1000, 1, false, long}, {1001, 1, false, short}, {100, 100, false, long}, {100, 101, false, short}, {1001, 1, true, `...; PIN_STREAM_DOWN: ...`}} {
+	}{{1000, 1, false, long}, {1001, 1, false, short}, {100, 100, false, long}, {100, 101, false, short}, {1001, 1, true, `SCHEDULE_TIMEOUT(t0, 5m0s)[PIN_STREAM_DOWN(HARD, , ..., ..., 5m0s)[REGISTERED]]`}} {
 		b := newTestCluster(t)
 		b.skipsInvariantChecks = true
 		def := newDefinition("w", generate(c.tasks, func(i int) string { return fmt.Sprint("t", i) })...)
@@ -235,7 +235,7 @@ func TestTimeoutReasonWithManyWorkers(t *testing.T) {
 		}
 		b.trigger(spec)
 		b.advance(5 * time.Minute)
-		if got := endReasonText(b.task("r.t0")); !matches(got, strings.Replace(c.want, "%d", fmt.Sprint(c.workers), 1)) {
+		if got := describeEndReason(b.task("r.t0")); !matches(got, strings.Replace(c.want, "%d", fmt.Sprint(c.workers), 1)) {
 			t.Errorf("%+v: the error is %s, want the text of the test case", c, got)
 		}
 	}
@@ -267,14 +267,14 @@ func TestTimeoutReasonOfSoftRunWithManyWorkers(t *testing.T) {
 		others int
 		want   string
 	}{
-		{6, 999, `...; NO_WORKER_REGISTERED: ...which is paused; ...`},
-		{6, 1000, `...; NO_WORKER_FREE: none of 1001 workers accepted the task...which is paused; ...`},
-		{5, 1000, `...; NO_WORKER_REGISTERED: ...which is paused; ...`},
+		{6, 999, `SCHEDULE_TIMEOUT(b, 5m0s)[NO_WORKER_REGISTERED(w:b); PIN_AFFINITY_CONFLICT(SOFT, one, ..., ...)[ACTION_MISSING(w:b)]; PIN_WORKER_PAUSED(SOFT, one, ..., ...)]`},
+		{6, 1000, `SCHEDULE_TIMEOUT(b, 5m0s)[NO_WORKER_FREE(1001); PIN_AFFINITY_CONFLICT(SOFT, one, ..., ...)[ACTION_MISSING(w:b)]; PIN_WORKER_PAUSED(SOFT, one, ..., ...)]`},
+		{5, 1000, `SCHEDULE_TIMEOUT(b, 5m0s)[NO_WORKER_REGISTERED(w:b); PIN_AFFINITY_CONFLICT(SOFT, one, ..., ...)[ACTION_MISSING(w:b)]; PIN_WORKER_PAUSED(SOFT, one, ..., ...)]`},
 	} {
 		b := newTestClusterAt(t, c.level)
 		b.queuePinnedSoftRuns(1, c.others)
 		b.advance(5 * time.Minute)
-		if got := endReasonText(b.task("r0.b")); !matches(got, c.want) {
+		if got := describeEndReason(b.task("r0.b")); !matches(got, c.want) {
 			t.Errorf("level %d, %d other workers: the error is %s, want %s", c.level, c.others, got, c.want)
 		}
 	}

@@ -273,7 +273,7 @@ func (p *scenarioPlayer) describeWaits() string {
 	for r := range v.Runs(false) {
 		for _, id := range r.Tasks {
 			if t, _ := v.TaskRun(id); !t.Status.Final() {
-				waits = append(waits, fmt.Sprintf("%s.%s is %s: %s", r.ID, v.Task(t).Name, t.Status, waitReasonText(v, t)))
+				waits = append(waits, fmt.Sprintf("%s.%s is %s: %s", r.ID, v.Task(t).Name, t.Status, describeWaitReason(v, t)))
 			}
 		}
 	}

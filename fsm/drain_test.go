@@ -60,17 +60,17 @@ func setModeCommand(m limpetv1.WorkerMode) func(p *scenarioPlayer) fsm.Command {
 
 func TestInvalidModeIsRefused(t *testing.T) {
 	expectRefusals(t, "workflow w HARD a\nworker one 1 incarnation=p1 w\ntrigger r w", setModeCommand(limpetv1.WorkerMode_WORKER_MODE_DRAINING), []refusalCase{
-		{"unknown worker", "", func(c fsm.Command) { c.GetSetWorkerMode().WorkerId = "x" }, `NOT_FOUND worker_id "x"...`},
-		{"negative mode", "", func(c fsm.Command) { c.GetSetWorkerMode().Mode = -1 }, `INVALID mode "-1": must be active, paused or draining`},
-		{"mode after the last one", "", func(c fsm.Command) { c.GetSetWorkerMode().Mode = 3 }, `INVALID mode "3": must be...`},
-		{"mode that overflows a byte", "", func(c fsm.Command) { c.GetSetWorkerMode().Mode = 256 }, `INVALID mode "256": must be...`},
-		{"negative deadline", "", func(c fsm.Command) { c.GetSetWorkerMode().Deadline = -1 }, `INVALID deadline "-1ns": must not be negative; use 0 for no deadline`},
-		{"by another process", "", func(c fsm.Command) { c.GetSetWorkerMode().ByWorker, c.GetSetWorkerMode().Incarnation = true, "p2" }, `FENCED worker_id "one"...`},
-		{"by a process without an incarnation", "", func(c fsm.Command) { c.GetSetWorkerMode().ByWorker = true }, `DENIED worker_id "one"...`},
-		{"by an operator, for another process", "", func(c fsm.Command) { c.GetSetWorkerMode().Incarnation = "p2" }, `FENCED worker_id "one"...`},
+		{"unknown worker", "", func(c fsm.Command) { c.GetSetWorkerMode().WorkerId = "x" }, `NOT_FOUND worker_id "x": WORKER_UNKNOWN`},
+		{"negative mode", "", func(c fsm.Command) { c.GetSetWorkerMode().Mode = -1 }, `INVALID mode "-1": WORKER_MODE_UNKNOWN`},
+		{"mode after the last one", "", func(c fsm.Command) { c.GetSetWorkerMode().Mode = 3 }, `INVALID mode "3": WORKER_MODE_UNKNOWN`},
+		{"mode that overflows a byte", "", func(c fsm.Command) { c.GetSetWorkerMode().Mode = 256 }, `INVALID mode "256": WORKER_MODE_UNKNOWN`},
+		{"negative deadline", "", func(c fsm.Command) { c.GetSetWorkerMode().Deadline = -1 }, `INVALID deadline "-1ns": MUST_NOT_BE_NEGATIVE/DEADLINE`},
+		{"by another process", "", func(c fsm.Command) { c.GetSetWorkerMode().ByWorker, c.GetSetWorkerMode().Incarnation = true, "p2" }, `FENCED worker_id "one": PROCESS_REPLACED`},
+		{"by a process without an incarnation", "", func(c fsm.Command) { c.GetSetWorkerMode().ByWorker = true }, `DENIED worker_id "one": NOT_THE_WORKER`},
+		{"by an operator, for another process", "", func(c fsm.Command) { c.GetSetWorkerMode().Incarnation = "p2" }, `FENCED worker_id "one": PROCESS_REPLACED`},
 		{"by the worker, against the operator", "pause one", func(c fsm.Command) {
 			c.GetSetWorkerMode().ByWorker, c.GetSetWorkerMode().Incarnation, c.GetSetWorkerMode().Mode = true, "p1", 0
-		}, `CONFLICT mode "active": an operator has set the worker to paused, and the worker cannot undo that; ...`},
+		}, `CONFLICT mode "active": OPERATOR_SET_MODE(paused)`},
 	})
 }
 
@@ -120,7 +120,7 @@ func TestDrainDeadline(t *testing.T) {
 		{"of an earlier drain", "drain one 10s\nresume one\ndrain one\n? drain one => drained=false deadline=-1ns..."},
 		{"of a pause", "drain one 10s\npause one\n? drain one => drained=false deadline=-1ns..."},
 		{"when the worker is lost before", "drain one 10s\nlose one\nsleep 10s\n? worker one => lost epoch=1 draining drained\n? lease one => lost since 0s on \"node-1\": NONE (silence)"},
-		{"when it passes", "drain one 10s\nsleep 10s\n? lease one => lost since 10s on \"node-1\": DRAIN_DEADLINE (the deadline of its drain has passed)\n? r.a => QUEUED attempt=1"},
+		{"when it passes", "drain one 10s\nsleep 10s\n? lease one => lost since 10s on \"node-1\": DRAIN_DEADLINE (DRAIN_DEADLINE)\n? r.a => QUEUED attempt=1"},
 		{"after which there is none", "drain one 10s\nsleep 10s\ndrain one 5s\n? drain one => drained=true deadline=-1ns eta=0s"},
 		{"for runs that do not wait", "on-lost w fail\ndrain one 10s\nsleep 10s\n? r.a => FAILED attempt=1"},
 	})
@@ -128,7 +128,7 @@ func TestDrainDeadline(t *testing.T) {
 
 func TestDrainEndsAfterLastRun(t *testing.T) {
 	playWithRestores(t, "workflow h HARD a b<a\nworkflow s SOFT a b<a\nworker one 2 h s", []scenario{
-		{"at once", "drain one\n? worker one => lost epoch=1 draining drained\n? lease one => lost since 0s on \"node-1\": DRAINED (it has drained)"},
+		{"at once", "drain one\n? worker one => lost epoch=1 draining drained\n? lease one => lost since 0s on \"node-1\": DRAINED (DRAINED)"},
 		{"with its last task", "trigger r s\ndrain one\n? worker one => live epoch=1 draining\ncomplete r.a\n? worker one => lost epoch=1 draining drained\n? r.b => QUEUED attempt=0"},
 		{"with the last run that is pinned to it", "trigger r h\ndrain one\ncomplete r.a\n? r.b => ASSIGNED attempt=0 on one PINNED\ncomplete r.b\n? worker one => lost epoch=1 draining drained"},
 		{"not while one of two runs is left", "trigger r s\ntrigger q h\ndrain one\ncomplete r.a\ncomplete q.a\n? worker one => live epoch=1 draining\ncancel q\n? worker one => lost epoch=1 draining drained"},

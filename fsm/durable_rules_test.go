@@ -43,19 +43,19 @@ func TestStepsOfDurableTasks(t *testing.T) {
 			? result => ... true
 			? steps r.a => 1/1 memo done 1; at 1
 			remember r.a 2 1
-			? refusal => NOT_FOUND ref.node_id "2": ...`},
+			? refusal => NOT_FOUND ref.node_id "2": STEP_UNKNOWN`},
 		{"another step at the same position is refused", durableFlow + `
 			wait r.a sleep/10s
 			memo r.a m
 			fail r.a
 			spawn r.a k=child
-			? refusal => CONFLICT ...: NON_DETERMINISM: step 1/1 of the durable task "a" is now run(child), and an earlier attempt ran sleep(10s) there...
+			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS(a, 1/1, sleep(10s), run(child))
 			? result => 1 1 false
 			wait r.a sleep/11s
-			? refusal => CONFLICT ...
+			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS(a, ..., ...(...), ...(...))
 			wait r.a sleep/10s
 			memo r.a n
-			? refusal => CONFLICT ...
+			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS(a, ..., ...(...), ...(...))
 			? steps r.a => 1/1 wait open, 1/2 memo open; at 1`},
 		{"the order of conditions has no meaning", durableFlow + `
 			wait r.a sleep/10s|event/e event/f
@@ -66,9 +66,9 @@ func TestStepsOfDurableTasks(t *testing.T) {
 			start r.a
 			fail r.a
 			wait r.a sleep/1s attempt=0
-			? refusal => STALE invocation_count "1": ...
+			? refusal => STALE invocation_count "1": ATTEMPT_OVER(1)
 			evict r.a attempt=0
-			? refusal => STALE ...
+			? refusal => STALE invocation_count "1": ATTEMPT_OVER(1)
 			? steps r.a => none`},
 		{"the value of a memo may arrive after the attempt", durableFlow + `
 			memo r.a m
@@ -79,7 +79,7 @@ func TestStepsOfDurableTasks(t *testing.T) {
 			memo r.a m
 			memo r.a n
 			remember r.a 2 1 attempt=0
-			? refusal => STALE invocation_count "1": ...
+			? refusal => STALE invocation_count "1": ATTEMPT_OVER(1)
 			remember r.a 2 2
 			? steps r.a => 1/1 memo done 1, 1/2 memo done 2; at 2`},
 		{"a sleep keeps its end in the next attempt", durableFlow + `
@@ -163,13 +163,13 @@ func TestChildStepsOfDurableTasks(t *testing.T) {
 			? steps r.a => 1/1 run k failed#1; at 1`},
 		{"all runs of a command start, or none", durableFlow + `
 			spawn r.a k=child l=unknown
-			? refusal => NOT_FOUND workflows[1].name "unknown": ...
+			? refusal => NOT_FOUND workflows[1].name "unknown": WORKFLOW_UNKNOWN/TRIGGER
 			? k => none
 			? steps r.a => none
 			spawn r.a k=child
 			fail r.a
 			spawn r.a k=child l=child m=unknown
-			? refusal => NOT_FOUND workflows[2].name "unknown": ...
+			? refusal => NOT_FOUND workflows[2].name "unknown": WORKFLOW_UNKNOWN/TRIGGER
 			? steps r.a => 1/1 run ... open; at ...`},
 		{"a failed run stays failed for the next attempt", durableFlow + `
 			trigger p child parent=r.a key=p
@@ -213,7 +213,7 @@ func TestEviction(t *testing.T) {
 			? r.a => EVICTED attempt=1
 			? r => RUNNING
 			? slots one => default 0 of 2
-			? why r.a => CONDITIONS_PENDING: ...
+			? why r.a => CONDITIONS_PENDING/STEPS(e, , JSON)[EVENT_PENDING(e, 00:00:00); EVENT_PENDING(f, 00:00:00)]
 			sleep 48h
 			push f
 			? r.a => ASSIGNED attempt=1 on one ...
@@ -274,7 +274,7 @@ func TestEviction(t *testing.T) {
 			hold w
 			push e
 			? r.a => QUEUED attempt=1
-			? why r.a => WORKFLOW_PAUSED...
+			? why r.a => WORKFLOW_PAUSED(w)
 			let-go w
 			? r.a => ASSIGNED attempt=1...`},
 		{"a child run that fails because of the on_lost policy", `
@@ -424,12 +424,12 @@ func TestBranches(t *testing.T) {
 			? result => 3 1 false`},
 		{"an unknown step or branch", durableFlow + `
 			branch r.a 1
-			? refusal => INVALID task_external_id "r...": the task has taken no durable steps
+			? refusal => INVALID task_external_id "r": TASK_WITHOUT_STEPS
 			memo r.a m
 			branch r.a 2
-			? refusal => NOT_FOUND node_id "2": ...
+			? refusal => NOT_FOUND node_id "2": STEP_UNKNOWN
 			branch r.a 1 2
-			? refusal => NOT_FOUND branch_id "2": the durable task has 1 branch...
+			? refusal => NOT_FOUND branch_id "2": BRANCH_UNKNOWN(1)
 			? r.a => RUNNING attempt=0...`},
 		{"steps of the old branch restore nobody", durableFlow + `
 			wait r.a event/e

@@ -53,8 +53,8 @@ func TestDurationOfTimeoutsWithManyWorkers(t *testing.T) {
 		b.now = b.now.Add(2 * time.Second)
 		return func() {
 			b.apply()
-			if task, _ := b.m.Peek().TaskRun(state.TaskRunID(run)); task.Status != state.Failed || workers > 1000 && !strings.Contains(endReasonText(task), "none of 50000 workers") {
-				t.Errorf("the task run is %s: %s; want it failed, with a short error if there are many workers", task.Status, endReasonText(task))
+			if task, _ := b.m.Peek().TaskRun(state.TaskRunID(run)); task.Status != state.Failed || workers > 1000 && !strings.Contains(describeEndReason(task), "NO_WORKER_FREE(50000)") {
+				t.Errorf("the task run is %s: %s; want it failed, with a short error if there are many workers", task.Status, describeEndReason(task))
 			}
 		}
 	}

@@ -32,7 +32,7 @@ func TestHardRunNeedsWorkerForAllTasks(t *testing.T) {
 	playWithRestores(t, given, []scenario{
 		{"the run waits for such a worker", `
 			? r.a => QUEUED attempt=0
-			? why r.a => NO_WORKER_FOR_ALL_TASKS: ...
+			? why r.a => NO_WORKER_FOR_ALL_TASKS[WORKER_LACKS(small, small)[SLOTS_TOO_FEW(b)]; WORKER_LACKS(bare, bare)[LABEL_MISSING(disk)]; WORKER_LACKS(hdd, hdd)[LABEL_MISSING(disk)]]
 			attach all
 			? r.a => ASSIGNED attempt=0 on all LEAST_LOADED`},
 		{"finished tasks do not count", `
@@ -49,7 +49,7 @@ func TestHardRunNeedsWorkerForAllTasks(t *testing.T) {
 			lose all
 			release r
 			? r.b => QUEUED attempt=1
-			? why r.b => NO_WORKER_FOR_ALL_TASKS: ..."nof" (nof) has not registered the action "w:f"...`},
+			? why r.b => NO_WORKER_FOR_ALL_TASKS[WORKER_LACKS(bare, bare)[LABEL_MISSING(disk)]; WORKER_LACKS(hdd, hdd)[LABEL_MISSING(disk)]; WORKER_LACKS(nof, nof)[ACTION_MISSING(w:f)]]`},
 	})
 }
 
@@ -97,7 +97,7 @@ func TestRunClass(t *testing.T) {
 func TestIdentityLabelsAreCheckedPerWorker(t *testing.T) {
 	playWithRestores(t, "workflow w NONE a\nworker one 1 limpet.place=p1 w\nworker two 1 limpet.place=p2 w", []scenario{
 		{"a worker has the label", "trigger r w label=limpet.place:p2\n? r.a => ASSIGNED attempt=0 on two..."},
-		{"no worker has the label", "trigger r w label=limpet.place:p3\n? r.a => QUEUED attempt=0\nassign r.a one\n? refusal => STALE worker_id \"one\": does not match the required label \"limpet.place\""},
+		{"no worker has the label", "trigger r w label=limpet.place:p3\n? r.a => QUEUED attempt=0\nassign r.a one\n? refusal => STALE worker_id \"one\": WORKER_REJECTS[LABEL_MISSING(limpet.place)]"},
 	})
 }
 
@@ -233,7 +233,7 @@ func TestFirstAssignmentConsidersAllTasks(t *testing.T) {
 		some := slices.ContainsFunc(crew, func(c simpleWorker) bool { return c.canRun(tasks[0]) })
 		want := whole || some && sticky == limpetv1.Strategy_STRATEGY_SOFT
 		if got := first.Status == state.Assigned; got != want {
-			rt.Fatalf("%s: the first task is assigned: %t, want %t (%s)", sticky, got, want, waitReasonText(b.m.View(), first))
+			rt.Fatalf("%s: the first task is assigned: %t, want %t (%s)", sticky, got, want, describeWaitReason(b.m.View(), first))
 		}
 		if want {
 			on := crew[slices.IndexFunc(crew, func(c simpleWorker) bool { return b.id(c.name) == string(first.Worker) })]

@@ -2,8 +2,7 @@ package fsm_test
 
 import (
 	"bytes"
-	"fmt"
-	"strings"
+	"errors"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -76,18 +75,18 @@ func TestDecodeEntryOfNewerBuild(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		raw  []byte
-		want string // empty for an entry that can be read
+		want error
 	}{
-		{"of this level", encode(&limpetv1.Entry{Format: state.NewestLevel, Commands: []fsm.Command{known}}), ""},
-		{"of an earlier one", encode(&limpetv1.Entry{Format: 1, Commands: []fsm.Command{known}}), ""},
-		{"without commands", encode(&limpetv1.Entry{Format: state.NewestLevel, Instant: 5}), ""},
-		{"of a later one", encode(&limpetv1.Entry{Format: state.NewestLevel + 1, Commands: []fsm.Command{known}}), fmt.Sprintf("the log entry is of a cluster at level %d; this build knows up to %d: upgrade this node", state.NewestLevel+1, state.NewestLevel)},
-		{"with a later command", encode(&limpetv1.Entry{Format: state.NewestLevel, Commands: []fsm.Command{known, {RequestId: []byte("x")}}}), "a command that this build does not know: upgrade this node"},
-		{"torn", encode(&limpetv1.Entry{Commands: []fsm.Command{known}})[:1], "decode log entry: "},
+		{"of this level", encode(&limpetv1.Entry{Format: state.NewestLevel, Commands: []fsm.Command{known}}), nil},
+		{"of an earlier one", encode(&limpetv1.Entry{Format: 1, Commands: []fsm.Command{known}}), nil},
+		{"without commands", encode(&limpetv1.Entry{Format: state.NewestLevel, Instant: 5}), nil},
+		{"of a later one", encode(&limpetv1.Entry{Format: state.NewestLevel + 1, Commands: []fsm.Command{known}}), state.ErrNewer},
+		{"with a later command", encode(&limpetv1.Entry{Format: state.NewestLevel, Commands: []fsm.Command{known, {RequestId: []byte("x")}}}), state.ErrNewer},
+		{"torn", encode(&limpetv1.Entry{Commands: []fsm.Command{known}})[:1], proto.Error},
 	} {
 		e, err := fsm.DecodeEntry(c.raw)
-		if c.want == "" && (err != nil || e == nil) || c.want != "" && (err == nil || e != nil || !strings.Contains(err.Error(), c.want)) {
-			t.Errorf("an entry %s is decoded as %+v with the error %v, want %q", c.name, e, err, c.want)
+		if !errors.Is(err, c.want) || (e == nil) != (c.want != nil) {
+			t.Errorf("an entry %s is decoded as %+v with the error %v, want %v", c.name, e, err, c.want)
 		}
 	}
 }
@@ -95,7 +94,7 @@ func TestDecodeEntryOfNewerBuild(t *testing.T) {
 // Encode must return an error if a command can't be encoded, so that the command doesn't get into the log.
 func TestEncodeInvalidEntry(t *testing.T) {
 	bad := &limpetv1.Command{Kind: &limpetv1.Command_RecordAct{RecordAct: &limpetv1.RecordAct{Action: "\xff"}}} // not UTF-8
-	if b, err := (&fsm.Entry{Commands: []fsm.Command{bad, settingsCommand(nil)}}).Encode(); err == nil || !strings.HasPrefix(err.Error(), "encode log entry: ") {
+	if b, err := (&fsm.Entry{Commands: []fsm.Command{bad, settingsCommand(nil)}}).Encode(); !errors.Is(err, proto.Error) {
 		t.Errorf("the entry is encoded as %x (%v), want an error", b, err)
 	}
 }

@@ -187,8 +187,8 @@ func TestInvalidEventRefusesCommand(t *testing.T) {
 	if res := b.apply(pushEvents(good(), good())); res.Refusal != nil {
 		t.Fatal(res.Refusal)
 	}
-	b.expectRefusal(pushEvents(good(), &limpetv1.Event{Id: "7", Key: "paid"}), `INVALID events[1].id "7": must be a UUID`)
-	b.expectRefusal(pushEvents(good(), &limpetv1.Event{Id: b.nextID()}), `INVALID events[1].key "": must not be empty...`)
+	b.expectRefusal(pushEvents(good(), &limpetv1.Event{Id: "7", Key: "paid"}), `INVALID events[1].id "7": MUST_BE_UUID`)
+	b.expectRefusal(pushEvents(good(), &limpetv1.Event{Id: b.nextID()}), `INVALID events[1].key "": MUST_NOT_BE_EMPTY/EVENT_KEY`)
 }
 
 // A run gets the payload, the metadata and the options of the event that starts it, and stores the ID of the event.
@@ -305,7 +305,7 @@ func conditionResultCommand(b *testCluster, path, event string, holds bool, faul
 }
 
 func TestVerdictDecidesOpenCase(t *testing.T) {
-	const broken, costly = `the condition "output.n > 1" cannot be evaluated: no n`, `the condition "output.n > 1" cannot be evaluated: `
+	const broken, costly = "(output.n > 1, no n)", "(output.n > 1, )"
 	for _, c := range []struct {
 		name   string
 		holds  bool
@@ -314,11 +314,11 @@ func TestVerdictDecidesOpenCase(t *testing.T) {
 		want   string
 	}{
 		{"holds", true, "", false, "ASSIGNED NONE "},
-		{"does not hold", false, "", false, "CANCELLED CONDITION_UNMET its wait cannot end: a condition on the output of a parent is false"},
-		{"broken", false, "no n", false, "FAILED CONDITION_BROKEN " + broken},
-		{"broken, though it holds", true, "no n", false, "FAILED CONDITION_BROKEN " + broken},
-		{"costly", false, "", true, "FAILED CONDITION_TOO_COSTLY " + costly},
-		{"broken and costly", false, "no n", true, "FAILED CONDITION_TOO_COSTLY " + broken},
+		{"does not hold", false, "", false, "CANCELLED CONDITION_UNMET CONDITION_UNMET"},
+		{"broken", false, "no n", false, "FAILED CONDITION_BROKEN CONDITION_BROKEN" + broken},
+		{"broken, though it holds", true, "no n", false, "FAILED CONDITION_BROKEN CONDITION_BROKEN" + broken},
+		{"costly", false, "", true, "FAILED CONDITION_TOO_COSTLY CONDITION_TOO_COSTLY" + costly},
+		{"broken and costly", false, "no n", true, "FAILED CONDITION_TOO_COSTLY CONDITION_TOO_COSTLY" + broken},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p := &scenarioPlayer{testCluster: newTestCluster(t)}
@@ -328,14 +328,14 @@ func TestVerdictDecidesOpenCase(t *testing.T) {
 			p.apply(putDefinition(p.testCluster, def))
 			p.playText("worker one 2 w:a w:b\ntrigger r w")
 			judge := conditionResultCommand(p.testCluster, "r.b", "", c.holds, c.fault, c.costly)
-			p.expectRefusal(judge, `STALE task_run_id "...": has no such condition to evaluate`)
+			p.expectRefusal(judge, `STALE task_run_id "...": CASE_CLOSED`)
 			end := reportCommand("completed", string(p.task("r.a").ID), -1, `{"n":0}`)
 			p.apply(end, judge) // in one entry, before the leader evaluates the condition
 			got := p.task("r.b")
-			if s := got.Status.String() + " " + got.Cause.String() + " " + endReasonText(got); s != c.want {
+			if s := got.Status.String() + " " + got.Cause.String() + " " + describeEndReason(got); s != c.want {
 				t.Errorf("the task is %s, want %s", s, c.want)
 			}
-			p.expectRefusal(judge, `STALE task_run_id "...": has no such condition to evaluate`)
+			p.expectRefusal(judge, `STALE task_run_id "...": CASE_CLOSED`)
 			verifyReplay(t, p.testCluster)
 		})
 	}

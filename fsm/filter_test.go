@@ -121,7 +121,7 @@ func TestOutdatedFilterVerdictIsRefused(t *testing.T) {
 	event := func(x ...*limpetv1.Verdict) fsm.Command {
 		return pushEvents(&limpetv1.Event{Id: "00000000-0000-7000-8000-0000000000ff", Key: "go", Scope: "eu", Verdicts: x})
 	}
-	const want = `BUSY name "w": the expressions of the workflow changed during the call...`
+	const want = `BUSY name "w": VERDICT_OLD`
 	b.apply(putFilter(id, "w", "eu", "true", ""))
 	b.expectRefusal(event(), want)
 	old := b.filterVerdict(v, id)
@@ -163,8 +163,8 @@ func TestDeclaredFiltersFollowLatestVersion(t *testing.T) {
 	if !slices.Equal(got, []string{"a", "c", "own"}) {
 		t.Fatalf("the filters are %q, want a, c and own", got)
 	}
-	b.expectRefusal(deleteFilter(before["a"]), `DENIED id...is declared by its workflow...`)
-	b.expectRefusal(putFilter(before["a"], "", "x", "y", ""), `DENIED id...is declared by its workflow...`)
+	b.expectRefusal(deleteFilter(before["a"]), `DENIED id "...": FILTER_IS_DECLARED`)
+	b.expectRefusal(putFilter(before["a"], "", "x", "y", ""), `DENIED id "...": FILTER_IS_DECLARED`)
 	b.registerWorkflowWithFilters("w", c, &limpetv1.DefaultFilter{Scope: "us", Expression: "d"})
 	if got, now := texts(); !slices.Equal(got, []string{"c", "d", "own"}) || now["c"] != before["c"] {
 		t.Errorf("after a new version the filters are %q, and the remaining filter has a new ID: %t; want c, d and own, and the same ID for c", got, now["c"] != before["c"])
@@ -222,17 +222,17 @@ func TestInvalidFilterIsRefused(t *testing.T) {
 	b := newTestCluster(t)
 	b.registerWorkflowWithFilters("w")
 	id, long := b.nextID(), strings.Repeat("x", fsm.MaxFilterPayload+1)
-	b.expectRefusal(putFilter(id, "", "eu", "true", ""), `NOT_FOUND id...no such filter...`)
-	b.expectRefusal(putFilter("x", "w", "eu", "true", ""), `INVALID id "x"...UUID...`)
-	b.expectRefusal(putFilter(id, "none", "eu", "true", ""), `NOT_FOUND workflow "none"...`)
-	b.expectRefusal(putFilter(id, "w", "", "true", ""), `INVALID scope...must not be empty...`)
-	b.expectRefusal(putFilter(id, "w", "eu", "", ""), `INVALID expression...must not be empty...`)
-	b.expectRefusal(putFilter(id, "w", "eu", long[:5000], ""), `INVALID expression.bytes "5000"...`)
-	b.expectRefusal(putFilter(id, "w", "eu", "true", long), `INVALID payload.bytes "65537"...`)
-	b.expectRefusal(deleteFilter(id), `NOT_FOUND id...no such filter...`)
+	b.expectRefusal(putFilter(id, "", "eu", "true", ""), `NOT_FOUND id "...": FILTER_UNKNOWN`)
+	b.expectRefusal(putFilter("x", "w", "eu", "true", ""), `INVALID id "x": MUST_BE_UUID`)
+	b.expectRefusal(putFilter(id, "none", "eu", "true", ""), `NOT_FOUND workflow "none": WORKFLOW_UNKNOWN`)
+	b.expectRefusal(putFilter(id, "w", "", "true", ""), `INVALID scope "": MUST_NOT_BE_EMPTY/FILTER_SCOPE`)
+	b.expectRefusal(putFilter(id, "w", "eu", "", ""), `INVALID expression "": MUST_NOT_BE_EMPTY/FILTER_EXPRESSION`)
+	b.expectRefusal(putFilter(id, "w", "eu", long[:5000], ""), `INVALID expression.bytes "5000": TOO_LARGE/FILTER(4096)`)
+	b.expectRefusal(putFilter(id, "w", "eu", "true", long), `INVALID payload.bytes "65537": TOO_LARGE/FILTER(65536)`)
+	b.expectRefusal(deleteFilter(id), `NOT_FOUND id "...": FILTER_UNKNOWN`)
 	for want, f := range map[string]*limpetv1.DefaultFilter{
-		`INVALID default_filters[0].scope...`:      {Expression: "true"},
-		`INVALID default_filters[0].expression...`: {Scope: "eu"},
+		`INVALID default_filters[0].scope "": MUST_NOT_BE_EMPTY/FILTER_SCOPE`:           {Expression: "true"},
+		`INVALID default_filters[0].expression "": MUST_NOT_BE_EMPTY/FILTER_EXPRESSION`: {Scope: "eu"},
 	} {
 		def := newDefinition("w", "a")
 		def.DefaultFilters = []*limpetv1.DefaultFilter{f}
@@ -241,10 +241,10 @@ func TestInvalidFilterIsRefused(t *testing.T) {
 	for range fsm.MaxFilters {
 		b.apply(putFilter(b.nextID(), "w", "eu", "true", ""))
 	}
-	b.expectRefusal(putFilter(id, "w", "eu", "true", ""), `INVALID filters "1001": a workflow can have at most 1000 filters...`)
+	b.expectRefusal(putFilter(id, "w", "eu", "true", ""), `INVALID filters "1001": TOO_LARGE/FILTERS(1000)`)
 	def := newDefinition("w", "a")
 	def.DefaultFilters = []*limpetv1.DefaultFilter{{Scope: "eu", Expression: "true"}}
-	b.expectRefusal(putDefinition(b, def), `INVALID default_filters "1001"...`)
+	b.expectRefusal(putDefinition(b, def), `INVALID default_filters "1001": TOO_LARGE/FILTERS(1000)`)
 }
 
 // Two filters may start runs with the same idempotency key for one event. Only the first run starts.
@@ -297,9 +297,9 @@ func TestFiltersOfOtherTenants(t *testing.T) {
 		}
 		return c
 	}
-	b.expectRefusal(by(putFilter(id, "", "eu", "false", "")), `NOT_FOUND id...no such filter...`)
-	b.expectRefusal(by(putFilter(b.nextID(), string(v.Workflow), "eu", "true", "")), `NOT_FOUND workflow...`)
-	b.expectRefusal(by(deleteFilter(id)), `NOT_FOUND id...no such filter...`)
+	b.expectRefusal(by(putFilter(id, "", "eu", "false", "")), `NOT_FOUND id "...": FILTER_UNKNOWN`)
+	b.expectRefusal(by(putFilter(b.nextID(), string(v.Workflow), "eu", "true", "")), `NOT_FOUND workflow "...": WORKFLOW_UNKNOWN`)
+	b.expectRefusal(by(deleteFilter(id)), `NOT_FOUND id "...": FILTER_UNKNOWN`)
 	b.apply(b.tenantWorkflowCommand(a)) // a workflow with the same name
 	own := b.nextID()
 	if res := b.apply(by(putFilter(own, "w", "eu", "own", ""))); res.Refusal != nil {

@@ -76,7 +76,7 @@ func TestTaskStartsAfterItsParents(t *testing.T) {
 			trigger r w
 			complete r.a
 			? r.c => BLOCKED attempt=0
-			? why r.c => PARENTS_PENDING: waits for 1 unfinished parent task
+			? why r.c => PARENTS_PENDING(1)
 			complete r.b
 			? r.c => ASSIGNED...`},
 		{"one failed", `
@@ -87,8 +87,8 @@ func TestTaskStartsAfterItsParents(t *testing.T) {
 			? r.c => BLOCKED attempt=0
 			? r => RUNNING
 			complete r.b
-			? error r.c => the parent task "a" ended as FAILED
-			? error r.d => the parent task "c" ended as CANCELLED
+			? error r.c => PARENT_ENDED(a, FAILED)
+			? error r.d => PARENT_ENDED(c, CANCELLED)
 			? r => FAILED`},
 		{"already cancelled", `
 			workflow w NONE a b<a c<b
@@ -105,7 +105,7 @@ func TestTaskStartsAfterItsParents(t *testing.T) {
 			trigger r w
 			complete r.a
 			cancel r.b
-			? error r.c => the parent task "b" ended as CANCELLED
+			? error r.c => PARENT_ENDED(b, CANCELLED)
 			? r => CANCELLED`},
 		{"one skipped", `
 			workflow w NONE a b:wait=event/x;skip=event/go c<a,b d<b e<b,d
@@ -114,7 +114,7 @@ func TestTaskStartsAfterItsParents(t *testing.T) {
 			push go
 			? r.c => BLOCKED attempt=0
 			? r.d => SKIPPED attempt=0
-			? error r.d => all parents were skipped
+			? error r.d => PARENTS_SKIPPED
 			? r.e => SKIPPED attempt=0
 			complete r.a
 			? r.c => ASSIGNED...`},
@@ -124,7 +124,7 @@ func TestTaskStartsAfterItsParents(t *testing.T) {
 			trigger r w
 			push go
 			fail r.a
-			? error r.c => the parent task "a" ended as FAILED`},
+			? error r.c => PARENT_ENDED(a, FAILED)`},
 	})
 }
 
@@ -157,7 +157,7 @@ func TestOnFailureTaskStartsLast(t *testing.T) {
 			cancel r.a
 			complete r.b
 			? r.f => SKIPPED attempt=0
-			? error r.f => 
+			? error r.f => NOT_NEEDED
 			? r => CANCELLED`},
 		{"the on-failure task is cancelled early", `
 			workflow w NONE a f:onfailure
@@ -182,13 +182,13 @@ func TestFinishedTaskRun(t *testing.T) {
 	}{
 		{"complete", state.Completed, cause.EndNone, ""},
 		{"fail", state.Failed, cause.TaskFailed, "boom"},
-		{"give-up", state.Cancelled, cause.CancelledByWorker, "cancelled by its worker"},
-		{"cancel", state.Cancelled, cause.CancelRequested, "cancelled on request"},
+		{"give-up", state.Cancelled, cause.CancelledByWorker, cause.CancelledByWorker.String()},
+		{"cancel", state.Cancelled, cause.CancelRequested, "CANCEL_REQUESTED"},
 	} {
 		p := &scenarioPlayer{testCluster: newTestCluster(t)}
 		p.playLines("workflow w NONE a:slots=2 b", "worker one 3 w", "trigger r w", "start r.a", "sleep 3s", c.how+" r.a")
 		got := p.task("r.a")
-		if got.Status != c.status || got.Cause != c.cause || endReasonText(got) != c.text || got.Deadline != 0 || got.FinishedWall != int64(p.now)+1 || got.StartedWall != 1 {
+		if got.Status != c.status || got.Cause != c.cause || describeEndReason(got) != c.text || got.Deadline != 0 || got.FinishedWall != int64(p.now)+1 || got.StartedWall != 1 {
 			t.Errorf("%s: the task run is %+v, want the end that the test case describes", c.how, got)
 		}
 		if used := p.worker("one").Used[0].Units; used != 1 {

@@ -41,8 +41,8 @@ func TestAKeyIsReleased(t *testing.T) {
 	b := newTestCluster(t)
 	v := b.registerWorkflowWithKeys("w", time.Hour, 0)
 	first := b.trigger(b.runSpecWithKey(v, "k")).IDs[0]
-	b.expectRefusal(releaseKey("other", ""), `NOT_FOUND key "other": no run holds this idempotency key; ...`)
-	b.expectRefusal(releaseKey("k", b.nextID()), `CONFLICT run "...": run `+first+` holds the idempotency key "k" now; ...`)
+	b.expectRefusal(releaseKey("other", ""), `NOT_FOUND key "other": IDEMPOTENCY_KEY_FREE`)
+	b.expectRefusal(releaseKey("k", b.nextID()), `CONFLICT run "...": IDEMPOTENCY_KEY_TAKEN/RELEASE(k, `+first+`)`)
 	if res := b.apply(releaseKey("k", first)); res.Refusal != nil || !slices.Equal(res.IDs, []string{first}) {
 		t.Errorf("the release returns %+v, want the first run", res)
 	}
@@ -50,7 +50,7 @@ func TestAKeyIsReleased(t *testing.T) {
 	if len(second.Taken) != 0 || second.IDs[0] == first {
 		t.Errorf("after the release, a trigger returns %+v, want a new run", second)
 	}
-	b.expectRefusal(releaseKey("k", first), `CONFLICT run ...`)
+	b.expectRefusal(releaseKey("k", first), `CONFLICT run "...": IDEMPOTENCY_KEY_TAKEN/RELEASE(k, ...)`)
 	if x, _ := b.m.Peek().KeyHold(testTenant, "k"); string(x.Run) != second.IDs[0] {
 		t.Errorf("the key belongs to run %s, want the second run", x.Run)
 	}
@@ -174,11 +174,11 @@ func TestInvalidIdempotencyKeyIsRefused(t *testing.T) {
 		return triggerCommand(&limpetv1.RunSpec{RunId: "00000000-0000-7000-8000-0000000000ff", Workflow: "w", Verdict: x})
 	}
 	id := string(v.ID)
-	b.expectRefusal(spec(nil), `BUSY name "w": the expressions of the workflow changed during the call...`)
-	b.expectRefusal(spec(&limpetv1.Verdict{VersionId: "another", Key: "k"}), `BUSY name "w"...`)
-	b.expectRefusal(spec(&limpetv1.Verdict{VersionId: id, Fault: "no such key"}), `INVALID idempotency.expression "input.id"...no such key...`)
-	b.expectRefusal(spec(&limpetv1.Verdict{VersionId: id}), `INVALID idempotency.expression "input.id"...empty key...`)
-	b.expectRefusal(spec(&limpetv1.Verdict{VersionId: id, Key: strings.Repeat("k", fsm.MaxKey+1)}), `INVALID idempotency.expression "input.id"...more than 1024 bytes...`)
+	b.expectRefusal(spec(nil), `BUSY name "w": VERDICT_OLD`)
+	b.expectRefusal(spec(&limpetv1.Verdict{VersionId: "another", Key: "k"}), `BUSY name "w": VERDICT_OLD`)
+	b.expectRefusal(spec(&limpetv1.Verdict{VersionId: id, Fault: "no such key"}), `INVALID idempotency.expression "input.id": IDEMPOTENCY_KEY_FAILED(no such key)`)
+	b.expectRefusal(spec(&limpetv1.Verdict{VersionId: id}), `INVALID idempotency.expression "input.id": MUST_NOT_BE_EMPTY/IDEMPOTENCY_KEY`)
+	b.expectRefusal(spec(&limpetv1.Verdict{VersionId: id, Key: strings.Repeat("k", fsm.MaxKey+1)}), `INVALID idempotency.expression "input.id": TOO_LARGE/IDEMPOTENCY_KEY(1024)`)
 
 	// A key remains valid if a new version has the same expression, and becomes invalid if the expression changes.
 	same := b.registerWorkflowWithKeys("w", time.Hour, 0)
@@ -186,11 +186,11 @@ func TestInvalidIdempotencyKeyIsRefused(t *testing.T) {
 		t.Errorf("a key from an older version with the same expression is refused: %v", res.Refusal)
 	}
 	b.registerWorkflowWithKeys("w", time.Hour, 0, func(d *limpetv1.WorkflowDefinition) { d.Idempotency.Expression = "input.other" })
-	b.expectRefusal(spec(&limpetv1.Verdict{VersionId: id, Key: "k"}), `BUSY name "w"...`)
+	b.expectRefusal(spec(&limpetv1.Verdict{VersionId: id, Key: "k"}), `BUSY name "w": VERDICT_OLD`)
 
 	for want, change := range map[string]func(*limpetv1.Idempotency){
-		`idempotency.ttl_ms "0": must be longer than 0`:  func(x *limpetv1.Idempotency) { x.Ttl = 0 },
-		`idempotency.method "2": must be TTL (0) or STA`: func(x *limpetv1.Idempotency) { x.Method = 2 },
+		`INVALID idempotency.ttl_ms "0": MUST_BE_POSITIVE/IDEMPOTENCY_TTL`: func(x *limpetv1.Idempotency) { x.Ttl = 0 },
+		`INVALID idempotency.method "2": IDEMPOTENCY_METHOD_UNKNOWN`:       func(x *limpetv1.Idempotency) { x.Method = 2 },
 	} {
 		def := newDefinition("x", "a")
 		def.Idempotency = &limpetv1.Idempotency{Expression: "input.id", Ttl: 1}
@@ -199,7 +199,7 @@ func TestInvalidIdempotencyKeyIsRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if no := fsm.CheckDefinition(raw); no == nil || !strings.Contains(no.Error(), want) {
+		if no := fsm.CheckDefinition(raw); describeRefusal(no) != want {
 			t.Errorf("the check of the definition returns %v, want %s", no, want)
 		}
 	}

@@ -19,11 +19,11 @@ import (
 // identity of the agent ("gpu-2") and not of the worker ("gpu-2/gpu-2").
 func TestWaitReasonNamesProcessToRestart(t *testing.T) {
 	for _, c := range []struct{ name, identity, want string }{
-		{"gpu-2", "gpu-2/gpu-2", "restart its agent (`limpet agent --identity gpu-2`, with the same --data-dir)"},
-		{"gpu", "a/b/gpu#2", "restart its agent (`limpet agent --identity a/b`, with the same --data-dir)"},
-		{"gpu", "gpu-2", `restart the worker with the identity "gpu-2"`},
-		{"gpu", "rack/gpu-2", `restart the worker with the identity "rack/gpu-2"`},
-		{"gpu", "/gpu", `restart the worker with the identity "/gpu"`},
+		{"gpu-2", "gpu-2/gpu-2", "PIN_WORKER_LOST/AGENT(..., gpu-2)[silence]"},
+		{"gpu", "a/b/gpu#2", "PIN_WORKER_LOST/AGENT(..., a/b)[silence]"},
+		{"gpu", "gpu-2", "PIN_WORKER_LOST/PLACE(..., gpu-2)[silence]"},
+		{"gpu", "rack/gpu-2", "PIN_WORKER_LOST/PLACE(..., rack/gpu-2)[silence]"},
+		{"gpu", "/gpu", "PIN_WORKER_LOST/PLACE(..., /gpu)[silence]"},
 	} {
 		t.Run(c.identity, func(t *testing.T) {
 			b := newTestCluster(t)
@@ -36,8 +36,8 @@ func TestWaitReasonNamesProcessToRestart(t *testing.T) {
 			b.loseWorker(c.name)
 			run, _ := b.m.View().Run(state.RunID(res.IDs[0]))
 			task, _ := b.m.View().TaskRun(run.Tasks[0])
-			if why := waitReasonText(b.m.View(), task); !strings.HasPrefix(why, "PIN_WORKER_LOST: ") || !strings.Contains(why, c.want) {
-				t.Errorf("the reason is %q, want it to contain %q", why, c.want)
+			if why := describeWaitReason(b.m.View(), task); !matches(why, c.want) {
+				t.Errorf("the reason is %q, want %q", why, c.want)
 			}
 		})
 	}
@@ -53,18 +53,18 @@ func registerAgainCommand(p *scenarioPlayer) fsm.Command {
 // Only one process at a time may use an identity.
 func TestIdentityInUseIsRefused(t *testing.T) {
 	expectRefusals(t, "workflow w HARD a\nworker one 1 identity=place incarnation=p1 w\ntrigger r w\nlose one", registerAgainCommand, []refusalCase{
-		{"by a live worker", "attach one", nil, `BUSY labels.limpet.identity "place": is the identity of worker "one" (one), which is another process and whose lease is live; stop the other process...`},
-		{"by a live worker, though the generation is another", "attach one", func(c fsm.Command) { c.GetRegisterWorker().Generation = "g2" }, `BUSY...`},
-		{"by a suspect worker", "attach one\ndetach one", nil, `BUSY...whose lease is suspect...`},
-		{"by a suspect worker, without an incarnation", "attach one\ndetach one", func(c fsm.Command) { c.GetRegisterWorker().Incarnation = "" }, `BUSY...`},
+		{"by a live worker", "attach one", nil, `BUSY labels.limpet.identity "place": IDENTITY_TAKEN(one, one, live)`},
+		{"by a live worker, though the generation is another", "attach one", func(c fsm.Command) { c.GetRegisterWorker().Generation = "g2" }, `BUSY labels.limpet.identity "place": IDENTITY_TAKEN(one, one, ...)`},
+		{"by a suspect worker", "attach one\ndetach one", nil, `BUSY labels.limpet.identity "place": IDENTITY_TAKEN(one, one, suspect)`},
+		{"by a suspect worker, without an incarnation", "attach one\ndetach one", func(c fsm.Command) { c.GetRegisterWorker().Incarnation = "" }, `BUSY labels.limpet.identity "place": IDENTITY_TAKEN(one, one, ...)`},
 	})
 	expectRefusals(t, "register one 1 identity=place incarnation=p1 w:a", func(p *scenarioPlayer) fsm.Command {
 		c := registerAgainCommand(p)
 		c.GetRegisterWorker().Token = ""
 		return c
 	}, []refusalCase{
-		{"by a worker of another token that has not connected yet", "", func(c fsm.Command) { c.GetRegisterWorker().Token = "t2" }, `BUSY...`},
-		{"by a worker that had connected", "attach one\ndetach one", nil, `BUSY...`},
+		{"by a worker of another token that has not connected yet", "", func(c fsm.Command) { c.GetRegisterWorker().Token = "t2" }, `BUSY labels.limpet.identity "place": IDENTITY_TAKEN(one, one, ...)`},
+		{"by a worker that had connected", "attach one\ndetach one", nil, `BUSY labels.limpet.identity "place": IDENTITY_TAKEN(one, one, ...)`},
 	})
 }
 
@@ -77,13 +77,13 @@ func TestNewProcessReusesIdentity(t *testing.T) {
 			` + again + `
 			? woken => worker next
 			? same one next => true
-			? lease next => suspect since 1s on "": REGISTERED (registered..., but not connected yet)
+			? lease next => suspect since 1s on "": REGISTERED (REGISTERED)
 			? worker next => suspect epoch=2 active
 			? slots next => default 0 of 3
 			? labels next =>
 			attach next
 			? r.a => ASSIGNED attempt=1 on next PINNED
-			? why r.b => PIN_AFFINITY_CONFLICT: ...`},
+			? why r.b => PIN_AFFINITY_CONFLICT(HARD, next, next, r)[ACTION_MISSING(w:b)]`},
 		{"runs with another on-lost rule lose their pin", "trigger r w\nlose one\non-lost w repin\n" + again + "? pin r => none"},
 		{"a quiet worker stays quiet", strings.Repeat("lose one\nattach one\n", 3) + "lose one\n" + again + "? worker next => suspect epoch=5 active quiet"},
 		{"after a drain", "drain one\n" + again + "? worker next => suspect epoch=2 active"},
@@ -96,9 +96,9 @@ func TestNewProcessReusesIdentity(t *testing.T) {
 			register next 3 identity=place incarnation=p2 generation=g2 w
 			? same one next => false
 			? worker next => suspect epoch=1 active
-			? why r.a => PIN_STATE_GONE: ...a worker with the same identity started without the state: its generation is "g2", and was ""...
+			? why r.a => PIN_STATE_GONE(HARD, one, one, r)[STATE_GONE(, g2)]
 			attach one
-			? refusal => FENCED worker_id "one": a worker with the same identity started without the state...
+			? refusal => FENCED worker_id "one": WORKER_SUPERSEDED[STATE_GONE(, g2)]
 			attach next
 			? r.a => QUEUED attempt=1`},
 		{"a lost state ends runs with the on-lost rule fail", "trigger r w\nlose one\non-lost w wait\nregister next 3 identity=place incarnation=p2 generation=g2 w\non-lost w fail\n? r.a => FAILED attempt=1"},
@@ -112,7 +112,7 @@ func TestAProcessRegistersAgain(t *testing.T) {
 		{"with fewer than it uses", "register one 1 identity=place incarnation=p1 w\n? slots one => default 2 of 2"},
 		{"in its own mode", "own-mode one PAUSED\nregister one 2 identity=place incarnation=p1 w\n? worker one => live epoch=1 paused"},
 		{"after it was lost", "lose one\nregister one 1 identity=place incarnation=p1 w\n? worker one => lost epoch=1 active\n? slots one => default 0 of 1\nattach one\n? worker one => live epoch=2 active"},
-		{"with the state gone", "register two 2 identity=place incarnation=p1 generation=g2 w\n? same one two => false\n? worker one => lost epoch=1 active\n? r.a => QUEUED attempt=1\n? why r.a => PIN_STATE_GONE: ..."},
+		{"with the state gone", "register two 2 identity=place incarnation=p1 generation=g2 w\n? same one two => false\n? worker one => lost epoch=1 active\n? r.a => QUEUED attempt=1\n? why r.a => PIN_STATE_GONE(HARD, one, one, r)[STATE_GONE(, g2)]"},
 	})
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
 	p.advance(1e9)
@@ -184,7 +184,7 @@ func TestReportExit(t *testing.T) {
 		want                            string
 	}{
 		{"of the current process", "", "p1", "killed", `lost since 1s on "node-1": PROCESS_EXITED (killed)`},
-		{"without a reason", "", "p1", "", `lost since 1s on "node-1": PROCESS_EXITED (its process exited)`},
+		{"without a reason", "", "p1", "", `lost since 1s on "node-1": PROCESS_EXITED (PROCESS_EXITED)`},
 		{"of an earlier process", "", "p0", "killed", `live since 0s...`},
 		{"without an incarnation", "", "", "killed", `live since 0s...`},
 		{"of a lost worker", "lose one", "p1", "killed", `lost since 1s on "node-1": NONE (silence)`},
@@ -358,7 +358,7 @@ func TestExitReasonCannotFenceWorker(t *testing.T) {
 			b.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReportExit{ReportExit: &limpetv1.ReportExit{
 				TenantId: testTenant, WorkerId: b.id("one"), Incarnation: "p1", Reason: reason,
 			}}})
-			if text := waitReasonText(b.m.View(), b.task("r.a")); !strings.HasPrefix(text, "PIN_WORKER_LOST: ") {
+			if text := describeWaitReason(b.m.View(), b.task("r.a")); !strings.HasPrefix(text, "PIN_WORKER_LOST/PLACE(") {
 				t.Errorf("the run waits because of %s, want PIN_WORKER_LOST", text)
 			}
 			b.attach("one", "node-2")

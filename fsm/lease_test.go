@@ -109,10 +109,10 @@ func TestInvalidRegistrationIsRefused(t *testing.T) {
 	expectRefusals(t, "workflow w SOFT a", func(p *scenarioPlayer) fsm.Command {
 		return &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: registration(p)}}
 	}, []refusalCase{
-		{"an invalid ID", "", func(c fsm.Command) { c.GetRegisterWorker().WorkerId = "one" }, `INVALID worker_id "one": must be a UUID`},
-		{"an unknown tenant", "", func(c fsm.Command) { c.GetRegisterWorker().TenantId = "nobody" }, `NOT_FOUND tenant_id "nobody": no such tenant...`},
-		{"a negative number of slots", "", func(c fsm.Command) { c.GetRegisterWorker().Slots[1].Units = -1 }, `INVALID slot_config.gpu "-1": must not be negative`},
-		{"an identity in use", "worker two 1 identity=place w", nil, `BUSY labels.limpet.identity "place": is the identity of worker "two" (two)...`},
+		{"an invalid ID", "", func(c fsm.Command) { c.GetRegisterWorker().WorkerId = "one" }, `INVALID worker_id "one": MUST_BE_UUID`},
+		{"an unknown tenant", "", func(c fsm.Command) { c.GetRegisterWorker().TenantId = "nobody" }, `NOT_FOUND tenant_id "nobody": TENANT_UNKNOWN`},
+		{"a negative number of slots", "", func(c fsm.Command) { c.GetRegisterWorker().Slots[1].Units = -1 }, `INVALID slot_config.gpu "-1": MUST_NOT_BE_NEGATIVE`},
+		{"an identity in use", "worker two 1 identity=place w", nil, `BUSY labels.limpet.identity "place": IDENTITY_TAKEN(two, two, live)`},
 	})
 }
 
@@ -177,8 +177,8 @@ func TestAttachSessionRefusals(t *testing.T) {
 			WorkerId: p.id("one"), Node: "node-1", Session: "s", Incarnation: "p1",
 		}}}
 	}, []refusalCase{
-		{"of an unknown worker", "", func(c fsm.Command) { c.GetAttachSession().WorkerId = "x" }, `NOT_FOUND worker_id "x": no such worker; register again...`},
-		{"of another process", "", func(c fsm.Command) { c.GetAttachSession().Incarnation = "p2" }, `FENCED worker_id "one": a newer process has replaced this one; stop this process`},
+		{"of an unknown worker", "", func(c fsm.Command) { c.GetAttachSession().WorkerId = "x" }, `NOT_FOUND worker_id "x": WORKER_UNKNOWN`},
+		{"of another process", "", func(c fsm.Command) { c.GetAttachSession().Incarnation = "p2" }, `FENCED worker_id "one": PROCESS_REPLACED`},
 	})
 }
 
@@ -276,10 +276,10 @@ func TestLoseLeaseRefusals(t *testing.T) {
 			WorkerId: p.id("one"), Epoch: l.Epoch, Session: string(l.Session), Reason: "silence", Why: fsm.ReasonToProto(cause.Quote("silence")),
 		}}}
 	}, []refusalCase{
-		{"of an unknown worker", "", func(c fsm.Command) { c.GetLoseLease().WorkerId = "x" }, `NOT_FOUND worker_id "x"...`},
-		{"of a worker with a newer stream", "detach one\nattach one", nil, `STALE epoch "1": the lease has changed since`},
-		{"of another epoch", "", func(c fsm.Command) { c.GetLoseLease().Epoch = 2 }, `STALE epoch "2": the lease has changed since`},
-		{"of a lost worker", "lose one", nil, `STALE epoch "1": the lease has changed since`},
+		{"of an unknown worker", "", func(c fsm.Command) { c.GetLoseLease().WorkerId = "x" }, `NOT_FOUND worker_id "x": WORKER_UNKNOWN`},
+		{"of a worker with a newer stream", "detach one\nattach one", nil, `STALE epoch "1": LEASE_CHANGED`},
+		{"of another epoch", "", func(c fsm.Command) { c.GetLoseLease().Epoch = 2 }, `STALE epoch "2": LEASE_CHANGED`},
+		{"of a lost worker", "lose one", nil, `STALE epoch "1": LEASE_CHANGED`},
 	})
 }
 
@@ -370,7 +370,7 @@ func TestUnsubscribedWorkerFinishesItsTasks(t *testing.T) {
 	playWithRestores(t, "workflow w HARD a b<a\nworkflow n NONE a\nworker one 2 incarnation=p1 w n\nsleep 1s", []scenario{
 		{"at once without a task", `
 			leave one
-			? lease one => lost since 1s on "node-1": UNSUBSCRIBED (...)
+			? lease one => lost since 1s on "node-1": UNSUBSCRIBED (UNSUBSCRIBED)
 			? woken => worker one
 			leave one
 			? refusal => none
@@ -380,7 +380,7 @@ func TestUnsubscribedWorkerFinishesItsTasks(t *testing.T) {
 			trigger s n
 			leave one
 			? woken => worker one
-			? lease one => suspect since 1s on "node-1": UNSUBSCRIBED (...)
+			? lease one => suspect since 1s on "node-1": UNSUBSCRIBED (UNSUBSCRIBED)
 			complete r.a
 			? worker one => suspect epoch=1 draining
 			complete s.a
@@ -405,9 +405,9 @@ func TestRemoveWorkerRefusals(t *testing.T) {
 			TenantId: testTenant, WorkerId: p.id("one"), Incarnation: "p1",
 		}}}
 	}, []refusalCase{
-		{"of an unknown worker", "", func(c fsm.Command) { c.GetRemoveWorker().WorkerId = "x" }, `NOT_FOUND worker_id "x": no such worker...`},
-		{"by another tenant", "", func(c fsm.Command) { c.GetRemoveWorker().TenantId = "x" }, `NOT_FOUND worker_id "one": no such worker...`},
-		{"by another process", "", func(c fsm.Command) { c.GetRemoveWorker().Incarnation = "p2" }, `FENCED worker_id "one"...`},
+		{"of an unknown worker", "", func(c fsm.Command) { c.GetRemoveWorker().WorkerId = "x" }, `NOT_FOUND worker_id "x": WORKER_UNKNOWN`},
+		{"by another tenant", "", func(c fsm.Command) { c.GetRemoveWorker().TenantId = "x" }, `NOT_FOUND worker_id "one": WORKER_UNKNOWN`},
+		{"by another process", "", func(c fsm.Command) { c.GetRemoveWorker().Incarnation = "p2" }, `FENCED worker_id "one": PROCESS_REPLACED`},
 	})
 }
 
@@ -450,11 +450,11 @@ func TestInvalidWorkerLabelsAreRefused(t *testing.T) {
 			TenantId: testTenant, WorkerId: p.id("one"), Incarnation: "p1", Labels: many(most - 1),
 		}}}
 	}, []refusalCase{
-		{"of an unknown worker", "", func(c fsm.Command) { c.GetPutWorkerLabels().WorkerId = "x" }, `NOT_FOUND worker_id "x"...`},
-		{"by another tenant", "", func(c fsm.Command) { c.GetPutWorkerLabels().TenantId = "x" }, `NOT_FOUND worker_id "one"...`},
-		{"by another process", "", func(c fsm.Command) { c.GetPutWorkerLabels().Incarnation = "p2" }, `FENCED worker_id "one"...`},
-		{"too many", "", func(c fsm.Command) { c.GetPutWorkerLabels().Labels = many(most + 1) }, `INVALID labels.length "257": must be at most 256...`},
-		{"too many together with existing labels", "", func(c fsm.Command) { c.GetPutWorkerLabels().Labels = many(most) }, `INVALID labels.length "257": must be at most 256...`},
+		{"of an unknown worker", "", func(c fsm.Command) { c.GetPutWorkerLabels().WorkerId = "x" }, `NOT_FOUND worker_id "x": WORKER_UNKNOWN`},
+		{"by another tenant", "", func(c fsm.Command) { c.GetPutWorkerLabels().TenantId = "x" }, `NOT_FOUND worker_id "one": WORKER_UNKNOWN`},
+		{"by another process", "", func(c fsm.Command) { c.GetPutWorkerLabels().Incarnation = "p2" }, `FENCED worker_id "one": PROCESS_REPLACED`},
+		{"too many", "", func(c fsm.Command) { c.GetPutWorkerLabels().Labels = many(most + 1) }, `INVALID labels.length "257": TOO_LARGE/LABELS(256)`},
+		{"too many together with existing labels", "", func(c fsm.Command) { c.GetPutWorkerLabels().Labels = many(most) }, `INVALID labels.length "257": TOO_LARGE/WORKER(256)`},
 	})
 }
 

@@ -2,6 +2,7 @@ package fsm_test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -53,7 +54,7 @@ func TestEntriesNameTheLevelOfTheirRules(t *testing.T) {
 // The level is never lowered, because the state may depend on the newer rules.
 func TestLevelIsNeverLowered(t *testing.T) {
 	b := newTestClusterAt(t, state.FirstLevel)
-	b.expectRefusal(raiseLevel(state.NewestLevel+1), fmt.Sprintf("INVALID level \"%d\": must be at most %d; upgrade this node", state.NewestLevel+1, state.NewestLevel))
+	b.expectRefusal(raiseLevel(state.NewestLevel+1), fmt.Sprintf("INVALID level \"%d\": LEVEL_UNKNOWN(%d)", state.NewestLevel+1, state.NewestLevel))
 	if got := b.m.View().Level(); got != state.FirstLevel {
 		t.Fatalf("after a refused command the level is %d, want the first", got)
 	}
@@ -93,7 +94,7 @@ func TestSnapshotContainsRaisedLevel(t *testing.T) {
 	if err := later.WriteSnapshot(&out); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := fsm.ReadSnapshot(&out); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("the snapshot is of a cluster at level %d; this build knows up to %d: upgrade this node", state.NewestLevel+1, state.NewestLevel)) {
+	if _, err := fsm.ReadSnapshot(&out); !errors.Is(err, state.ErrNewer) || !strings.Contains(err.Error(), fmt.Sprint("level ", state.NewestLevel+1)) {
 		t.Errorf("a snapshot of a later level returns the error %v, want it to ask for an upgrade", err)
 	}
 }

@@ -37,13 +37,13 @@ func setOnLostCommand(o limpetv1.OnLost) func(*scenarioPlayer) fsm.Command {
 
 func TestInvalidOnLostPolicyIsRefused(t *testing.T) {
 	expectRefusals(t, "workflow w HARD a", setOnLostCommand(3), []refusalCase{
-		{"unknown workflow", "", func(c fsm.Command) { c.GetSetWorkflow().Workflow = "x" }, `NOT_FOUND workflow "x": no workflow with this name is registered...`},
-		{"unset", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost = 0 }, `INVALID on_lost "0": must be wait, fail, repin or restart`},
-		{"negative", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost = -1 }, `INVALID on_lost "-1": must be...`},
-		{"after the last rule", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost = 5 }, `INVALID on_lost "5": must be...`},
-		{"overflows a byte", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost = 257 }, `INVALID on_lost "257": must be...`},
-		{"setting for cancelled runs after the last one", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost, c.GetSetWorkflow().Cancelled = 0, 3 }, `INVALID on_lost "0"...`},
-		{"negative setting for cancelled runs", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost, c.GetSetWorkflow().Cancelled = 0, -1 }, `INVALID on_lost "0"...`},
+		{"unknown workflow", "", func(c fsm.Command) { c.GetSetWorkflow().Workflow = "x" }, `NOT_FOUND workflow "x": WORKFLOW_UNKNOWN`},
+		{"unset", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost = 0 }, `INVALID on_lost "0": ON_LOST_UNKNOWN`},
+		{"negative", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost = -1 }, `INVALID on_lost "-1": ON_LOST_UNKNOWN`},
+		{"after the last rule", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost = 5 }, `INVALID on_lost "5": ON_LOST_UNKNOWN`},
+		{"overflows a byte", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost = 257 }, `INVALID on_lost "257": ON_LOST_UNKNOWN`},
+		{"setting for cancelled runs after the last one", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost, c.GetSetWorkflow().Cancelled = 0, 3 }, `INVALID on_lost "0": ON_LOST_UNKNOWN`},
+		{"negative setting for cancelled runs", "", func(c fsm.Command) { c.GetSetWorkflow().OnLost, c.GetSetWorkflow().Cancelled = 0, -1 }, `INVALID on_lost "0": ON_LOST_UNKNOWN`},
 	})
 }
 
@@ -51,9 +51,9 @@ func TestInvalidOnLostPolicyOfRunIsRefused(t *testing.T) {
 	expectRefusals(t, "workflow w HARD a", func(p *scenarioPlayer) fsm.Command {
 		return triggerCommand(&limpetv1.RunSpec{RunId: p.nextID(), Workflow: "w", OnLost: 3})
 	}, []refusalCase{
-		{"negative", "", func(c fsm.Command) { c.GetTriggerRuns().Runs[0].OnLost = -1 }, `INVALID on_lost "-1": must be wait, fail, repin or restart`},
-		{"after the last rule", "", func(c fsm.Command) { c.GetTriggerRuns().Runs[0].OnLost = 5 }, `INVALID on_lost "5": must be...`},
-		{"overflows a byte", "", func(c fsm.Command) { c.GetTriggerRuns().Runs[0].OnLost = 257 }, `INVALID on_lost "257": must be...`},
+		{"negative", "", func(c fsm.Command) { c.GetTriggerRuns().Runs[0].OnLost = -1 }, `INVALID on_lost "-1": ON_LOST_UNKNOWN`},
+		{"after the last rule", "", func(c fsm.Command) { c.GetTriggerRuns().Runs[0].OnLost = 5 }, `INVALID on_lost "5": ON_LOST_UNKNOWN`},
+		{"overflows a byte", "", func(c fsm.Command) { c.GetTriggerRuns().Runs[0].OnLost = 257 }, `INVALID on_lost "257": ON_LOST_UNKNOWN`},
 	})
 }
 
@@ -77,8 +77,8 @@ func TestOnLostPolicies(t *testing.T) {
 	given := "workflow w HARD a b\nworkflow s SOFT a b\nworker one 2 w s\nworker two 1 w:a\npause two\n"
 	const (
 		waits  = "\nlose one\n? r.a => QUEUED attempt=1\n? pin r => HARD one..."
-		fails  = "\nlose one\n? r.a => FAILED attempt=1\n? r.b => FAILED attempt=1\n? r => FAILED\n? error r.a => PIN_WORKER_LOST: the task \"a\" cannot continue: the run is pinned HARD to worker \"one\" (one)...; on_lost is fail"
-		repins = "\nlose one\n? r.a => QUEUED attempt=1\n? pin r => none\n? audit => limpet pin release r one-> on_lost is repin: the run is pinned HARD to worker \"one\" (one)..."
+		fails  = "\nlose one\n? r.a => FAILED attempt=1\n? r.b => FAILED attempt=1\n? r => FAILED\n? error r.a => PIN_LOST(a)[PIN_WORKER_LOST(HARD, one, one, r, 0s)[silence]]"
+		repins = "\nlose one\n? r.a => QUEUED attempt=1\n? pin r => none\n? audit => limpet pin release r one-> ON_LOST_REPIN[PIN_WORKER_LOST(HARD, one, one, r, 0s)[silence]]; ops workflow set on_lost w wait->... ; limpet worker pause two active->paused "
 	)
 	playWithRestores(t, given, []scenario{
 		{"no rule", "trigger r w" + waits},
@@ -167,11 +167,11 @@ func TestRestartPolicy(t *testing.T) {
 			? r.b => BLOCKED attempt=1
 			? r.c => BLOCKED attempt=1
 			? r => QUEUED
-			? audit => limpet run restart r one-> on_lost is restart: the lease of worker "one" (one) was lost: ...
+			? audit => limpet run restart r one-> ON_LOST_RESTART[LEASE_LOST(one, one)[silence]]; ops workflow set on_lost w wait->restart 
 			complete r.a 0
-			? refusal => STALE retry_count "0"...
+			? refusal => STALE retry_count "0": ATTEMPT_OVER(1)
 			complete r.c 0
-			? refusal => STALE retry_count "0"...
+			? refusal => STALE retry_count "0": ATTEMPT_OVER(1)
 			complete r.a
 			complete r.b
 			? r.c => ASSIGNED attempt=1 on two PINNED
@@ -193,7 +193,7 @@ func TestRestartPolicy(t *testing.T) {
 			worker two 3 w
 			lose one
 			? r.a => ASSIGNED attempt=1 on two...
-			? audit => limpet pin release r one-> on_lost is restart: the lease of worker "one" (one) was lost: ...`},
+			? audit => limpet pin release r one-> ON_LOST_RESTART[LEASE_LOST(one, one)[silence]]; ops workflow set on_lost w wait->restart `},
 		{"the on-failure task of a failed run goes to another worker", `
 			complete r.a
 			fail r.b
@@ -242,7 +242,7 @@ func TestRestartPolicy(t *testing.T) {
 			? r.b => ASSIGNED attempt=3 on four PINNED
 			lose four
 			? r.b => FAILED attempt=4
-			? error r.b => PIN_WORKER_LOST: the task "b" cannot continue: the lease of worker "four" (four) was lost: ...; on_lost is restart, and the run has already started again 3 times, which is the limit
+			? error r.b => PIN_LOST/RESTARTS(b, 3, PIN_WORKER_LOST)[LEASE_LOST(four, four)[silence]]
 			? r.f => ASSIGNED attempt=0 on five...
 			complete r.f
 			? r => FAILED
@@ -274,7 +274,7 @@ func TestRestartPolicyNeedsLevel(t *testing.T) {
 	p := &scenarioPlayer{testCluster: newTestClusterAt(t, 5)}
 	p.playLines("workflow w HARD a")
 	for _, c := range []fsm.Command{setOnLostCommand(restart)(p), triggerCommand(&limpetv1.RunSpec{RunId: p.nextID(), Workflow: "w", OnLost: restart})} {
-		p.expectRefusal(c, `INVALID on_lost "4": ...`)
+		p.expectRefusal(c, `INVALID on_lost "4": ON_LOST_UNKNOWN`)
 		if got := fsm.LevelOf(c); got != 6 {
 			t.Errorf("%v needs level %d, want 6", c, got)
 		}

@@ -167,12 +167,12 @@ func TestOutputOfOtherTaskRunsIsRefused(t *testing.T) {
 		cmd  fsm.Command
 		want string
 	}{
-		{putLogs(&limpetv1.LogLine{TaskRunId: bad}), `NOT_FOUND task_run_external_id "` + bad + `": no such task run...`},
-		{putLogs(&limpetv1.LogLine{TaskRunId: good}, &limpetv1.LogLine{TaskRunId: bad}), `NOT_FOUND [1].task_run_external_id...`},
-		{putChunks(&limpetv1.Chunk{TaskRunId: bad}, &limpetv1.Chunk{TaskRunId: good}), `NOT_FOUND task_run_external_id...`},
-		{putChunks(&limpetv1.Chunk{TaskRunId: good}, &limpetv1.Chunk{TaskRunId: good}, &limpetv1.Chunk{TaskRunId: bad}), `NOT_FOUND [2].task_run_external_id...`},
-		{stranger, `DENIED task_run_external_id...`},
-		{abroad, `NOT_FOUND task_run_external_id...`},
+		{putLogs(&limpetv1.LogLine{TaskRunId: bad}), `NOT_FOUND task_run_external_id "` + bad + `": TASK_RUN_UNKNOWN`},
+		{putLogs(&limpetv1.LogLine{TaskRunId: good}, &limpetv1.LogLine{TaskRunId: bad}), `NOT_FOUND [1].task_run_external_id "...": TASK_RUN_UNKNOWN`},
+		{putChunks(&limpetv1.Chunk{TaskRunId: bad}, &limpetv1.Chunk{TaskRunId: good}), `NOT_FOUND task_run_external_id "...": TASK_RUN_UNKNOWN...`},
+		{putChunks(&limpetv1.Chunk{TaskRunId: good}, &limpetv1.Chunk{TaskRunId: good}, &limpetv1.Chunk{TaskRunId: bad}), `NOT_FOUND [2].task_run_external_id "...": TASK_RUN_UNKNOWN`},
+		{stranger, `DENIED task_run_external_id "...": NOT_THE_HOLDER`},
+		{abroad, `NOT_FOUND task_run_external_id "...": TASK_RUN_UNKNOWN...`},
 	} {
 		p.expectRefusal(c.cmd, c.want)
 	}

@@ -34,12 +34,12 @@ const twoWorkersScript = `
 
 func TestReleasePinRefusals(t *testing.T) {
 	expectRefusals(t, twoWorkersScript, releasePin, []refusalCase{
-		{"unknown run", "", func(c fsm.Command) { c.GetReleasePin().RunId = "x" }, `NOT_FOUND run_id "x": no such run; see...`},
-		{"run of another tenant", "", func(c fsm.Command) { c.GetReleasePin().TenantId = "x" }, `NOT_FOUND run_id "r": no such run...`},
-		{"without a reason", "", func(c fsm.Command) { c.GetReleasePin().Reason = "" }, `INVALID reason "": must not be empty; the run may lose its state...`},
-		{"finished run", "cancel r", nil, `CONFLICT run_id "r": the run has finished`},
-		{"run with a task on its worker", "attach one", nil, `CONFLICT run_id "r": a task of the run is on its worker; wait until the task ends or the worker is lost, or cancel the task; then release the run`},
-		{"run with a task on a suspect worker", "attach one\nstart r.a\ndetach one", nil, `CONFLICT run_id "r": a task of the run is on its worker...`},
+		{"unknown run", "", func(c fsm.Command) { c.GetReleasePin().RunId = "x" }, `NOT_FOUND run_id "x": RUN_UNKNOWN`},
+		{"run of another tenant", "", func(c fsm.Command) { c.GetReleasePin().TenantId = "x" }, `NOT_FOUND run_id "r": RUN_UNKNOWN`},
+		{"without a reason", "", func(c fsm.Command) { c.GetReleasePin().Reason = "" }, `INVALID reason "": MUST_NOT_BE_EMPTY/REASON`},
+		{"finished run", "cancel r", nil, `CONFLICT run_id "r": RUN_OVER`},
+		{"run with a task on its worker", "attach one", nil, `CONFLICT run_id "r": RUN_AT_WORK(release)`},
+		{"run with a task on a suspect worker", "attach one\nstart r.a\ndetach one", nil, `CONFLICT run_id "r": RUN_AT_WORK(release)`},
 	})
 }
 
@@ -70,7 +70,7 @@ func TestReleasePin(t *testing.T) {
 			? woken => run r
 			? pin r => none
 			release r
-			? refusal => CONFLICT run_id "r": the run is not pinned; see...`},
+			? refusal => CONFLICT run_id "r": PIN_MISSING`},
 		{"its draining worker is then drained", `
 			drain one
 			? worker one => suspect epoch=1 draining
@@ -80,23 +80,22 @@ func TestReleasePin(t *testing.T) {
 }
 
 func TestMovePinRefusals(t *testing.T) {
-	const cannot = "...; choose a worker that can run the remaining tasks of the run"
 	given := twoWorkersScript + "\nworker half 1 w:a\ntrigger f n\ncomplete f.a"
 	expectRefusals(t, given, movePin("two"), []refusalCase{
-		{"unknown run", "", func(c fsm.Command) { c.GetMovePin().RunId = "x" }, `NOT_FOUND run_id "x": no such run...`},
-		{"without a reason", "", func(c fsm.Command) { c.GetMovePin().Reason = "" }, `INVALID reason "": must not be empty...`},
-		{"run with a task on its worker", "attach one", nil, `CONFLICT run_id "r": a task of the run is on its worker; ...then move the run`},
-		{"unknown worker", "", func(c fsm.Command) { c.GetMovePin().WorkerId = "x" }, `NOT_FOUND worker_id "x": no such worker...`},
-		{"worker without a stream", "detach two", nil, `CONFLICT worker_id "two": its lease is suspect; choose a live worker: ...`},
-		{"lost worker", "lose two", nil, `CONFLICT worker_id "two": its lease is lost...`},
-		{"paused worker", "pause two", nil, `CONFLICT worker_id "two": it is paused; choose an active worker...`},
-		{"draining worker", "trigger g w desired=two\ndrain two", nil, `CONFLICT worker_id "two": it is draining...`},
+		{"unknown run", "", func(c fsm.Command) { c.GetMovePin().RunId = "x" }, `NOT_FOUND run_id "x": RUN_UNKNOWN`},
+		{"without a reason", "", func(c fsm.Command) { c.GetMovePin().Reason = "" }, `INVALID reason "": MUST_NOT_BE_EMPTY/REASON`},
+		{"run with a task on its worker", "attach one", nil, `CONFLICT run_id "r": RUN_AT_WORK(move)`},
+		{"unknown worker", "", func(c fsm.Command) { c.GetMovePin().WorkerId = "x" }, `NOT_FOUND worker_id "x": WORKER_UNKNOWN`},
+		{"worker without a stream", "detach two", nil, `CONFLICT worker_id "two": LEASE_NOT_LIVE/MOVE(suspect)`},
+		{"lost worker", "lose two", nil, `CONFLICT worker_id "two": LEASE_NOT_LIVE/MOVE(lost)`},
+		{"paused worker", "pause two", nil, `CONFLICT worker_id "two": WORKER_NOT_ACTIVE(paused)`},
+		{"draining worker", "trigger g w desired=two\ndrain two", nil, `CONFLICT worker_id "two": WORKER_NOT_ACTIVE(draining)`},
 	})
 	expectRefusals(t, given, func(p *scenarioPlayer) fsm.Command { return movePin("two")(p) }, []refusalCase{
 		{"to one that cannot run all that is left", "worker poor 1 w:a", nil, "none"},
 	})
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
-	p.playText(given + "\nmove r half\n? refusal => CONFLICT worker_id \"half\": it has not registered the action \"w:b\"" + cannot)
+	p.playText(given + "\nmove r half\n? refusal => CONFLICT worker_id \"half\": WORKER_UNFIT/MOVE[ACTION_MISSING(w:b)]")
 	if v := p.m.View(); fsm.CanMoveTo(v, findRunR(p), p.worker("half")) || !fsm.CanMoveTo(v, findRunR(p), p.worker("two")) {
 		t.Error("CanTake accepts the worker that cannot run the remaining tasks, or rejects the worker that can")
 	}

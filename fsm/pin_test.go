@@ -50,15 +50,15 @@ func TestAnAssignmentPinsTheRun(t *testing.T) {
 func TestAssignmentAgainstPinIsRefused(t *testing.T) {
 	given := "no-scheduler\nworkflow w SOFT a b\nworkflow h HARD a b\nworker one 1 w h\nworker two 9 w h\nworker half 9 w:a h:a\n"
 	playWithRestores(t, given, []scenario{
-		{"HARD, to another", "trigger r h desired=one\nassign r.a two\n? refusal => STALE worker_id \"two\": the run is pinned HARD to worker one"},
-		{"HARD, to another though its own is lost", "trigger r h desired=one\nlose one\nassign r.a two move\n? refusal => STALE worker_id \"two\": the run is pinned HARD..."},
-		{"HARD, to another that drains", "trigger r h desired=one\ntrigger q h desired=two\ndrain two\nassign r.a two\n? refusal => STALE worker_id \"two\": accepts no new runs because it is draining"},
-		{"HARD, to one that cannot run all of it", "trigger r h\nassign r.a half\n? refusal => STALE worker_id \"half\": cannot run all tasks of the HARD run\n? pin r => none"},
+		{"HARD, to another", "trigger r h desired=one\nassign r.a two\n? refusal => STALE worker_id \"two\": PINNED_ELSEWHERE(one)"},
+		{"HARD, to another though its own is lost", "trigger r h desired=one\nlose one\nassign r.a two move\n? refusal => STALE worker_id \"two\": PINNED_ELSEWHERE(one)"},
+		{"HARD, to another that drains", "trigger r h desired=one\ntrigger q h desired=two\ndrain two\nassign r.a two\n? refusal => STALE worker_id \"two\": WORKER_REJECTS[WORKER_DRAINING]"},
+		{"HARD, to one that cannot run all of it", "trigger r h\nassign r.a half\n? refusal => STALE worker_id \"half\": WORKER_NOT_FOR_ALL_TASKS\n? pin r => none"},
 		{"SOFT, to one that cannot run all of it", "trigger r w\nassign r.a half\n? refusal => none"},
-		{"SOFT, too early", "trigger r w desired=one\nassign r.a two\n? refusal => STALE worker_id \"two\": the run still waits for its pinned worker (soft-patience)"},
-		{"SOFT, too early, its own suspect", "trigger r w desired=one\ndetach one\nassign r.a two\n? refusal => STALE worker_id \"two\": the run still waits..."},
-		{"SOFT, a move from one that is there", "trigger r w desired=one\nsleep 1s\nassign r.a two move\n? refusal => STALE move_pin \"two\": the lease of the pinned worker has not ended"},
-		{"SOFT, a move from one that is paused", "trigger r w desired=one\npause one\nassign r.a two move\n? refusal => STALE move_pin..."},
+		{"SOFT, too early", "trigger r w desired=one\nassign r.a two\n? refusal => STALE worker_id \"two\": PATIENCE_NOT_OVER"},
+		{"SOFT, too early, its own suspect", "trigger r w desired=one\ndetach one\nassign r.a two\n? refusal => STALE worker_id \"two\": PATIENCE_NOT_OVER"},
+		{"SOFT, a move from one that is there", "trigger r w desired=one\nsleep 1s\nassign r.a two move\n? refusal => STALE move_pin \"two\": PIN_NOT_LOOSE"},
+		{"SOFT, a move from one that is paused", "trigger r w desired=one\npause one\nassign r.a two move\n? refusal => STALE move_pin \"two\": PIN_NOT_LOOSE"},
 	})
 }
 
@@ -177,9 +177,9 @@ func TestPinsAreListedWhileTheirRunsLive(t *testing.T) {
 
 func TestMovePinWithActiveTasks(t *testing.T) {
 	playWithRestores(t, "workflow w HARD a b\nworkflow n NONE a\nworker one 2 w n\nworker two 2 w n\ntrigger r w desired=one", []scenario{
-		{"both tasks", "move r two\n? refusal => CONFLICT..."},
-		{"the second task", "complete r.a\nmove r two\n? refusal => CONFLICT..."},
-		{"the first task", "complete r.b\nmove r two\n? refusal => CONFLICT..."},
+		{"both tasks", "move r two\n? refusal => CONFLICT run_id \"r\": RUN_AT_WORK(move)"},
+		{"the second task", "complete r.a\nmove r two\n? refusal => CONFLICT run_id \"r\": RUN_AT_WORK(move)"},
+		{"the first task", "complete r.b\nmove r two\n? refusal => CONFLICT run_id \"r\": RUN_AT_WORK(move)"},
 		{"tasks of a lost worker", "lose one\nmove r two\n? refusal => none"},
 		{"a task of another run", "trigger f n\nlose one\nattach one\n? r.a => ASSIGNED..."},
 	})

@@ -26,12 +26,12 @@ func TestStepLimits(t *testing.T) {
 		change func(l *state.DurableLog)
 		text   string
 	}{
-		{"steps", func(l *state.DurableLog) { l.Steps = 10_000 }, "memo r.a n\n? refusal => EXHAUSTED ...the durable task has taken 10000 steps..."},
+		{"steps", func(l *state.DurableLog) { l.Steps = 10_000 }, "memo r.a n\n? refusal => EXHAUSTED durable_task_external_id \"r\": STEPS_TOO_MANY(10000)"},
 		{"one step fewer", func(l *state.DurableLog) { l.Steps = 9_999 }, "memo r.a n\n? refusal => none"},
-		{"open steps", func(l *state.DurableLog) { l.Open = 2_000 }, "wait r.a sleep/1s\n? refusal => EXHAUSTED ...waits for 2000 steps...\nmemo r.a n\n? refusal => none"},
-		{"open steps of a command", func(l *state.DurableLog) { l.Open = 1_999 }, "spawn r.a k=child l=child\n? refusal => EXHAUSTED ...\nspawn r.a k=child\n? refusal => none"},
-		{"bytes", func(l *state.DurableLog) { l.Bytes = 16 << 20 }, "memo r.a n\n? refusal => EXHAUSTED ...use more than 16 MiB..."},
-		{"branches", func(l *state.DurableLog) { l.Forks = make([]state.Fork, 999) }, "branch r.a 1\n? refusal => EXHAUSTED ...has 1000 branches..."},
+		{"open steps", func(l *state.DurableLog) { l.Open = 2_000 }, "wait r.a sleep/1s\n? refusal => EXHAUSTED durable_task_external_id \"r\": STEPS_TOO_MANY/OPEN(2000)\nmemo r.a n\n? refusal => none"},
+		{"open steps of a command", func(l *state.DurableLog) { l.Open = 1_999 }, "spawn r.a k=child l=child\n? refusal => EXHAUSTED durable_task_external_id \"r\": STEPS_TOO_MANY/OPEN(2000)\nspawn r.a k=child\n? refusal => none"},
+		{"bytes", func(l *state.DurableLog) { l.Bytes = 16 << 20 }, "memo r.a n\n? refusal => EXHAUSTED durable_task_external_id \"r\": STEPS_TOO_LARGE(16)"},
+		{"branches", func(l *state.DurableLog) { l.Forks = make([]state.Fork, 999) }, "branch r.a 1\n? refusal => EXHAUSTED task_external_id \"r\": BRANCHES_TOO_MANY(1000)"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p := &scenarioPlayer{testCluster: newTestCluster(t)}
@@ -54,7 +54,7 @@ func TestLargeResultsOfSteps(t *testing.T) {
 	p.play("push", []string{"e", large(3 * mib)})
 	p.play("push", []string{"f", large(2 * mib)})
 	p.play("remember", []string{"r.a", "4", large(5 * mib)})
-	p.playText("? refusal => EXHAUSTED payload ...the result of the step has 5242880 bytes, and the limit is 4194304...")
+	p.playText(`? refusal => EXHAUSTED payload "5242880 bytes": STEPS_TOO_LARGE/RESULT(5242880, 4194304)`)
 	for node, want := range []state.StepState{state.StepDone, state.StepFailed, state.StepFailed, state.StepOpen} {
 		x, _ := p.m.Peek().DurableStep(p.task("r.a").ID, 1, int64(node)+1)
 		if x.State != want || (x.Why != nil) != (want == state.StepFailed) {
@@ -78,10 +78,10 @@ func TestEventReachesOnlyWaitsOfItsScope(t *testing.T) {
 
 func TestInvalidSteps(t *testing.T) {
 	playScenarios(t, []scenario{
-		{"a wait for nothing", durableFlow + "wait r.a\n? refusal => INVALID wait_for_conditions \"0\": must have between 1 and 1000 conditions"},
-		{"a long key", durableFlow + "memo r.a " + strings.Repeat("x", 1025) + "\n? refusal => INVALID key \"1025 bytes\": must be at most 1024 bytes"},
+		{"a wait for nothing", durableFlow + "wait r.a\n? refusal => INVALID wait_for_conditions \"0\": STEP_CONDITIONS_OUT_OF_RANGE(1000)"},
+		{"a long key", durableFlow + "memo r.a " + strings.Repeat("x", 1025) + "\n? refusal => INVALID key \"1025 bytes\": MEMO_KEY_TOO_LONG(1024)"},
 		{"a timeout in a wait", durableFlow + "wait r.a sleep/2h\ncomplete r.a\nworkflow v NONE a:durable;timeout=10s\nworker two 1 v\ntrigger s v\nwait s.a sleep/1m\nsleep 10s\n" +
-			"? error s.a => TIMED_OUT: Task exceeded timeout of 10s while it waited for a sleep that ends in 50s; ..."},
+			"? error s.a => EXECUTION_TIMEOUT/STEP(10s)[SLEEP_PENDING(50s)]"},
 	})
 }
 

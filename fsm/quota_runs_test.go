@@ -19,12 +19,11 @@ func TestLiveRunsHaveALimit(t *testing.T) {
 	b.apply(settingsCommand(&limpetv1.Settings{MaxLiveRuns: 3}))
 	spec := func(run string) *limpetv1.RunSpec { return &limpetv1.RunSpec{RunId: b.id(run), Workflow: "w"} }
 	b.apply(triggerCommand(spec("r0"), spec("r1")))
-	b.expectRefusal(triggerCommand(spec("r2"), spec("r3")), `EXHAUSTED runs "2": the cluster has 2 unfinished runs (the limit is 3) and `+
-		`4 task runs in memory (the limit is 1050000); try again in a second or more...`)
+	b.expectRefusal(triggerCommand(spec("r2"), spec("r3")), `EXHAUSTED runs "2": NO_ROOM/RUNS(2, 3, 4, 1050000)`)
 	if res := b.apply(triggerCommand(spec("r0"), spec("r2"))); res.Refusal != nil { // the first run is not new
 		t.Fatal(res.Refusal)
 	}
-	b.expectRefusal(triggerCommand(spec("r3")), `EXHAUSTED runs "1"...`)
+	b.expectRefusal(triggerCommand(spec("r3")), `EXHAUSTED runs "1": NO_ROOM/RUNS(3, 3, 6, 1050000)`)
 	if again := b.trigger(spec("r0")); again.Refusal != nil || !again.Ignored {
 		t.Errorf("a repeated trigger returns %+v, want it ignored", again)
 	}
@@ -121,7 +120,7 @@ func TestPayloadsHaveALimit(t *testing.T) {
 		b.apply(settingsCommand(&limpetv1.Settings{MaxLiveBytes: most}))
 		c.spec.RunId, c.spec.Workflow = b.nextID(), "w"
 		c.spec.Input = text(most - c.bytes + 1)
-		b.expectRefusal(triggerCommand(c.spec), `EXHAUSTED input "1001 bytes": the payloads of all runs in memory use 0 bytes, and the limit is 1000...`)
+		b.expectRefusal(triggerCommand(c.spec), `EXHAUSTED input "1001 bytes": NO_ROOM/PAYLOADS(0, 1000)`)
 		c.spec.Input = text(most - c.bytes)
 		if res := b.trigger(c.spec); res.Refusal != nil {
 			t.Errorf("%s: a run with 1,000 bytes is refused: %v", c.name, res.Refusal)

@@ -48,7 +48,7 @@ func TestTenantLimitsAcceptChildren(t *testing.T) {
 					parents[i] = res.IDs[0]
 				}
 			}
-			b.expectRefusal(b.tenantRunsCommand(testTenant, runSpecs(1)...), `EXHAUSTED runs "1": ...`)
+			b.expectRefusal(b.tenantRunsCommand(testTenant, runSpecs(1)...), `EXHAUSTED runs "1": `+map[int64]string{0: "NO_ROOM/RUNS(120, 120, ...)", 40: "TENANT_LIMIT/LIVE_RUNS(100, 40, default)"}[limit])
 			verifyReplay(t, b)
 		})
 	}
@@ -94,7 +94,7 @@ func TestAwaitedEventIsAcceptedAtTenantLimit(t *testing.T) {
 	}
 	// Now no run waits for the event. It is refused, so that the caller can try again until there is room for the run
 	// that it starts.
-	b.expectRefusal(b.pushEvent("e2"), `EXHAUSTED events "1": the tenant has 2 unfinished runs, and its limit live-runs is 2...`)
+	b.expectRefusal(b.pushEvent("e2"), `EXHAUSTED events "1": TENANT_LIMIT/LIVE_RUNS(2, 2, default)`)
 	verifyReplay(t, b)
 }
 
@@ -161,7 +161,7 @@ func TestFinishedRunsDoNotCountForTenantBytes(t *testing.T) {
 				t.Fatalf("a run that just reaches the limit is refused: %v", res.Refusal)
 			}
 			b.apply() // removes an old run, which the draft of the refused command would otherwise do
-			b.expectRefusal(b.tenantRunsCommand(testTenant, &limpetv1.RunSpec{Input: make([]byte, 5000)}), `EXHAUSTED runs "5000 bytes": the unfinished runs of the tenant use 50000 bytes...`)
+			b.expectRefusal(b.tenantRunsCommand(testTenant, &limpetv1.RunSpec{Input: make([]byte, 5000)}), `EXHAUSTED runs "5000 bytes": `+map[int64]string{0: "TENANT_SHARE/BYTES(50000, default)", 50_000: "TENANT_LIMIT/LIVE_BYTES(50000, 50000, default)"}[limit])
 			verifyReplay(t, b)
 		})
 	}
@@ -172,9 +172,9 @@ func TestNewRunRateAppliesImmediately(t *testing.T) {
 	b := newTestCluster(t)
 	a := b.createTenant("acme", &limpetv1.TenantLimits{NewRuns: new(int64(10))})
 	b.apply(b.tenantWorkflowCommand(a), b.tenantRunsCommand(a, runSpecs(3000)...))
-	b.expectRefusal(b.tenantRunsCommand(a, runSpecs(1)...), `EXHAUSTED runs "1": the tenant can start 10 runs per second (its limit new-runs); try again in ...`)
+	b.expectRefusal(b.tenantRunsCommand(a, runSpecs(1)...), `EXHAUSTED runs "1": TENANT_LIMIT/NEW_RUNS(10, 4m59.1s, ...)`)
 	b.apply(putTenant(&limpetv1.PutTenant{TenantId: a, Name: "Acme", Limits: &limpetv1.TenantLimits{NewRuns: new(int64(10))}}))
-	b.expectRefusal(b.tenantRunsCommand(a, runSpecs(1)...), `EXHAUSTED runs "1": the tenant can start 10 runs per second (its limit new-runs); try again in ...`)
+	b.expectRefusal(b.tenantRunsCommand(a, runSpecs(1)...), `EXHAUSTED runs "1": TENANT_LIMIT/NEW_RUNS(10, 4m59.1s, ...)`)
 	b.apply(putTenant(&limpetv1.PutTenant{TenantId: a, Limits: &limpetv1.TenantLimits{NewRuns: new(int64(10_000))}}))
 	if res := b.apply(b.tenantRunsCommand(a, runSpecs(1)...)); res.Refusal != nil {
 		t.Error(res.Refusal)
@@ -191,12 +191,12 @@ func TestReplayCountsForTenantLimits(t *testing.T) {
 		return &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{TenantId: testTenant, Ids: ids, Actor: "ops"}}}
 	}
 	b.apply(putTenant(&limpetv1.PutTenant{TenantId: testTenant, Limits: &limpetv1.TenantLimits{LiveRuns: new(int64(2))}}))
-	b.expectRefusal(again(ids...), `EXHAUSTED external_ids "3": the tenant has 0 unfinished runs, and its limit live-runs is 2; ...`)
+	b.expectRefusal(again(ids...), `EXHAUSTED external_ids "3": TENANT_LIMIT/LIVE_RUNS(0, 2, default)`)
 	for range 2 { // unfinished runs count once
 		if res := b.apply(again(ids[:2]...)); res.Refusal != nil {
 			t.Fatal(res.Refusal)
 		}
 	}
-	b.expectRefusal(again(ids[2]), `EXHAUSTED external_ids "1": the tenant has 2 unfinished runs...`)
+	b.expectRefusal(again(ids[2]), `EXHAUSTED external_ids "1": TENANT_LIMIT/LIVE_RUNS(2, 2, default)`)
 	verifyReplay(t, b)
 }

@@ -94,15 +94,15 @@ func TestDefinitionLimits(t *testing.T) {
 				t.Errorf("a definition at the limit is refused: %v", no)
 			}
 			no := fsm.CheckDefinition(d(c.limit + 1))
-			if want := fmt.Sprintf("must be at most %d", c.limit); no == nil || no.Code != fsm.CodeInvalid || no.Field != c.field || no.Got != fmt.Sprint(c.limit+1) || !strings.Contains(no.Error(), want+"; ") {
-				t.Errorf("a definition over the limit returns %+v, want that %s %s", no, c.field, want)
+			if want := fmt.Sprintf(`INVALID %s "%d": TOO_LARGE/...(%d)`, c.field, c.limit+1, c.limit); !matches(describeRefusal(no), want) {
+				t.Errorf("a definition over the limit returns %s, want %s", describeRefusal(no), want)
 			}
 		})
 	}
 	b := newTestCluster(t)
 	big := newDefinition("w", "a")
 	big.Tasks[0].Retries = -1
-	b.expectRefusal(putDefinition(b, big), "INVALID tasks[0].retries...")
+	b.expectRefusal(putDefinition(b, big), `INVALID tasks[0].retries "-1": MUST_NOT_BE_NEGATIVE`)
 	if no := fsm.CheckDefinition([]byte{0xff}); no == nil || no.Field != "definition" || no.Why.Code != cause.DefinitionUnreadable {
 		t.Errorf("invalid bytes return %v", no)
 	}
@@ -158,7 +158,7 @@ func TestRegistrationsAreBounded(t *testing.T) {
 			return w
 		}
 		b.expectRefusal(&limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: worker(c.limit + 1)}},
-			fmt.Sprintf("INVALID %s \"%d\": must be at most %d; register fewer or shorter values", c.field, c.limit+1, c.limit))
+			fmt.Sprintf("INVALID %s \"%d\": TOO_LARGE/WORKER(%d)", c.field, c.limit+1, c.limit))
 		if res := b.registerWorker(worker(c.limit)); res.Refusal != nil {
 			t.Errorf("a registration at the limit is refused: %v", res.Refusal)
 		}
@@ -194,7 +194,7 @@ func TestTotalSizeOfDefinitionsIsLimited(t *testing.T) {
 	for i := 0; ; i++ {
 		c := b.m.View().Counts()
 		if left := fsm.MaxDefinitions - c.Definitions - 2*512; left <= 1<<20 {
-			b.expectRefusal(large("last", left+1), fmt.Sprintf("EXHAUSTED definition \"%d bytes\": all workflows together use %d bytes, and the limit is %d...", left+1+2*512, c.Definitions, 64<<20))
+			b.expectRefusal(large("last", left+1), fmt.Sprintf("EXHAUSTED definition \"%d bytes\": NO_ROOM/DEFINITIONS(%d, %d)", left+1+2*512, c.Definitions, 64<<20))
 			if no := b.apply(large("last", left)).Refusal; no != nil {
 				t.Errorf("a definition that uses the last free byte is refused: %v", no)
 			}
@@ -225,12 +225,12 @@ func TestRegistrationsOfWorkersAreBoundedTogether(t *testing.T) {
 	}
 	small := b.registerWorker(worker(large - 1000)).IDs[0]
 	b.expectRefusal(&limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: worker(1001)}},
-		fmt.Sprintf(`EXHAUSTED workers "1001 bytes": all workers together use %d bytes, and the limit is %d; try again in a minute...`, 64<<20-1000, 64<<20))
+		fmt.Sprintf(`EXHAUSTED workers "1001 bytes": NO_ROOM/WORKERS(%d, %d)`, 64<<20-1000, 64<<20))
 	if no := b.registerWorker(worker(1000)).Refusal; no != nil {
 		t.Errorf("a worker that uses the last free byte is refused: %v", no)
 	}
 	// For an existing worker, only the additional bytes count.
-	b.expectRefusal(label(small, large-999), `EXHAUSTED workers "1 bytes"...`)
+	b.expectRefusal(label(small, large-999), `EXHAUSTED workers "1 bytes": NO_ROOM/WORKERS(67108864, 67108864)`)
 	for _, size := range []int{large - 1000, large - 1001, large - 1000} {
 		if no := b.apply(label(small, size)).Refusal; no != nil {
 			t.Errorf("labels that are not longer than before are refused: %v", no)
@@ -297,14 +297,14 @@ func TestTriggersWithAStarAreBounded(t *testing.T) {
 		return putDefinition(b, d)
 	}
 	b.apply(starts("one", 600, 0))
-	b.expectRefusal(starts("two", 401, 0), `INVALID event_triggers with a *, of all workflows "1001": must be at most 1000; use full event keys instead of patterns`)
+	b.expectRefusal(starts("two", 401, 0), `INVALID event_triggers with a *, of all workflows "1001": TOO_LARGE/PATTERNS(1000)`)
 	for _, c := range []fsm.Command{starts("two", 400, 500), starts("three", 0, 5), starts("one", 599, 0), starts("one", 600, 1)} {
 		if no := b.apply(c).Refusal; no != nil {
 			t.Errorf("a workflow is refused although there are at most 1,000 triggers with a star: %v", no)
 		}
 	}
 	// The more triggers contain a star, the fewer events one command may contain. A single event is always allowed.
-	b.expectRefusal(pushManyEventsCommand(b.nextID(), 51, "none", 0), `INVALID events "51": are too many for one call, because many workflows have event triggers with a *; push fewer events in a call`)
+	b.expectRefusal(pushManyEventsCommand(b.nextID(), 51, "none", 0), `INVALID events "51": TOO_LARGE/EVENTS_ON_PATTERNS`)
 	for _, n := range []int{50, 1} {
 		if no := b.apply(pushManyEventsCommand(b.nextID(), n, "none", 0)).Refusal; no != nil {
 			t.Errorf("%d events are refused: %v", n, no)
@@ -331,10 +331,10 @@ func TestOldPatternsAreKept(t *testing.T) {
 	if no := b.apply(putDefinition(b, newDefinition("w", "a"))).Refusal; no != nil {
 		t.Errorf("a workflow without a star is refused: %v", no)
 	}
-	b.expectRefusal(pushManyEventsCommand(b.nextID(), 50, "none", 0), `INVALID events "50": are too many for one call...`)
+	b.expectRefusal(pushManyEventsCommand(b.nextID(), 50, "none", 0), `INVALID events "50": TOO_LARGE/EVENTS_ON_PATTERNS`)
 	one := newDefinition("one", "a")
 	one.EventTriggers = []string{"*"}
-	b.expectRefusal(putDefinition(b, one), `INVALID event_triggers with a *, of all workflows "1002"...`)
+	b.expectRefusal(putDefinition(b, one), `INVALID event_triggers with a *, of all workflows "1002": TOO_LARGE/PATTERNS(1000)`)
 }
 
 // One command can start only a limited number of task runs, and its events can be for only a limited number of waiting
@@ -354,10 +354,10 @@ func TestTaskRunsPerCommandAreLimited(t *testing.T) {
 	runs := func(n int) fsm.Command {
 		return triggerCommand(generate(n, func(int) *limpetv1.RunSpec { return &limpetv1.RunSpec{RunId: b.nextID(), Workflow: "large0"} })...)
 	}
-	b.expectRefusal(runs(51), `INVALID workflows "51": have 51000 tasks, and one call can start at most 50000; start fewer runs in a call`)
-	b.expectRefusal(pushManyEventsCommand(b.nextID(), 51, "start", 0), `INVALID events "51": start or reach more than 50000 task runs; push fewer events in a call`)
-	b.expectRefusal(pushManyEventsCommand(b.nextID(), 251, "look", 0), `INVALID events "251": start or reach more than 50000 task runs...`)
-	b.expectRefusal(pushManyEventsCommand(b.nextID(), 1, "all", 0), `INVALID events "1": start or reach more than 50000 task runs...`)
+	b.expectRefusal(runs(51), `INVALID workflows "51": TOO_LARGE/RUNS(51000, 50000)`)
+	b.expectRefusal(pushManyEventsCommand(b.nextID(), 51, "start", 0), `INVALID events "51": TOO_LARGE/EVENTS(50000)`)
+	b.expectRefusal(pushManyEventsCommand(b.nextID(), 251, "look", 0), `INVALID events "251": TOO_LARGE/EVENTS(50000)`)
+	b.expectRefusal(pushManyEventsCommand(b.nextID(), 1, "all", 0), `INVALID events "1": TOO_LARGE/EVENTS(50000)`)
 	// A single event is accepted even if more task runs wait for it, because its sender can't divide it.
 	for _, c := range []fsm.Command{runs(50), pushManyEventsCommand(b.nextID(), 1, "flood", 0), pushManyEventsCommand(b.nextID(), 250, "look", 0)} {
 		if no := b.apply(c).Refusal; no != nil {
@@ -378,7 +378,7 @@ func TestEventPayloadCountsForEachRun(t *testing.T) {
 	}{
 		{59, 7, ""},
 		{60, 3, ""}, // waiting runs get the event, and no run starts
-		{200, 3, `EXHAUSTED events "964 bytes": there is no room for the payloads of all runs that the events start or reach; push smaller events`},
+		{200, 3, `EXHAUSTED events "964 bytes": NO_ROOM/EVENTS`},
 	} {
 		p := &scenarioPlayer{testCluster: newTestCluster(t)}
 		p.registerWorkflowForEvent("started", "e")
@@ -403,7 +403,7 @@ func TestEventPayloadCountsForEachRun(t *testing.T) {
 	p.registerWorkflowForEvent("started", "e")
 	p.trigger(&limpetv1.RunSpec{RunId: p.nextID(), Workflow: "started", Input: make([]byte, 100)})
 	p.apply(settingsCommand(&limpetv1.Settings{MaxLiveBytes: 1}))
-	p.expectRefusal(pushManyEventsCommand(p.nextID(), 1, "e", 0), `EXHAUSTED events "1 bytes"...`)
+	p.expectRefusal(pushManyEventsCommand(p.nextID(), 1, "e", 0), `EXHAUSTED events "1 bytes": NO_ROOM/EVENTS`)
 	if no := p.apply(pushManyEventsCommand(p.nextID(), 1, "other", 1000)).Refusal; no != nil {
 		t.Errorf("an event that no run waits for is refused: %v", no)
 	}

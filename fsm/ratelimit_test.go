@@ -236,10 +236,10 @@ func TestUndeclaredRateLimitIsSetLater(t *testing.T) {
 	b.apply(deleteRateLimitCommand("api"))
 	b.triggerWithInput("b", "w", "")
 	b.expectRunStates("WAITS", "b")
-	b.expectRefusal(deleteRateLimitCommand("api"), `NOT_FOUND ...no such rate limit...`)
-	b.expectRefusal(putRateLimitCommand("", 1, time.Minute), `INVALID ...key...must not be empty...`)
-	b.expectRefusal(putRateLimitCommand("api", -1, time.Minute), `INVALID ...limit...-1...from 0 to 2147483647...`)
-	b.expectRefusal(putRateLimitCommand("api", 1, 0), `INVALID ...duration...`)
+	b.expectRefusal(deleteRateLimitCommand("api"), `NOT_FOUND key "api": RATE_LIMIT_UNKNOWN`)
+	b.expectRefusal(putRateLimitCommand("", 1, time.Minute), `INVALID key "": MUST_NOT_BE_EMPTY/RATE_LIMIT`)
+	b.expectRefusal(putRateLimitCommand("api", -1, time.Minute), `INVALID limit "-1": RATE_LIMIT_OUT_OF_RANGE(2147483647)`)
+	b.expectRefusal(putRateLimitCommand("api", 1, 0), `INVALID duration "0s": MUST_BE_POSITIVE/DURATION(1m)`)
 	verifyReplay(t, b)
 }
 
@@ -555,7 +555,7 @@ func TestAPausedLimitIsResumed(t *testing.T) {
 		if b.apply(resumeRateLimitCommand("api")); !b.last.Ignored {
 			t.Errorf("%s: resuming the limit again is not ignored", name)
 		}
-		b.expectRefusal(resumeRateLimitCommand("other"), `NOT_FOUND key "other": no such rate limit; ...`)
+		b.expectRefusal(resumeRateLimitCommand("other"), `NOT_FOUND key "other": RATE_LIMIT_UNKNOWN`)
 		verifyReplay(t, b)
 	}
 }

@@ -11,8 +11,8 @@ import (
 // A refusal repeats the wrong value of a request, but cuts it if it is long.
 func TestRefusalTruncatesValues(t *testing.T) {
 	b := newTestCluster(t)
-	b.expectRefusal(triggerCommand(&limpetv1.RunSpec{RunId: strings.Repeat("x", 5000)}), `INVALID run_id "`+strings.Repeat("x", 200)+`...": must be a UUID`)
-	b.expectRefusal(triggerCommand(&limpetv1.RunSpec{RunId: strings.Repeat("x", 200)}), `INVALID run_id "`+strings.Repeat("x", 200)+`": must be a UUID`)
+	b.expectRefusal(triggerCommand(&limpetv1.RunSpec{RunId: strings.Repeat("x", 5000)}), `INVALID run_id "`+strings.Repeat("x", 200)+`...": MUST_BE_UUID`)
+	b.expectRefusal(triggerCommand(&limpetv1.RunSpec{RunId: strings.Repeat("x", 200)}), `INVALID run_id "`+strings.Repeat("x", 200)+`": MUST_BE_UUID`)
 }
 
 // A task takes units of every slot type that it requests, and waits if one of them is missing.

@@ -71,8 +71,8 @@ func TestReplayIncludesDependentTasks(t *testing.T) {
 			again := func(tenant string, ids ...string) fsm.Command {
 				return &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{TenantId: tenant, Ids: ids, Actor: "ops"}}}
 			}
-			p.expectRefusal(again(p.createTenant("another", nil), ids...), `NOT_FOUND external_ids[0] "...": no such run or task run...`)
-			p.expectRefusal(again(testTenant, append(slices.Clone(ids), "x")...), `NOT_FOUND external_ids[`+fmt.Sprint(len(ids))+`] "x": no such run or task run...`)
+			p.expectRefusal(again(p.createTenant("another", nil), ids...), `NOT_FOUND external_ids[0] "...": RUN_UNKNOWN/REPLAY`)
+			p.expectRefusal(again(testTenant, append(slices.Clone(ids), "x")...), `NOT_FOUND external_ids[`+fmt.Sprint(len(ids))+`] "x": RUN_UNKNOWN/REPLAY`)
 			p.apply(again(testTenant, ids...))
 			if got := p.changedTaskRuns(); got != c.again || p.last.Ignored {
 				t.Errorf("the replay restarts %q, want %q", got, c.again)
@@ -114,7 +114,7 @@ var replayScenarios = []scenario{
 		replay r
 		? r.a => ASSIGNED attempt=2...
 		complete r.a 1
-		? refusal => STALE retry_count "1"...
+		? refusal => STALE retry_count "1": ATTEMPT_OVER(2)
 		fail r.a
 		? r.a => ASSIGNED attempt=3...
 		fail r.a
@@ -131,7 +131,7 @@ var replayScenarios = []scenario{
 		trigger r w
 		complete r.a
 		replay r.c
-		? why r.c => PARENTS_PENDING: waits for 1 unfinished parent task
+		? why r.c => PARENTS_PENDING(1)
 		? r.c => BLOCKED attempt=0
 		complete r.b
 		? r.c => ASSIGNED attempt=0...`},
@@ -235,8 +235,8 @@ func TestReplayDiscardsOpenCases(t *testing.T) {
 			t.Errorf("after the replay %s is %s, want %s: %s", path, got.Status, status, got.Error)
 		}
 	}
-	b.expectRefusal(conditionResultCommand(b, "r.b", "", true, "", false), `STALE task_run_id "...": has no such condition to evaluate`)
-	b.expectRefusal(conditionResultCommand(b, "r.e", event.GetId(), true, "", false), `STALE task_run_id "...": has no such condition to evaluate`)
+	b.expectRefusal(conditionResultCommand(b, "r.b", "", true, "", false), `STALE task_run_id "...": CASE_CLOSED`)
+	b.expectRefusal(conditionResultCommand(b, "r.e", event.GetId(), true, "", false), `STALE task_run_id "...": CASE_CLOSED`)
 	b.reportTaskRun("completed", "r.a", -1, `{"n":2}`)
 	if got := b.task("r.b"); got.Status != state.Assigned {
 		t.Errorf("after its parent has ended, the task is %s: %s, want it assigned", got.Status, got.Error)

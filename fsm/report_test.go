@@ -80,9 +80,9 @@ func TestARefusedReportSaysWhy(t *testing.T) {
 	p.playLines("workflow w NONE a:retries=1;backoff=2 b<a", "worker one 1 w", "trigger r w")
 	id := string(p.task("r.a").ID)
 	for _, verb := range []string{"started", "completed", "failed", "cancelled"} {
-		p.expectRefusal(reportCommand(verb, id, 7, ""), `STALE retry_count "7": this attempt is over; the task run is at attempt 0`)
-		p.expectRefusal(reportCommand(verb, "x", 0, ""), `NOT_FOUND task_run_external_id "x": no such task run; ...`)
-		p.expectRefusal(reportCommand(verb, string(p.task("r.b").ID), 0, ""), `STALE task_run_external_id "...": the task run is BLOCKED, and not on a worker`)
+		p.expectRefusal(reportCommand(verb, id, 7, ""), `STALE retry_count "7": ATTEMPT_OVER(0)`)
+		p.expectRefusal(reportCommand(verb, "x", 0, ""), `NOT_FOUND task_run_external_id "x": TASK_RUN_UNKNOWN`)
+		p.expectRefusal(reportCommand(verb, string(p.task("r.b").ID), 0, ""), `STALE task_run_external_id "...": TASK_RUN_NOT_HELD(BLOCKED)`)
 		other := reportCommand(verb, id, 0, "")
 		switch k := other.GetKind().(type) {
 		case *limpetv1.Command_ReportStarted:
@@ -94,7 +94,7 @@ func TestARefusedReportSaysWhy(t *testing.T) {
 		case *limpetv1.Command_ReportCancelled:
 			k.ReportCancelled.TenantId = "another"
 		}
-		p.expectRefusal(other, `NOT_FOUND task_run_external_id "...": no such task run; ...`)
+		p.expectRefusal(other, `NOT_FOUND task_run_external_id "...": TASK_RUN_UNKNOWN`)
 	}
 }
 
@@ -178,8 +178,8 @@ func TestNumberOfAttempts(t *testing.T) {
 		p := &scenarioPlayer{testCluster: newTestCluster(t)}
 		p.playLines("workflow w NONE a:retries=1;backoff=2", "worker one 1 w", "trigger r w")
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReportFailed{ReportFailed: &limpetv1.ReportFailed{TenantId: testTenant, TaskRunId: string(p.task("r.a").ID), NoRetry: last}}})
-		if got := p.task("r.a"); got.Status != want || got.Cause != cause.TaskFailed || endReasonText(got) != "the task failed without an error message" {
-			t.Errorf("a failure that forbids retries: %t: the task run is %s, %s: %s; want it failed, or waiting for a retry", last, got.Status, got.Cause, endReasonText(got))
+		if got := p.task("r.a"); got.Status != want || got.Cause != cause.TaskFailed || describeEndReason(got) != cause.TaskFailed.String() {
+			t.Errorf("a failure that forbids retries: %t: the task run is %s, %s: %s; want it failed, or waiting for a retry", last, got.Status, got.Cause, describeEndReason(got))
 		}
 		if used := p.worker("one").Used[0].Units; used != 0 {
 			t.Errorf("a failure that forbids retries: %t: %d slots are still in use", last, used)
@@ -203,12 +203,12 @@ func TestRequeuesAreLimited(t *testing.T) {
 			p.advance(time.Second)
 		}
 		if got := p.task("r.a"); got.Status != state.Assigned {
-			t.Fatalf("the last of %d allowed returns ends the task: %s", most+1, endReasonText(got))
+			t.Fatalf("the last of %d allowed returns ends the task: %s", most+1, describeEndReason(got))
 		}
 		p.advance(time.Second)
-		want := fmt.Sprintf("returned to the queue %d time..., which is the limit (max_requeues); the last time because its worker did not confirm the start within 1s", most+1)
-		if got := p.task("r.a"); got.Status != state.Failed || got.Cause != cause.Requeues || !matches(endReasonText(got), want) {
-			t.Errorf("after one more return the task is %s because of %s: %s, want it failed because of too many returns", got.Status, got.Cause, endReasonText(got))
+		want := fmt.Sprintf("REQUEUES(%d)[NOT_STARTED(1s)]", most+1)
+		if got := p.task("r.a"); got.Status != state.Failed || got.Cause != cause.Requeues || !matches(describeEndReason(got), want) {
+			t.Errorf("after one more return the task is %s because of %s: %s, want it failed because of too many returns", got.Status, got.Cause, describeEndReason(got))
 		}
 		if used := p.worker("one").Used[0].Units; used != 0 {
 			t.Errorf("%d slots are still in use", used)

@@ -62,8 +62,8 @@ func TestRevocationIsAudited(t *testing.T) {
 func TestATokenIsRevokedInItsTenantOnly(t *testing.T) {
 	b := newTestCluster(t)
 	id := b.nextID()
-	b.expectRefusal(revokeToken("another", id, 0), `INVALID tenant_id "another": no such tenant`)
-	b.expectRefusal(revokeToken(testTenant, "token 1", 0), `INVALID token_id "token 1": must be a UUID; `+"`limpet audit` shows the IDs of tokens that were used")
+	b.expectRefusal(revokeToken("another", id, 0), `INVALID tenant_id "another": TENANT_UNKNOWN/ACT`)
+	b.expectRefusal(revokeToken(testTenant, "token 1", 0), `INVALID token_id "token 1": MUST_BE_UUID/TOKEN`)
 	b.apply(revokeToken(testTenant, id, 0))
 	if b.m.View().IsRevoked("another", id) {
 		t.Error("the token is also revoked in another tenant")
@@ -96,13 +96,13 @@ func TestRevocationsOfUnknownTokensAreLimited(t *testing.T) {
 			t.Fatal(res.Refusal)
 		}
 	}
-	b.expectRefusal(revokeToken(a, b.id("one more"), 0), `EXHAUSTED token_id "`+b.id("one more")+`": 5000 tokens were already revoked by ID alone, which is the maximum; send the token itself...`)
+	b.expectRefusal(revokeToken(a, b.id("one more"), 0), `EXHAUSTED token_id "`+b.id("one more")+`": NO_ROOM/ENDLESS_REVOCATIONS(5000)`)
 	for range 5000 { // tokens that the tenant has created
 		if res := b.apply(revokeToken(a, b.nextID(), time.Hour)); res.Refusal != nil {
 			t.Fatal(res.Refusal)
 		}
 	}
-	b.expectRefusal(revokeToken(a, b.id("one more"), time.Hour), `EXHAUSTED token_id "`+b.id("one more")+`": 10000 tokens are already revoked, which is the maximum...`)
+	b.expectRefusal(revokeToken(a, b.id("one more"), time.Hour), `EXHAUSTED token_id "`+b.id("one more")+`": NO_ROOM/REVOCATIONS(10000)`)
 	for _, remaining := range []time.Duration{0, time.Hour} {
 		if res := b.apply(revokeToken(testTenant, b.nextID(), remaining)); res.Refusal != nil {
 			t.Errorf("a revocation by the operator is refused: %v", res.Refusal)

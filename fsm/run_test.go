@@ -58,7 +58,7 @@ func TestRunSize(t *testing.T) {
 			b.apply(settingsCommand(&limpetv1.Settings{MaxLiveBytes: int64(size + c.more + room)}))
 			next := triggerCommand(&limpetv1.RunSpec{RunId: b.nextID(), Workflow: "w", Input: make([]byte, room+over)})
 			if over > 0 {
-				b.expectRefusal(next, `EXHAUSTED input "5001 bytes": the payloads of all runs...`)
+				b.expectRefusal(next, `EXHAUSTED input "5001 bytes": NO_ROOM/PAYLOADS(..., ...)`)
 			} else if res := b.apply(next); res.Refusal != nil {
 				t.Errorf("%s: a run that just fits is refused: %v", name, res.Refusal)
 			}
@@ -69,7 +69,7 @@ func TestRunSize(t *testing.T) {
 	b.registerWorkflowForEvents("w", text)
 	b.push(text)
 	b.apply(settingsCommand(&limpetv1.Settings{MaxLiveBytes: size + 10}))
-	b.expectRefusal(triggerCommand(&limpetv1.RunSpec{RunId: b.nextID(), Workflow: "w", Input: make([]byte, 11)}), `EXHAUSTED input "11 bytes": the payloads of all runs...`)
+	b.expectRefusal(triggerCommand(&limpetv1.RunSpec{RunId: b.nextID(), Workflow: "w", Input: make([]byte, 11)}), `EXHAUSTED input "11 bytes": NO_ROOM/PAYLOADS(1000, 1010)`)
 	if res := b.apply(triggerCommand(&limpetv1.RunSpec{RunId: b.nextID(), Workflow: "w", Input: make([]byte, 10)})); res.Refusal != nil {
 		t.Errorf("a run that just fits is refused: %v", res.Refusal)
 	}

@@ -26,13 +26,13 @@ const startedRunScript = "workflow w NONE a:timeout=10s b\nworker one 2 w\ntrigg
 func TestRefreshTimeoutRefusals(t *testing.T) {
 	const field = "task_run_external_id"
 	expectRefusals(t, startedRunScript, refreshTimeoutCommand, []refusalCase{
-		{"no time", "", func(c fsm.Command) { c.GetRefreshTimeout().By = 0 }, `INVALID increment_timeout_by "0s": must be longer than 0; for example 15s`},
-		{"less time", "", func(c fsm.Command) { c.GetRefreshTimeout().By = -5e9 }, `INVALID increment_timeout_by "-5s"...`},
-		{"unknown task run", "", func(c fsm.Command) { c.GetRefreshTimeout().TaskRunId = "x" }, `NOT_FOUND ` + field + ` "x": task run not found: x...`},
+		{"no time", "", func(c fsm.Command) { c.GetRefreshTimeout().By = 0 }, `INVALID increment_timeout_by "0s": MUST_BE_POSITIVE/DURATION(15s)`},
+		{"less time", "", func(c fsm.Command) { c.GetRefreshTimeout().By = -5e9 }, `INVALID increment_timeout_by "-5s": MUST_BE_POSITIVE/DURATION(15s)`},
+		{"unknown task run", "", func(c fsm.Command) { c.GetRefreshTimeout().TaskRunId = "x" }, `NOT_FOUND ` + field + ` "x": TASK_RUN_UNKNOWN/HELD(x)`},
 		{"task run of another tenant", "", func(c fsm.Command) { c.GetRefreshTimeout().TenantId = "x" }, `NOT_FOUND ` + field + `...`},
-		{"finished task run", "complete r.a", nil, `CONFLICT ` + field + ` "...": the task run is COMPLETED, and not on a worker`},
-		{"queued task run", "lose one", nil, `CONFLICT ` + field + ` "...": the task run is QUEUED, and not on a worker`},
-		{"by another process", "", func(c fsm.Command) { c.GetRefreshTimeout().Incarnation = "p2" }, `DENIED ` + field + ` "...": the task run is not on the calling worker...`},
+		{"finished task run", "complete r.a", nil, `CONFLICT ` + field + ` "...": TASK_RUN_NOT_HELD(COMPLETED)`},
+		{"queued task run", "lose one", nil, `CONFLICT ` + field + ` "...": TASK_RUN_NOT_HELD(QUEUED)`},
+		{"by another process", "", func(c fsm.Command) { c.GetRefreshTimeout().Incarnation = "p2" }, `DENIED ` + field + ` "...": NOT_THE_HOLDER`},
 	})
 }
 
@@ -58,9 +58,9 @@ func TestRefreshTimeout(t *testing.T) {
 
 func TestReleaseSlotRefusals(t *testing.T) {
 	expectRefusals(t, startedRunScript, releaseSlot, []refusalCase{
-		{"unknown task run", "", func(c fsm.Command) { c.GetReleaseSlot().TaskRunId = "x" }, `NOT_FOUND...`},
-		{"queued task run", "lose one", nil, `CONFLICT...`},
-		{"by another process", "", func(c fsm.Command) { c.GetReleaseSlot().Incarnation = "p2" }, `DENIED...`},
+		{"unknown task run", "", func(c fsm.Command) { c.GetReleaseSlot().TaskRunId = "x" }, `NOT_FOUND task_run_external_id "x": TASK_RUN_UNKNOWN/HELD(x)`},
+		{"queued task run", "lose one", nil, `CONFLICT task_run_external_id "...": TASK_RUN_NOT_HELD(QUEUED)`},
+		{"by another process", "", func(c fsm.Command) { c.GetReleaseSlot().Incarnation = "p2" }, `DENIED task_run_external_id "...": NOT_THE_HOLDER`},
 	})
 }
 
@@ -87,9 +87,9 @@ func TestReleaseSlot(t *testing.T) {
 
 func TestTimeoutReasonNamesTheTimeThatApplied(t *testing.T) {
 	playWithRestores(t, "workflow w NONE a:timeout=3s;retries=1\nworker one 2 w\ntrigger r w", []scenario{
-		{"extended twice", "fail r.a\nstart r.a\nrefresh r.a 2s\nrefresh r.a 3s\nsleep 8s\n? error r.a => ...timeout of 8s"},
-		{"extended before the report about the start", "fail r.a\nrefresh r.a 5s\nsleep 8s\n? error r.a => ...timeout of 8s"},
-		{"extended in an earlier attempt", "start r.a\nrefresh r.a 5s\nsleep 8s\nstart r.a\nsleep 3s\n? error r.a => ...timeout of 3s"},
+		{"extended twice", "fail r.a\nstart r.a\nrefresh r.a 2s\nrefresh r.a 3s\nsleep 8s\n? error r.a => EXECUTION_TIMEOUT(8s)"},
+		{"extended before the report about the start", "fail r.a\nrefresh r.a 5s\nsleep 8s\n? error r.a => EXECUTION_TIMEOUT(8s)"},
+		{"extended in an earlier attempt", "start r.a\nrefresh r.a 5s\nsleep 8s\nstart r.a\nsleep 3s\n? error r.a => EXECUTION_TIMEOUT(3s)"},
 	})
 	t.Run("the default has changed", func(t *testing.T) {
 		p := &scenarioPlayer{testCluster: newTestCluster(t)}

@@ -14,7 +14,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
-	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -69,6 +68,12 @@ func playScenarioFile(t *testing.T, file string, level int32) {
 		if strings.HasPrefix(line, "?") {
 			asked++
 			got := p.answerQuery(strings.Fields(cmd)[1:])
+			if outer, _, nested := strings.Cut(want, "["); nested && level == state.FirstLevel && strings.HasSuffix(want, "]") {
+				// At the first level, the state contains sentences in place of the underlying reasons, and of the reasons in the audit.
+				if want = outer + "[...]"; cmd == "? audit" {
+					want = outer[:strings.LastIndex(outer, " ")] + " ..."
+				}
+			}
 			if *rewriteScenarioAnswers {
 				line = cmd + " => " + got
 			} else if level == state.FirstLevel && strings.HasPrefix(line, "? error ") {
@@ -366,10 +371,7 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 	v := p.m.Peek()
 	switch args[0] {
 	case "refusal":
-		if p.last.Refusal == nil {
-			return "none"
-		}
-		return p.namesForIDs(fmt.Sprintf("%s %s", p.last.Refusal.Code, p.last.Refusal))
+		return p.namesForIDs(describeRefusal(p.last.Refusal))
 	case "fenced":
 		return fmt.Sprint(p.fencedReportCount)
 	case "pin":
@@ -379,9 +381,9 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 		}
 		return fmt.Sprintf("%s %s (%s) moves=%d overflows=%d", pin.Strategy, p.nameOf(string(pin.Worker)), pin.Cause, pin.Moves, pin.Overflows)
 	case "why":
-		return p.namesForIDs(waitReasonText(v, p.task(args[1])))
+		return p.namesForIDs(describeWaitReason(v, p.task(args[1])))
 	case "error":
-		return p.namesForIDs(endReasonText(p.task(args[1])))
+		return p.namesForIDs(describeEndReason(p.task(args[1])))
 	case "worker":
 		w := p.worker(args[1])
 		s := fmt.Sprintf("%s epoch=%d %s", w.Lease.State, w.Lease.Epoch, w.Mode)
@@ -406,7 +408,7 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 	case "audit":
 		var s []string
 		for _, a := range v.Audits(testTenant, 0) {
-			s = append(s, fmt.Sprintf("%s %s %s %s->%s %s", a.Actor, a.Action, a.Target, a.From, a.To, say.AuditReason(a.Reason, a.Why)))
+			s = append(s, fmt.Sprintf("%s %s %s %s->%s %s", a.Actor, a.Action, a.Target, a.From, a.To, a.Reason+describeReason(a.Why)))
 		}
 		return p.namesForIDs(strings.Join(s, "; "))
 	case "cleanups":
@@ -447,7 +449,7 @@ func (p *scenarioPlayer) answerWorkerQuery(what string, w *state.Worker) string 
 	var s []string
 	switch what {
 	case "lease":
-		return p.namesForIDs(fmt.Sprintf("%s since %s on %q: %s (%s)", w.Lease.State, time.Duration(w.Lease.Since), w.Lease.Node, w.Lease.Cause, say.Lease(w.Lease.Because())))
+		return p.namesForIDs(fmt.Sprintf("%s since %s on %q: %s (%s)", w.Lease.State, time.Duration(w.Lease.Since), w.Lease.Node, w.Lease.Cause, describeReason(w.Lease.Because())))
 	case "slots":
 		for i := range w.Slots {
 			s = append(s, fmt.Sprintf("%s %d of %d", w.Slots[i].Type, w.Used[i].Units, w.Slots[i].Units))
@@ -468,11 +470,47 @@ func (b *testCluster) namesForIDs(s string) string {
 	return s
 }
 
-// waitReasonText returns the code and the sentence that explain why a task run waits.
-func waitReasonText(v state.View, t *state.TaskRun) string {
-	why := fsm.WaitReason(v, t)
-	return why.Code.Name() + ": " + say.Reason(why)
+// describeReason returns the code of a reason with its arguments and its causes, as CODE(argument, argument)[CAUSE; CAUSE].
+// Text from a user stands for itself, and nil is empty. The sentences for the codes are in say/testdata/sentences.txt.
+func describeReason(why *cause.Reason) string {
+	if why == nil {
+		return ""
+	}
+	if why.Code == cause.Verbatim {
+		return strings.Join(why.Args, ", ")
+	}
+	s := string(why.Code)
+	if len(why.Args) > 0 {
+		s += "(" + strings.Join(why.Args, ", ") + ")"
+	}
+	if len(why.Causes) > 0 {
+		s += "[" + strings.Join(generate(len(why.Causes), func(i int) string { return describeReason(&why.Causes[i]) }), "; ") + "]"
+	}
+	return s
 }
 
-// endReasonText returns the sentence that explains why a task run has ended.
-func endReasonText(t *state.TaskRun) string { return say.End(t.Cause, t.Error, t.Why) }
+// describeRefusal returns the type, the field, the value and the reason of a refusal, or "none" for nil.
+func describeRefusal(no *fsm.Refusal) string {
+	if no == nil {
+		return "none"
+	}
+	return fmt.Sprintf("%s %s %q: %s", no.Code, no.Field, no.Got, describeReason(&no.Why))
+}
+
+// describeWaitReason returns the reason why a task run waits; see describeReason.
+func describeWaitReason(v state.View, t *state.TaskRun) string {
+	return describeReason(new(fsm.WaitReason(v, t)))
+}
+
+// describeEndReason returns the reason why a task run has ended: the text from its worker, or else the codes.
+func describeEndReason(t *state.TaskRun) string {
+	switch {
+	case t.Error != "":
+		return t.Error
+	case t.Why != nil:
+		return describeReason(t.Why)
+	case t.Cause == cause.EndNone:
+		return ""
+	}
+	return t.Cause.String()
+}

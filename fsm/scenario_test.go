@@ -58,7 +58,7 @@ func (p *scenarioPlayer) playText(text string) {
 		if question, ok := strings.CutPrefix(cmd, "? "); !ok && cmd != "" {
 			p.playLines(cmd)
 		} else if ok {
-			if got := p.answerQuery(strings.Fields(question)); !matches(got, strings.TrimSpace(want)) {
+			if got := p.answerQuery(strings.Fields(question)); !matches(strings.TrimRight(got, " "), strings.TrimSpace(want)) {
 				p.t.Errorf("%s\n  got  %s\n  want %s", cmd, got, want)
 			}
 		}

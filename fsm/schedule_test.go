@@ -77,7 +77,7 @@ func TestFiredScheduleIsKept(t *testing.T) {
 	later := &limpetv1.Command{Kind: &limpetv1.Command_SetSchedules{SetSchedules: &limpetv1.SetSchedules{
 		TenantId: testTenant, Changes: []*limpetv1.ScheduleChange{{Id: id, Due: 200}},
 	}}}
-	b.expectRefusal(later, `INVALID trigger_at "`+id+`": has already started its run; create another schedule`)
+	b.expectRefusal(later, `INVALID trigger_at "`+id+`": SCHEDULE_HAS_FIRED`)
 	b.skipsInvariantChecks = true
 	for range 1000 {
 		other := b.nextID()
@@ -100,7 +100,7 @@ func TestDisabledCronDoesNotFire(t *testing.T) {
 	if due := b.m.Peek().DueSchedules(1<<62, 10, "", skipNoTenant); len(due) != 0 {
 		t.Errorf("the due schedules are %+v, want none", due)
 	}
-	b.expectRefusal(fireSchedule(id, 100, 100, 200), `STALE schedule_id "`+id+`": the schedule has changed since`)
+	b.expectRefusal(fireSchedule(id, 100, 100, 200), `STALE schedule_id "`+id+`": SCHEDULE_MOVED_ON`)
 	b.apply(enableCronCommand(id, true))
 	if x, _ := b.m.Peek().Schedule(state.ScheduleID(id)); x.Due != 0 || x.Disabled {
 		t.Errorf("the enabled cron is %+v, want no due time yet", x)
@@ -197,7 +197,7 @@ func TestDeclaredCronsFollowTheLatestDefinition(t *testing.T) {
 		}
 	}
 	b.expectRefusal(&limpetv1.Command{Kind: &limpetv1.Command_DeleteSchedules{DeleteSchedules: &limpetv1.DeleteSchedules{TenantId: testTenant, Ids: []string{string(hourly)}}}},
-		`DENIED id "`+string(hourly)+`": is declared by its workflow, which would create it again; ...`)
+		`DENIED id "`+string(hourly)+`": CRON_IS_DECLARED`)
 	b.apply(&limpetv1.Command{Kind: &limpetv1.Command_DeleteWorkflow{DeleteWorkflow: &limpetv1.DeleteWorkflow{TenantId: testTenant, Workflow: "w"}}})
 	if got := cronsOf(b.m.Peek()); len(got) != 0 {
 		t.Errorf("after the workflow was deleted the crons are %q, want none", got)
@@ -241,28 +241,28 @@ func TestInvalidScheduleIsRefused(t *testing.T) {
 	id := b.nextID()
 	b.apply(putSchedules(&limpetv1.ScheduleSpec{Id: id, Workflow: "w", Cron: "@daily", Name: "x"}))
 	for want, spec := range map[string]*limpetv1.ScheduleSpec{
-		`INVALID id "x": must be a UUID`:                                                                         {Id: "x", Workflow: "w", Due: 1},
-		`NOT_FOUND workflow "other": no workflow with this name is registered; ...`:                              {Id: b.nextID(), Workflow: "other", Due: 1},
-		`INVALID priority "4": must be between 1 and 3`:                                                          {Id: b.nextID(), Workflow: "w", Due: 1, Priority: 4},
-		`INVALID trigger_at "0": must be a time; set the time at which the run starts`:                           {Id: b.nextID(), Workflow: "w"},
-		`INVALID cron_name "x": the workflow already has a cron with this name and the expression "@daily"; ...`: {Id: b.nextID(), Workflow: "w", Cron: "@daily", Name: "x"},
+		`INVALID id "x": MUST_BE_UUID`:                         {Id: "x", Workflow: "w", Due: 1},
+		`NOT_FOUND workflow "other": WORKFLOW_UNKNOWN/TRIGGER`: {Id: b.nextID(), Workflow: "other", Due: 1},
+		`INVALID priority "4": PRIORITY_OUT_OF_RANGE`:          {Id: b.nextID(), Workflow: "w", Due: 1, Priority: 4},
+		`INVALID trigger_at "0": MUST_NOT_BE_EMPTY/TIME`:       {Id: b.nextID(), Workflow: "w"},
+		`INVALID cron_name "x": NAME_TAKEN/CRON(@daily)`:       {Id: b.nextID(), Workflow: "w", Cron: "@daily", Name: "x"},
 	} {
 		b.expectRefusal(putSchedules(spec), want)
 	}
 	// If one schedule in a command is invalid, the whole command is refused.
-	b.expectRefusal(putSchedules(&limpetv1.ScheduleSpec{Id: b.nextID(), Workflow: "w", Due: 1}, &limpetv1.ScheduleSpec{Id: b.nextID(), Workflow: "w"}), `INVALID schedules[1].trigger_at "0": ...`)
+	b.expectRefusal(putSchedules(&limpetv1.ScheduleSpec{Id: b.nextID(), Workflow: "w", Due: 1}, &limpetv1.ScheduleSpec{Id: b.nextID(), Workflow: "w"}), `INVALID schedules[1].trigger_at "0": MUST_NOT_BE_EMPTY/TIME`)
 	off := false
 	once := b.nextID()
 	b.apply(putSchedules(&limpetv1.ScheduleSpec{Id: once, Workflow: "w", Due: 1}))
 	for want, change := range map[string]*limpetv1.ScheduleChange{
-		`NOT_FOUND id "y": no such schedule; ...`:                                        {Id: "y"},
-		`INVALID enabled "` + once + `": starts only one run, and cannot be paused; ...`: {Id: once, Enabled: &off},
-		`INVALID trigger_at "` + id + `": is a cron, ...`:                                {Id: id, Due: 5},
+		`NOT_FOUND id "y": SCHEDULE_UNKNOWN`:                {Id: "y"},
+		`INVALID enabled "` + once + `": NOT_A_CRON`:        {Id: once, Enabled: &off},
+		`INVALID trigger_at "` + id + `": CRON_HAS_NO_TIME`: {Id: id, Due: 5},
 	} {
 		b.expectRefusal(&limpetv1.Command{Kind: &limpetv1.Command_SetSchedules{SetSchedules: &limpetv1.SetSchedules{TenantId: testTenant, Changes: []*limpetv1.ScheduleChange{change}}}}, want)
 	}
 	b.expectRefusal(&limpetv1.Command{Kind: &limpetv1.Command_DeleteSchedules{DeleteSchedules: &limpetv1.DeleteSchedules{TenantId: "22222222-2222-4222-8222-222222222222", Ids: []string{id}}}},
-		`NOT_FOUND id "`+id+`": no such schedule; ...`)
+		`NOT_FOUND id "`+id+`": SCHEDULE_UNKNOWN`)
 }
 
 // If there is no room for its run, a schedule stays due, and nothing changes.
@@ -273,7 +273,7 @@ func TestTickStaysDueWithoutRoomForRun(t *testing.T) {
 	first, second := b.nextID(), b.nextID()
 	b.apply(putSchedules(&limpetv1.ScheduleSpec{Id: first, Workflow: "w", Due: 1}, &limpetv1.ScheduleSpec{Id: second, Workflow: "w", Due: 2}))
 	b.apply(fireSchedule(first, 1, 1, 0))
-	b.expectRefusal(fireSchedule(second, 2, 2, 0), `EXHAUSTED runs "1": ...`)
+	b.expectRefusal(fireSchedule(second, 2, 2, 0), `EXHAUSTED runs "1": NO_ROOM/RUNS(1, 1, 1, ...)`)
 	if due := b.m.Peek().DueSchedules(int64(time.Minute), 10, "", skipNoTenant); len(due) != 1 || string(due[0].ID) != second {
 		t.Errorf("the due schedules are %+v, want the second", due)
 	}
@@ -359,7 +359,7 @@ func TestDeclaredCronsAreLimited(t *testing.T) {
 			Name: "w", CronTriggers: crons, Tasks: []*limpetv1.TaskDefinition{{Name: "a", Action: "w:a"}},
 		}),
 	}}}
-	b.expectRefusal(put, `INVALID cron_triggers.length "101": must be at most 100; combine several times in one expression, ...limpet schedule create...`)
+	b.expectRefusal(put, `INVALID cron_triggers.length "101": TOO_LARGE/CRONS(100)`)
 	b.registerWorkflowWithCrons(crons[:100]...)
 	if n := len(b.m.Peek().Schedules(testTenant)); n != 100 {
 		t.Errorf("there are %d schedules, want 100", n)
@@ -380,7 +380,7 @@ func TestRepeatedRequestCreatesOneSchedule(t *testing.T) {
 	same := func() *limpetv1.ScheduleSpec {
 		return &limpetv1.ScheduleSpec{Id: b.nextID(), Workflow: "w", Cron: "@hourly"}
 	}
-	b.expectRefusal(putSchedules(same(), same()), `INVALID schedules[1].cron_name "": the workflow already has a cron with this name and the expression "@hourly"; ...`)
+	b.expectRefusal(putSchedules(same(), same()), `INVALID schedules[1].cron_name "": NAME_TAKEN/CRON(@hourly)`)
 	// A command may contain the ID of a schedule twice. The schedule is deleted once.
 	gone := b.apply(&limpetv1.Command{Kind: &limpetv1.Command_DeleteSchedules{DeleteSchedules: &limpetv1.DeleteSchedules{TenantId: testTenant, Ids: []string{once.GetId(), once.GetId()}}}})
 	if n, _ := b.m.Peek().CountSchedules(); gone.Refusal != nil || n != 1 {
@@ -458,16 +458,16 @@ func TestSchedulesAreBoundedInBytes(t *testing.T) {
 	large := func() *limpetv1.ScheduleSpec {
 		return &limpetv1.ScheduleSpec{Id: b.nextID(), Workflow: "w", Due: 100, Input: quarter}
 	}
-	b.expectRefusal(putSchedules(large(), large(), large(), large()), `EXHAUSTED schedules "4": ...`)
+	b.expectRefusal(putSchedules(large(), large(), large(), large()), `EXHAUSTED schedules "4": NO_ROOM/SCHEDULES(0, 0)`)
 	if res := b.apply(putSchedules(large(), large(), large())); res.Refusal != nil {
 		t.Errorf("schedules with three quarters of the limit are refused: %v", res.Refusal)
 	}
-	b.expectRefusal(putSchedules(large()), `EXHAUSTED schedules "1": ...`)
+	b.expectRefusal(putSchedules(large()), `EXHAUSTED schedules "1": NO_ROOM/SCHEDULES(3, 201328128)`)
 	many := make([]*limpetv1.ScheduleSpec, fsm.MaxSchedulesAtOnce+1)
 	for i := range many {
 		many[i] = &limpetv1.ScheduleSpec{Id: b.nextID(), Workflow: "w", Due: 100}
 	}
-	b.expectRefusal(putSchedules(many...), `INVALID schedules.length "501": must be at most 500; ...`)
+	b.expectRefusal(putSchedules(many...), `INVALID schedules.length "501": TOO_LARGE/SCHEDULES(500)`)
 	if res := b.apply(putSchedules(many[1:]...)); res.Refusal != nil || len(res.IDs) != fsm.MaxSchedulesAtOnce {
 		t.Errorf("a command with the maximum number of schedules is refused: %v", res.Refusal)
 	}

@@ -249,14 +249,14 @@ func TestInvalidSharedLimitIsRefused(t *testing.T) {
 	}{
 		"two tasks share it":                             {nil, limits{one}, limits{own, one}, nil, ""},
 		"two tasks with other keys":                      {nil, limits{one}, limits{sharedConcurrency(definition.CancelNewest, 1, "input.user")}, nil, ""},
-		"a task with two keys":                           {nil, limits{one, sharedConcurrency(definition.CancelNewest, 1, "input.user")}, nil, nil, `tasks[0].concurrency[1].name "seats": the workflow declares this...`},
-		"without a name":                                 {limits{own, nameless}, nil, nil, nil, `concurrency[1].name " ": must not be empty...`},
-		"for a task, without a name":                     {nil, nil, limits{nameless}, nil, `tasks[1].concurrency[0].name " ": must not be empty...`},
-		"for the run and for its task":                   {limits{one}, nil, limits{one}, nil, `tasks[1].concurrency[0].name "seats": the workflow declares this shared limit for its runs and for one of its tasks...`},
-		"with two numbers":                               {nil, limits{one}, limits{two}, nil, `tasks[1].concurrency[0].name "seats": the workflow declares this shared limit twice, with different values...`},
-		"with two strategies":                            {nil, limits{one}, nil, limits{waits}, `on_failure_task.concurrency[0].name "seats": the workflow declares this shared limit twice, with different values...`},
-		"with another strategy than in another workflow": {nil, limits{waits}, nil, nil, `concurrency.limit_strategy "GROUP_ROUND_ROBIN": workflow "v" shares the limit "seats", and uses the strategy CANCEL_NEWEST...`},
-		"for runs, but for a task in another workflow":   {limits{one}, nil, nil, nil, `concurrency.name "seats": workflow "v" shares this limit, and one of the two workflows declares it for its runs, the other for a task...`},
+		"a task with two keys":                           {nil, limits{one, sharedConcurrency(definition.CancelNewest, 1, "input.user")}, nil, nil, `INVALID tasks[0].concurrency[1].name "seats": SHARED_LIMIT_TWICE`},
+		"without a name":                                 {limits{own, nameless}, nil, nil, nil, `INVALID concurrency[1].name " ": MUST_NOT_BE_EMPTY/SHARED_LIMIT`},
+		"for a task, without a name":                     {nil, nil, limits{nameless}, nil, `INVALID tasks[1].concurrency[0].name " ": MUST_NOT_BE_EMPTY/SHARED_LIMIT`},
+		"for the run and for its task":                   {limits{one}, nil, limits{one}, nil, `INVALID tasks[1].concurrency[0].name "seats": SHARED_LIMIT_TWICE/RUN_AND_TASK`},
+		"with two numbers":                               {nil, limits{one}, limits{two}, nil, `INVALID tasks[1].concurrency[0].name "seats": SHARED_LIMIT_TWICE`},
+		"with two strategies":                            {nil, limits{one}, nil, limits{waits}, `INVALID on_failure_task.concurrency[0].name "seats": SHARED_LIMIT_TWICE`},
+		"with another strategy than in another workflow": {nil, limits{waits}, nil, nil, `CONFLICT concurrency.limit_strategy "GROUP_ROUND_ROBIN": SHARED_LIMIT_AT_ODDS(v, seats, CANCEL_NEWEST)`},
+		"for runs, but for a task in another workflow":   {limits{one}, nil, nil, nil, `CONFLICT concurrency.name "seats": SHARED_LIMIT_AT_ODDS/RUN_AND_TASK(v)`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newSharedLimitCluster(t, nil, map[string]*limpetv1.Concurrency{"v": two}, true)
@@ -264,9 +264,9 @@ func TestInvalidSharedLimitIsRefused(t *testing.T) {
 			d.Concurrency, d.Tasks[0].Concurrency, d.Tasks[1].Concurrency, d.OnFailure.Concurrency = c.run, c.a, c.b, c.fails
 			got := ""
 			if no := fsm.CheckDefinition(marshal(t, d)); no != nil {
-				got = no.Error()
+				got = describeRefusal(no)
 			} else if no := b.apply(putDefinition(b, d)).Refusal; no != nil {
-				got = no.Error()
+				got = describeRefusal(no)
 			}
 			if !matches(got, c.want) {
 				t.Errorf("the definition returns\n%s, want\n%s", got, c.want)

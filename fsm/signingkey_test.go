@@ -14,7 +14,7 @@ func TestAKeyIsAddedOrReplaced(t *testing.T) {
 	}
 	b := newTestCluster(t)
 	for _, c := range []struct{ id, private, public, got string }{{"", "s", "p", ""}, {"k2", "", "p", "k2"}, {"k2", "s", "", "k2"}} {
-		b.expectRefusal(put(c.id, c.private, c.public), `INVALID key "`+c.got+`": needs an ID, a private part and a public part`)
+		b.expectRefusal(put(c.id, c.private, c.public), `INVALID key "`+c.got+`": KEY_INCOMPLETE`)
 	}
 	b.now = 5
 	if res := b.apply(put("k2", "sealed", "public")); res.Refusal != nil || res.IDs[0] != "k2" {
@@ -40,7 +40,7 @@ func TestARetiredKeyIsForgotten(t *testing.T) {
 	retire := func(but string) *limpetv1.Command {
 		return &limpetv1.Command{Kind: &limpetv1.Command_RevokeToken{RevokeToken: &limpetv1.RevokeToken{TenantId: testTenant, OnlyKeyId: but, Actor: "ops"}}}
 	}
-	b.expectRefusal(retire("k3"), `NOT_FOUND key "k3": is not a key of this cluster...`)
+	b.expectRefusal(retire("k3"), `NOT_FOUND key "k3": KEY_UNKNOWN`)
 	for _, again := range []bool{false, true} {
 		if res := b.apply(retire("k2")); res.Refusal != nil || res.Ignored != again {
 			t.Errorf("retiring the old keys, again: %t, returns %+v; want it accepted, and a repetition ignored", again, res)

@@ -156,7 +156,7 @@ func TestBorrowersAndLenders(t *testing.T) {
 	if k, _ := fsm.FindBorrower(p.m.View(), p.task("r.a"), state.Requirements{}); k != nil {
 		t.Errorf("%+v borrows slots that are already lent", k)
 	}
-	p.playText("assign k2.x one borrow\n? refusal => STALE borrow...")
+	p.playText("assign k2.x one borrow\n? refusal => STALE borrow \"k2\": NOTHING_TO_LEND")
 }
 
 // Children that can't use the slots of their parent don't hide a later child that can.

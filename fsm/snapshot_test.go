@@ -131,29 +131,30 @@ func TestReadDamagedSnapshot(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		raw  []byte
-		want string
+		want string // the place or the value that the error names
 	}{
-		{"empty", nil, "record 0: cut short: unexpected EOF"},
-		{"without a header", whole(data[1:]...), "it does not begin with a header; this is not a snapshot"},
-		{"of a later format", whole(append([]frame{{1, future}}, data[1:]...)...), fmt.Sprintf("record 0: snapshot format %d; this build knows up to %d: upgrade this node", state.SnapshotFormat+1, state.SnapshotFormat)},
-		{"with a record of a later kind", with(1, frame{99, nil}), "record 1: record of unknown kind 99: upgrade this node"},
-		{"with a field of a later build", with(n, frame{18, []byte{15 << 3, 7}}), "it has 1 fields that this build does not know: upgrade this node"},
-		{"with a missing record", encodeFrames(append(slices.Clone(data[:n-1]), footer(n, hashFrames(data[:n-1])))...), fmt.Sprintf("it says %d records and holds %d: it is damaged", n, n-1)},
-		{"with another sum", encodeFrames(append(slices.Clone(data), footer(n, hashFrames(data)+1))...), fmt.Sprintf("state hash %x, expected %x: it is damaged", hashFrames(data), hashFrames(data)+1)},
-		{"with a record that is too long", []byte{1, 0xff, 0xff, 0xff, 0xff, 0x7f}, "a record of 34359738367 bytes: it is damaged"},
+		{"empty", nil, "record 0"},
+		{"without a header", whole(data[1:]...), "header"},
+		{"of a later format", whole(append([]frame{{1, future}}, data[1:]...)...), fmt.Sprint("format ", state.SnapshotFormat+1)},
+		{"with a record of a later kind", with(1, frame{99, nil}), "kind 99"},
+		{"with a field of a later build", with(n, frame{18, []byte{15 << 3, 7}}), "1 fields"},
+		{"with a missing record", encodeFrames(append(slices.Clone(data[:n-1]), footer(n, hashFrames(data[:n-1])))...), fmt.Sprint(n, " records")},
+		{"with another sum", encodeFrames(append(slices.Clone(data), footer(n, hashFrames(data)+1))...), fmt.Sprintf("%x", hashFrames(data)+1)},
+		{"with a record that is too long", []byte{1, 0xff, 0xff, 0xff, 0xff, 0x7f}, "34359738367 bytes"},
 		{"with an invalid record", with(1, frame{4, []byte{0xff}}), "record 1: decode"},
 		{"with an invalid header", whole(frame{1, []byte{0xff}}), "record 0: decode"},
 		{"with an invalid child", with(1, frame{12, []byte{0xff}}), "record 1: decode"},
 		{"with an invalid footer", encodeFrames(append(slices.Clone(data), frame{2, []byte{0xff}})...), "footer: decode"},
 	} {
 		m, err := fsm.ReadSnapshot(bytes.NewReader(c.raw))
-		if err == nil || m != nil || !strings.HasPrefix(err.Error(), "read snapshot") || !strings.Contains(err.Error(), c.want) {
+		if err == nil || m != nil || !strings.Contains(err.Error(), c.want) ||
+			errors.Is(err, state.ErrNewer) != strings.Contains(c.name, "later") {
 			t.Errorf("%s: %v, want %q", c.name, err, c.want)
 		}
 	}
 	raw := encodeFrames(all...)
 	for n := 0; n < len(raw); n += 7 {
-		if _, err := fsm.ReadSnapshot(bytes.NewReader(raw[:n])); err == nil || !strings.Contains(err.Error(), "cut short") {
+		if _, err := fsm.ReadSnapshot(bytes.NewReader(raw[:n])); !errors.Is(err, io.ErrUnexpectedEOF) {
 			t.Fatalf("cut after %d of %d bytes: %v, want an error that the snapshot is cut short", n, len(raw), err)
 		}
 	}
@@ -182,7 +183,7 @@ func TestWriteSnapshotToFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, room := range []int{0, 1 << 20, 2 << 20, size.Len() - 1} {
-		if err := p.m.View().WriteSnapshot(&fullDisk{room}); !errors.Is(err, errFull) || !strings.HasPrefix(err.Error(), "write snapshot: ") {
+		if err := p.m.View().WriteSnapshot(&fullDisk{room}); !errors.Is(err, errFull) {
 			t.Errorf("on a disk with room for %d of %d bytes: %v, want the error of the disk", room, size.Len(), err)
 		}
 	}

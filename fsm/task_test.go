@@ -8,7 +8,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
@@ -29,7 +28,7 @@ func (b *testCluster) eventHistory(path string) string {
 		case taskevent.Assigned:
 			text += "(" + b.nameOf(e.Worker) + ")"
 		case taskevent.Failed:
-			text += "(" + say.End(e.Cause, e.Text, e.Why) + ")"
+			text += "(" + e.Text + describeReason(e.Why) + ")"
 		case taskevent.Reassigned:
 			text += "(" + e.Cause.String() + ")"
 		}
@@ -61,7 +60,7 @@ func TestEachAttemptKeepsItsEvents(t *testing.T) {
 		"1: QUEUED ASSIGNED(one) STARTED REASSIGNED(LEASE_LOST) " +
 		"2: QUEUED PIN_MOVED(one>two) ASSIGNED(two) STARTED TIMED_OUT RETRYING " +
 		"3: QUEUED ASSIGNED(two) STARTED SLOT_RELEASED COMPLETED"
-	got := strings.ReplaceAll(b.eventHistory("r.a"), "TIMED_OUT(TIMED_OUT: Task exceeded timeout of 5s)", "TIMED_OUT")
+	got := strings.ReplaceAll(b.eventHistory("r.a"), "TIMED_OUT(EXECUTION_TIMEOUT(5s))", "TIMED_OUT")
 	if got != want {
 		t.Errorf("the events are\n%s, want\n%s", got, want)
 	}
@@ -177,7 +176,7 @@ func TestTaskRunSize(t *testing.T) {
 		p.playLines(c.play...)
 		const room = 5000
 		p.apply(settingsCommand(&limpetv1.Settings{MaxLiveBytes: int64(len(`{}`) + c.size(p) + room)}))
-		p.expectRefusal(triggerCommand(&limpetv1.RunSpec{RunId: p.nextID(), Workflow: "w", Input: make([]byte, room+1)}), `EXHAUSTED input "5001 bytes": ...`)
+		p.expectRefusal(triggerCommand(&limpetv1.RunSpec{RunId: p.nextID(), Workflow: "w", Input: make([]byte, room+1)}), `EXHAUSTED input "5001 bytes": NO_ROOM/PAYLOADS(..., ...)`)
 		if res := p.apply(triggerCommand(&limpetv1.RunSpec{RunId: p.nextID(), Workflow: "w", Input: make([]byte, room)})); res.Refusal != nil {
 			t.Errorf("%s: a run that just fits is refused: %v", name, res.Refusal)
 		}
@@ -252,5 +251,5 @@ func TestFinishedParentLendsNoSlots(t *testing.T) {
 		trigger kid c parent=r.a desired=one
 		? s.a => ASSIGNED...
 		? kid.x => QUEUED attempt=0`)
-	p.expectRefusal(fsm.NewBorrow(p.task("kid.x"), p.worker("one"), "x"), `STALE borrow "...": its parent has no slots to lend on the worker`)
+	p.expectRefusal(fsm.NewBorrow(p.task("kid.x"), p.worker("one"), "x"), `STALE borrow "...": NOTHING_TO_LEND`)
 }

@@ -150,8 +150,8 @@ func TestCommandsForDeletedTenantAreRefused(t *testing.T) {
 	if _, there := b.m.View().Tenant(state.TenantID(a)); there {
 		t.Fatal("the tenant still exists")
 	}
-	b.expectRefusal(pushTenantEventCommand(a, b.nextID()), `NOT_FOUND tenant_id "`+a+`": no such tenant; use a token of this cluster`)
-	b.expectRefusal(b.tenantRunsCommand(a, runSpecs(1)...), `NOT_FOUND tenant_id "`+a+`": no such tenant...`)
+	b.expectRefusal(pushTenantEventCommand(a, b.nextID()), `NOT_FOUND tenant_id "`+a+`": TENANT_UNKNOWN`)
+	b.expectRefusal(b.tenantRunsCommand(a, runSpecs(1)...), `NOT_FOUND tenant_id "`+a+`": TENANT_UNKNOWN`)
 	verifyReplay(t, b)
 }
 

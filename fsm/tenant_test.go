@@ -73,12 +73,12 @@ func TestPutTenant(t *testing.T) {
 		put  *limpetv1.PutTenant
 		want string
 	}{
-		{&limpetv1.PutTenant{TenantId: "x", Name: "b", Create: true}, `INVALID tenant_id "x": must be a UUID`},
-		{&limpetv1.PutTenant{TenantId: b.nextID(), Create: true}, `INVALID name "": must not be empty; give the tenant a name`},
-		{&limpetv1.PutTenant{TenantId: b.nextID(), Name: "ACME", Create: true}, `CONFLICT name "ACME": another tenant has this name; names that differ only in upper and lower case are the same; ...`},
-		{&limpetv1.PutTenant{TenantId: a, Name: "default"}, `CONFLICT name "default": another tenant has this name...`},
-		{&limpetv1.PutTenant{TenantId: a, Limits: &limpetv1.TenantLimits{NewRuns: new(int64(-1))}}, `INVALID limits.new_runs "-1": must not be negative; use 0 for no limit`},
-		{&limpetv1.PutTenant{TenantId: b.id("nobody"), Name: "n"}, `NOT_FOUND tenant "` + b.id("nobody") + `": no such tenant; see ` + "`limpet tenant list`"},
+		{&limpetv1.PutTenant{TenantId: "x", Name: "b", Create: true}, `INVALID tenant_id "x": MUST_BE_UUID`},
+		{&limpetv1.PutTenant{TenantId: b.nextID(), Create: true}, `INVALID name "": MUST_NOT_BE_EMPTY/TENANT`},
+		{&limpetv1.PutTenant{TenantId: b.nextID(), Name: "ACME", Create: true}, `CONFLICT name "ACME": NAME_TAKEN/TENANT`},
+		{&limpetv1.PutTenant{TenantId: a, Name: "default"}, `CONFLICT name "default": NAME_TAKEN/TENANT`},
+		{&limpetv1.PutTenant{TenantId: a, Limits: &limpetv1.TenantLimits{NewRuns: new(int64(-1))}}, `INVALID limits.new_runs "-1": MUST_NOT_BE_NEGATIVE/LIMIT`},
+		{&limpetv1.PutTenant{TenantId: b.id("nobody"), Name: "n"}, `NOT_FOUND tenant "` + b.id("nobody") + `": TENANT_UNKNOWN/NAME`},
 	} {
 		b.expectRefusal(putTenant(c.put), c.want)
 	}
@@ -159,8 +159,8 @@ func TestDeleteTenantWithLiveRuns(t *testing.T) {
 		b.apply(b.tenantRunsCommand(a, runSpecs(1)...))
 	}
 	b.apply(b.tenantRunsCommand(testTenant, runSpecs(5)...))
-	b.expectRefusal(deleteTenant(a, false), `CONFLICT tenant "acme": the tenant has 300 unfinished runs; wait until they have finished, or use --cancel-runs`)
-	b.expectRefusal(deleteTenant(testTenant, true), `CONFLICT tenant "default": the tokens of this tenant operate the cluster; it cannot be deleted`)
+	b.expectRefusal(deleteTenant(a, false), `CONFLICT tenant "acme": TENANT_HAS_RUNS(300)`)
+	b.expectRefusal(deleteTenant(testTenant, true), `CONFLICT tenant "default": TENANT_OPERATES`)
 	b.apply(deleteTenant(a, true))
 	for what, c := range map[string]fsm.Command{"a run": b.tenantRunsCommand(a, runSpecs(1)...), "a workflow": b.tenantWorkflowCommand(a), "a second deletion": deleteTenant(a, true)} {
 		if res := b.apply(c); res.Refusal == nil || res.Refusal.Code != fsm.CodeNotFound {
@@ -195,9 +195,9 @@ func TestTenantLimitsRefuseOnlyNewRuns(t *testing.T) {
 	b.apply(b.tenantWorkflowCommand(testTenant), b.tenantWorkflowCommand(a))
 	b.addTenantWorker(a, "theirs")
 	parent := b.apply(b.tenantRunsCommand(a, runSpecs(2)...)).IDs[0]
-	b.expectRefusal(b.tenantRunsCommand(a, runSpecs(1)...), `EXHAUSTED runs "1": the tenant has 2 unfinished runs, and its limit live-runs is 2; try again when some have finished; `+"`limpet tenant set acme --live-runs N` raises the limit")
+	b.expectRefusal(b.tenantRunsCommand(a, runSpecs(1)...), `EXHAUSTED runs "1": TENANT_LIMIT/LIVE_RUNS(2, 2, acme)`)
 	b.expectRefusal(&limpetv1.Command{Kind: &limpetv1.Command_PushEvents{PushEvents: &limpetv1.PushEvents{TenantId: a, Events: []*limpetv1.Event{{Id: b.nextID(), Key: "e"}}}}},
-		`EXHAUSTED events "1": the tenant has 2 unfinished runs...`)
+		`EXHAUSTED events "1": TENANT_LIMIT/LIVE_RUNS(2, 2, acme)`)
 	// Even at the limit, a running task can start child runs, because it waits for them.
 	for i := range 2 {
 		if res := b.apply(b.tenantRunsCommand(a, &limpetv1.RunSpec{ParentTaskRunId: parent, ChildIndex: int32(i)})); res.Refusal != nil {
@@ -213,7 +213,7 @@ func TestTenantLimitsRefuseOnlyNewRuns(t *testing.T) {
 		t.Errorf("a run of another tenant is refused: %v", res.Refusal)
 	}
 	b.apply(putTenant(&limpetv1.PutTenant{TenantId: a, Limits: &limpetv1.TenantLimits{LiveRuns: new(int64(0)), LiveBytes: new(int64(100))}}))
-	b.expectRefusal(b.tenantRunsCommand(a, &limpetv1.RunSpec{Input: make([]byte, 101)}), `EXHAUSTED runs "101 bytes": the unfinished runs of the tenant use ... bytes, and its limit live-bytes is 100; ...`)
+	b.expectRefusal(b.tenantRunsCommand(a, &limpetv1.RunSpec{Input: make([]byte, 101)}), `EXHAUSTED runs "101 bytes": TENANT_LIMIT/LIVE_BYTES(152, 100, acme)`)
 	verifyReplay(t, b)
 }
 
@@ -268,7 +268,7 @@ func TestChildrenDoNotCountAsNewRuns(t *testing.T) {
 	if res := b.apply(b.tenantRunsCommand(a, runSpecs(9)...)); res.Refusal != nil {
 		t.Errorf("after one run and nine children, nine runs are refused: %v", res.Refusal)
 	}
-	b.expectRefusal(b.tenantRunsCommand(a, runSpecs(1)...), `EXHAUSTED runs "1": ...`)
+	b.expectRefusal(b.tenantRunsCommand(a, runSpecs(1)...), `EXHAUSTED runs "1": TENANT_LIMIT/NEW_RUNS(10, 100ms, acme)`)
 	verifyReplay(t, b)
 }
 
@@ -344,7 +344,7 @@ func TestWorkersOfOtherTenantsDoNotPreventDeletion(t *testing.T) {
 	remove := func(tenant string) fsm.Command {
 		return &limpetv1.Command{Kind: &limpetv1.Command_DeleteWorkflow{DeleteWorkflow: &limpetv1.DeleteWorkflow{TenantId: tenant, Workflow: "w"}}}
 	}
-	b.expectRefusal(remove(a), `CONFLICT workflow "w": ...`)
+	b.expectRefusal(remove(a), `CONFLICT workflow "w": WORKFLOW_IS_SERVED(theirs)`)
 	if res := b.apply(remove(testTenant)); res.Refusal != nil {
 		t.Errorf("a workflow that only workers of other tenants serve cannot be deleted: %v", res.Refusal)
 	}
@@ -359,8 +359,8 @@ func TestWorkerOfOtherTenantIsRefused(t *testing.T) {
 		TenantId: another, WorkerId: p.id("theirs"), Name: "theirs", Actions: []string{"w:a"}, Slots: []*limpetv1.SlotRequest{{Type: "default", Units: 1}},
 	}}})
 	p.attach("theirs", "node-1")
-	p.expectRefusal(fsm.NewAssign(p.task("r.a"), p.worker("theirs"), "WHY", false), `STALE worker_id "...": has no live lease with that epoch`)
-	p.expectRefusal(triggerCommand(&limpetv1.RunSpec{RunId: p.nextID(), Workflow: "w", DesiredWorker: p.id("theirs")}), `INVALID desired_worker_id "...": no such worker...`)
+	p.expectRefusal(fsm.NewAssign(p.task("r.a"), p.worker("theirs"), "WHY", false), `STALE worker_id "...": EPOCH_OVER`)
+	p.expectRefusal(triggerCommand(&limpetv1.RunSpec{RunId: p.nextID(), Workflow: "w", DesiredWorker: p.id("theirs")}), `INVALID desired_worker_id "...": WORKER_UNKNOWN/DESIRED`)
 	if v := p.m.View(); fsm.CanMoveTo(v, findRunR(p), p.worker("theirs")) || !fsm.CanMoveTo(v, findRunR(p), p.worker("one")) {
 		t.Error("CanTake accepts the worker of the other tenant, or rejects the worker of the same tenant")
 	}

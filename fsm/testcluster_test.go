@@ -154,7 +154,7 @@ func (b *testCluster) checkStep(step func() fsm.Outcome) []fsm.Result {
 	return out.Results
 }
 
-// expectRefusal fails the test unless the machine refuses the command with the code and text in want, where `...`
+// expectRefusal fails the test unless the machine refuses the command as want says; see describeRefusal. In want, `...`
 // stands for any text. A refused command must not change the state.
 func (b *testCluster) expectRefusal(c fsm.Command, want string) {
 	b.t.Helper()
@@ -164,7 +164,7 @@ func (b *testCluster) expectRefusal(c fsm.Command, want string) {
 	if no == nil {
 		b.t.Fatalf("the command is accepted, want the refusal %s", want)
 	}
-	if got := fmt.Sprintf("%s %s", no.Code, no); !matches(got, want) {
+	if got := describeRefusal(no); !matches(got, want) {
 		b.t.Errorf("the refusal is\n%s, want\n%s", got, want)
 	}
 	if d.View().Hash() != before {

@@ -54,9 +54,9 @@ func TestRepeatedTokenRecordIsIgnored(t *testing.T) {
 		t.Errorf("the acts are %+v, want one record of the creation", acts)
 	}
 	bad := keepToken("x", "", time.Hour)
-	b.expectRefusal(bad, `INVALID token_id "x": must be a UUID; `+"`limpet audit` shows the IDs of tokens that were used")
+	b.expectRefusal(bad, `INVALID token_id "x": MUST_BE_UUID/TOKEN`)
 	bad.GetKeepToken().TenantId = "another"
-	b.expectRefusal(bad, `INVALID tenant_id "another": no such tenant`)
+	b.expectRefusal(bad, `INVALID tenant_id "another": TENANT_UNKNOWN/ACT`)
 }
 
 // Each tenant can always store some token records. Otherwise, an admin of one tenant could prevent everybody else from

@@ -83,22 +83,22 @@ func TestInvalidTriggerRefusesCommand(t *testing.T) {
 	unserved.Concurrency = []*limpetv1.Concurrency{{Strategy: 1}}
 	p.apply(putDefinition(p.testCluster, unserved))
 	for want, wrong := range map[string]func(*limpetv1.RunSpec){
-		`INVALID %srun_id "7": must be a UUID...`:                                 func(s *limpetv1.RunSpec) { s.RunId = "7" },
-		`NOT_FOUND %sname "x": no workflow with this name...`:                     func(s *limpetv1.RunSpec) { s.Workflow = "x" },
-		`UNSUPPORTED %sname "unserved": ...: an old concurrency strategy...`:      func(s *limpetv1.RunSpec) { s.Workflow = "unserved" },
-		`INVALID %spriority "4": must be between 1 and 3...`:                      func(s *limpetv1.RunSpec) { s.Priority = 4 },
-		`INVALID %spriority "-1": must be between 1 and 3...`:                     func(s *limpetv1.RunSpec) { s.Priority = -1 },
-		`INVALID %son_lost "5": must be wait, fail, repin or restart...`:          func(s *limpetv1.RunSpec) { s.OnLost = 5 },
-		`INVALID %son_lost "-256": must be wait, fail, repin or restart...`:       func(s *limpetv1.RunSpec) { s.OnLost = -256 },
-		`INVALID %sdesired_worker_id "one": must be the UUID of a worker...`:      func(s *limpetv1.RunSpec) { s.DesiredWorker = "one" },
-		`INVALID %sdesired_worker_id "` + p.id("nobody") + `": no such worker...`: func(s *limpetv1.RunSpec) { s.DesiredWorker = p.id("nobody") },
-		`INVALID %sdesired_worker_id "...": workflow "n" declares no sticky strategy...`: func(s *limpetv1.RunSpec) {
+		`INVALID %srun_id "7": MUST_BE_UUID`:                                             func(s *limpetv1.RunSpec) { s.RunId = "7" },
+		`NOT_FOUND %sname "x": WORKFLOW_UNKNOWN/TRIGGER`:                                 func(s *limpetv1.RunSpec) { s.Workflow = "x" },
+		`UNSUPPORTED %sname "unserved": FEATURE_NOT_SERVED(an old concurrency strategy)`: func(s *limpetv1.RunSpec) { s.Workflow = "unserved" },
+		`INVALID %spriority "4": PRIORITY_OUT_OF_RANGE`:                                  func(s *limpetv1.RunSpec) { s.Priority = 4 },
+		`INVALID %spriority "-1": PRIORITY_OUT_OF_RANGE`:                                 func(s *limpetv1.RunSpec) { s.Priority = -1 },
+		`INVALID %son_lost "5": ON_LOST_UNKNOWN`:                                         func(s *limpetv1.RunSpec) { s.OnLost = 5 },
+		`INVALID %son_lost "-256": ON_LOST_UNKNOWN`:                                      func(s *limpetv1.RunSpec) { s.OnLost = -256 },
+		`INVALID %sdesired_worker_id "one": MUST_BE_UUID/WORKER`:                         func(s *limpetv1.RunSpec) { s.DesiredWorker = "one" },
+		`INVALID %sdesired_worker_id "` + p.id("nobody") + `": WORKER_UNKNOWN/DESIRED`:   func(s *limpetv1.RunSpec) { s.DesiredWorker = p.id("nobody") },
+		`INVALID %sdesired_worker_id "...": WORKFLOW_NOT_STICKY(n)`: func(s *limpetv1.RunSpec) {
 			s.Workflow, s.DesiredWorker = "n", p.id("one")
 		},
-		`INVALID %sdesired_worker_id "...": worker "half" has not registered the action "w:b", which workflow "w" needs...`: func(s *limpetv1.RunSpec) {
+		`INVALID %sdesired_worker_id "...": WORKER_UNFIT/DESIRED(half, w)[ACTION_MISSING(w:b)]`: func(s *limpetv1.RunSpec) {
 			s.DesiredWorker = p.id("half")
 		},
-		`INVALID %sdesired_worker_id "...": worker "one" does not match the required label "gpu"...`: func(s *limpetv1.RunSpec) {
+		`INVALID %sdesired_worker_id "...": WORKER_UNFIT/DESIRED(one, h)[LABEL_MISSING(gpu)]`: func(s *limpetv1.RunSpec) {
 			s.Workflow, s.DesiredWorker = "h", p.id("one")
 			s.Labels = []*limpetv1.LabelWish{{Label: &limpetv1.Label{Key: "gpu", Text: "yes"}, Required: true}}
 		},
@@ -130,7 +130,7 @@ func TestADesiredWorkerPinsTheRun(t *testing.T) {
 			worker one 1 w
 			worker two 2 w
 			trigger r w desired=one
-			? refusal => INVALID desired_worker_id "one": worker "one" has fewer slots than the task "a" needs...
+			? refusal => INVALID desired_worker_id "one": WORKER_UNFIT/DESIRED(one, w)[SLOTS_TOO_FEW(a)]
 			trigger r w desired=two
 			? pin r => HARD two (desired at trigger) moves=0 overflows=0
 			? r.a => ASSIGNED attempt=0 on two PINNED`},
@@ -256,8 +256,8 @@ func TestCancelEndsDependentTasks(t *testing.T) {
 			cancel := func(tenant string, ids ...string) fsm.Command {
 				return &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: tenant, Ids: ids, Actor: "ops", Reason: "too late"}}}
 			}
-			p.expectRefusal(cancel(testTenant, append(slices.Clone(ids), "x")...), `NOT_FOUND external_ids[`+fmt.Sprint(len(ids))+`] "x": no such run or task run...`)
-			p.expectRefusal(cancel("another", ids...), `NOT_FOUND external_ids[0] "...": no such run or task run...`)
+			p.expectRefusal(cancel(testTenant, append(slices.Clone(ids), "x")...), `NOT_FOUND external_ids[`+fmt.Sprint(len(ids))+`] "x": RUN_UNKNOWN/CANCEL`)
+			p.expectRefusal(cancel("another", ids...), `NOT_FOUND external_ids[0] "...": RUN_UNKNOWN/CANCEL`)
 			res := p.apply(cancel(testTenant, ids...))
 			if got := p.changedTaskRuns(); got != c.want || res.Ignored != c.ignored {
 				t.Errorf("the cancel ends %q, ignored: %t; want %q", got, res.Ignored, c.want)
@@ -274,7 +274,7 @@ func TestCancelEndsDependentTasks(t *testing.T) {
 		})
 	}
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
-	p.playText("workflow w NONE a\ntrigger r w\ncancel r\n? error r.a => cancelled on request\n? audit => ")
+	p.playText("workflow w NONE a\ntrigger r w\ncancel r\n? error r.a => CANCEL_REQUESTED\n? audit => ")
 }
 
 // Children are cancelled with the run of their parent, whatever the status of the parent task is.
@@ -345,5 +345,5 @@ func TestDesiredWorkerInLargestCommand(t *testing.T) {
 	b.apply(putDefinition(b, def))
 	runs := generate(50, func(int) *limpetv1.RunSpec { return &limpetv1.RunSpec{RunId: b.nextID(), Workflow: "w"} })
 	runs[49].DesiredWorker = b.nextID()
-	b.expectRefusal(triggerCommand(runs...), `INVALID workflows[49].desired_worker_id "...": no such worker...`)
+	b.expectRefusal(triggerCommand(runs...), `INVALID workflows[49].desired_worker_id "...": WORKER_UNKNOWN/DESIRED`)
 }

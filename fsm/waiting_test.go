@@ -1,7 +1,6 @@
 package fsm_test
 
 import (
-	"strings"
 	"testing"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -15,43 +14,43 @@ func TestWaitReasons(t *testing.T) {
 			workflow w NONE a b c<a,b:wait=event/go&sleep/9s|event/x
 			worker one 2 w
 			trigger r w
-			? why r.c => PARENTS_PENDING: waits for 2 unfinished parent tasks
+			? why r.c => PARENTS_PENDING(2)
 			complete r.a
 			sleep 61s
 			complete r.b
 			sleep 2500ms
-			? why r.c => CONDITIONS_PENDING: waits for the event "go", pushed at 00:01:01 UTC or later, a sleep that ends in 6.5s, the event "x", pushed at 00:01:01 UTC or later
+			? why r.c => CONDITIONS_PENDING(go, , )[EVENT_PENDING(go, 00:01:01); SLEEP_PENDING(6.5s); EVENT_PENDING(x, 00:01:01)]
 			push go
-			? why r.c => CONDITIONS_PENDING: waits for a sleep that ends in 6.5s, the event "x", pushed at 00:01:01 UTC or later`},
+			? why r.c => CONDITIONS_PENDING(x, , )[SLEEP_PENDING(6.5s); EVENT_PENDING(x, 00:01:01)]`},
 		{"conditions of a task without parents", `
 			sleep 61s
 			workflow w NONE a:wait=event/go
 			trigger r w
 			sleep 3s
-			? why r.a => CONDITIONS_PENDING: waits for the event "go", pushed at 00:01:01 UTC or later`},
+			? why r.a => CONDITIONS_PENDING(go, , )[EVENT_PENDING(go, 00:01:01)]`},
 		{"all other tasks, for the on-failure task", `
 			workflow w NONE a f:onfailure
 			trigger r w
-			? why r.f => PARENTS_PENDING: runs only if another task fails; 1 other task is still unfinished`},
+			? why r.f => PARENTS_PENDING/FAILURE(1)`},
 		{"the next attempt", `
 			workflow w NONE a:retries=2;backoff=3
 			worker one 2 w
 			trigger r w
 			fail r.a
 			sleep 1s
-			? why r.a => RETRY_BACKOFF: the last attempt failed (boom); the next attempt starts in 2s
+			? why r.a => RETRY_BACKOFF(0, 2s)[boom]
 			sleep 2s
 			fail r.a
-			? why r.a => RETRY_BACKOFF: the last attempt failed (boom); the next attempt starts in 9s`},
+			? why r.a => RETRY_BACKOFF(1, 9s)[boom]`},
 		{"nothing", `
 			workflow w NONE a
 			worker one 2 w
 			trigger r w
-			? why r.a => DISPATCHED_NOT_STARTED: was sent to worker one, which has not confirmed the start
+			? why r.a => DISPATCHED_NOT_STARTED(one)
 			start r.a
-			? why r.a => NONE: is not waiting
+			? why r.a => NONE
 			complete r.a
-			? why r.a => NONE: is not waiting`},
+			? why r.a => NONE`},
 	})
 }
 
@@ -60,47 +59,47 @@ const hardRunScript = "workflow w HARD a b<a\nworker one 1 w\ntrigger r w\n"
 var pinnedRunScenarios = []scenario{
 	{"lost", hardRunScript + `lose one
 		sleep 2s
-		? why r.a => PIN_WORKER_LOST: the run is pinned HARD to worker "one" (one), which was lost 2s ago (silence); if its process still runs, it reconnects; otherwise run ...limpet pin move r --to WORKER...`},
+		? why r.a => PIN_WORKER_LOST(HARD, one, one, r, 2s)[silence]`},
 	{"lost, with an identity", `
 		workflow w HARD a
 		worker one 1 identity=gpu w
 		trigger r w
 		lose one
-		? why r.a => PIN_WORKER_LOST: the run is pinned HARD to worker "one" (one), which was lost 0s ago (silence); restart the worker with the identity "gpu", or run ...limpet pin release r ...`},
+		? why r.a => PIN_WORKER_LOST/PLACE(HARD, one, one, r, 0s, gpu)[silence]`},
 	{"its state is gone", `
 		workflow w HARD a
 		worker one 1 identity=gpu incarnation=p1 generation=g1 w
 		trigger r w
 		lose one
 		worker two 1 identity=gpu incarnation=p2 generation=g2 w
-		? why r.a => PIN_STATE_GONE: the run is pinned HARD to worker "one" (one), which has lost the state of the run: ...; to continue without that state, run ...limpet pin release r ...`},
+		? why r.a => PIN_STATE_GONE(HARD, one, one, r)[STATE_GONE(g1, g2)]`},
 	{"without a stream", hardRunScript + `detach one
 		complete r.a
 		sleep 3s
-		? why r.b => PIN_STREAM_DOWN: the run is pinned HARD to worker "one" (one), which has been disconnected for 3s (stream broke) and may reconnect`},
+		? why r.b => PIN_STREAM_DOWN(HARD, one, one, r, 3s)[stream broke]`},
 	{"paused", hardRunScript + `pause one
 		complete r.a
-		? why r.b => PIN_WORKER_PAUSED: the run is pinned HARD to worker "one" (one), which is paused; run ...limpet worker resume one...`},
+		? why r.b => PIN_WORKER_PAUSED(HARD, one, one, r)`},
 	{"paused, with an identity", `
 		workflow w HARD a b
 		worker one 1 identity=gpu w
 		trigger r w
 		pause one
-		? why r.b => PIN_WORKER_PAUSED: ...`},
+		? why r.b => PIN_WORKER_PAUSED(HARD, one, one, r)`},
 	{"full, SOFT", `
 		workflow w SOFT a
 		worker one 1 w
 		trigger r w
 		trigger s w desired=one
-		? why s.a => PIN_WORKER_FULL: the run is pinned SOFT to worker "one" (one), which has no free slot`},
+		? why s.a => PIN_WORKER_FULL(SOFT, one, one, ...)`},
 	{"full, and it drains", `
 		workflow w HARD a b
 		worker one 1 w
 		trigger r w
 		drain one 90s
-		? why r.b => PIN_WORKER_FULL: the run is pinned HARD to worker "one" (one), which has no free slot`},
+		? why r.b => PIN_WORKER_FULL(HARD, one, one, ...)`},
 	{"full", hardRunScript + `trigger s w desired=one
-		? why s.a => PIN_WORKER_FULL: the run is pinned HARD to worker "one" (one), which has no free slot`},
+		? why s.a => PIN_WORKER_FULL(HARD, one, one, ...)`},
 	{"draining", `
 		workflow w SOFT a b<a
 		worker one 2 w
@@ -108,7 +107,7 @@ var pinnedRunScenarios = []scenario{
 		trigger s w
 		drain one
 		complete r.a
-		? why r.b => NO_WORKER_ALIVE: no live and active worker has the action "w:b", which 1 worker has registered; see ...limpet worker list...`},
+		? why r.b => NO_WORKER_ALIVE(1, w:b)`},
 	{"drained, and connected again", `
 		workflow w HARD a
 		worker one 1 w
@@ -117,17 +116,17 @@ var pinnedRunScenarios = []scenario{
 		drain one 9s
 		sleep 9s
 		attach one
-		? why r.a => PIN_WORKER_DRAINING: the run is pinned HARD to worker "one" (one), which has drained and accepts no tasks; run ...limpet worker resume one..., or ...limpet pin release r --reason ...`},
+		? why r.a => PIN_WORKER_DRAINING/DRAINED(HARD, one, one, r)`},
 	{"too small", `
 		workflow w SOFT a:slots=2
 		worker one 1 w
 		trigger r w desired=one
-		? why r.a => SLOT_COST_TOO_BIG: the run is pinned SOFT to worker "one" (one), which has fewer slots than the task needs`},
+		? why r.a => SLOT_COST_TOO_BIG/PIN(SOFT, one, one, r)`},
 	{"without the label", `
 		workflow w SOFT a
 		worker one 1 w
 		trigger r w desired=one label=gpu:yes
-		? why r.a => PIN_AFFINITY_CONFLICT: the run is pinned SOFT to worker "one" (one), which does not match the required label "gpu"; restart the worker so that it can run the task, or run ...limpet pin release r...`},
+		? why r.a => PIN_AFFINITY_CONFLICT(SOFT, one, one, r)[LABEL_MISSING(gpu)]`},
 }
 
 func TestWaitReasonsOfPinnedRuns(t *testing.T) {
@@ -139,7 +138,7 @@ func TestWaitReasonsOfPinnedRuns(t *testing.T) {
 	b.registerNamedWorker("one", 1, nil, "w:a")
 	b.attach("one", "node-1")
 	b.m.ApplyCommands([]fsm.Command{triggerCommand(&limpetv1.RunSpec{RunId: b.id("r"), Workflow: "w", DesiredWorker: b.id("one")})})
-	if text := waitReasonText(b.m.View(), b.task("r.a")); !strings.HasPrefix(text, "BEHIND_IN_QUEUE: ") || !strings.HasSuffix(text, ", and the task is next in the queue of that worker") {
+	if text := describeWaitReason(b.m.View(), b.task("r.a")); b.namesForIDs(text) != "BEHIND_IN_QUEUE(HARD, one, one, r)" {
 		t.Errorf("the reason is %q, want BEHIND_IN_QUEUE", text)
 	}
 }
@@ -157,7 +156,7 @@ func TestWaitReasonOfOpenCases(t *testing.T) {
 	b.trigger(&limpetv1.RunSpec{RunId: b.id("r"), Workflow: "w"})
 	b.reportTaskRun("completed", "r.a", -1, "")
 	b.m.ApplyCommands([]fsm.Command{pushEvents(&limpetv1.Event{Id: b.nextID(), Key: "skip"})})
-	if text := waitReasonText(b.m.View(), b.task("r.b")); text != `CONDITIONS_PENDING: waits for the leader to evaluate "output.skipped"` {
+	if text := describeWaitReason(b.m.View(), b.task("r.b")); text != "CONDITIONS_PENDING[VERDICT_PENDING(output.skipped)]" {
 		t.Errorf("the reason is %q, want CONDITIONS_PENDING with the expression", text)
 	}
 }
@@ -168,7 +167,7 @@ func TestWaitReasonsOfUnpinnedRuns(t *testing.T) {
 			workflow w NONE a
 			worker one 1 w:b
 			trigger r w
-			? why r.a => NO_WORKER_REGISTERED: no worker has registered the action "w:a"; start a worker that does, or check the name`},
+			? why r.a => NO_WORKER_REGISTERED(w:a)`},
 		{"none that is live and active", `
 			workflow w NONE a
 			worker zero 1 w:b
@@ -179,20 +178,20 @@ func TestWaitReasonsOfUnpinnedRuns(t *testing.T) {
 			lose three
 			worker four 1 w:b
 			trigger r w
-			? why r.a => NO_WORKER_ALIVE: no live and active worker has the action "w:a", which 3 workers have registered; see ...limpet worker list...`},
+			? why r.a => NO_WORKER_ALIVE(3, w:a)`},
 		{"none with the label", `
 			workflow w NONE a:label=gpu=yes;required
 			worker one 1 w
 			worker two 1 gpu=no w
 			register three 1 gpu=yes w
 			trigger r w
-			? why r.a => AFFINITY_UNMET: 2 live workers have the action "w:a", but not the required labels, such as "gpu"; see ...limpet worker list...`},
+			? why r.a => AFFINITY_UNMET(2, w:a, gpu)`},
 		{"none that is large enough", `
 			workflow w NONE a:slots=3;label=gpu=yes
 			worker one 1 w
 			worker two 2 w
 			trigger r w
-			? why r.a => SLOT_COST_TOO_BIG: 2 suitable workers have too few slots for the task`},
+			? why r.a => SLOT_COST_TOO_BIG(2)`},
 		{"all full", `
 			workflow w NONE a:slots=2
 			worker one 2 w
@@ -201,14 +200,14 @@ func TestWaitReasonsOfUnpinnedRuns(t *testing.T) {
 			trigger x w
 			trigger y w
 			trigger r w
-			? why r.a => SLOTS_FULL: 2 suitable workers have no free slots`},
+			? why r.a => SLOTS_FULL(2)`},
 		{"all workers full that can run a whole HARD run", `
 			workflow w HARD a b<a
 			worker one 1 w
 			worker two 1 w:a
 			trigger x w
 			trigger r w
-			? why r.a => SLOTS_FULL: 1 suitable worker has no free slots`},
+			? why r.a => SLOTS_FULL(1)`},
 		{"none that can run a whole HARD run: three workers are named with the reasons", `
 			workflow w HARD a b<a c<a:slots=2 d<a e<a
 			worker one 1 w:a w:b w:d w:e
@@ -216,6 +215,6 @@ func TestWaitReasonsOfUnpinnedRuns(t *testing.T) {
 			worker three 1 w:a w:b w:d w:e w:c
 			worker four 1 w:a
 			trigger r w
-			? why r.a => NO_WORKER_FOR_ALL_TASKS: the run is HARD, and no live worker can run all of its tasks: "one" (one) has not registered the action "w:c"; "two" (two) has not registered the action "w:b", has not registered the action "w:c", has not registered the action "w:d"; "three" (three) has fewer slots than the task "c" needs; start a worker that can`},
+			? why r.a => NO_WORKER_FOR_ALL_TASKS[WORKER_LACKS(one, one)[ACTION_MISSING(w:c)]; WORKER_LACKS(two, two)[ACTION_MISSING(w:b); ACTION_MISSING(w:c); ACTION_MISSING(w:d)]; WORKER_LACKS(three, three)[SLOTS_TOO_FEW(c)]]`},
 	})
 }

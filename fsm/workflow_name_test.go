@@ -312,7 +312,7 @@ func TestWorkflowKeepsEarlierSpellings(t *testing.T) {
 		{newDefinition("Zebra", "b"), true},
 	} {
 		if c.refused {
-			b.expectRefusal(putDefinition(b, c.def), fmt.Sprintf(`CONFLICT name %q: the workflow "..." exists, and names that differ only in upper and lower case are the same; ...`, c.def.GetName()))
+			b.expectRefusal(putDefinition(b, c.def), fmt.Sprintf(`CONFLICT name %q: NAME_TAKEN/WORKFLOW_CASE(...)`, c.def.GetName()))
 		} else if res := b.apply(putDefinition(b, c.def)); res.Refusal != nil {
 			t.Errorf("%s with %d tasks: %v", c.def.GetName(), len(c.def.GetTasks()), res.Refusal)
 		}

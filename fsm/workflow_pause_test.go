@@ -21,7 +21,7 @@ func TestTasksOfAPausedWorkflow(t *testing.T) {
 			hold w
 			trigger r w
 			? r.a => QUEUED attempt=0
-			? why r.a => WORKFLOW_PAUSED: the workflow "w" is paused; run ...
+			? why r.a => WORKFLOW_PAUSED(w)
 			sleep 24h
 			? r.a => QUEUED attempt=0
 			let-go w
@@ -79,12 +79,12 @@ func TestTasksOfAPausedWorkflow(t *testing.T) {
 			sleep 30s
 			hold w ttl=1m
 			trigger new w
-			? why new.a => WORKFLOW_PAUSED: the workflow "w" is paused, and the run is cancelled in 1m0s...
+			? why new.a => WORKFLOW_PAUSED/UNTIL(w, 1m0s)
 			sleep 29s
 			? old.a => QUEUED attempt=0
 			sleep 1s
 			? old => CANCELLED
-			? error old.a => QUEUE_TTL: the workflow was paused...
+			? error old.a => QUEUE_TTL(1m0s)
 			? new.a => QUEUED attempt=0
 			hold w ttl=2m
 			sleep 1m
@@ -125,7 +125,7 @@ func TestTasksOfAPausedWorkflow(t *testing.T) {
 			hold w
 			delete w
 			? r => CANCELLED
-			? error r.a => the workflow "w" was deleted while it was paused
+			? error r.a => WORKFLOW_DELETED(w)
 			complete busy.a
 			? busy.b => ASSIGNED attempt=0 on one LEAST_LOADED`},
 		{"only the workflow's own tasks wait", `
@@ -143,9 +143,9 @@ func TestPauseWorkflowRefusals(t *testing.T) {
 	expectRefusals(t, "workflow w NONE a", func(*scenarioPlayer) fsm.Command {
 		return &limpetv1.Command{Kind: &limpetv1.Command_PauseWorkflow{PauseWorkflow: &limpetv1.PauseWorkflow{TenantId: testTenant, Workflow: "w", Paused: true}}}
 	}, []refusalCase{
-		{"unknown workflow", "", func(c fsm.Command) { c.GetPauseWorkflow().Workflow = "x" }, `NOT_FOUND workflow "x": no workflow with this name is registered...`},
-		{"negative queue TTL", "", func(c fsm.Command) { c.GetPauseWorkflow().QueueTtl = new(int64(-1)) }, `INVALID queue_ttl "-1ns": must be from 0 to 100 years...`},
-		{"queue TTL that is too long", "", func(c fsm.Command) { c.GetPauseWorkflow().QueueTtl = new(int64(101 * 365 * 24 * time.Hour)) }, `INVALID queue_ttl "..."...`},
+		{"unknown workflow", "", func(c fsm.Command) { c.GetPauseWorkflow().Workflow = "x" }, `NOT_FOUND workflow "x": WORKFLOW_UNKNOWN`},
+		{"negative queue TTL", "", func(c fsm.Command) { c.GetPauseWorkflow().QueueTtl = new(int64(-1)) }, `INVALID queue_ttl "-1ns": QUEUE_TTL_OUT_OF_RANGE`},
+		{"queue TTL that is too long", "", func(c fsm.Command) { c.GetPauseWorkflow().QueueTtl = new(int64(101 * 365 * 24 * time.Hour)) }, `INVALID queue_ttl "884760h0m0s": QUEUE_TTL_OUT_OF_RANGE`},
 	})
 }
 

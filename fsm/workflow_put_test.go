@@ -31,25 +31,25 @@ func exampleDefinition() *limpetv1.WorkflowDefinition {
 func TestInvalidDefinitionIsRefused(t *testing.T) {
 	type def = limpetv1.WorkflowDefinition
 	expectRefusals(t, "workflow other SOFT a", func(p *scenarioPlayer) fsm.Command { return putDefinition(p.testCluster, exampleDefinition()) }, []refusalCase{
-		{"an unknown tenant", "", func(c fsm.Command) { c.GetPutWorkflow().TenantId = "x" }, `NOT_FOUND tenant_id "x": no such tenant; use a token of this cluster`},
-		{"an invalid workflow ID", "", func(c fsm.Command) { c.GetPutWorkflow().WorkflowId = "x" }, `INVALID workflow_id "x": must be a UUID`},
-		{"an invalid version ID", "", func(c fsm.Command) { c.GetPutWorkflow().VersionId = "x" }, `INVALID workflow_id "...": must be a UUID`},
-		{"no definition", "", func(c fsm.Command) { c.GetPutWorkflow().Definition = []byte{1} }, `INVALID definition "...": must be a workflow definition`},
-		{"no name", "", changeDefinition(t, func(d *def) { d.Name = " \t" }), "INVALID name \" \\t\": must not be empty..."},
-		{"no tasks", "", changeDefinition(t, func(d *def) { d.Tasks = nil }), `INVALID tasks "Flow": a workflow needs at least one task`},
-		{"an unknown strategy", "", changeDefinition(t, func(d *def) { d.Sticky = 3 }), `INVALID sticky "3": must be SOFT or HARD`},
-		{"a strategy that overflows a byte", "", changeDefinition(t, func(d *def) { d.Sticky = 257 }), `INVALID sticky "257": must be SOFT or HARD`},
-		{"a negative strategy", "", changeDefinition(t, func(d *def) { d.Sticky = -1 }), `INVALID sticky "-1"...`},
-		{"two tasks with one name", "", changeDefinition(t, func(d *def) { d.Tasks[1].Name, d.Tasks[1].Parents = "a", nil }), `INVALID tasks[1].readable_id "a": is the name of another task...`},
-		{"an on-failure task with the name of another task", "", changeDefinition(t, func(d *def) { d.OnFailure.Name = "a" }), `INVALID tasks[2].readable_id "a": is the name of another task...`},
-		{"a task without a name", "", changeDefinition(t, func(d *def) { d.OnFailure.Name = "" }), `INVALID tasks[2].readable_id "": must not be empty...`},
-		{"several tasks without a name", "", changeDefinition(t, func(d *def) { d.Tasks[0].Name, d.Tasks[1].Name, d.Tasks[1].Parents = "", "", nil }), `INVALID tasks[0].readable_id "": must not be empty...`},
-		{"a task without an action", "", changeDefinition(t, func(d *def) { d.Tasks[1].Action = "" }), `INVALID tasks[1].action "": must not be empty...`},
-		{"negative retries", "", changeDefinition(t, func(d *def) { d.Tasks[0].Retries = -1 }), `INVALID tasks[0].retries "-1": must not be negative`},
-		{"no units of a slot", "", changeDefinition(t, func(d *def) { d.Tasks[0].Slots = []*limpetv1.SlotRequest{{Type: "cpu", Units: 1}, {Type: "gpu"}} }), `INVALID tasks[0].slot_requests.gpu "0": must be at least 1`},
-		{"an unknown parent", "", changeDefinition(t, func(d *def) { d.Tasks[1].Parents = []string{"a", "x"} }), `INVALID tasks[1].parents "x": is not the name of a task...`},
-		{"the on-failure task as a parent", "", changeDefinition(t, func(d *def) { d.Tasks[1].Parents = []string{"f"} }), `INVALID tasks[1].parents "f": is not the name of a task...`},
-		{"a task that waits for itself", "", changeDefinition(t, func(d *def) { d.Tasks[0].Parents = []string{"a"} }), `INVALID tasks "a <- a": the parents form a cycle...`},
+		{"an unknown tenant", "", func(c fsm.Command) { c.GetPutWorkflow().TenantId = "x" }, `NOT_FOUND tenant_id "x": TENANT_UNKNOWN`},
+		{"an invalid workflow ID", "", func(c fsm.Command) { c.GetPutWorkflow().WorkflowId = "x" }, `INVALID workflow_id "x": MUST_BE_UUID`},
+		{"an invalid version ID", "", func(c fsm.Command) { c.GetPutWorkflow().VersionId = "x" }, `INVALID workflow_id "...": MUST_BE_UUID`},
+		{"no definition", "", func(c fsm.Command) { c.GetPutWorkflow().Definition = []byte{1} }, `INVALID definition "...": DEFINITION_UNREADABLE`},
+		{"no name", "", changeDefinition(t, func(d *def) { d.Name = " \t" }), `INVALID name " \t": MUST_NOT_BE_EMPTY/WORKFLOW`},
+		{"no tasks", "", changeDefinition(t, func(d *def) { d.Tasks = nil }), `INVALID tasks "Flow": TASKS_MISSING`},
+		{"an unknown strategy", "", changeDefinition(t, func(d *def) { d.Sticky = 3 }), `INVALID sticky "3": STICKY_UNKNOWN`},
+		{"a strategy that overflows a byte", "", changeDefinition(t, func(d *def) { d.Sticky = 257 }), `INVALID sticky "257": STICKY_UNKNOWN`},
+		{"a negative strategy", "", changeDefinition(t, func(d *def) { d.Sticky = -1 }), `INVALID sticky "-1": STICKY_UNKNOWN`},
+		{"two tasks with one name", "", changeDefinition(t, func(d *def) { d.Tasks[1].Name, d.Tasks[1].Parents = "a", nil }), `INVALID tasks[1].readable_id "a": NAME_TAKEN/TASK`},
+		{"an on-failure task with the name of another task", "", changeDefinition(t, func(d *def) { d.OnFailure.Name = "a" }), `INVALID tasks[2].readable_id "a": NAME_TAKEN/TASK`},
+		{"a task without a name", "", changeDefinition(t, func(d *def) { d.OnFailure.Name = "" }), `INVALID tasks[2].readable_id "": MUST_NOT_BE_EMPTY/TASK`},
+		{"several tasks without a name", "", changeDefinition(t, func(d *def) { d.Tasks[0].Name, d.Tasks[1].Name, d.Tasks[1].Parents = "", "", nil }), `INVALID tasks[0].readable_id "": MUST_NOT_BE_EMPTY/TASK`},
+		{"a task without an action", "", changeDefinition(t, func(d *def) { d.Tasks[1].Action = "" }), `INVALID tasks[1].action "": MUST_NOT_BE_EMPTY/ACTION`},
+		{"negative retries", "", changeDefinition(t, func(d *def) { d.Tasks[0].Retries = -1 }), `INVALID tasks[0].retries "-1": MUST_NOT_BE_NEGATIVE`},
+		{"no units of a slot", "", changeDefinition(t, func(d *def) { d.Tasks[0].Slots = []*limpetv1.SlotRequest{{Type: "cpu", Units: 1}, {Type: "gpu"}} }), `INVALID tasks[0].slot_requests.gpu "0": MUST_BE_POSITIVE`},
+		{"an unknown parent", "", changeDefinition(t, func(d *def) { d.Tasks[1].Parents = []string{"a", "x"} }), `INVALID tasks[1].parents "x": PARENT_UNKNOWN`},
+		{"the on-failure task as a parent", "", changeDefinition(t, func(d *def) { d.Tasks[1].Parents = []string{"f"} }), `INVALID tasks[1].parents "f": PARENT_UNKNOWN`},
+		{"a task that waits for itself", "", changeDefinition(t, func(d *def) { d.Tasks[0].Parents = []string{"a"} }), `INVALID tasks "a <- a": PARENTS_IN_CIRCLE`},
 	})
 }
 
@@ -214,9 +214,9 @@ func TestDeleteWorkflowRefusals(t *testing.T) {
 	expectRefusals(t, "workflow w NONE a b\nworkflow other NONE a\nregister one 1 w:b", func(*scenarioPlayer) fsm.Command {
 		return &limpetv1.Command{Kind: &limpetv1.Command_DeleteWorkflow{DeleteWorkflow: deletion("W")}}
 	}, []refusalCase{
-		{"unknown workflow", "", func(c fsm.Command) { c.GetDeleteWorkflow().Workflow = "x" }, `NOT_FOUND workflow "x": no workflow with this name is registered...`},
-		{"workflow of another tenant", "", func(c fsm.Command) { c.GetDeleteWorkflow().TenantId = "x" }, `NOT_FOUND workflow "W"...`},
-		{"with a live worker", "attach one", nil, `CONFLICT workflow "W": worker "one" is live and has registered tasks of the workflow...`},
+		{"unknown workflow", "", func(c fsm.Command) { c.GetDeleteWorkflow().Workflow = "x" }, `NOT_FOUND workflow "x": WORKFLOW_UNKNOWN`},
+		{"workflow of another tenant", "", func(c fsm.Command) { c.GetDeleteWorkflow().TenantId = "x" }, `NOT_FOUND workflow "W": WORKFLOW_UNKNOWN`},
+		{"with a live worker", "attach one", nil, `CONFLICT workflow "W": WORKFLOW_IS_SERVED(one)`},
 	})
 }
 
