@@ -268,7 +268,7 @@ func (c *clients) waitForResult(ctx context.Context, host, run string) error {
 					return
 				}
 				missed++
-				if w.net.open(link{host, node}) && w.net.open(link{node, host}) {
+				if w.net.IsOpen(host, node) && w.net.IsOpen(node, host) {
 					missed = 0
 				}
 			}

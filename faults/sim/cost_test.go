@@ -21,6 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/cluster"
+	"github.com/limpet-dev/limpet/internal/nettest"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -91,7 +92,7 @@ func measureRunCost(t *testing.T, inFlight, steps int) runCost {
 		c.OnApplied, c.CheckSpeculation, c.Raft = nil, false, cluster.DefaultConfig().Raft
 	}
 	hosts := append(slices.Clone(w.initialNodes), client)
-	w.net.setQuality(links(hosts, hosts), &linkQuality{delay: 200 * time.Microsecond}) // without jitter
+	w.net.SetQuality(nettest.Links(hosts, hosts), &nettest.Quality{Delay: 200 * time.Microsecond}) // without jitter
 	for _, name := range w.initialNodes {
 		w.startNode(name)
 	}
@@ -99,10 +100,10 @@ func measureRunCost(t *testing.T, inFlight, steps int) runCost {
 		t.Fatal(w.fatalErrors)
 	}
 	w.startSDKClients()
-	endpoint := w.net.newClientEndpoint(client)
+	endpoint := w.net.NewClientEndpoint(client)
 	conn, err := grpc.NewClient("passthrough:///"+w.otherNodes(w.leader())[0], grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithPerRPCCredentials(bearer(w.token)),
 		grpc.WithContextDialer(func(ctx context.Context, node string) (net.Conn, error) {
-			return endpoint.dial(ctx, w.net.addresses.addrOf(node, callPort))
+			return endpoint.Dial(ctx, w.net.AddrOf(node, callPort))
 		}))
 	if err != nil {
 		t.Fatal(err)

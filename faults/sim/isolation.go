@@ -29,13 +29,12 @@ func (s *sdk) trackStream(stream grpc.ClientStream, kind string) (node string, f
 // reachableStreams returns the open streams to a node, if data can flow in both directions now. Otherwise, it returns
 // none.
 func (s *sdk) reachableStreams(node string) []*openStream {
-	there, _ := s.world.net.deliveryState(link{s.host, node}, s.endpoint)
-	back, _ := s.world.net.deliveryState(link{node, s.host}, s.endpoint)
+	reachable := s.endpoint.CanReach(node)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var out []*openStream
 	for o := range s.streams {
-		if there && back && o.node == node {
+		if reachable && o.node == node {
 			out = append(out, o)
 		}
 	}

@@ -250,7 +250,7 @@ func TestRunningClusterRepairsLostDisks(t *testing.T) {
 			d.crash(name)
 			d.setDisk(name, newDisk())
 			if i == 1 {
-				d.net.addresses.move([]string{name}, false)
+				d.net.Move([]string{name}, false)
 			}
 			d.start(name)
 			d.checkRepaired()

@@ -14,6 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/nettest"
 )
 
 // runStep executes a step of the script, and returns when the call or the fault has ended.
@@ -108,21 +109,6 @@ func (k *worker) id() string {
 	return in.workerID()
 }
 
-// linksBetween returns the links in both directions between the hosts in a and the hosts in b.
-func linksBetween(a, b []string) []link { return append(links(a, b), links(b, a)...) }
-
-func links(from, to []string) []link {
-	var out []link
-	for _, f := range from {
-		for _, t := range to {
-			if f != t {
-				out = append(out, link{f, t})
-			}
-		}
-	}
-	return out
-}
-
 // otherNodes returns all nodes that are not in the list.
 func (w *world) otherNodes(list ...string) []string {
 	w.mu.Lock()
@@ -159,8 +145,8 @@ func (w *world) fault(s Step) (begin, end func()) {
 		}
 		return nil, nil
 	}
-	cut := func(list []link) (func(), func()) {
-		return func() { w.net.cut(list) }, func() { w.net.restore(list) }
+	cut := func(list []nettest.Link) (func(), func()) {
+		return func() { w.net.Cut(list) }, func() { w.net.Restore(list) }
 	}
 	crash := func(names ...string) (func(), func()) {
 		return func() {
@@ -175,19 +161,19 @@ func (w *world) fault(s Step) (begin, end func()) {
 	}
 	switch s.Operation {
 	case Split:
-		return cut(linksBetween(s.Targets, w.otherNodes(s.Targets...)))
+		return cut(nettest.LinksBetween(s.Targets, w.otherNodes(s.Targets...)))
 	case OneWay:
-		return cut(links(s.Targets, w.otherNodes(s.Targets...)))
+		return cut(nettest.Links(s.Targets, w.otherNodes(s.Targets...)))
 	case Bridge:
 		rest := w.otherNodes(s.Targets...)
-		return cut(links(rest, rest))
+		return cut(nettest.Links(rest, rest))
 	case IsolateLeader:
-		return withLeader(func(l string) (func(), func()) { return cut(linksBetween([]string{l}, w.otherNodes(l))) })
+		return withLeader(func(l string) (func(), func()) { return cut(nettest.LinksBetween([]string{l}, w.otherNodes(l))) })
 	case BadNetwork:
 		all := w.otherNodes()
 		return func() {
-			w.net.setQuality(links(all, all), &linkQuality{delay: s.Amount / 4, jitter: s.Amount, loss: 0.1, repeat: 0.1})
-		}, func() { w.net.setQuality(links(all, all), nil) }
+			w.net.SetQuality(nettest.Links(all, all), &nettest.Quality{Delay: s.Amount / 4, Jitter: s.Amount, Loss: 0.1, Repeat: 0.1})
+		}, func() { w.net.SetQuality(nettest.Links(all, all), nil) }
 	case Crash:
 		return crash(s.Targets...)
 	case NewAddresses, SwapAddresses:
@@ -200,7 +186,7 @@ func (w *world) fault(s Step) (begin, end func()) {
 				begun = append(begun, w.lockNode(n))
 			}
 			down := slices.DeleteFunc(slices.Clone(s.Targets), func(n string) bool { return w.runningProcess(n) != nil })
-			w.net.addresses.move(down, s.Operation == SwapAddresses)
+			w.net.Move(down, s.Operation == SwapAddresses)
 			for _, end := range begun {
 				end()
 			}
@@ -240,9 +226,9 @@ func (w *world) nodeFault(s Step) (begin, end func()) {
 	}
 	switch s.Operation {
 	case Freeze:
-		list := linksBetween(s.Targets, append(w.otherNodes(s.Targets...), w.otherHosts()...))
+		list := nettest.LinksBetween(s.Targets, append(w.otherNodes(s.Targets...), w.otherHosts()...))
 		freezeDisk := setFault(diskFault{delay: s.For})
-		return func() { w.net.cut(list); freezeDisk() }, func() { w.net.restore(list); repairAndStart() }
+		return func() { w.net.Cut(list); freezeDisk() }, func() { w.net.Restore(list); repairAndStart() }
 	case SlowDisk:
 		return setFault(diskFault{delay: s.Amount}), repairAndStart
 	case FullDisk:
@@ -306,8 +292,8 @@ func (w *world) workerFault(s Step) (begin, end func()) {
 			}
 			return func() { in.loseMessages(true) }, func() { in.loseMessages(false) }
 		default:
-			list := linksBetween(s.Targets[:1], s.Targets[1:])
-			return func() { w.net.cut(list) }, func() { w.net.restore(list) }
+			list := nettest.LinksBetween(s.Targets[:1], s.Targets[1:])
+			return func() { w.net.Cut(list) }, func() { w.net.Restore(list) }
 		}
 	}
 	return nil, nil

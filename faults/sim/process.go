@@ -19,12 +19,19 @@ import (
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/nettest"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
 const tenant = "707d0855-80ab-4e1f-a156-f1c4546cbf52"
+
+// Ports of a node for other nodes and for clients.
+const (
+	peerPort = "7078"
+	callPort = "7077"
+)
 
 // Settings of the cluster. Leases and timeouts are shorter than by default, so that many of them expire within a
 // minute.
@@ -42,7 +49,7 @@ type nodeProcess struct {
 	name string
 	// supportedLevel is the newest level that the node's build supports.
 	supportedLevel int
-	endpoint       *endpoint
+	endpoint       *nettest.Endpoint
 	disk           *openDisk
 	node           *cluster.Node
 	hub            *session.Hub
@@ -113,7 +120,7 @@ func (w *world) startNodeProcess(name string) error {
 		w.disks[name] = d
 	}
 	w.mu.Unlock()
-	p := &nodeProcess{name: name, supportedLevel: state.NewestLevel, endpoint: w.net.newNodeEndpoint(name)}
+	p := &nodeProcess{name: name, supportedLevel: state.NewestLevel, endpoint: w.net.NewNodeEndpoint(name)}
 	if w.hasOldBuild(name) {
 		p.supportedLevel = state.FirstLevel
 	}
@@ -135,7 +142,7 @@ func (w *world) startNodeProcess(name string) error {
 		n, err = cluster.Open(w.ctx, cfg)
 	}
 	if err != nil {
-		p.endpoint.close()
+		p.endpoint.Close()
 		p.cancel()
 		p.disk.endAccess(false)
 		return fmt.Errorf("start %s: %w", name, err)
@@ -158,14 +165,14 @@ func (w *world) nodeConfig(p *nodeProcess) cluster.Config {
 	cfg := cluster.DefaultConfig()
 	cfg.Name, cfg.Dev, cfg.Version, cfg.Level = p.name, true, "sim", p.supportedLevel
 	cfg.ClusterKey = []byte("0123456789abcdef")
-	cfg.PeerListen, cfg.GossipListen = w.net.addresses.addrOf(p.name, peerPort), w.net.addresses.addrOf(p.name, gossipPort)
-	cfg.Network = hostNetwork{p.endpoint}
+	cfg.PeerListen, cfg.GossipListen = w.net.AddrOf(p.name, peerPort), w.net.AddrOf(p.name, nettest.GossipPort)
+	cfg.Network = p.endpoint
 	if slices.Contains(w.initialNodes, p.name) {
 		cfg.BootstrapExpect = len(w.initialNodes)
 	}
 	for _, o := range w.initialNodes {
 		if o != p.name {
-			cfg.Join = append(cfg.Join, w.net.addresses.addrOf(o, gossipPort))
+			cfg.Join = append(cfg.Join, w.net.AddrOf(o, nettest.GossipPort))
 		}
 	}
 	cfg.Decide = scheduler.Decide
@@ -245,7 +252,7 @@ func (w *world) crashNode(name string, keep bool) {
 	if p == nil {
 		return
 	}
-	p.endpoint.close()
+	p.endpoint.Close()
 	p.disk.endAccess(keep)
 	p.cancel()
 	w.recorder.Add(history.Event{Kind: history.NodeStop, Node: name})
@@ -293,7 +300,7 @@ func (w *world) stopNode(name string) {
 	defer cancel()
 	_ = p.hub.Close(ctx)
 	_ = p.node.Close(ctx)
-	p.endpoint.close()
+	p.endpoint.Close()
 	p.disk.endAccess(true)
 	w.recorder.Add(history.Event{Kind: history.NodeStop, Node: name})
 }

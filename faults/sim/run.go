@@ -108,7 +108,7 @@ func (w *world) formCluster() bool {
 // endFaults ends the faults of the network, the disks and the workers, and starts all nodes and workers that are not
 // running.
 func (w *world) endFaults() {
-	w.net.reset()
+	w.net.Reset()
 	w.mu.Lock()
 	for _, d := range w.disks {
 		d.setFault(diskFault{})

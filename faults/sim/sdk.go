@@ -24,6 +24,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/internal/nettest"
 )
 
 // sdk simulates the client of a published SDK in one process. It makes real gRPC calls over the simulated network. It
@@ -32,7 +33,7 @@ type sdk struct {
 	sdkRules
 	world    *world
 	host     string
-	endpoint *endpoint
+	endpoint *nettest.Endpoint
 	ctx      context.Context //nolint:containedctx // ends with the process
 
 	mu                 sync.Mutex
@@ -46,7 +47,7 @@ type sdk struct {
 // newSDK starts an SDK client in a process. The client stops when ctx ends.
 func (w *world) newSDK(ctx context.Context, host, name string) *sdk {
 	s := &sdk{
-		sdkRules: publishedSDKs()[name], world: w, host: host, endpoint: w.net.newClientEndpoint(host), ctx: ctx, resultWaiters: map[string][]chan struct{}{}, pendingAdded: make(chan struct{}, 1),
+		sdkRules: publishedSDKs()[name], world: w, host: host, endpoint: w.net.NewClientEndpoint(host), ctx: ctx, resultWaiters: map[string][]chan struct{}{}, pendingAdded: make(chan struct{}, 1),
 		streams: map[*openStream]bool{},
 	}
 	s.conn = s.connect()
@@ -54,7 +55,7 @@ func (w *world) newSDK(ctx context.Context, host, name string) *sdk {
 	w.sdks = append(w.sdks, s)
 	w.mu.Unlock()
 	context.AfterFunc(ctx, func() {
-		s.endpoint.close()
+		s.endpoint.Close()
 		s.mu.Lock()
 		conn := s.conn
 		s.mu.Unlock()
@@ -78,7 +79,7 @@ func (s *sdk) connect() *grpc.ClientConn {
 		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithPerRPCCredentials(bearer(s.world.token)),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: ping, Timeout: patience, PermitWithoutStream: true}),
 		grpc.WithContextDialer(func(ctx context.Context, node string) (net.Conn, error) {
-			return s.endpoint.dial(ctx, s.world.net.addresses.addrOf(node, callPort))
+			return s.endpoint.Dial(ctx, s.world.net.AddrOf(node, callPort))
 		}),
 	)
 	if err != nil {
@@ -160,7 +161,7 @@ func (s *sdk) call(ctx context.Context, e history.Event, ask func(context.Contex
 // nodeOf returns the node to which a stream is connected, or "" if it is unknown.
 func (s *sdk) nodeOf(stream grpc.ClientStream) string {
 	if p, ok := peer.FromContext(stream.Context()); ok {
-		if node, _, err := s.world.net.addresses.hostOf(p.Addr.String()); err == nil {
+		if node, _, err := s.world.net.HostOf(p.Addr.String()); err == nil {
 			return node
 		}
 	}

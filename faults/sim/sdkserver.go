@@ -35,13 +35,18 @@ func (w *world) serveSDKs(p *nodeProcess, log hclog.Logger) {
 	if !w.plan.usesSDKs() {
 		return
 	}
+	port, err := p.endpoint.Listen(":" + callPort)
+	if err != nil {
+		w.fail("node %s: %v", p.name, err)
+		return
+	}
 	b := sdkBackend{p.node, w.observer}
 	wall := func() time.Time { return w.observer.readWall(p.name) }
 	p.sdkServer = transport.NewServer(transport.ServerConfig{
 		Verifier: auth.NewVerifier(b.View, wall).WithLeaderClock(p.node.Wall), Metrics: w.metrics, Logger: log, EndStreams: p.hub.Shutdown, OutsideReason: p.node.Outside, HandlerGoroutines: sdkHandlers,
 	})
 	rpc.New(rpc.Config{Backend: b, Hub: p.hub, Metrics: w.metrics, Logger: log}).Register(p.sdkServer)
-	listener := netlimit.New(netlimit.Config{Logger: log}).Listener(newListener(p.endpoint, callPort))
+	listener := netlimit.New(netlimit.Config{Logger: log}).Listener(port)
 	w.background.Go(func() { _ = p.sdkServer.Serve(listener) }) // returns when the endpoint is closed
 }
 

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"testing"
 	"testing/synctest"
+
+	"github.com/limpet-dev/limpet/internal/nettest"
 )
 
 // A process that fails to start must close its endpoint. Otherwise, the endpoint would accept connections that no
@@ -18,8 +20,8 @@ func TestFailedStartLeavesNoEndpoint(t *testing.T) {
 		if err := w.startNodeProcess("n1"); err == nil {
 			t.Fatal("the node started with a full disk")
 		}
-		if conn, err := w.net.newNodeEndpoint("n2").dial(context.Background(), w.net.addresses.addrOf("n1", peerPort)); !errors.Is(err, errRefused) {
-			t.Errorf("dial returned %v, %v; want errRefused", conn, err)
+		if conn, err := w.net.NewNodeEndpoint("n2").Dial(context.Background(), w.net.AddrOf("n1", peerPort)); !errors.Is(err, nettest.ErrRefused) {
+			t.Errorf("dial returned %v, %v; want ErrRefused", conn, err)
 		}
 		w.shutDown()
 	})

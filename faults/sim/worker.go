@@ -110,7 +110,7 @@ func (k *worker) crash() {
 func (in *workerProcess) stop() {
 	in.thaw()
 	if in.sdk != nil {
-		in.sdk.endpoint.close()
+		in.sdk.endpoint.Close()
 	}
 	in.kill()
 	in.world.recorder.Add(history.Event{Kind: history.WorkerStop, Worker: in.workerID(), Incarnation: in.name})
@@ -175,7 +175,7 @@ func (in *workerProcess) thaw() {
 // freezeNetwork stops or resumes the delivery of data to the SDK of the process.
 func (in *workerProcess) freezeNetwork(on bool) {
 	if in.sdk != nil {
-		in.sdk.endpoint.setFrozen(on)
+		in.sdk.endpoint.SetFrozen(on)
 	}
 }
 
@@ -289,7 +289,7 @@ func (in *workerProcess) listen(node string) error {
 	in.closeStream = cancel
 	in.mu.Unlock()
 	connect, stop := context.WithTimeout(ctx, connectTimeout)
-	err := in.world.net.crossLink(connect, link{in.host, node})
+	err := in.world.net.Cross(connect, in.host, node)
 	stop()
 	if err != nil {
 		return err
@@ -335,7 +335,7 @@ func (in *workerProcess) listen(node string) error {
 // sendHeartbeats sends heartbeats to the node while the stream of assignments is open.
 func (in *workerProcess) sendHeartbeats(ctx context.Context, p *nodeProcess) {
 	for in.waitThawed() && ctx.Err() == nil {
-		if in.world.net.crossLink(ctx, link{in.host, p.name}) != nil {
+		if in.world.net.Cross(ctx, in.host, p.name) != nil {
 			return
 		}
 		if p.ctx.Err() == nil {
@@ -356,7 +356,7 @@ func (in *workerProcess) waitForBrokenLink(ctx context.Context, node string) {
 			return
 		}
 		missed++
-		if in.world.net.open(link{in.host, node}) && in.world.net.open(link{node, in.host}) {
+		if in.world.net.IsOpen(in.host, node) && in.world.net.IsOpen(node, in.host) {
 			missed = 0
 		}
 	}
@@ -368,7 +368,7 @@ func (in *workerProcess) deliverAssignments(ctx context.Context, node string, as
 		case <-ctx.Done():
 			return
 		case a := <-assignments:
-			if in.world.net.crossLink(ctx, link{node, in.host}) != nil || !in.waitThawed() || ctx.Err() != nil {
+			if in.world.net.Cross(ctx, node, in.host) != nil || !in.waitThawed() || ctx.Err() != nil {
 				return
 			}
 			in.receive(node, a)

@@ -12,6 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/internal/nettest"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
@@ -21,7 +22,7 @@ type world struct {
 	plan         *Plan
 	initialNodes []string
 	recorder     *history.Recorder
-	net          *network
+	net          *nettest.Network
 	observer     *observer
 	log          io.Writer
 	metrics      *metrics.Metrics // shared by all nodes
@@ -52,9 +53,10 @@ type world struct {
 }
 
 func newWorld(p *Plan, log io.Writer) *world {
+	normal := nettest.Quality{Delay: 200 * time.Microsecond, Jitter: 300 * time.Microsecond}
 	w := &world{
 		plan: p, recorder: history.NewRecorder(nil), log: log, processes: map[string]*nodeProcess{}, disks: map[string]*disk{}, nodeLocks: map[string]chan struct{}{}, applyDelays: map[string]time.Duration{}, oldBuilds: map[string]bool{},
-		rng: rand.New(rand.NewPCG(p.Seed, 1)), net: newNetwork(rand.New(rand.NewPCG(p.Seed, 2))), metrics: metrics.New("sim"), //nolint:gosec // repeatable on purpose
+		rng: rand.New(rand.NewPCG(p.Seed, 1)), net: nettest.New(rand.New(rand.NewPCG(p.Seed, 2)), normal), metrics: metrics.New("sim"), //nolint:gosec // repeatable on purpose
 	}
 	for i := range p.Nodes {
 		w.initialNodes = append(w.initialNodes, fmt.Sprintf("n%d", i+1))
@@ -137,7 +139,7 @@ var errNodeDown = errors.New("the node is down")
 // call makes a call from a host to a node. The function do is executed at the node. The request and the answer pass the
 // simulated network. If call returns an error, do may nevertheless have been executed.
 func (w *world) call(ctx context.Context, from, node string, do func(context.Context, *nodeProcess) error) error {
-	if err := w.net.crossLink(ctx, link{from, node}); err != nil {
+	if err := w.net.Cross(ctx, from, node); err != nil {
 		return err
 	}
 	p := w.runningProcess(node)
@@ -152,8 +154,20 @@ func (w *world) call(ctx context.Context, from, node string, do func(context.Con
 	if p.ctx.Err() != nil {
 		return errNodeDown
 	}
-	if back := w.net.crossLink(ctx, link{node, from}); back != nil {
+	if back := w.net.Cross(ctx, node, from); back != nil {
 		return back
 	}
 	return err
+}
+
+// sleep sleeps for d. It returns the error of the context if the context ends earlier.
+func sleep(ctx context.Context, d time.Duration) error {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }

@@ -1,4 +1,4 @@
-package sim
+package nettest
 
 import (
 	"context"
@@ -8,46 +8,33 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// hostNetwork implements [cluster.Network] for one host of the simulated network.
-type hostNetwork struct{ endpoint *endpoint }
-
-// Listen implements cluster.Network.
-func (h hostNetwork) Listen(string) (net.Listener, error) {
-	return newListener(h.endpoint, peerPort), nil
-}
-
-// Dial implements cluster.Network.
-func (h hostNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	return h.endpoint.dial(ctx, addr)
-}
-
-// Gossip implements cluster.Network.
-func (h hostNetwork) Gossip() (memberlist.Transport, error) {
-	g := &gossipTransport{endpoint: h.endpoint, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), done: make(chan struct{})}
-	go g.forward()
+// Gossip opens the gossip port for streams and packets.
+func (p *Endpoint) Gossip() (memberlist.Transport, error) {
+	ln, err := p.Listen(":" + GossipPort)
+	if err != nil {
+		return nil, err
+	}
+	g := &gossipTransport{endpoint: p, listener: ln, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), done: make(chan struct{})}
+	go g.receive()
+	go g.accept()
 	return g, nil
 }
 
 // gossipTransport implements [memberlist.Transport] for one host of the simulated network.
 type gossipTransport struct {
-	endpoint *endpoint
+	endpoint *Endpoint
+	listener net.Listener
 	packets  chan *memberlist.Packet
 	streams  chan net.Conn
 	done     chan struct{}
 }
 
-func (g *gossipTransport) forward() {
+func (g *gossipTransport) receive() {
 	for {
 		select {
 		case p := <-g.endpoint.packets:
 			select {
 			case g.packets <- &memberlist.Packet{Buf: p.data, From: netAddr(p.from), Timestamp: p.at}:
-			case <-g.done:
-				return
-			}
-		case c := <-g.endpoint.incomingConns[gossipPort]:
-			select {
-			case g.streams <- c:
 			case <-g.done:
 				return
 			}
@@ -57,15 +44,30 @@ func (g *gossipTransport) forward() {
 	}
 }
 
+func (g *gossipTransport) accept() {
+	for {
+		c, err := g.listener.Accept()
+		if err != nil {
+			return
+		}
+		select {
+		case g.streams <- c:
+		case <-g.done:
+			_ = c.Close()
+			return
+		}
+	}
+}
+
 // FinalAdvertiseAddr implements memberlist.Transport.
 func (g *gossipTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
-	host, _, err := net.SplitHostPort(g.endpoint.net.addresses.addrOf(g.endpoint.host, gossipPort))
+	host, _, err := net.SplitHostPort(g.endpoint.net.AddrOf(g.endpoint.host, GossipPort))
 	return net.ParseIP(host), 7946, err
 }
 
 // WriteTo implements memberlist.Transport.
 func (g *gossipTransport) WriteTo(b []byte, addr string) (time.Time, error) {
-	return time.Now(), g.endpoint.send(b, addr)
+	return time.Now(), g.endpoint.Send(b, addr)
 }
 
 // PacketCh implements memberlist.Transport.
@@ -75,7 +77,7 @@ func (g *gossipTransport) PacketCh() <-chan *memberlist.Packet { return g.packet
 func (g *gossipTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	return g.endpoint.dial(ctx, addr)
+	return g.endpoint.Dial(ctx, addr)
 }
 
 // StreamCh implements memberlist.Transport.
@@ -84,5 +86,5 @@ func (g *gossipTransport) StreamCh() <-chan net.Conn { return g.streams }
 // Shutdown implements memberlist.Transport.
 func (g *gossipTransport) Shutdown() error {
 	close(g.done)
-	return nil
+	return g.listener.Close()
 }

@@ -1,6 +1,7 @@
-package sim
+package nettest
 
 import (
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -10,7 +11,7 @@ import (
 
 // conn is one end of a simulated TCP connection.
 type conn struct {
-	endpoint      *endpoint
+	endpoint      *Endpoint
 	in, out       *byteStream
 	local, remote netAddr
 }
@@ -22,9 +23,9 @@ func (a netAddr) String() string { return string(a) }
 
 // byteStream contains the data that one end of a connection has sent to the other end. Writes never block.
 type byteStream struct {
-	net    *network
-	link   link
-	caller *endpoint // endpoint that opened the connection
+	net    *Network
+	link   Link
+	caller *Endpoint // endpoint that opened the connection
 
 	mu          sync.Mutex
 	queue       []segment
@@ -40,13 +41,13 @@ type segment struct {
 	data []byte
 }
 
-func newStream(caller *endpoint, w link) *byteStream {
+func newStream(caller *Endpoint, w Link) *byteStream {
 	return &byteStream{net: caller.net, link: w, caller: caller, updated: make(chan struct{})}
 }
 
-func newConnPair(a, b *endpoint, service string) (mine, theirs *conn) {
-	ab, ba := newStream(a, link{a.host, b.host}), newStream(a, link{b.host, a.host})
-	at, bt := netAddr(a.net.addresses.addrOf(a.host, "40000")), netAddr(b.net.addresses.addrOf(b.host, service))
+func newConnPair(a, b *Endpoint, service string) (mine, theirs *conn) {
+	ab, ba := newStream(a, Link{a.host, b.host}), newStream(a, Link{b.host, a.host})
+	at, bt := netAddr(a.net.AddrOf(a.host, "40000")), netAddr(b.net.AddrOf(b.host, service))
 	return &conn{endpoint: a, in: ba, out: ab, local: at, remote: bt}, &conn{endpoint: b, in: ab, out: ba, local: bt, remote: at}
 }
 
@@ -191,20 +192,32 @@ func (*conn) SetWriteDeadline(time.Time) error { return nil }
 
 // listener accepts the connections to one port of an endpoint.
 type listener struct {
-	endpoint *endpoint
+	endpoint *Endpoint
 	service  string
+	waiting  chan *conn // connections that the process has not accepted yet
 	closed   chan struct{}
 	once     sync.Once
 }
 
-func newListener(p *endpoint, service string) *listener {
-	return &listener{endpoint: p, service: service, closed: make(chan struct{})}
+// Listen opens the port of addr. The host of addr is ignored, because an endpoint has only one.
+func (p *Endpoint) Listen(addr string) (net.Listener, error) {
+	_, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return nil, err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.listeners[port] != nil {
+		return nil, fmt.Errorf("port %s of %s is in use", port, p.host)
+	}
+	p.listeners[port] = &listener{endpoint: p, service: port, waiting: make(chan *conn, 64), closed: make(chan struct{})}
+	return p.listeners[port], nil
 }
 
 // Accept implements net.Listener.
 func (l *listener) Accept() (net.Conn, error) {
 	select {
-	case c := <-l.endpoint.incomingConns[l.service]:
+	case c := <-l.waiting:
 		return c, nil
 	case <-l.closed:
 	case <-l.endpoint.done:
@@ -212,13 +225,25 @@ func (l *listener) Accept() (net.Conn, error) {
 	return nil, net.ErrClosed
 }
 
-// Close implements net.Listener.
+// Close implements net.Listener. It resets the connections that were not accepted.
 func (l *listener) Close() error {
-	l.once.Do(func() { close(l.closed) })
-	return nil
+	l.once.Do(func() {
+		l.endpoint.mu.Lock()
+		delete(l.endpoint.listeners, l.service)
+		l.endpoint.mu.Unlock()
+		close(l.closed)
+	})
+	for {
+		select {
+		case c := <-l.waiting:
+			c.reset()
+		default:
+			return nil
+		}
+	}
 }
 
 // Addr implements net.Listener.
 func (l *listener) Addr() net.Addr {
-	return netAddr(l.endpoint.net.addresses.addrOf(l.endpoint.host, l.service))
+	return netAddr(l.endpoint.net.AddrOf(l.endpoint.host, l.service))
 }

@@ -1,4 +1,4 @@
-package sim
+package nettest
 
 import (
 	"fmt"
@@ -23,15 +23,17 @@ func (h *addresses) ipOf(host string) string {
 	return "10.0.0." + host[1:]
 }
 
-// addrOf returns the current IP address of a host with the port of a service.
-func (h *addresses) addrOf(host, service string) string {
+// AddrOf returns the current IP address of a host with the port of a service.
+func (n *Network) AddrOf(host, service string) string {
+	h := &n.addresses
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.ipOf(host) + ":" + service
 }
 
-// hostOf returns the host and the port for an address. It returns errRefused if no host has this IP address any more.
-func (h *addresses) hostOf(addr string) (host, service string, err error) {
+// HostOf returns the host and the port for an address. It returns ErrRefused if no host has this IP address any more.
+func (n *Network) HostOf(addr string) (host, service string, err error) {
+	h := &n.addresses
 	ip, service, err := net.SplitHostPort(addr)
 	if err != nil {
 		return "", "", fmt.Errorf("address %q: %w", addr, err)
@@ -45,14 +47,15 @@ func (h *addresses) hostOf(addr string) (host, service string, err error) {
 	}
 	host = "n" + ip[strings.LastIndexByte(ip, '.')+1:]
 	if h.ipOf(host) != ip {
-		return "", "", fmt.Errorf("%w: nobody is at %s", errRefused, addr)
+		return "", "", fmt.Errorf("%w: nobody is at %s", ErrRefused, addr)
 	}
 	return host, service, nil
 }
 
-// move changes the addresses of stopped hosts. If swap is true, each host gets the old address of the next one.
+// Move changes the addresses of stopped hosts. If swap is true, each host gets the old address of the next one.
 // Otherwise, each host gets a new address that no host has used before.
-func (h *addresses) move(hosts []string, swap bool) {
+func (n *Network) Move(hosts []string, swap bool) {
+	h := &n.addresses
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.changedIPs == nil {
