@@ -11,12 +11,11 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/member"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // assignNewAddresses sets new addresses of a node for its next start.
-func (b *testCluster) assignNewAddresses(name string) {
-	b.peerAddrs[name], b.gossipAddrs[name] = freeAddr(b.t), freeAddr(b.t)
-}
+func (b *testCluster) assignNewAddresses(name string) { b.network.Move([]string{hostOf(name)}, false) }
 
 // awaitNewAddresses waits until all nodes know the current addresses of the others.
 func (b *testCluster) awaitNewAddresses() {
@@ -24,7 +23,7 @@ func (b *testCluster) awaitNewAddresses() {
 	b.await(maxWait, func() error {
 		for _, n := range b.nodes {
 			for _, s := range n.nodes.Servers() {
-				if want := b.peerAddrs[string(s.ID)]; string(s.ID) != string(n.Name()) && n.nodes.PeerAddrOf(s) != want {
+				if want := b.peerAddr(string(s.ID)); string(s.ID) != string(n.Name()) && n.nodes.PeerAddrOf(s) != want {
 					return fmt.Errorf("%s has %s at %s, want %s", n.Name(), s.ID, n.nodes.PeerAddrOf(s), want)
 				}
 			}
@@ -82,51 +81,47 @@ func TestNodesWithNewAddressesElectLeader(t *testing.T) {
 				b.assignNewAddresses(name)
 			}
 		}},
-		{"nodes exchanged their addresses", func(b *testCluster) {
-			one, two, three := b.names[0], b.names[1], b.names[2]
-			b.peerAddrs[one], b.peerAddrs[two], b.peerAddrs[three] = b.peerAddrs[two], b.peerAddrs[three], b.peerAddrs[one]
-			b.gossipAddrs[one], b.gossipAddrs[two], b.gossipAddrs[three] = b.gossipAddrs[two], b.gossipAddrs[three], b.gossipAddrs[one]
-		}},
+		{"nodes exchanged their addresses", func(b *testCluster) { b.network.Move([]string{"n1", "n2", "n3"}, true) }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			b := newTestCluster(t, 3, nil)
-			b.start(b.names...)
-			b.awaitReady()
-			for i := range 5 {
-				mustPropose(t, b.leader(), clustertest.RegisterWorker(i))
-			}
-			b.awaitEqualStates(3)
-			b.awaitSavedClusterID(b.names...)
-			for _, name := range b.names {
-				b.kill(name)
-			}
-			c.move(b)
-			b.start(b.names...)
-			b.awaitReady()
-			mustPropose(t, b.follower(), clustertest.RegisterWorker(5))
-			b.awaitEqualStates(3)
-			b.awaitNewAddresses()
-			if got := countWorkers(b.leader()); got != 6 {
-				t.Errorf("got %d workers, want 6", got)
-			}
+			testkit.Within(t, 20*time.Second, func(t *testing.T) {
+				b := startTestCluster(t, 3, nil)
+				for i := range 5 {
+					mustPropose(t, b.leader(), clustertest.RegisterWorker(i))
+				}
+				b.awaitEqualStates(3)
+				b.awaitSavedClusterID(b.names...)
+				for _, name := range b.names {
+					b.kill(name)
+				}
+				c.move(b)
+				b.start(b.names...)
+				b.awaitReady()
+				mustPropose(t, b.follower(), clustertest.RegisterWorker(5))
+				b.awaitEqualStates(3)
+				b.awaitNewAddresses()
+				if got := countWorkers(b.leader()); got != 6 {
+					t.Errorf("got %d workers, want 6", got)
+				}
+			})
 		})
 	}
 }
 
 // Without a leader, the text of Ready must name the missing nodes and say what to do.
 func TestReadyNamesMissingNodes(t *testing.T) {
-	b := newTestCluster(t, 3, nil)
-	b.start(b.names...)
-	b.awaitReady()
-	b.kill(b.names[1])
-	b.kill(b.names[2])
-	b.await(maxWait, func() error {
-		ok, why := b.nodes[b.names[0]].Ready()
-		for _, part := range []string{"2 of 3 nodes do not answer", b.names[1] + " (was at " + b.peerAddrs[b.names[1]] + ")", b.names[2], "join"} {
-			if ok || !strings.Contains(why, part) {
-				return fmt.Errorf("ready %v: %q, want %q in it", ok, why, part)
+	testkit.Within(t, 20*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, nil)
+		b.kill(b.names[1])
+		b.kill(b.names[2])
+		b.await(maxWait, func() error {
+			ok, why := b.nodes[b.names[0]].Ready()
+			for _, part := range []string{"2 of 3 nodes do not answer", b.names[1] + " (was at " + b.peerAddr(b.names[1]) + ")", b.names[2], "join"} {
+				if ok || !strings.Contains(why, part) {
+					return fmt.Errorf("ready %v: %q, want %q in it", ok, why, part)
+				}
 			}
-		}
-		return nil
+			return nil
+		})
 	})
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // createBackup creates a backup of the cluster through node n, and returns the bytes of the file.
@@ -71,184 +72,184 @@ func (b *testCluster) awaitVoters(want int) {
 }
 
 func TestRestoreReplacesStateOfAllNodes(t *testing.T) {
-	b := newTestCluster(t, 3, func(c *Config) { c.Lease.TTL = time.Hour })
-	b.start(b.names...)
-	b.awaitReady()
-	for i := range 3 {
-		mustPropose(t, b.leader(), clustertest.RegisterWorker(i))
-	}
-	mustPropose(t, b.follower(), clustertest.RegisterWorker(3))
-	once := func(label string) *limpetv1.Command {
-		return &limpetv1.Command{RequestId: []byte("once"), Kind: &limpetv1.Command_PutWorkerLabels{PutWorkerLabels: &limpetv1.PutWorkerLabels{
-			TenantId: "707d0855-80ab-4e1f-a156-f1c4546cbf52", WorkerId: string(clustertest.WorkerID(3)), Labels: []*limpetv1.Label{{Key: "gpu", Text: label}},
-		}}}
-	}
-	mustPropose(t, b.follower(), once("old"))
-	mustPropose(t, b.follower(), &limpetv1.Command{Kind: &limpetv1.Command_AttachSession{AttachSession: &limpetv1.AttachSession{
-		WorkerId: string(clustertest.WorkerID(3)), Node: b.names[0], Session: "s",
-	}}})
-	saved, stolen := b.createBackup(b.follower()), "00000000-0000-7000-8000-000000000001"
-	mustPropose(t, b.follower(), &limpetv1.Command{Kind: &limpetv1.Command_RevokeToken{RevokeToken: &limpetv1.RevokeToken{
-		TenantId: "707d0855-80ab-4e1f-a156-f1c4546cbf52", TokenId: stolen, Actor: "ops",
-	}}})
-	for i := range 20 {
-		mustPropose(t, b.leader(), clustertest.RegisterWorker(10+i))
-	}
-	b.awaitEqualStates(3)
-	seq := b.leader().View().Seq()
-	if err := b.restore(saved, seam.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "24 workers") {
-		t.Fatalf("without the option to replace data: got %v, want ErrRefused", err)
-	}
-	if err := b.restore(saved, seam.Restore{Replace: true, Actor: "ops"}); err != nil {
-		t.Fatal(err)
-	}
-	b.awaitEqualStates(3)
-	b.awaitVoters(3)
-	view := b.follower().View()
-	w, ok := view.Worker(clustertest.WorkerID(3))
-	if countWorkers(b.follower()) != 4 || !ok || w.Lease.State != state.LeaseSuspect || view.Seq() <= seq || view.ClusterID() != "cluster-under-test" {
-		t.Errorf("got %d workers, one of them %+v; seq %d after %d, cluster %q, want 4 workers, this one with a suspect lease, a higher seq and the same cluster", countWorkers(b.follower()), w, view.Seq(), seq, view.ClusterID())
-	}
-	if !view.IsRevoked("707d0855-80ab-4e1f-a156-f1c4546cbf52", stolen) {
-		t.Error("a token that was revoked after the backup is valid again")
-	}
-	// A request from before the backup must not take effect again after the restore.
-	mustPropose(t, b.follower(), once("new"))
-	if w, _ := b.follower().View().Worker(clustertest.WorkerID(3)); len(w.Labels) != 1 || w.Labels[0].Value() != "old" {
-		t.Errorf("a repeated request took effect again: got labels %v", w.Labels)
-	}
-	mustPropose(t, b.leader(), clustertest.RegisterWorker(5))
-	for _, name := range b.names {
-		b.kill(name)
-	}
-	b.start(b.names...)
-	b.awaitReady()
-	b.awaitEqualStates(3)
-	if got := countWorkers(b.leader()); got != 5 {
-		t.Errorf("after a restart: got %d workers, want 5", got)
-	}
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, func(c *Config) { c.Lease.TTL = time.Hour })
+		for i := range 3 {
+			mustPropose(t, b.leader(), clustertest.RegisterWorker(i))
+		}
+		mustPropose(t, b.follower(), clustertest.RegisterWorker(3))
+		once := func(label string) *limpetv1.Command {
+			return &limpetv1.Command{RequestId: []byte("once"), Kind: &limpetv1.Command_PutWorkerLabels{PutWorkerLabels: &limpetv1.PutWorkerLabels{
+				TenantId: "707d0855-80ab-4e1f-a156-f1c4546cbf52", WorkerId: string(clustertest.WorkerID(3)), Labels: []*limpetv1.Label{{Key: "gpu", Text: label}},
+			}}}
+		}
+		mustPropose(t, b.follower(), once("old"))
+		mustPropose(t, b.follower(), &limpetv1.Command{Kind: &limpetv1.Command_AttachSession{AttachSession: &limpetv1.AttachSession{
+			WorkerId: string(clustertest.WorkerID(3)), Node: b.names[0], Session: "s",
+		}}})
+		saved, stolen := b.createBackup(b.follower()), "00000000-0000-7000-8000-000000000001"
+		mustPropose(t, b.follower(), &limpetv1.Command{Kind: &limpetv1.Command_RevokeToken{RevokeToken: &limpetv1.RevokeToken{
+			TenantId: "707d0855-80ab-4e1f-a156-f1c4546cbf52", TokenId: stolen, Actor: "ops",
+		}}})
+		for i := range 20 {
+			mustPropose(t, b.leader(), clustertest.RegisterWorker(10+i))
+		}
+		b.awaitEqualStates(3)
+		seq := b.leader().View().Seq()
+		if err := b.restore(saved, seam.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "24 workers") {
+			t.Fatalf("without the option to replace data: got %v, want ErrRefused", err)
+		}
+		if err := b.restore(saved, seam.Restore{Replace: true, Actor: "ops"}); err != nil {
+			t.Fatal(err)
+		}
+		b.awaitEqualStates(3)
+		b.awaitVoters(3)
+		view := b.follower().View()
+		w, ok := view.Worker(clustertest.WorkerID(3))
+		if countWorkers(b.follower()) != 4 || !ok || w.Lease.State != state.LeaseSuspect || view.Seq() <= seq || view.ClusterID() != "cluster-under-test" {
+			t.Errorf("got %d workers, one of them %+v; seq %d after %d, cluster %q, want 4 workers, this one with a suspect lease, a higher seq and the same cluster", countWorkers(b.follower()), w, view.Seq(), seq, view.ClusterID())
+		}
+		if !view.IsRevoked("707d0855-80ab-4e1f-a156-f1c4546cbf52", stolen) {
+			t.Error("a token that was revoked after the backup is valid again")
+		}
+		// A request from before the backup must not take effect again after the restore.
+		mustPropose(t, b.follower(), once("new"))
+		if w, _ := b.follower().View().Worker(clustertest.WorkerID(3)); len(w.Labels) != 1 || w.Labels[0].Value() != "old" {
+			t.Errorf("a repeated request took effect again: got labels %v", w.Labels)
+		}
+		mustPropose(t, b.leader(), clustertest.RegisterWorker(5))
+		for _, name := range b.names {
+			b.kill(name)
+		}
+		b.start(b.names...)
+		b.awaitReady()
+		b.awaitEqualStates(3)
+		if got := countWorkers(b.leader()); got != 5 {
+			t.Errorf("after a restart: got %d workers, want 5", got)
+		}
+	})
 }
 
 func TestRestoreBackupOfAnotherCluster(t *testing.T) {
-	lost := newTestCluster(t, 1, nil)
-	lost.start(lost.names...)
-	lost.awaitReady()
-	for i := range 3 {
-		mustPropose(t, lost.leader(), clustertest.RegisterWorker(i))
-	}
-	saved := lost.createBackup(lost.leader())
-	other := func(c *Config) {
-		c.BootstrapCommand = func() *limpetv1.Command {
-			first := clustertest.Bootstrap()
-			first.GetBootstrap().ClusterId = "the next cluster"
-			return first
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		lost := startTestCluster(t, 1, nil)
+		for i := range 3 {
+			mustPropose(t, lost.leader(), clustertest.RegisterWorker(i))
 		}
-	}
-	b := newTestCluster(t, 3, other)
-	b.start(b.names...)
-	b.awaitReady()
-	if err := b.restore(saved, seam.Restore{}); err != nil {
-		t.Fatal(err)
-	}
-	b.awaitEqualStates(3)
-	if view := b.follower().View(); countWorkers(b.follower()) != 3 || view.ClusterID() != "the next cluster" {
-		t.Errorf("got %d workers in cluster %q, want 3 workers in the next cluster", countWorkers(b.follower()), view.ClusterID())
-	}
-	if err := b.restore(saved, seam.Restore{Replace: true}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "cluster-under-test") {
-		t.Errorf("restore from another cluster: got %v, want ErrRefused", err)
-	}
-	if err := b.restore(saved, seam.Restore{Replace: true, Foreign: true}); err != nil {
-		t.Error(err)
-	}
+		saved := lost.createBackup(lost.leader())
+		other := func(c *Config) {
+			c.BootstrapCommand = func() *limpetv1.Command {
+				first := clustertest.Bootstrap()
+				first.GetBootstrap().ClusterId = "the next cluster"
+				return first
+			}
+		}
+		b := startTestCluster(t, 3, other)
+		if err := b.restore(saved, seam.Restore{}); err != nil {
+			t.Fatal(err)
+		}
+		b.awaitEqualStates(3)
+		if view := b.follower().View(); countWorkers(b.follower()) != 3 || view.ClusterID() != "the next cluster" {
+			t.Errorf("got %d workers in cluster %q, want 3 workers in the next cluster", countWorkers(b.follower()), view.ClusterID())
+		}
+		if err := b.restore(saved, seam.Restore{Replace: true}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "cluster-under-test") {
+			t.Errorf("restore from another cluster: got %v, want ErrRefused", err)
+		}
+		if err := b.restore(saved, seam.Restore{Replace: true, Foreign: true}); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // A majority is sufficient for a restore. A node that was down gets the new state later.
 func TestStoppedNodeGetsRestoredState(t *testing.T) {
-	b := newTestCluster(t, 3, nil)
-	b.start(b.names...)
-	b.awaitReady()
-	mustPropose(t, b.leader(), clustertest.RegisterWorker(1))
-	saved := b.createBackup(b.leader())
-	away := string(b.follower().Name())
-	for i := range 5 {
-		mustPropose(t, b.leader(), clustertest.RegisterWorker(2+i))
-	}
-	b.kill(away)
-	if err := b.restore(saved, seam.Restore{Replace: true}); err != nil {
-		t.Fatal(err)
-	}
-	mustPropose(t, b.leader(), clustertest.RegisterWorker(9))
-	b.start(away)
-	b.awaitReady()
-	b.awaitEqualStates(3)
-	b.awaitVoters(3)
-	if got := countWorkers(b.nodes[away]); got != 2 {
-		t.Errorf("got %d workers on the restarted node, want 2", got)
-	}
+	testkit.Within(t, 30*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, nil)
+		mustPropose(t, b.leader(), clustertest.RegisterWorker(1))
+		saved := b.createBackup(b.leader())
+		away := string(b.follower().Name())
+		for i := range 5 {
+			mustPropose(t, b.leader(), clustertest.RegisterWorker(2+i))
+		}
+		b.kill(away)
+		if err := b.restore(saved, seam.Restore{Replace: true}); err != nil {
+			t.Fatal(err)
+		}
+		mustPropose(t, b.leader(), clustertest.RegisterWorker(9))
+		b.start(away)
+		b.awaitReady()
+		b.awaitEqualStates(3)
+		b.awaitVoters(3)
+		if got := countWorkers(b.nodes[away]); got != 2 {
+			t.Errorf("got %d workers on the restarted node, want 2", got)
+		}
+	})
 }
 
 // New data can arrive after the first check of a restore. The check is repeated just before the state is replaced, and
 // must then refuse the restore.
 func TestRestoreRefusesToDeleteNewData(t *testing.T) {
-	b := newTestCluster(t, 1, nil)
-	b.start(b.names...)
-	b.awaitReady()
-	n := b.leader()
-	if _, err := n.ReceiveSnapshot(bytes.NewReader(b.createBackup(n))); err != nil {
-		t.Fatal(err)
-	}
-	saved := n.receivedBackup.Load()
-	if _, err := recovery.NewRestoredState(saved, n.View(), seam.Restore{}); err != nil {
-		t.Fatalf("empty cluster: %v", err)
-	}
-	mustPropose(t, n, &limpetv1.Command{Kind: &limpetv1.Command_KeepToken{KeepToken: &limpetv1.KeepToken{
-		TenantId: "707d0855-80ab-4e1f-a156-f1c4546cbf52", TokenId: "22222222-2222-4222-8222-222222222222", Role: "sdk", Ttl: int64(time.Hour), Actor: "ops",
-	}}})
-	if _, err := recovery.NewRestoredState(saved, n.View(), seam.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "1 tokens") {
-		t.Errorf("cluster with a token: got %v, want ErrRefused", err)
-	}
-	mustPropose(t, n, clustertest.RegisterWorker(1))
-	if _, err := recovery.NewRestoredState(saved, n.View(), seam.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "1 workers") {
-		t.Errorf("cluster with a worker: got %v, want ErrRefused", err)
-	}
+	testkit.Within(t, 5*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 1, nil)
+		n := b.leader()
+		if _, err := n.ReceiveSnapshot(bytes.NewReader(b.createBackup(n))); err != nil {
+			t.Fatal(err)
+		}
+		saved := n.receivedBackup.Load()
+		if _, err := recovery.NewRestoredState(saved, n.View(), seam.Restore{}); err != nil {
+			t.Fatalf("empty cluster: %v", err)
+		}
+		mustPropose(t, n, &limpetv1.Command{Kind: &limpetv1.Command_KeepToken{KeepToken: &limpetv1.KeepToken{
+			TenantId: "707d0855-80ab-4e1f-a156-f1c4546cbf52", TokenId: "22222222-2222-4222-8222-222222222222", Role: "sdk", Ttl: int64(time.Hour), Actor: "ops",
+		}}})
+		if _, err := recovery.NewRestoredState(saved, n.View(), seam.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "1 tokens") {
+			t.Errorf("cluster with a token: got %v, want ErrRefused", err)
+		}
+		mustPropose(t, n, clustertest.RegisterWorker(1))
+		if _, err := recovery.NewRestoredState(saved, n.View(), seam.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "1 workers") {
+			t.Errorf("cluster with a worker: got %v, want ErrRefused", err)
+		}
+	})
 }
 
 // During a restore, the leader is the only voter. No command may be confirmed before the other nodes have their votes
 // back, even if the caller cancels the restore.
 func TestRestoreConfirmsNoCommandWithoutMajority(t *testing.T) {
-	var b *testCluster
-	votes := make(chan int, 3)
-	b = newTestCluster(t, 3, func(c *Config) {
-		name := c.Name
-		c.OnApplied = func(_, _ uint64, _ *fsm.Entry, s state.View) {
-			if _, ok := s.Worker(clustertest.WorkerID(9)); ok && len(votes) == 0 {
-				votes <- member.CountVoters(b.nodes[name].nodes.Servers())
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		var b *testCluster
+		votes := make(chan int, 3)
+		b = newTestCluster(t, 3, func(c *Config) {
+			name := c.Name
+			c.OnApplied = func(_, _ uint64, _ *fsm.Entry, s state.View) {
+				if _, ok := s.Worker(clustertest.WorkerID(9)); ok && len(votes) == 0 {
+					votes <- member.CountVoters(b.nodes[name].nodes.Servers())
+				}
 			}
+		})
+		b.start(b.names...)
+		b.awaitReady()
+		mustPropose(t, b.leader(), clustertest.RegisterWorker(1))
+		leader := b.leader()
+		info, err := leader.ReceiveSnapshot(bytes.NewReader(b.createBackup(leader)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		broken, breakOff := context.WithCancel(t.Context())
+		restored := make(chan error, 1)
+		go func() { restored <- leader.RestoreSnapshot(broken, seam.Restore{Sum: info.Sum, Replace: true}) }()
+		for leader.Leading() && len(restored) == 0 {
+			time.Sleep(delay)
+		}
+		if len(restored) > 0 {
+			t.Fatalf("the restore ended before the test could cancel it: %v", <-restored)
+		}
+		breakOff()
+		mustPropose(t, leader, clustertest.RegisterWorker(9))
+		if err := <-restored; err != nil {
+			t.Errorf("restore: %v", err)
+		}
+		if got := <-votes; got != 3 {
+			t.Errorf("got %d voters when a command was confirmed, want 3", got)
 		}
 	})
-	b.start(b.names...)
-	b.awaitReady()
-	mustPropose(t, b.leader(), clustertest.RegisterWorker(1))
-	leader := b.leader()
-	info, err := leader.ReceiveSnapshot(bytes.NewReader(b.createBackup(leader)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	broken, breakOff := context.WithCancel(t.Context())
-	restored := make(chan error, 1)
-	go func() { restored <- leader.RestoreSnapshot(broken, seam.Restore{Sum: info.Sum, Replace: true}) }()
-	b.await(maxWait, func() error {
-		if leader.Leading() && len(restored) == 0 {
-			return errors.New("the leader hasn't started to replace the state")
-		}
-		return nil
-	})
-	breakOff()
-	mustPropose(t, leader, clustertest.RegisterWorker(9))
-	if err := <-restored; err != nil {
-		t.Errorf("restore: %v", err)
-	}
-	if got := <-votes; got != 3 {
-		t.Errorf("got %d voters when a command was confirmed, want 3", got)
-	}
 }

@@ -12,7 +12,7 @@ import (
 // BenchmarkProposeThroughAFollower measures the throughput of 256 concurrent callers on one follower, in a cluster of
 // three nodes with real disks and loopback connections.
 func BenchmarkProposeThroughAFollower(b *testing.B) {
-	testCluster := newTestCluster(b, 3, nil)
+	testCluster := newLoopbackCluster(b, 3, nil)
 	testCluster.start(testCluster.names...)
 	testCluster.awaitReady()
 	n := testCluster.follower()
@@ -35,7 +35,7 @@ func BenchmarkProposeThroughAFollower(b *testing.B) {
 
 // BenchmarkOneCallerAtAFollower measures how long a single caller on a follower waits for the result of a command.
 func BenchmarkOneCallerAtAFollower(b *testing.B) {
-	testCluster := newTestCluster(b, 3, nil)
+	testCluster := newLoopbackCluster(b, 3, nil)
 	testCluster.start(testCluster.names...)
 	testCluster.awaitReady()
 	n := testCluster.follower()

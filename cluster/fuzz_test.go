@@ -29,7 +29,7 @@ func encodeFrames(list ...proto.Message) (out []byte) {
 
 // FuzzPeerFrames connects to a node as another node would, and then sends arbitrary data. The node must keep running.
 func FuzzPeerFrames(f *testing.F) {
-	b := newTestCluster(f, 1, nil)
+	b := newLoopbackCluster(f, 1, nil)
 	b.start(b.names...)
 	b.awaitReady()
 	node := b.leader()

@@ -18,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 func newArchivedRun(n int) *state.Archived {
@@ -31,32 +32,32 @@ func newArchivedRun(n int) *state.Archived {
 // TestMissingRunIsFoundOnOtherNodes checks that a node finds runs that are missing in its own history. This happens if
 // the node got a snapshot instead of the log.
 func TestMissingRunIsFoundOnOtherNodes(t *testing.T) {
-	b := newTestCluster(t, 3, nil)
-	b.start(b.names...)
-	b.awaitReady()
-	want := newArchivedRun(1)
-	b.nodes["node-1"].history.Add([]*state.Archived{want})
-	for _, n := range b.nodes {
-		got, err := n.Past(t.Context(), "t", string(want.Run.ID))
-		if err != nil || got == nil || !bytes.Equal(got.Encode(nil), want.Encode(nil)) {
-			t.Errorf("%s: got %+v, %v", n.Name(), got, err)
+	testkit.Within(t, 20*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, nil)
+		want := newArchivedRun(1)
+		b.nodes["node-1"].history.Add([]*state.Archived{want})
+		for _, n := range b.nodes {
+			got, err := n.Past(t.Context(), "t", string(want.Run.ID))
+			if err != nil || got == nil || !bytes.Equal(got.Encode(nil), want.Encode(nil)) {
+				t.Errorf("%s: got %+v, %v", n.Name(), got, err)
+			}
+			if got, err := n.Past(t.Context(), "t", string(newArchivedRun(2).Run.ID)); got != nil || err != nil {
+				t.Errorf("%s: got %+v, %v for a run that never existed", n.Name(), got, err)
+			}
 		}
-		if got, err := n.Past(t.Context(), "t", string(newArchivedRun(2).Run.ID)); got != nil || err != nil {
-			t.Errorf("%s: got %+v, %v for a run that never existed", n.Name(), got, err)
+		b.kill("node-1")
+		ctx, cancel := context.WithTimeout(t.Context(), maxWait)
+		defer cancel()
+		if got, err := b.nodes["node-2"].Past(ctx, "t", string(want.Run.ID)); got != nil || !errors.Is(err, ErrUnavailable) {
+			t.Errorf("without the only node that has the run: got %+v, %v, want ErrUnavailable", got, err)
 		}
-	}
-	b.kill("node-1")
-	ctx, cancel := context.WithTimeout(t.Context(), maxWait)
-	defer cancel()
-	if got, err := b.nodes["node-2"].Past(ctx, "t", string(want.Run.ID)); got != nil || !errors.Is(err, ErrUnavailable) {
-		t.Errorf("without the only node that has the run: got %+v, %v, want ErrUnavailable", got, err)
-	}
-	b.start("node-1")               // the node wrote its history to disk when it stopped
-	b.await(maxWait, func() error { // node-1 may not accept connections immediately
-		if got, err := b.nodes["node-2"].Past(t.Context(), "t", string(want.Run.ID)); got == nil || err != nil {
-			return errors.Join(fmt.Errorf("after the restart of the node: got %+v", got), err)
-		}
-		return nil
+		b.start("node-1")               // the node wrote its history to disk when it stopped
+		b.await(maxWait, func() error { // node-1 may not accept connections immediately
+			if got, err := b.nodes["node-2"].Past(t.Context(), "t", string(want.Run.ID)); got == nil || err != nil {
+				return errors.Join(fmt.Errorf("after the restart of the node: got %+v", got), err)
+			}
+			return nil
+		})
 	})
 }
 
@@ -98,71 +99,73 @@ func logOfFailedRuns(t *testing.T) []*raft.Log {
 // TestRunIsAlwaysInStateOrHistory simulates a crash after several different entries. The node restarts from a snapshot
 // and applies the rest of the log again. Each run must then be either in the state or in the history.
 func TestRunIsAlwaysInStateOrHistory(t *testing.T) {
-	logs := logOfFailedRuns(t)
-	for crash := 12; crash <= len(logs); crash += 3 {
-		dir := t.TempDir()
-		open := func() (*group.Machine, *history.Store) {
-			h, err := history.Open(history.Config{Dir: dir, Bounds: history.Bounds{MaxAge: time.Hour, MaxBytes: 1 << 30}})
+	testkit.AtOnce(t, func(t *testing.T) {
+		logs := logOfFailedRuns(t)
+		for crash := 12; crash <= len(logs); crash += 3 {
+			dir := t.TempDir()
+			open := func() (*group.Machine, *history.Store) {
+				h, err := history.Open(history.Config{Dir: dir, Bounds: history.Bounds{MaxAge: time.Hour, MaxBytes: 1 << 30}})
+				if err != nil {
+					t.Fatal(err)
+				}
+				return group.NewMachine(&group.Config{Now: time.Now, Contact: member.NewContact(time.Now()), Host: group.Host{
+					Answer: func([]fsm.Result) {}, Restored: func() {}, Fatal: func(err error) { t.Error(err) }, Forgotten: h.Add,
+					Flush: func() {
+						if err := h.Flush(); err != nil {
+							t.Error(err)
+						}
+					},
+				}}), h
+			}
+			f, h := open()
+			kept, snapshot := raft.NewInmemSnapshotStore(), ""
+			for i, l := range logs[:crash] {
+				f.ApplyBatch([]*raft.Log{l})
+				if i == crash/2 {
+					s, err := f.Snapshot()
+					if err != nil {
+						t.Fatal(err)
+					}
+					sink, err := kept.Create(raft.SnapshotVersionMax, l.Index, 1, raft.Configuration{}, 1, nil)
+					if err != nil {
+						t.Fatal(err)
+					}
+					if err := s.Persist(sink); err != nil {
+						t.Fatal(err)
+					}
+					snapshot = sink.ID()
+				}
+			}
+			if err := h.Abandon(); err != nil { // runs that aren't on disk yet are lost
+				t.Fatal(err)
+			}
+			f, h = open()
+			_, in, err := kept.Open(snapshot)
 			if err != nil {
 				t.Fatal(err)
 			}
-			return group.NewMachine(&group.Config{Now: time.Now, Contact: member.NewContact(time.Now()), Host: group.Host{
-				Answer: func([]fsm.Result) {}, Restored: func() {}, Fatal: func(err error) { t.Error(err) }, Forgotten: h.Add,
-				Flush: func() {
-					if err := h.Flush(); err != nil {
-						t.Error(err)
-					}
-				},
-			}}), h
-		}
-		f, h := open()
-		kept, snapshot := raft.NewInmemSnapshotStore(), ""
-		for i, l := range logs[:crash] {
-			f.ApplyBatch([]*raft.Log{l})
-			if i == crash/2 {
-				s, err := f.Snapshot()
-				if err != nil {
-					t.Fatal(err)
+			if err := f.Restore(in); err != nil {
+				t.Fatal(err)
+			}
+			f.ApplyBatch(logs[crash/2+1:])
+			found := 0
+			for i := range 30 {
+				id := newArchivedRun(i).Run.ID
+				_, live := f.View().Run(id)
+				a, past, err := h.Get(string(id))
+				if err != nil || live == past {
+					t.Errorf("crash after entry %d: run %d: got in the state %v, in the history %v, %v", crash, i, live, past, err)
 				}
-				sink, err := kept.Create(raft.SnapshotVersionMax, l.Index, 1, raft.Configuration{}, 1, nil)
-				if err != nil {
-					t.Fatal(err)
+				if a != nil {
+					found++
 				}
-				if err := s.Persist(sink); err != nil {
-					t.Fatal(err)
-				}
-				snapshot = sink.ID()
+			}
+			if found == 0 {
+				t.Errorf("crash after entry %d: got no run in the history", crash)
+			}
+			if err := h.Close(); err != nil {
+				t.Error(err)
 			}
 		}
-		if err := h.Abandon(); err != nil { // runs that aren't on disk yet are lost
-			t.Fatal(err)
-		}
-		f, h = open()
-		_, in, err := kept.Open(snapshot)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := f.Restore(in); err != nil {
-			t.Fatal(err)
-		}
-		f.ApplyBatch(logs[crash/2+1:])
-		found := 0
-		for i := range 30 {
-			id := newArchivedRun(i).Run.ID
-			_, live := f.View().Run(id)
-			a, past, err := h.Get(string(id))
-			if err != nil || live == past {
-				t.Errorf("crash after entry %d: run %d: got in the state %v, in the history %v, %v", crash, i, live, past, err)
-			}
-			if a != nil {
-				found++
-			}
-		}
-		if found == 0 {
-			t.Errorf("crash after entry %d: got no run in the history", crash)
-		}
-		if err := h.Close(); err != nil {
-			t.Error(err)
-		}
-	}
+	})
 }

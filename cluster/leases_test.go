@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -21,7 +20,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
+	"github.com/limpet-dev/limpet/internal/nettest"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // fakeWorker is a worker process that takes part in the gossip between workers and nodes.
@@ -50,7 +51,7 @@ func (*fakeWorker) LocalState(bool) []byte { return nil }
 // MergeRemoteState implements memberlist.Delegate.
 func (*fakeWorker) MergeRemoteState([]byte, bool) {}
 
-func startFakeWorker(tb testing.TB, info seam.Membership) *fakeWorker {
+func startFakeWorker(tb testing.TB, network *nettest.Network, info seam.Membership) *fakeWorker {
 	tb.Helper()
 	must := func(err error) {
 		tb.Helper()
@@ -66,7 +67,7 @@ func startFakeWorker(tb testing.TB, info seam.Membership) *fakeWorker {
 	mc.Name, mc.Delegate, mc.LogOutput = f.id.Name(), f, io.Discard
 	keys, err := gossipnet.NewKeys(info.Keys)
 	must(err)
-	inner, err := gossipnet.Listen("127.0.0.1", 0, log.New(io.Discard, "", 0))
+	inner, err := network.NewNodeEndpoint("n9").Gossip()
 	must(err)
 	port := gossipnet.Share(inner, nil)
 	tb.Cleanup(func() { _ = port.Close() })
@@ -86,7 +87,7 @@ func startFakeWorker(tb testing.TB, info seam.Membership) *fakeWorker {
 // returns when all nodes have reached the process by gossip.
 func startGossipingWorker(t *testing.T, b *testCluster, at *Node) *fakeWorker {
 	t.Helper()
-	f := startFakeWorker(t, at.Membership())
+	f := startFakeWorker(t, b.network, at.Membership())
 	cmd := clustertest.RegisterWorker(1)
 	cmd.GetRegisterWorker().Member = f.id.Name()
 	mustPropose(t, at, cmd)
@@ -134,117 +135,117 @@ func awaitLostLease(b *testCluster, at *Node) string {
 func withLongLeases(c *Config) { c.Lease = LeaseConfig{TTL: time.Hour, Grace: time.Hour} }
 
 func TestWorkerThatNoNodeReachesIsLostImmediately(t *testing.T) {
-	b := newTestCluster(t, 3, withLongLeases)
-	b.start(b.names...)
-	b.awaitReady()
-	at := b.follower()
-	f := startGossipingWorker(t, b, at)
-	if err := f.memberList.Shutdown(); err != nil { // like a killed process, without telling other members
-		t.Fatal(err)
-	}
-	mustPropose(t, at, newDetachSessionCommand(at))
-	if reason := awaitLostLease(b, at); !strings.Contains(reason, "did not answer a ping from 3 nodes") {
-		t.Errorf("got reason %q, want that the process did not answer a ping from 3 nodes", reason)
-	}
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, withLongLeases)
+		at := b.follower()
+		f := startGossipingWorker(t, b, at)
+		if err := f.memberList.Shutdown(); err != nil { // like a killed process, without telling other members
+			t.Fatal(err)
+		}
+		mustPropose(t, at, newDetachSessionCommand(at))
+		if reason := awaitLostLease(b, at); !strings.Contains(reason, "did not answer a ping from 3 nodes") {
+			t.Errorf("got reason %q, want that the process did not answer a ping from 3 nodes", reason)
+		}
+	})
 }
 
 func TestWorkerThatLeavesIsLostImmediately(t *testing.T) {
-	b := newTestCluster(t, 3, withLongLeases)
-	b.start(b.names...)
-	b.awaitReady()
-	at := b.follower()
-	f := startGossipingWorker(t, b, at)
-	f.leaving.Store(true)
-	if err := f.memberList.UpdateNode(time.Second); err != nil {
-		t.Fatal(err)
-	}
-	if err := f.memberList.Leave(time.Second); err != nil {
-		t.Fatal(err)
-	}
-	b.await(maxWait, func() error {
-		if !b.leader().nodes.Workers().IsGone(f.id.Name()) {
-			return errors.New("the worker is still alive in the leader's gossip")
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, withLongLeases)
+		at := b.follower()
+		f := startGossipingWorker(t, b, at)
+		f.leaving.Store(true)
+		if err := f.memberList.UpdateNode(time.Second); err != nil {
+			t.Fatal(err)
 		}
-		return nil
+		if err := f.memberList.Leave(time.Second); err != nil {
+			t.Fatal(err)
+		}
+		b.await(maxWait, func() error {
+			if !b.leader().nodes.Workers().IsGone(f.id.Name()) {
+				return errors.New("the worker is still alive in the leader's gossip")
+			}
+			return nil
+		})
+		mustPropose(t, at, newDetachSessionCommand(at))
+		if reason := awaitLostLease(b, at); !strings.Contains(reason, "was stopping") && !strings.Contains(reason, "answers none") {
+			t.Errorf("got reason %q, want that the process was stopping or answers no node", reason)
+		}
 	})
-	mustPropose(t, at, newDetachSessionCommand(at))
-	if reason := awaitLostLease(b, at); !strings.Contains(reason, "was stopping") && !strings.Contains(reason, "answers none") {
-		t.Errorf("got reason %q, want that the process was stopping or answers no node", reason)
-	}
 }
 
 func TestWorkerWhoseProcessAnswersKeepsLease(t *testing.T) {
-	b := newTestCluster(t, 3, withLongLeases)
-	b.start(b.names...)
-	b.awaitReady()
-	at := b.follower()
-	f := startGossipingWorker(t, b, at)
-	mustPropose(t, at, newDetachSessionCommand(at))
-	leader := b.leader()
-	b.await(maxWait, func() error { // until a probe has found the process alive
-		r := leader.leader.Load()
-		if r == nil {
-			return fmt.Errorf("%s is no longer the leader", leader.Name())
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, withLongLeases)
+		at := b.follower()
+		f := startGossipingWorker(t, b, at)
+		mustPropose(t, at, newDetachSessionCommand(at))
+		leader := b.leader()
+		b.await(maxWait, func() error { // until a probe has found the process alive
+			r := leader.leader.Load()
+			if r == nil {
+				return fmt.Errorf("%s is no longer the leader", leader.Name())
+			}
+			if found, _ := r.leaseWatch.Probe(t.Context(), f.id.Name()); found != lease.Alive {
+				return fmt.Errorf("got finding %d, want that the process is alive", found)
+			}
+			return nil
+		})
+		if w, _ := at.View().Worker(clustertest.WorkerID(1)); w.Lease.State != state.LeaseSuspect {
+			t.Errorf("got lease %s: %s, want SUSPECT", w.Lease.State, say.Lease(w.Lease.Because()))
 		}
-		if found, _ := r.leaseWatch.Probe(t.Context(), f.id.Name()); found != lease.Alive {
-			return fmt.Errorf("got finding %d, want that the process is alive", found)
-		}
-		return nil
 	})
-	if w, _ := at.View().Worker(clustertest.WorkerID(1)); w.Lease.State != state.LeaseSuspect {
-		t.Errorf("got lease %s: %s, want SUSPECT", w.Lease.State, say.Lease(w.Lease.Because()))
-	}
 }
 
 func TestWorkerAndLeaderDieTogether(t *testing.T) {
-	b := newTestCluster(t, 3, withLongLeases)
-	b.start(b.names...)
-	b.awaitReady()
-	at := b.leader()
-	f := startGossipingWorker(t, b, at)
-	if err := f.memberList.Shutdown(); err != nil {
-		t.Fatal(err)
-	}
-	b.kill(string(at.Name()))
-	if reason := awaitLostLease(b, b.follower()); !strings.Contains(reason, "did not answer a ping from 2 nodes") {
-		t.Errorf("got reason %q, want that the process did not answer a ping from 2 nodes", reason)
-	}
+	testkit.Within(t, 20*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, withLongLeases)
+		at := b.leader()
+		f := startGossipingWorker(t, b, at)
+		if err := f.memberList.Shutdown(); err != nil {
+			t.Fatal(err)
+		}
+		b.kill(string(at.Name()))
+		if reason := awaitLostLease(b, b.follower()); !strings.Contains(reason, "did not answer a ping from 2 nodes") {
+			t.Errorf("got reason %q, want that the process did not answer a ping from 2 nodes", reason)
+		}
+	})
 }
 
 func TestClusterKeyCanBeReplacedWhileRunning(t *testing.T) {
-	b := newTestCluster(t, 3, nil)
-	b.start(b.names...)
-	b.awaitReady()
-	old, next := testKey, []byte("fedcba9876543210fedcba9876543210")
-	number := 10
-	step := func(primary []byte, others ...[]byte) {
-		t.Helper()
-		for _, name := range b.names {
-			if err := b.nodes[name].SetKeys(primary, others); err != nil {
-				t.Fatal(err)
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, nil)
+		old, next := testKey, []byte("fedcba9876543210fedcba9876543210")
+		number := 10
+		step := func(primary []byte, others ...[]byte) {
+			t.Helper()
+			for _, name := range b.names {
+				if err := b.nodes[name].SetKeys(primary, others); err != nil {
+					t.Fatal(err)
+				}
+				number++
+				mustPropose(t, b.nodes[name], clustertest.RegisterWorker(number))
 			}
-			number++
-			mustPropose(t, b.nodes[name], clustertest.RegisterWorker(number))
 		}
-	}
-	step(old, next)
-	step(next, old)
-	// Before the old key is removed, a node that has only the new key must be able to join.
-	last := b.names[2]
-	b.kill(last)
-	b.changeConfig = func(c *Config) { c.ClusterKey, c.OldKeys = next, nil }
-	b.start(last)
-	b.awaitReady()
-	b.names = b.names[:2]
-	step(next)
-	b.names = append(b.names, last)
-	number++
-	mustPropose(t, b.nodes[last], clustertest.RegisterWorker(number))
-	b.awaitEqualStates(3)
-	if err := b.nodes[last].SetKeys([]byte("short"), nil); err == nil || !strings.Contains(err.Error(), "16, 24 or 32 bytes") {
-		t.Errorf("short key: got %v", err)
-	}
-	if got := b.nodes[last].Membership().Keys; len(got) != 1 || string(got[0]) == string(next) {
-		t.Errorf("got worker keys %x, want one key that isn't the cluster key", got)
-	}
+		step(old, next)
+		step(next, old)
+		// Before the old key is removed, a node that has only the new key must be able to join.
+		last := b.names[2]
+		b.kill(last)
+		b.changeConfig = func(c *Config) { c.ClusterKey, c.OldKeys = next, nil }
+		b.start(last)
+		b.awaitReady()
+		b.names = b.names[:2]
+		step(next)
+		b.names = append(b.names, last)
+		number++
+		mustPropose(t, b.nodes[last], clustertest.RegisterWorker(number))
+		b.awaitEqualStates(3)
+		if err := b.nodes[last].SetKeys([]byte("short"), nil); err == nil || !strings.Contains(err.Error(), "16, 24 or 32 bytes") {
+			t.Errorf("short key: got %v", err)
+		}
+		if got := b.nodes[last].Membership().Keys; len(got) != 1 || string(got[0]) == string(next) {
+			t.Errorf("got worker keys %x, want one key that isn't the cluster key", got)
+		}
+	})
 }

@@ -5,10 +5,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 func newRevokeTokenCommand() fsm.Command {
@@ -20,42 +22,42 @@ func newRevokeTokenCommand() fsm.Command {
 // A node with an older build would stop at a command that it doesn't know. So every node refuses such commands, and
 // names the nodes that must be upgraded.
 func TestCommandThatOldNodeDoesNotSupportIsRefused(t *testing.T) {
-	b := newTestCluster(t, 3, func(cfg *Config) {
-		if cfg.Name == "node-3" {
-			cfg.Level, cfg.Version = state.FirstLevel, "old"
+	testkit.Within(t, 20*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, func(cfg *Config) {
+			if cfg.Name == "node-3" {
+				cfg.Level, cfg.Version = state.FirstLevel, "old"
+			}
+		})
+		for _, n := range b.nodes {
+			no := mustPropose(t, n, newRevokeTokenCommand()).Refusal
+			if no == nil || no.Code != fsm.CodeConflict || !strings.Contains(no.Error(), "these nodes do not support it: node-3 (version old); upgrade these nodes") {
+				t.Errorf("%s: got %v", n.Name(), no)
+			}
 		}
-	})
-	b.start("node-1", "node-2", "node-3")
-	b.awaitReady()
-	for _, n := range b.nodes {
-		no := mustPropose(t, n, newRevokeTokenCommand()).Refusal
-		if no == nil || no.Code != fsm.CodeConflict || !strings.Contains(no.Error(), "these nodes do not support it: node-3 (version old); upgrade these nodes") {
-			t.Errorf("%s: got %v", n.Name(), no)
+		s := b.status()
+		var levels []int
+		for _, n := range s.Nodes {
+			levels = append(levels, n.Level)
 		}
-	}
-	s := b.status()
-	var levels []int
-	for _, n := range s.Nodes {
-		levels = append(levels, n.Level)
-	}
-	if s.Level != state.FirstLevel || !slices.Equal(levels, []int{state.NewestLevel, state.NewestLevel, state.FirstLevel}) {
-		t.Errorf("got cluster level %d and node levels %v", s.Level, levels)
-	}
-	b.kill("node-3")
-	b.await(maxWait, func() error {
-		if no := mustPropose(t, b.leader(), newRevokeTokenCommand()).Refusal; no == nil || !strings.Contains(no.Error(), "node-3 (down)") {
-			return fmt.Errorf("got refusal %w, want one that names node-3 as down", no)
+		if s.Level != state.FirstLevel || !slices.Equal(levels, []int{state.NewestLevel, state.NewestLevel, state.FirstLevel}) {
+			t.Errorf("got cluster level %d and node levels %v", s.Level, levels)
 		}
-		return nil
+		b.kill("node-3")
+		b.await(maxWait, func() error {
+			if no := mustPropose(t, b.leader(), newRevokeTokenCommand()).Refusal; no == nil || !strings.Contains(no.Error(), "node-3 (down)") {
+				return fmt.Errorf("got refusal %w, want one that names node-3 as down", no)
+			}
+			return nil
+		})
 	})
 }
 
 // A new cluster starts with the newest level that all its nodes support.
 func TestNewClusterStartsAtCommonLevel(t *testing.T) {
-	b := newTestCluster(t, 3, nil)
-	b.start("node-1", "node-2", "node-3")
-	b.awaitReady()
-	if no := mustPropose(t, b.follower(), newRevokeTokenCommand()).Refusal; no != nil {
-		t.Errorf("command of the newest level: got refusal %v", no)
-	}
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, nil)
+		if no := mustPropose(t, b.follower(), newRevokeTokenCommand()).Refusal; no != nil {
+			t.Errorf("command of the newest level: got refusal %v", no)
+		}
+	})
 }

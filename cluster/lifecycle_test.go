@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 const (
@@ -49,49 +50,49 @@ type expectedRun struct {
 }
 
 func TestReplaysAndCancelsDuringLeaderFailures(t *testing.T) {
-	b := newTestCluster(t, 3, func(c *Config) { c.Decide, c.CheckSpeculation = asDecideFunc(assignToOnlyWorker), true })
-	b.start(b.names...)
-	b.awaitReady()
-	registerWorkflowAndWorker(t, b.leader())
-	nodes := &nodeSet{nodes: map[string]*Node{}}
-	for _, name := range b.names {
-		nodes.setNode(name, b.nodes[name])
-	}
-	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
-	heartbeats := make(chan struct{})
-	go func() {
-		defer close(heartbeats)
-		nodes.keepWorkerConnected(ctx)
-	}()
-	runs := make([]*expectedRun, 40)
-	var all sync.WaitGroup
-	for i := range runs {
-		runs[i] = &expectedRun{id: fmt.Sprintf("00000000-0000-7000-9000-%012d", i)}
-		all.Go(func() { simulateRun(t, nodes, runs[i], rand.New(rand.NewPCG(uint64(i), 3))) })
-	}
-	for range 2 {
-		time.Sleep(300 * time.Millisecond)
-		name := string(b.leader().Name())
-		nodes.setNode(name, nil)
-		b.kill(name)
-		time.Sleep(300 * time.Millisecond)
-		b.start(name)
-		b.awaitReady()
-		nodes.setNode(name, b.nodes[name])
-	}
-	all.Wait()
-	stop()
-	<-heartbeats
-	b.awaitEqualStates(3)
-	for _, l := range runs {
-		for name, n := range b.nodes {
-			task, ok := n.View().TaskRun(state.TaskRunID(l.id))
-			if !ok || task.Status != l.status || task.Attempt != l.attempt {
-				t.Errorf("%s: run %s: got %s at attempt %d, want %s at attempt %d", name, l.id, task.Status, task.Attempt, l.status, l.attempt)
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, func(c *Config) { c.Decide, c.CheckSpeculation = asDecideFunc(assignToOnlyWorker), true })
+		registerWorkflowAndWorker(t, b.leader())
+		nodes := &nodeSet{nodes: map[string]*Node{}}
+		for _, name := range b.names {
+			nodes.setNode(name, b.nodes[name])
+		}
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		heartbeats := make(chan struct{})
+		go func() {
+			defer close(heartbeats)
+			nodes.keepWorkerConnected(ctx)
+		}()
+		runs := make([]*expectedRun, 40)
+		var all sync.WaitGroup
+		for i := range runs {
+			runs[i] = &expectedRun{id: fmt.Sprintf("00000000-0000-7000-9000-%012d", i)}
+			all.Go(func() { simulateRun(t, nodes, runs[i], rand.New(rand.NewPCG(uint64(i), 3))) })
+		}
+		for range 2 {
+			time.Sleep(300 * time.Millisecond)
+			name := string(b.leader().Name())
+			nodes.setNode(name, nil)
+			b.kill(name)
+			time.Sleep(300 * time.Millisecond)
+			b.start(name)
+			b.awaitReady()
+			nodes.setNode(name, b.nodes[name])
+		}
+		all.Wait()
+		stop()
+		<-heartbeats
+		b.awaitEqualStates(3)
+		for _, l := range runs {
+			for name, n := range b.nodes {
+				task, ok := n.View().TaskRun(state.TaskRunID(l.id))
+				if !ok || task.Status != l.status || task.Attempt != l.attempt {
+					t.Errorf("%s: run %s: got %s at attempt %d, want %s at attempt %d", name, l.id, task.Status, task.Attempt, l.status, l.attempt)
+				}
 			}
 		}
-	}
+	})
 }
 
 // registerWorkflowAndWorker registers the workflow and the worker. The worker never reports that a task has started.
@@ -198,8 +199,7 @@ func (s *nodeSet) forEachNode(visit func(*Node)) {
 }
 
 // keepWorkerConnected sends heartbeats for the worker. If the worker has lost its stream, keepWorkerConnected opens a
-// new one, like a real worker. On a busy machine, the worker can lose its stream because a running node seems dead for
-// a moment.
+// new one, like a real worker.
 func (s *nodeSet) keepWorkerConnected(ctx context.Context) {
 	random, id := rand.New(rand.NewPCG(1, 1)), clustertest.WorkerID(testWorker)
 	for session := 1; ctx.Err() == nil; session++ {

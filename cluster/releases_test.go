@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -46,45 +47,46 @@ type savedWorkflow struct {
 // snapshot. The third node was killed earlier, so the nodes replay the log from different points. The cluster in the
 // archive with two releases in its name was upgraded once, so its nodes have different states.
 func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
-	t.Parallel()
 	for _, release := range []string{"236f2ee", "3a6ab9f3", "236f2ee-then-3a6ab9f3", "711d40b3"} {
 		t.Run(release, func(t *testing.T) {
-			t.Parallel()
-			dir := t.TempDir()
-			unpack(t, filepath.Join("testdata/releases", release+".tar.gz"), dir)
-			var saved savedCluster
-			readJSON(t, filepath.Join(dir, "expected.json"), &saved)
-			key, err := os.ReadFile(filepath.Join(dir, "cluster.key"))
-			if err != nil {
-				t.Fatal(err)
-			}
-			secret, err := base64.StdEncoding.DecodeString(strings.TrimSpace(string(key)))
-			if err != nil {
-				t.Fatal(err)
-			}
-			b := newTestCluster(t, 3, func(cfg *Config) { cfg.ClusterKey = secret })
-			for _, name := range b.names {
-				b.dirs[name] = filepath.Join(dir, name)
-			}
-			b.start(b.names...)
-			b.awaitReady()
-			for _, name := range b.names {
-				compareRuns(t, b.nodes[name], saved, !strings.Contains(release, "then"))
-				compareObjects(t, b.nodes[name], saved)
-			}
-			b.await(3*time.Minute, func() error {
-				if s := b.status(); s.Level != state.NewestLevel {
-					return fmt.Errorf("got level %d, want %d", s.Level, state.NewestLevel)
+			synctest.Test(t, func(t *testing.T) {
+				time.Sleep(time.Until(time.Date(2026, 12, 26, 12, 0, 0, 0, time.UTC))) // soon after the archives were made, so that no run has expired
+				dir := t.TempDir()
+				unpack(t, filepath.Join("testdata/releases", release+".tar.gz"), dir)
+				var saved savedCluster
+				readJSON(t, filepath.Join(dir, "expected.json"), &saved)
+				key, err := os.ReadFile(filepath.Join(dir, "cluster.key"))
+				if err != nil {
+					t.Fatal(err)
 				}
-				return nil
-			})
-			b.awaitEqualStates(3)
-			for _, name := range b.names { // after a restart, each node replays its log from disk
-				b.kill(name)
-				b.start(name)
+				secret, err := base64.StdEncoding.DecodeString(strings.TrimSpace(string(key)))
+				if err != nil {
+					t.Fatal(err)
+				}
+				b := newTestCluster(t, 3, func(cfg *Config) { cfg.ClusterKey = secret })
+				for _, name := range b.names {
+					b.dirs[name] = filepath.Join(dir, name)
+				}
+				b.start(b.names...)
 				b.awaitReady()
-			}
-			b.awaitEqualStates(3)
+				for _, name := range b.names {
+					compareRuns(t, b.nodes[name], saved, !strings.Contains(release, "then"))
+					compareObjects(t, b.nodes[name], saved)
+				}
+				b.await(3*time.Minute, func() error {
+					if s := b.status(); s.Level != state.NewestLevel {
+						return fmt.Errorf("got level %d, want %d", s.Level, state.NewestLevel)
+					}
+					return nil
+				})
+				b.awaitEqualStates(3)
+				for _, name := range b.names { // after a restart, each node replays its log from disk
+					b.kill(name)
+					b.start(name)
+					b.awaitReady()
+				}
+				b.awaitEqualStates(3)
+			})
 		})
 	}
 }

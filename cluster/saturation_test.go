@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"errors"
 	"testing"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // newStartRunsCommand returns a command that starts the given number of runs. Its content is otherwise invalid.
@@ -24,14 +24,10 @@ func newStartRunsCommand(runs int) fsm.Command {
 }
 
 // saturate makes a leader refuse new runs. It replaces the leader's proposer with a saturated one that has just
-// accepted many runs, none of which ends. The returned function restores the original proposer. It returns false if the
-// node has lost its leadership since the call of saturate, even if it is the leader again.
-func saturate(t *testing.T, n *Node) (restore func() bool) {
+// accepted many runs, none of which ends. The returned function restores the original proposer.
+func saturate(t *testing.T, n *Node) (restore func()) {
 	t.Helper()
 	own := n.leader.Load()
-	if own == nil {
-		return func() bool { return false }
-	}
 	full := *own
 	head := fsm.Fork(n.View())
 	full.Proposer = propose.New(propose.Config{
@@ -43,45 +39,30 @@ func saturate(t *testing.T, n *Node) (restore func() bool) {
 	if refused := full.Enqueue([]forward.Offer{{Command: newStartRunsCommand(10_000), Resent: true}}); len(refused) != 0 {
 		t.Fatalf("refused: %v", refused)
 	}
-	// Do nothing if the node has started a new leadership in the meantime. Otherwise, restore would set the proposer of
-	// the old leadership, which no longer writes to the log.
-	n.leader.CompareAndSwap(own, &full)
-	return func() bool { return n.leader.CompareAndSwap(&full, own) }
+	n.leader.Store(&full)
+	return func() { n.leader.Store(own) }
 }
 
 // TestFollowerReturnsRefusalOfSaturatedLeader checks that a caller on a follower gets the leader's refusal.
 func TestFollowerReturnsRefusalOfSaturatedLeader(t *testing.T) {
-	b := newTestCluster(t, 3, nil)
-	b.start("node-1", "node-2", "node-3")
-	b.awaitReady()
-	var follower *Node
-	b.await(maxWait, func() error {
-		leader := b.leader()
-		if follower = b.follower(); follower == leader || follower.Load().Saturated {
-			return errors.New("no follower that sends new runs to the leader")
-		}
-		leaderBefore, followerBefore := leader.Load(), follower.Load()
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		b := startTestCluster(t, 3, nil)
+		leader, follower := b.leader(), b.follower()
+		mustPropose(t, follower, clustertest.RegisterWorker(0)) // opens the connection
 		restore := saturate(t, leader)
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		_, err := follower.Propose(ctx, newStartRunsCommand(1))
-		cancel()
-		leaderLoad, followerLoad := leader.Load(), follower.Load()
-		leads := leader.group.Raft().VerifyLeader().Error() == nil
-		// On a busy machine, another node can become the leader, or the follower can send the command twice. The leader
-		// accepts a repeated command, but never answers it. In both cases, try again.
-		if !restore() || !leads || errors.Is(err, context.DeadlineExceeded) {
-			return errors.New("the leader has changed, or has not answered")
+		testkit.Takes(t, 2*delay, func() {
+			_, err := follower.Propose(t.Context(), newStartRunsCommand(1))
+			if full, ok := errors.AsType[*seam.SaturatedError](err); !ok || full.After < time.Second {
+				t.Errorf("got %v, want a SaturatedError", err)
+			}
+		})
+		if got := leader.Load(); !got.Leads || !got.Saturated || got.Refused != 1 {
+			t.Errorf("leader: got load %+v, want a saturated leader with 1 refused run", got)
 		}
-		if full, ok := errors.AsType[*seam.SaturatedError](err); !ok || full.After < time.Second {
-			t.Errorf("got %v, want a SaturatedError", err)
+		if got := follower.Load(); got.Leads || !got.Saturated || got.Refused != 0 {
+			t.Errorf("follower: got load %+v, want a follower that knows of the saturation, without refused runs", got)
 		}
-		if got := leaderLoad; !got.Leads || !got.Saturated || got.Refused != leaderBefore.Refused+1 {
-			t.Errorf("leader: got load %+v after %+v, want a saturated leader with 1 more refused run", got, leaderBefore)
-		}
-		if got := followerLoad; got.Leads || !got.Saturated || got.Refused != followerBefore.Refused {
-			t.Errorf("follower: got load %+v after %+v, want a follower that knows of the saturation, without more refused runs", got, followerBefore)
-		}
-		return nil
+		restore()
+		mustPropose(t, follower, clustertest.RegisterWorker(1))
 	})
-	mustPropose(t, follower, clustertest.RegisterWorker(1))
 }

@@ -1,37 +1,25 @@
-package cluster_test
+package cluster
 
 import (
-	"context"
 	"errors"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/limpet-dev/limpet/cluster"
-	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // openLoneNode starts a node that expects a cluster of expect nodes.
-func openLoneNode(t *testing.T, expect int) *cluster.Node {
+func openLoneNode(t *testing.T, expect int) *Node {
 	t.Helper()
-	cfg := cluster.DefaultConfig()
-	cfg.Name, cfg.Dev, cfg.PeerListen, cfg.GossipListen = "node-1", true, "127.0.0.1:0", "127.0.0.1:0"
-	cfg.BootstrapExpect, cfg.BootstrapCommand, cfg.Version = expect, clustertest.Bootstrap, "test"
-	if expect > 1 {
-		cfg.Join = []string{"127.0.0.1:1"}
-	}
-	cfg.Ports = func() seam.Ports { return seam.Ports{Insecure: true} }
-	n, err := cluster.Open(t.Context(), cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = n.Close(context.Background()) })
-	return n
+	b := newTestCluster(t, expect, func(c *Config) { c.Ports = func() seam.Ports { return seam.Ports{Insecure: true} } })
+	b.start("node-1")
+	return b.nodes["node-1"]
 }
 
 // failedChecks returns the names of the failed checks, in their order.
-func failedChecks(n *cluster.Node) string {
+func failedChecks(n *Node) string {
 	var names []string
 	for _, c := range n.Checks() {
 		if c.Wrong != "" {
@@ -45,50 +33,54 @@ func failedChecks(n *cluster.Node) string {
 }
 
 // awaitFailedChecks waits until exactly the given checks fail.
-func awaitFailedChecks(t *testing.T, n *cluster.Node, want string) {
+func awaitFailedChecks(t *testing.T, n *Node, want string) {
 	t.Helper()
-	for end := time.Now().Add(20 * time.Second); failedChecks(n) != want; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(5 * time.Second); failedChecks(n) != want; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("after 20 s: got failed checks %q, want %q", failedChecks(n), want)
+			t.Fatalf("after 5 s: got failed checks %q, want %q", failedChecks(n), want)
 		}
 	}
 }
 
 // A node that has no cluster yet must not report that "0 of 0 nodes do not answer".
 func TestWaitingNodeReportsWhatItWaitsFor(t *testing.T) {
-	n := openLoneNode(t, 3)
-	if _, why := n.Ready(); strings.Contains(why, "0 of 0") {
-		t.Errorf("got reason %q, which counts the nodes of a cluster that doesn't exist", why)
-	}
-	awaitFailedChecks(t, n, "formed, leader, state")
-	if ready, why := n.Ready(); ready || !strings.Contains(why, "1 of 3") {
-		t.Errorf("got ready %t, reason %q, want a reason that counts 1 of 3 nodes", ready, why)
-	}
+	testkit.Within(t, 5*time.Second, func(t *testing.T) {
+		n := openLoneNode(t, 3)
+		if _, why := n.Ready(); strings.Contains(why, "0 of 0") {
+			t.Errorf("got reason %q, which counts the nodes of a cluster that doesn't exist", why)
+		}
+		awaitFailedChecks(t, n, "formed, leader, state")
+		if ready, why := n.Ready(); ready || !strings.Contains(why, "1 of 3") {
+			t.Errorf("got ready %t, reason %q, want a reason that counts 1 of 3 nodes", ready, why)
+		}
+	})
 }
 
 func TestNodeIsReadyWhenAllChecksPass(t *testing.T) {
-	n := openLoneNode(t, 1)
-	awaitFailedChecks(t, n, "")
-	if ready, why := n.Ready(); !ready || why != "" {
-		t.Errorf("got ready %t, reason %q, want a ready node", ready, why)
-	}
-	status, err := n.ClusterStatus(t.Context(), seam.WithHashes)
-	if err != nil || status.Leader != "node-1" || status.ClusterID != "cluster-under-test" || len(status.Nodes) != 1 || len(status.Nodes[0].StateHash) != 16 || !status.Nodes[0].Ports.Insecure {
-		t.Errorf("got cluster status %+v, %v", status, err)
-	}
-	if seen := n.QuickStatus(t.Context()); len(seen) != 1 || seen[0].StateHash != "" || seen[0].State != "leader" {
-		t.Errorf("got quick status %+v, want only this leader, without a hash", seen)
-	}
-	if s := n.Standing(); !s.Quorum || s.Leader != "node-1" || s.Voters != 1 || s.Alive != 1 || s.Behind != 0 {
-		t.Errorf("got standing %+v, want node-1 as the leader and only voter", s)
-	}
-	if err := n.Close(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if got := failedChecks(n); !strings.HasPrefix(got, "process") {
-		t.Errorf("closed node: got failed checks %q, want the check of the process first", got)
-	}
-	if _, err := n.ClusterStatus(t.Context(), seam.WithHashes); !errors.Is(err, seam.ErrClosed) {
-		t.Errorf("status of a closed node: got %v, want ErrClosed", err)
-	}
+	testkit.Within(t, 5*time.Second, func(t *testing.T) {
+		n := openLoneNode(t, 1)
+		awaitFailedChecks(t, n, "")
+		if ready, why := n.Ready(); !ready || why != "" {
+			t.Errorf("got ready %t, reason %q, want a ready node", ready, why)
+		}
+		status, err := n.ClusterStatus(t.Context(), seam.WithHashes)
+		if err != nil || status.Leader != "node-1" || status.ClusterID != "cluster-under-test" || len(status.Nodes) != 1 || len(status.Nodes[0].StateHash) != 16 || !status.Nodes[0].Ports.Insecure {
+			t.Errorf("got cluster status %+v, %v", status, err)
+		}
+		if seen := n.QuickStatus(t.Context()); len(seen) != 1 || seen[0].StateHash != "" || seen[0].State != "leader" {
+			t.Errorf("got quick status %+v, want only this leader, without a hash", seen)
+		}
+		if s := n.Standing(); !s.Quorum || s.Leader != "node-1" || s.Voters != 1 || s.Alive != 1 || s.Behind != 0 {
+			t.Errorf("got standing %+v, want node-1 as the leader and only voter", s)
+		}
+		if err := n.Close(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if got := failedChecks(n); !strings.HasPrefix(got, "process") {
+			t.Errorf("closed node: got failed checks %q, want the check of the process first", got)
+		}
+		if _, err := n.ClusterStatus(t.Context(), seam.WithHashes); !errors.Is(err, seam.ErrClosed) {
+			t.Errorf("status of a closed node: got %v, want ErrClosed", err)
+		}
+	})
 }

@@ -5,12 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"os"
-	"strconv"
+	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -19,11 +18,21 @@ import (
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/nettest"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
-// maxWait limits how long tests wait for an expected state. It is long because the machine may be busy.
-const maxWait = 2 * time.Minute
+const (
+	// delay is how long each message takes from one node to another.
+	delay = time.Millisecond
+	// maxWait limits how long tests wait for an expected state, in virtual time.
+	maxWait = 30 * time.Second
+	// maxRealWait replaces maxWait in real time. It is long because the machine may be busy.
+	maxRealWait = 2 * time.Minute
+	// memberlistStopTime is how long the goroutines of memberlist continue after a shutdown.
+	memberlistStopTime = 15 * time.Second
+)
 
 // TestMain checks that no test leaves a goroutine behind, except for two known cases: memberlist doesn't wait for its
 // own probes at Shutdown, and Await leaves a goroutine behind if Raft never completes a future because of its shutdown.
@@ -35,75 +44,105 @@ func TestMain(m *testing.M) {
 
 var testKey = []byte("0123456789abcdef0123456789abcdef")
 
-// testCluster is a cluster of real nodes in this process.
+// testCluster is a cluster of real nodes in this process, with their files on disk.
 type testCluster struct {
 	t            testing.TB
 	names        []string
 	dirs         map[string]string
-	peerAddrs    map[string]string // fixed, so that a node can restart at the same address
-	gossipAddrs  map[string]string
 	nodes        map[string]*Node
 	changeConfig func(*Config)
+
+	// The other fields are nil if the nodes use real sockets and real time.
+	network   *nettest.Network
+	endpoints map[string]*nettest.Endpoint
+	peerPorts map[string]string
 }
 
+// newTestCluster returns a cluster on a network in memory. The test must run in virtual time. tweak changes the
+// configuration at each start of a node, and may be nil.
 func newTestCluster(tb testing.TB, size int, tweak func(*Config)) *testCluster {
 	tb.Helper()
-	b := &testCluster{
-		t: tb, dirs: map[string]string{}, peerAddrs: map[string]string{}, gossipAddrs: map[string]string{},
-		nodes: map[string]*Node{}, changeConfig: tweak,
+	testkit.RequireVirtualTime(tb)
+	b := newLoopbackCluster(tb, size, tweak)
+	b.network = nettest.New(rand.New(rand.NewPCG(1, 1)), nettest.Quality{Delay: delay})
+	b.endpoints, b.peerPorts = map[string]*nettest.Endpoint{}, map[string]string{}
+	for _, name := range b.names {
+		b.endpoints[name], b.peerPorts[name] = b.network.NewNodeEndpoint(hostOf(name)), "7078"
 	}
+	return b
+}
+
+// startTestCluster is like newTestCluster, but also starts all nodes and waits until they are ready.
+func startTestCluster(tb testing.TB, size int, tweak func(*Config)) *testCluster {
+	tb.Helper()
+	b := newTestCluster(tb, size, tweak)
+	b.start(b.names...)
+	b.awaitReady()
+	return b
+}
+
+// newLoopbackCluster returns a cluster with real sockets, for tests in real time. The system chooses new ports at each
+// start of a node.
+func newLoopbackCluster(tb testing.TB, size int, tweak func(*Config)) *testCluster {
+	tb.Helper()
+	b := &testCluster{t: tb, dirs: map[string]string{}, nodes: map[string]*Node{}, changeConfig: tweak}
 	for i := range size {
 		name := fmt.Sprintf("node-%d", i+1)
 		b.names = append(b.names, name)
-		b.dirs[name], b.peerAddrs[name], b.gossipAddrs[name] = tb.TempDir(), freeAddr(tb), freeAddr(tb)
+		b.dirs[name] = tb.TempDir()
 	}
 	tb.Cleanup(func() {
-		for _, n := range b.nodes {
-			if err := n.shutdown(); err != nil {
-				tb.Errorf("stop %s: %v", n.Name(), err)
-			}
+		for name := range b.nodes {
+			b.kill(name)
+		}
+		if b.network != nil {
+			time.Sleep(memberlistStopTime)
 		}
 	})
 	return b
 }
 
-var (
-	portAttempts    atomic.Uint32           // number of ports that freeAddr has tried
-	firstPortOffset = rand.Uint32N(1 << 20) // random, so that parallel test processes use different ports
-)
+// hostOf returns the name of a node's host in the network.
+func hostOf(name string) string { return "n" + strings.TrimPrefix(name, "node-") }
 
-// freeAddr returns an address with a port that is free for TCP and UDP. It never returns the same port twice, because
-// nodes may open their ports later. It avoids the ports that the system uses for outgoing connections.
-func freeAddr(tb testing.TB) string {
-	tb.Helper()
-	const first, end, tries = 10000, 32000, 50
-	for range tries {
-		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(first+int((firstPortOffset+portAttempts.Add(1))%(end-first))))
-		ln, err := net.Listen("tcp", addr)
-		if err != nil {
-			continue
+func (b *testCluster) peerAddr(name string) string {
+	return b.network.AddrOf(hostOf(name), b.peerPorts[name])
+}
+
+func (b *testCluster) gossipAddr(name string) string {
+	return b.network.AddrOf(hostOf(name), nettest.GossipPort)
+}
+
+// settle waits until the nodes have done everything that needs no time. It does nothing in real time.
+func (b *testCluster) settle() {
+	if b.network != nil {
+		synctest.Wait()
+	}
+}
+
+// setAddresses sets the addresses on which a node listens, and the addresses of the nodes that it joins.
+func (b *testCluster) setAddresses(cfg *Config) {
+	if b.network == nil {
+		cfg.PeerListen, cfg.GossipListen = "127.0.0.1:0", "127.0.0.1:0"
+		cfg.Dev = true // the first node knows no other one
+		for _, n := range b.nodes {
+			cfg.Join = append(cfg.Join, n.GossipAddr())
 		}
-		pc, err := net.ListenPacket("udp", addr)
-		_ = ln.Close()
-		if err == nil {
-			_ = pc.Close()
-			return addr
+		return
+	}
+	cfg.Network, cfg.PeerListen, cfg.GossipListen = b.endpoints[cfg.Name], b.peerAddr(cfg.Name), b.gossipAddr(cfg.Name)
+	for _, other := range b.names {
+		if other != cfg.Name {
+			cfg.Join = append(cfg.Join, b.gossipAddr(other))
 		}
 	}
-	tb.Fatal("no free port")
-	return ""
 }
 
 func (b *testCluster) config(name string) Config {
 	cfg := DefaultConfig()
 	cfg.Name, cfg.DataDir = name, b.dirs[name]
-	cfg.PeerListen, cfg.GossipListen = b.peerAddrs[name], b.gossipAddrs[name]
+	b.setAddresses(&cfg)
 	cfg.BootstrapExpect, cfg.ClusterKey, cfg.Version = len(b.names), testKey, "test"
-	for _, other := range b.names {
-		if other != name {
-			cfg.Join = append(cfg.Join, b.gossipAddrs[other])
-		}
-	}
 	cfg.BootstrapCommand = clustertest.Bootstrap
 	cfg.Fatal = func(err error) { b.t.Errorf("%s: %v", name, err) }
 	level := hclog.Off
@@ -134,8 +173,9 @@ func (b *testCluster) kill(name string) {
 	b.t.Helper()
 	n := b.nodes[name]
 	delete(b.nodes, name)
-	if err := n.shutdown(); err != nil {
-		b.t.Fatalf("kill %s: %v", name, err)
+	b.settle() // if Raft shuts down while it has work, it leaves some futures unanswered, and their goroutines never end
+	if err := n.Kill(); err != nil {
+		b.t.Errorf("kill %s: %v", name, err)
 	}
 }
 
@@ -154,8 +194,12 @@ func (b *testCluster) awaitReady() {
 // await repeats check until it returns no error. The test fails if that takes longer than limit.
 func (b *testCluster) await(limit time.Duration, check func() error) {
 	b.t.Helper()
+	if b.network == nil {
+		limit = maxRealWait
+	}
 	end := time.Now().Add(limit)
 	for {
+		b.settle()
 		err := check()
 		if err == nil {
 			return
@@ -233,7 +277,7 @@ func (b *testCluster) awaitEqualStates(size int) {
 
 func mustPropose(tb testing.TB, n *Node, cmd fsm.Command) fsm.Result {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(tb.Context(), maxWait)
+	ctx, cancel := context.WithTimeout(tb.Context(), maxRealWait)
 	defer cancel()
 	r, err := n.Propose(ctx, cmd)
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // fakeRoute accepts all commands, unless refusesAll or err is set.
@@ -247,19 +248,21 @@ func TestCallsThatExpireTogetherAreHandledTogether(t *testing.T) {
 }
 
 func TestCommandsWithoutAnIDGetSeparateAnswers(t *testing.T) {
-	f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
-	first, err := f.register(withID("", newCancel()), Forever)
-	if err != nil {
-		t.Fatal(err)
-	}
-	second, err := f.register(withID("", newCancel()), Forever)
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.Answer([]fsm.Result{{RequestID: first.id}})
-	if !isAnswered(first) || isAnswered(second) {
-		t.Errorf("answer to %q: the first caller got one: %v, the second: %v", first.id, isAnswered(first), isAnswered(second))
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
+		first, err := f.register(withID("", newCancel()), Forever)
+		if err != nil {
+			t.Fatal(err)
+		}
+		second, err := f.register(withID("", newCancel()), Forever)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f.Answer([]fsm.Result{{RequestID: first.id}})
+		if !isAnswered(first) || isAnswered(second) {
+			t.Errorf("answer to %q: the first caller got one: %v, the second: %v", first.id, isAnswered(first), isAnswered(second))
+		}
+	})
 }
 
 func TestForwarderLimitsWaitingCommands(t *testing.T) {
@@ -314,39 +317,41 @@ func (r *instantRoute) Send(batch []Offer) ([]Refusal, error) {
 // A command can arrive just after the forwarder has found that no command is waiting. The forwarder must not record
 // this command as sent. Otherwise, it would send the command only after ResendAfter.
 func TestCommandIsSentWhenTheTableBecomesEmpty(t *testing.T) {
-	to := &instantRoute{}
-	f := New(Config{Find: func(context.Context) Route { return to }, ResendAfter: time.Hour, MaxWaiting: 100})
-	to.forwarder = f
-	var steps atomic.Int64
-	const often = 64
-	ctx, stop := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		for last := Route(nil); ctx.Err() == nil; steps.Add(1) {
-			last = f.sendNextBatch(ctx, last)
-			if steps.Load()%often == 0 {
-				runtime.Gosched() // lets other goroutines run on a machine with a single processor
+	testkit.AtOnce(t, func(t *testing.T) {
+		to := &instantRoute{}
+		f := New(Config{Find: func(context.Context) Route { return to }, ResendAfter: time.Hour, MaxWaiting: 100})
+		to.forwarder = f
+		var steps atomic.Int64
+		const often = 64
+		ctx, stop := context.WithCancel(t.Context())
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			for last := Route(nil); ctx.Err() == nil; steps.Add(1) {
+				last = f.sendNextBatch(ctx, last)
+				if steps.Load()%often == 0 {
+					runtime.Gosched() // lets other goroutines run on a machine with a single processor
+				}
+			}
+		}()
+		defer func() { stop(); <-done }()
+		const soon = 3 // number of steps within which a command must be sent: the current step may miss the command, the next one sends it, and one is spare
+		spins := 0
+		for i := range 2_000 {
+			w, err := f.register(newCancel(), Forever)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for before := steps.Load(); !isAnswered(w); {
+				if now := steps.Load(); now > before+soon && !isAnswered(w) {
+					t.Fatalf("got no answer to command %d after %d steps", i, now-before)
+				}
+				if spins++; spins%often == 0 {
+					runtime.Gosched()
+				}
 			}
 		}
-	}()
-	defer func() { stop(); <-done }()
-	const soon = 3 // number of steps within which a command must be sent: the current step may miss the command, the next one sends it, and one is spare
-	spins := 0
-	for i := range 2_000 {
-		w, err := f.register(newCancel(), Forever)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for before := steps.Load(); !isAnswered(w); {
-			if now := steps.Load(); now > before+soon && !isAnswered(w) {
-				t.Fatalf("got no answer to command %d after %d steps", i, now-before)
-			}
-			if spins++; spins%often == 0 {
-				runtime.Gosched()
-			}
-		}
-	}
+	})
 }
 
 // During an outage, callers arrive, wait and expire. Their commands must not use more and more memory.

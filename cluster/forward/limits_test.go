@@ -13,29 +13,32 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 func TestWaitingCommandsAreLimitedInBytes(t *testing.T) {
-	f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 1000})
-	w, err := f.register(newReport(), Forever)
-	if err != nil || f.pending.totalBytes != len(w.encodedCommand) {
-		t.Fatalf("got %d bytes for a command: %v", f.pending.totalBytes, err)
-	}
-	f.pending.totalBytes += maxWaitingBytes - 2*len(w.encodedCommand)
-	if _, err := f.register(newTrigger(), Forever); !errors.Is(err, seam.ErrOverloaded) {
-		t.Errorf("got error %v for new work above its part of the limit, want ErrOverloaded", err)
-	}
-	last, err := f.register(newReport(), Forever)
-	if err != nil {
-		t.Errorf("got error %v for a report within the limit", err)
-	}
-	if _, err := f.register(newReport(), Forever); !errors.Is(err, seam.ErrOverloaded) {
-		t.Errorf("got error %v for a report above the limit, want ErrOverloaded", err)
-	}
-	f.Answer([]fsm.Result{{RequestID: last.id}})
-	if _, err := f.register(newReport(), Forever); err != nil {
-		t.Errorf("got error %v after an answer", err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 1000})
+		w, err := f.register(newReport(), Forever)
+		if err != nil || f.pending.totalBytes != len(w.encodedCommand) {
+			t.Fatalf("got %d bytes for a command: %v", f.pending.totalBytes, err)
+		}
+		f.pending.totalBytes += maxWaitingBytes - 2*len(w.encodedCommand)
+		if _, err := f.register(newTrigger(), Forever); !errors.Is(err, seam.ErrOverloaded) {
+			t.Errorf("got error %v for new work above its part of the limit, want ErrOverloaded", err)
+		}
+		last, err := f.register(newReport(), Forever)
+		if err != nil {
+			t.Errorf("got error %v for a report within the limit", err)
+		}
+		if _, err := f.register(newReport(), Forever); !errors.Is(err, seam.ErrOverloaded) {
+			t.Errorf("got error %v for a report above the limit, want ErrOverloaded", err)
+		}
+		f.Answer([]fsm.Result{{RequestID: last.id}})
+		if _, err := f.register(newReport(), Forever); err != nil {
+			t.Errorf("got error %v after an answer", err)
+		}
+	})
 }
 
 // Parents wait for their children. If a throttled node refused children, the parents would fail or keep their slots,
@@ -63,33 +66,37 @@ func TestThrottledNodeRefusesOnlyNewRuns(t *testing.T) {
 		{"a report", newReport(), false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
-			f.runThrottle = newRefusingThrottle(t)
-			_, err := f.register(c.cmd, Forever)
-			var full *seam.SaturatedError
-			if errors.As(err, &full) != c.refused || !c.refused && err != nil {
-				t.Errorf("got error %v, want a refusal: %v", err, c.refused)
-			}
+			testkit.AtOnce(t, func(t *testing.T) {
+				f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
+				f.runThrottle = newRefusingThrottle(t)
+				_, err := f.register(c.cmd, Forever)
+				var full *seam.SaturatedError
+				if errors.As(err, &full) != c.refused || !c.refused && err != nil {
+					t.Errorf("got error %v, want a refusal: %v", err, c.refused)
+				}
+			})
 		})
 	}
 }
 
 // When a node has almost no space for more commands, it must still accept reports, so that running tasks can finish.
 func TestFullNodeRefusesNewWorkBeforeReports(t *testing.T) {
-	const limit = 8
-	f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: limit})
-	for i := range limit {
-		_, err := f.register(newTrigger(), Forever)
-		if room := i < limit/4*3; room != (err == nil) || !room && !errors.Is(err, seam.ErrOverloaded) {
-			t.Errorf("trigger %d: got error %v", i, err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		const limit = 8
+		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: limit})
+		for i := range limit {
+			_, err := f.register(newTrigger(), Forever)
+			if room := i < limit/4*3; room != (err == nil) || !room && !errors.Is(err, seam.ErrOverloaded) {
+				t.Errorf("trigger %d: got error %v", i, err)
+			}
 		}
-	}
-	for i := range limit {
-		_, err := f.register(newReport(), Forever)
-		if room := i < limit/4; room != (err == nil) {
-			t.Errorf("report %d: got error %v", i, err)
+		for i := range limit {
+			_, err := f.register(newReport(), Forever)
+			if room := i < limit/4; room != (err == nil) {
+				t.Errorf("report %d: got error %v", i, err)
+			}
 		}
-	}
+	})
 }
 
 // A batch contains at least one command, whatever its size. Commands are sent in order, with their encoded bytes.

@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/forward/throttle"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // saturatedRoute is the route to a leader that refuses all commands.
@@ -103,81 +104,89 @@ func TestNodeForwardsMoreRunsWhenTheLeaderAcceptsThem(t *testing.T) {
 
 // If a command was sent to two leaders, a refusal by one of them doesn't prove that it was not applied.
 func TestCommandSentToTwoLeadersIsNotRefused(t *testing.T) {
-	f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
-	w, err := f.register(newTrigger(), Forever)
-	if err != nil {
-		t.Fatal(err)
-	}
-	denied := Refusal{Reason: limpetv1.PeerRefused_SATURATED, IDs: []string{w.id}, After: time.Second}
-	f.pending.nextBatch(1000, time.Now())
-	f.pending.resend(w.id) // for another leader
-	f.HandleRefusal(denied)
-	f.pending.nextBatch(1000, time.Now())
-	f.HandleRefusal(denied) // a late refusal by the first leader
-	if w.isFinished {
-		t.Errorf("a refusal by one of two leaders ended the wait: %v", w.err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
+		w, err := f.register(newTrigger(), Forever)
+		if err != nil {
+			t.Fatal(err)
+		}
+		denied := Refusal{Reason: limpetv1.PeerRefused_SATURATED, IDs: []string{w.id}, After: time.Second}
+		f.pending.nextBatch(1000, time.Now())
+		f.pending.resend(w.id) // for another leader
+		f.HandleRefusal(denied)
+		f.pending.nextBatch(1000, time.Now())
+		f.HandleRefusal(denied) // a late refusal by the first leader
+		if w.isFinished {
+			t.Errorf("a refusal by one of two leaders ended the wait: %v", w.err)
+		}
+	})
 }
 
 // If a command was sent to a leader that then failed, it may have been applied. So it must stay marked as resent, even
 // if a follower refuses it afterwards.
 func TestRefusalByAFollowerKeepsTheCommandMarkedAsResent(t *testing.T) {
-	f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
-	w, err := f.register(newTrigger(), Forever)
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.pending.nextBatch(1000, time.Now()) // to a leader that then fails
-	f.pending.resend(w.id)
-	f.pending.nextBatch(1000, time.Now())
-	f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_NOT_LEADER, IDs: []string{w.id}})
-	if batch := f.pending.nextBatch(1000, time.Now()); len(batch) != 1 || !batch[0].Resent {
-		t.Errorf("got %+v for the next leader, want one command marked as resent", batch)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
+		w, err := f.register(newTrigger(), Forever)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f.pending.nextBatch(1000, time.Now()) // to a leader that then fails
+		f.pending.resend(w.id)
+		f.pending.nextBatch(1000, time.Now())
+		f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_NOT_LEADER, IDs: []string{w.id}})
+		if batch := f.pending.nextBatch(1000, time.Now()); len(batch) != 1 || !batch[0].Resent {
+			t.Errorf("got %+v for the next leader, want one command marked as resent", batch)
+		}
+	})
 }
 
 // If a saturated leader has refused runs of a node, and the node becomes the leader itself, it starts saturated. The
 // refused call must end with an error, although the command was sent twice: the first receiver was no leader, so only
 // the saturated leader could have applied the command.
 func TestNodeInheritsSaturationAfterARefusal(t *testing.T) {
-	f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
-	if f.InheritsSaturation() {
-		t.Error("a node without refusals inherits a saturation")
-	}
-	w, err := f.register(newTrigger(), Forever)
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.pending.nextBatch(1000, time.Now())
-	f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_NOT_LEADER, IDs: []string{w.id}})
-	f.pending.nextBatch(1000, time.Now())
-	f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_SATURATED, IDs: []string{w.id}, After: time.Second})
-	if !w.isFinished || !errors.Is(w.err, seam.ErrOverloaded) {
-		t.Errorf("got error %v after a follower and a saturated leader refused the command, want ErrOverloaded", w.err)
-	}
-	if !f.InheritsSaturation() {
-		t.Error("a node with a recent refusal does not inherit the saturation")
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
+		if f.InheritsSaturation() {
+			t.Error("a node without refusals inherits a saturation")
+		}
+		w, err := f.register(newTrigger(), Forever)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f.pending.nextBatch(1000, time.Now())
+		f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_NOT_LEADER, IDs: []string{w.id}})
+		f.pending.nextBatch(1000, time.Now())
+		f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_SATURATED, IDs: []string{w.id}, After: time.Second})
+		if !w.isFinished || !errors.Is(w.err, seam.ErrOverloaded) {
+			t.Errorf("got error %v after a follower and a saturated leader refused the command, want ErrOverloaded", w.err)
+		}
+		if !f.InheritsSaturation() {
+			t.Error("a node with a recent refusal does not inherit the saturation")
+		}
+	})
 }
 
 // A client that got no answer repeats the call with the same request id, maybe at another node. If the command was
 // applied, the retry must succeed.
 func TestRetryOfAnAppliedCommandIsNotThrottled(t *testing.T) {
-	m, done := fsm.NewMachine(), newTrigger()
-	done.Remember = true
-	m.ApplyCommands([]fsm.Command{done})
-	f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
-	f.runThrottle = newRefusingThrottle(t)
-	if err := f.refuseIfThrottled(done); err == nil {
-		t.Fatal("the command was not refused")
-	}
-	f.cfg.WasApplied = func(cmd fsm.Command) bool { return fsm.WasApplied(m.View(), cmd) }
-	if err := f.refuseIfThrottled(done); err != nil {
-		t.Errorf("an applied command was refused: %v", err)
-	}
-	if err := f.refuseIfThrottled(newTrigger()); err == nil {
-		t.Error("a new command was not refused")
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		m, done := fsm.NewMachine(), newTrigger()
+		done.Remember = true
+		m.ApplyCommands([]fsm.Command{done})
+		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
+		f.runThrottle = newRefusingThrottle(t)
+		if err := f.refuseIfThrottled(done); err == nil {
+			t.Fatal("the command was not refused")
+		}
+		f.cfg.WasApplied = func(cmd fsm.Command) bool { return fsm.WasApplied(m.View(), cmd) }
+		if err := f.refuseIfThrottled(done); err != nil {
+			t.Errorf("an applied command was refused: %v", err)
+		}
+		if err := f.refuseIfThrottled(newTrigger()); err == nil {
+			t.Error("a new command was not refused")
+		}
+	})
 }
 
 // After a refusal for lack of memory, a smaller command may still fit. So the node must ask the leader each time.

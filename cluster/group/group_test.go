@@ -3,16 +3,17 @@ package group
 import (
 	"context"
 	"errors"
-	"io"
 	"testing"
 	"time"
-
-	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
+
+// electionTime is the longest time that a single server needs to elect itself.
+const electionTime = 101 * time.Millisecond
 
 // apply proposes a command and waits until it is applied.
 func apply(t *testing.T, g *Group, cmd fsm.Command) {
@@ -24,79 +25,76 @@ func apply(t *testing.T, g *Group, cmd fsm.Command) {
 
 // Several groups can run in one process. A command for one of them must not change the state of the other.
 func TestTwoGroupsInOneProcessAreIndependent(t *testing.T) {
-	a, b := openLeader(t, "a"), openLeader(t, "b")
-	for number, g := range []*Group{a, b} {
-		apply(t, g, clustertest.Bootstrap())
-		apply(t, g, clustertest.RegisterWorker(number))
-		if err := g.Barrier(t.Context()); err != nil {
-			t.Error(err)
+	testkit.Within(t, 2*electionTime, func(t *testing.T) {
+		a, b := openLeader(t, "a"), openLeader(t, "b")
+		for number, g := range []*Group{a, b} {
+			apply(t, g, clustertest.Bootstrap())
+			apply(t, g, clustertest.RegisterWorker(number))
+			if err := g.Barrier(t.Context()); err != nil {
+				t.Error(err)
+			}
+			_, own := g.View().Worker(clustertest.WorkerID(number))
+			_, other := g.View().Worker(clustertest.WorkerID(1 - number))
+			if !own || other {
+				t.Errorf("group %s: got its own worker: %v, and the other group's worker: %v", g.cfg.Name, own, other)
+			}
 		}
-		_, own := g.View().Worker(clustertest.WorkerID(number))
-		_, other := g.View().Worker(clustertest.WorkerID(1 - number))
-		if !own || other {
-			t.Errorf("group %s: got its own worker: %v, and the other group's worker: %v", g.cfg.Name, own, other)
+		if a.Applied().Hash() == b.Applied().Hash() {
+			t.Error("both groups have the same state")
 		}
-	}
-	if a.Applied().Hash() == b.Applied().Hash() {
-		t.Error("both groups have the same state")
-	}
+	})
 }
 
 // Raft doesn't complete a request to verify the leadership if it shuts down at the same time. The read must end anyway,
 // or the node couldn't stop.
 func TestReadEndsWhenRaftShutsDown(t *testing.T) {
-	g := openLeader(t, "a")
-	l := g.currentLeadership.Load()
-	if err := g.raft.Shutdown().Error(); err != nil {
-		t.Fatal(err)
-	}
-	// Set the old leadership again, because a read that began before the shutdown would still use it.
-	await(t, func() bool { return !g.Leads() })
-	g.currentLeadership.Store(l)
-	defer g.currentLeadership.Store(nil)
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		for range 20 { // depending on timing, Raft refuses some of the requests at once, so send several
-			_, _ = g.ReadIndex(ctx)
+	testkit.Within(t, electionTime+100*time.Millisecond, func(t *testing.T) {
+		g := openLeader(t, "a")
+		l := g.currentLeadership.Load()
+		if err := g.raft.Shutdown().Error(); err != nil {
+			t.Fatal(err)
 		}
-	}()
-	select {
-	case <-ended:
-	case <-time.After(10 * time.Second):
-		t.Error("the read is still waiting after 10s")
-	}
+		// Set the old leadership again, because a read that began before the shutdown would still use it.
+		await(t, func() bool { return !g.Leads() })
+		g.currentLeadership.Store(l)
+		defer g.currentLeadership.Store(nil)
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		for range 20 { // depending on timing, Raft refuses some of the requests at once, so send several
+			if _, err := g.ReadIndex(ctx); err == nil {
+				t.Error("got a read index after the shutdown")
+			}
+		}
+	})
 }
 
 func TestTransferFailsWithoutOtherNodes(t *testing.T) {
-	if err := openLeader(t, "a").HandOver(t.Context()); err == nil {
-		t.Error("the only node transferred the leadership")
-	}
+	testkit.Within(t, electionTime, func(t *testing.T) {
+		if err := openLeader(t, "a").HandOver(t.Context()); err == nil {
+			t.Error("the only node transferred the leadership")
+		}
+	})
 }
 
 // After a restart, lists must not miss data that other nodes have already shown.
 func TestRestartedNodeAsksUntilItHasCaughtUp(t *testing.T) {
-	inner, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, time.Second, io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
-	asked, answers := 0, errors.New("no leader")
-	g := openGroup(t, "a", inner, func(c *Config) {
-		c.AskReadIndex = func(context.Context) (state.Instant, error) { asked++; return 0, answers }
+	testkit.AtOnce(t, func(t *testing.T) {
+		asked, answers := 0, errors.New("no leader")
+		g := openGroup(t, "a", newLoneTransport("a"), func(c *Config) {
+			c.AskReadIndex = func(context.Context) (state.Instant, error) { asked++; return 0, answers }
+		})
+		short, cancel := context.WithCancel(t.Context())
+		cancel()
+		for want := 1; want <= 2; want++ {
+			if g.CaughtUp(short); asked != want {
+				t.Fatalf("without a leader: got %d requests for %d reads", asked, want)
+			}
+		}
+		answers = nil
+		for range 2 {
+			if g.CaughtUp(t.Context()); asked != 3 {
+				t.Fatalf("got %d requests, want 3: one more with a leader, and none after that", asked)
+			}
+		}
 	})
-	short, cancel := context.WithCancel(t.Context())
-	cancel()
-	for want := 1; want <= 2; want++ {
-		if g.CaughtUp(short); asked != want {
-			t.Fatalf("without a leader: got %d requests for %d reads", asked, want)
-		}
-	}
-	answers = nil
-	for range 2 {
-		if g.CaughtUp(t.Context()); asked != 3 {
-			t.Fatalf("got %d requests, want 3: one more with a leader, and none after that", asked)
-		}
-	}
 }

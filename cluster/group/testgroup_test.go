@@ -7,6 +7,7 @@ import (
 	"io"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -20,6 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 func TestMain(m *testing.M) {
@@ -44,13 +46,16 @@ func testConfig(t *testing.T) *Config {
 	}}
 }
 
+// newLoneTransport returns the transport of a server that can reach no other one.
+func newLoneTransport(name string) *raft.NetworkTransport {
+	stream := &memoryStreamLayer{name: name, closed: make(chan struct{})}
+	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: stream, Logger: hclog.NewNullLogger()})
+}
+
 // openLeader opens a group with a single server, and waits until it is the leader.
 func openLeader(t *testing.T, name string) *Group {
 	t.Helper()
-	inner, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, time.Second, io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
+	inner := newLoneTransport(name)
 	g := openGroup(t, name, inner, nil)
 	if err := g.Configuration().Bootstrap(t.Context(), []raft.Server{{ID: raft.ServerID(name), Address: inner.LocalAddr()}}); err != nil {
 		t.Fatal(err)
@@ -62,6 +67,7 @@ func openLeader(t *testing.T, name string) *Group {
 // openGroup opens a group that has no servers yet, and closes it at the end of the test.
 func openGroup(t *testing.T, name string, inner *raft.NetworkTransport, change func(*Config)) *Group {
 	t.Helper()
+	testkit.RequireVirtualTime(t)
 	cfg := testConfig(t)
 	cfg.Name, cfg.Log, cfg.Acks, cfg.Closed, cfg.WriteDeadline = name, hclog.NewNullLogger(), &quorum.Acks{}, t.Context().Done(), time.Minute
 	cfg.Raft = RaftConfig{
@@ -86,6 +92,7 @@ func openGroup(t *testing.T, name string, inner *raft.NetworkTransport, change f
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(func() {
+		synctest.Wait() // if Raft shuts down while it has work, it leaves some futures unanswered
 		cancel()
 		if err := errors.Join(g.Shutdown()(), cfg.Transport.Close(), inner.Close()); err != nil {
 			t.Error(err)
@@ -114,13 +121,15 @@ func openStore(t *testing.T, cfg *Config, fault func() error) *logstore.Store {
 	return store
 }
 
-// await waits until the condition so is true. The test fails after 20 seconds.
+// await waits until the condition so is true. The test fails after 20 seconds of virtual time.
 func await(t *testing.T, so func() bool) {
 	t.Helper()
-	for began := time.Now(); !so(); time.Sleep(time.Millisecond) {
+	synctest.Wait()
+	for began := time.Now(); !so(); synctest.Wait() {
 		if time.Since(began) > 20*time.Second {
 			t.Fatal("the condition is still false after 20s")
 		}
+		time.Sleep(time.Millisecond)
 	}
 }
 

@@ -56,63 +56,65 @@ func storedRunNumbers(t *testing.T, f *historyFile, upTo runPosition) (out []int
 // Several runs are stored as one value of the database, and each must be found by its id. Files of earlier releases,
 // with one run per value, must remain readable.
 func TestRunsAreStoredInSharedValues(t *testing.T) {
-	f, err := openFile(filepath.Join(t.TempDir(), "0000000001.history"), 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = f.close() }()
-	if err := f.db.Update(func(tx *bbolt.Tx) error {
-		for _, a := range runsFrom(1, 6) {
-			key := positionOf(a.Run).key()
-			if err := tx.Bucket([]byte(idsBucket)).Put(encodeID(string(a.Run.ID)), key); err != nil {
-				return err
-			}
-			record := a.Encode(make([]byte, checksumSize))
-			binary.BigEndian.PutUint32(record, crc32.ChecksumIEEE(record[checksumSize:]))
-			if err := tx.Bucket([]byte(runsBucket)).Put(key, record); err != nil {
-				return err
-			}
-		}
-		return nil
-	}); err != nil {
-		t.Fatal(err)
-	}
-	const end = 2000
-	for _, batch := range [][]*state.Archived{runsFrom(6, 7), runsFrom(7, 1500), runsFrom(1500, end)} {
-		if err := f.write(batch); err != nil {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f, err := openFile(filepath.Join(t.TempDir(), "0000000001.history"), 0)
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	for n := 1; n < end; n++ {
-		id := string(newTestRun(n).Run.ID)
-		if a, err := f.get(id); err != nil || a == nil || string(a.Run.ID) != id {
-			t.Fatalf("get(%q) returned %+v, %v", id, a, err)
+		defer func() { _ = f.close() }()
+		if err := f.db.Update(func(tx *bbolt.Tx) error {
+			for _, a := range runsFrom(1, 6) {
+				key := positionOf(a.Run).key()
+				if err := tx.Bucket([]byte(idsBucket)).Put(encodeID(string(a.Run.ID)), key); err != nil {
+					return err
+				}
+				record := a.Encode(make([]byte, checksumSize))
+				binary.BigEndian.PutUint32(record, crc32.ChecksumIEEE(record[checksumSize:]))
+				if err := tx.Bucket([]byte(runsBucket)).Put(key, record); err != nil {
+					return err
+				}
+			}
+			return nil
+		}); err != nil {
+			t.Fatal(err)
 		}
-	}
-	if a, err := f.get("00000000-0000-7000-8000-999999999999"); a != nil || err != nil {
-		t.Errorf("got %+v, %v for an unknown run", a, err)
-	}
-	for _, upTo := range []int{0, 1, 3, 6, 7, 8, 700, 1500, 1501, end - 1, end, end + 5} {
-		var want []int
-		for n := min(upTo, end) - 1; n > 0; n-- {
-			want = append(want, n)
+		const end = 2000
+		for _, batch := range [][]*state.Archived{runsFrom(6, 7), runsFrom(7, 1500), runsFrom(1500, end)} {
+			if err := f.write(batch); err != nil {
+				t.Fatal(err)
+			}
 		}
-		if got := storedRunNumbers(t, f, positionOf(newTestRun(upTo).Run)); !slices.Equal(got, want) {
-			t.Errorf("before run %d got %d runs from %v, want %d", upTo, len(got), got[:min(3, len(got))], len(want))
+		for n := 1; n < end; n++ {
+			id := string(newTestRun(n).Run.ID)
+			if a, err := f.get(id); err != nil || a == nil || string(a.Run.ID) != id {
+				t.Fatalf("get(%q) returned %+v, %v", id, a, err)
+			}
 		}
-	}
-	values := 0
-	if err := f.db.View(func(tx *bbolt.Tx) error {
-		return tx.Bucket([]byte(runsBucket)).ForEach(func(_, _ []byte) error { values++; return nil })
-	}); err != nil {
-		t.Fatal(err)
-	}
-	if values < 8 || values > 100 {
-		t.Errorf("%d runs: got %d values, want 8 to 100", end, values)
-	}
-	if f.lastPosition != positionOf(newTestRun(end-1).Run) {
-		t.Errorf("got newest run %+v", f.lastPosition)
-	}
+		if a, err := f.get("00000000-0000-7000-8000-999999999999"); a != nil || err != nil {
+			t.Errorf("got %+v, %v for an unknown run", a, err)
+		}
+		for _, upTo := range []int{0, 1, 3, 6, 7, 8, 700, 1500, 1501, end - 1, end, end + 5} {
+			var want []int
+			for n := min(upTo, end) - 1; n > 0; n-- {
+				want = append(want, n)
+			}
+			if got := storedRunNumbers(t, f, positionOf(newTestRun(upTo).Run)); !slices.Equal(got, want) {
+				t.Errorf("before run %d got %d runs from %v, want %d", upTo, len(got), got[:min(3, len(got))], len(want))
+			}
+		}
+		values := 0
+		if err := f.db.View(func(tx *bbolt.Tx) error {
+			return tx.Bucket([]byte(runsBucket)).ForEach(func(_, _ []byte) error { values++; return nil })
+		}); err != nil {
+			t.Fatal(err)
+		}
+		if values < 8 || values > 100 {
+			t.Errorf("%d runs: got %d values, want 8 to 100", end, values)
+		}
+		if f.lastPosition != positionOf(newTestRun(end-1).Run) {
+			t.Errorf("got newest run %+v", f.lastPosition)
+		}
+	})
 }
 
 // Runs may arrive in any order, and more than once. They must be listed once, in the order in which they ended.
@@ -167,35 +169,37 @@ func TestLateRunsAreListedInOrder(t *testing.T) {
 
 // If a value of the database is damaged, its runs are lost. After the runs were added again, they can be read.
 func TestRunsOfADamagedValueCanBeAddedAgain(t *testing.T) {
-	f, err := openFile(filepath.Join(t.TempDir(), "0000000001.history"), 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = f.close() }()
-	if err := f.write(runsFrom(1, 20)); err != nil {
-		t.Fatal(err)
-	}
-	key := positionOf(newTestRun(19).Run).key()
-	if err := f.db.Update(func(tx *bbolt.Tx) error {
-		value := slices.Clone(tx.Bucket([]byte(runsBucket)).Get(key))
-		value[len(value)/2]++
-		return tx.Bucket([]byte(runsBucket)).Put(key, value)
-	}); err != nil {
-		t.Fatal(err)
-	}
-	if ok, _ := f.has(string(newTestRun(7).Run.ID)); ok {
-		t.Error("has returned true for a run with a damaged value")
-	}
-	if err := f.write([]*state.Archived{newTestRun(7), newTestRun(19)}); err != nil {
-		t.Fatal(err)
-	}
-	for n := 1; n < 20; n++ {
-		a, err := f.get(string(newTestRun(n).Run.ID))
-		ok, _ := f.has(string(newTestRun(n).Run.ID))
-		if again := n == 7 || n == 19; again != (a != nil) || again != ok || err != nil {
-			t.Errorf("run %d: got %v, %v; has returned %v", n, a, err, ok)
+	testkit.AtOnce(t, func(t *testing.T) {
+		f, err := openFile(filepath.Join(t.TempDir(), "0000000001.history"), 0)
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
+		defer func() { _ = f.close() }()
+		if err := f.write(runsFrom(1, 20)); err != nil {
+			t.Fatal(err)
+		}
+		key := positionOf(newTestRun(19).Run).key()
+		if err := f.db.Update(func(tx *bbolt.Tx) error {
+			value := slices.Clone(tx.Bucket([]byte(runsBucket)).Get(key))
+			value[len(value)/2]++
+			return tx.Bucket([]byte(runsBucket)).Put(key, value)
+		}); err != nil {
+			t.Fatal(err)
+		}
+		if ok, _ := f.has(string(newTestRun(7).Run.ID)); ok {
+			t.Error("has returned true for a run with a damaged value")
+		}
+		if err := f.write([]*state.Archived{newTestRun(7), newTestRun(19)}); err != nil {
+			t.Fatal(err)
+		}
+		for n := 1; n < 20; n++ {
+			a, err := f.get(string(newTestRun(n).Run.ID))
+			ok, _ := f.has(string(newTestRun(n).Run.ID))
+			if again := n == 7 || n == 19; again != (a != nil) || again != ok || err != nil {
+				t.Errorf("run %d: got %v, %v; has returned %v", n, a, err, ok)
+			}
+		}
+	})
 }
 
 func TestLargeRunGetsItsOwnBlock(t *testing.T) {

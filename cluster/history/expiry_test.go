@@ -10,6 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // newRunEndingAt returns the n-th run to end, with the given time of its end.
@@ -58,46 +59,48 @@ func TestFilesExpireWhenAllTheirRunsAreTooOld(t *testing.T) {
 func TestSeveralFilesAreListedLikeOne(t *testing.T) {
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			rng, dir := rand.New(rand.NewPCG(seed, 1)), t.TempDir()
-			open := func() *history.Store {
-				return open(t, history.Config{Dir: dir, Bounds: history.Bounds{MaxBytes: 16 << 20}})
-			}
-			s, files := open(), 0
-			var all []*state.Archived // in the order in which they ended
-			add := func(list ...*state.Archived) { s.Add(list) }
-			for step, n := 0, 0; step < 60; step++ {
-				switch what := rng.IntN(8); {
-				case what < 3:
-					for range 1 + rng.IntN(3) {
-						n++
-						a := withRandomInput(newRun(n), 150<<10)
-						all = append(all, a)
-						add(a)
-					}
-				case what == 3 && len(all) > 0: // the run was still running in a restored backup
-					n++
-					at := rng.IntN(len(all))
-					again := *all[at]
-					r := *again.Run
-					r.FinishedAt, again.Run = state.Instant(n), &r
-					all = append(slices.Delete(all, at, at+1), &again)
-					add(&again)
-				case what == 4: // the log is replayed after a start
-					add(all[len(all)-min(len(all), 5):]...)
-				case what == 5:
-					if err := s.Close(); err != nil {
-						t.Fatal(err)
-					}
-					s = open()
-				default:
-					flush(t, s)
+			testkit.AtOnce(t, func(t *testing.T) {
+				rng, dir := rand.New(rand.NewPCG(seed, 1)), t.TempDir()
+				open := func() *history.Store {
+					return open(t, history.Config{Dir: dir, Bounds: history.Bounds{MaxBytes: 16 << 20}})
 				}
-				files = max(files, s.Stats().Files)
-				checkListPage(t, s, all, rng)
-			}
-			if files < 2 {
-				t.Errorf("got %d files, want several", files)
-			}
+				s, files := open(), 0
+				var all []*state.Archived // in the order in which they ended
+				add := func(list ...*state.Archived) { s.Add(list) }
+				for step, n := 0, 0; step < 60; step++ {
+					switch what := rng.IntN(8); {
+					case what < 3:
+						for range 1 + rng.IntN(3) {
+							n++
+							a := withRandomInput(newRun(n), 150<<10)
+							all = append(all, a)
+							add(a)
+						}
+					case what == 3 && len(all) > 0: // the run was still running in a restored backup
+						n++
+						at := rng.IntN(len(all))
+						again := *all[at]
+						r := *again.Run
+						r.FinishedAt, again.Run = state.Instant(n), &r
+						all = append(slices.Delete(all, at, at+1), &again)
+						add(&again)
+					case what == 4: // the log is replayed after a start
+						add(all[len(all)-min(len(all), 5):]...)
+					case what == 5:
+						if err := s.Close(); err != nil {
+							t.Fatal(err)
+						}
+						s = open()
+					default:
+						flush(t, s)
+					}
+					files = max(files, s.Stats().Files)
+					checkListPage(t, s, all, rng)
+				}
+				if files < 2 {
+					t.Errorf("got %d files, want several", files)
+				}
+			})
 		})
 	}
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // writeThreeFiles writes the runs 1 to 9 to three files and returns their paths. It must be called in virtual time.
@@ -196,33 +197,35 @@ func lockFiles(t *testing.T, paths []string) (unlock func()) {
 func TestFilesOfEarlierReleasesAreRead(t *testing.T) {
 	for _, release := range []string{"236f2ee", "3a6ab9f3", "711d40b3"} {
 		t.Run(release, func(t *testing.T) {
-			packed, err := os.Open(filepath.Join("testdata", release+".history.gz"))
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer func() { _ = packed.Close() }()
-			raw, err := gzip.NewReader(packed)
-			if err != nil {
-				t.Fatal(err)
-			}
-			content, err := io.ReadAll(raw)
-			if err != nil {
-				t.Fatal(err)
-			}
-			dir := t.TempDir()
-			if err := os.WriteFile(filepath.Join(dir, "0000000001.history"), content, 0o600); err != nil {
-				t.Fatal(err)
-			}
-			s := open(t, history.Config{Dir: dir})
-			s.Add([]*state.Archived{newRun(41)})
-			flush(t, s)
-			for n := 1; n <= 41; n++ {
-				checkSameRun(t, get(t, s, string(newRun(n).Run.ID)), newRun(n))
-				checkSameRun(t, get(t, s, string(taskID(n, 1))), newRun(n))
-			}
-			if got := listRunNumbers(t, s); len(got) != 41 || got[0] != 41 {
-				t.Errorf("got the runs %v, want 41 to 1", got)
-			}
+			testkit.AtOnce(t, func(t *testing.T) {
+				packed, err := os.Open(filepath.Join("testdata", release+".history.gz"))
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer func() { _ = packed.Close() }()
+				raw, err := gzip.NewReader(packed)
+				if err != nil {
+					t.Fatal(err)
+				}
+				content, err := io.ReadAll(raw)
+				if err != nil {
+					t.Fatal(err)
+				}
+				dir := t.TempDir()
+				if err := os.WriteFile(filepath.Join(dir, "0000000001.history"), content, 0o600); err != nil {
+					t.Fatal(err)
+				}
+				s := open(t, history.Config{Dir: dir})
+				s.Add([]*state.Archived{newRun(41)})
+				flush(t, s)
+				for n := 1; n <= 41; n++ {
+					checkSameRun(t, get(t, s, string(newRun(n).Run.ID)), newRun(n))
+					checkSameRun(t, get(t, s, string(taskID(n, 1))), newRun(n))
+				}
+				if got := listRunNumbers(t, s); len(got) != 41 || got[0] != 41 {
+					t.Errorf("got the runs %v, want 41 to 1", got)
+				}
+			})
 		})
 	}
 }

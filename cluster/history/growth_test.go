@@ -111,27 +111,29 @@ func (b *runGenerator) startRuns(n int, end bool) {
 // While a thousand runs end per second, the state must contain fewer runs than end within a minute. The same applies to
 // the runs that wait for the disk.
 func TestManyRunsDoNotGrowTheState(t *testing.T) {
-	testkit.SkipSlow(t)
-	b := newRunGenerator(t, history.Config{Dir: t.TempDir(), Bounds: history.Bounds{MaxAge: day, MaxBytes: largeSize}})
-	const most = 61*runsPerSecond + keptRuns
-	for range 9 {
-		b.startRuns(20*runsPerSecond, true)
-		if c := b.machine.Peek().Counts(); c.Runs-c.LiveRuns > most || c.LiveRuns != 2000 || c.TaskRuns != c.Runs {
-			t.Fatalf("after %d runs got counts %+v", b.startedRuns, c)
+	testkit.AtOnce(t, func(t *testing.T) {
+		testkit.SkipSlow(t)
+		b := newRunGenerator(t, history.Config{Dir: t.TempDir(), Bounds: history.Bounds{MaxAge: day, MaxBytes: largeSize}})
+		const most = 61*runsPerSecond + keptRuns
+		for range 9 {
+			b.startRuns(20*runsPerSecond, true)
+			if c := b.machine.Peek().Counts(); c.Runs-c.LiveRuns > most || c.LiveRuns != 2000 || c.TaskRuns != c.Runs {
+				t.Fatalf("after %d runs got counts %+v", b.startedRuns, c)
+			}
+			if n := b.store.Stats().Waiting; n > most {
+				t.Fatalf("after %d runs got %d waiting runs", b.startedRuns, n)
+			}
 		}
-		if n := b.store.Stats().Waiting; n > most {
-			t.Fatalf("after %d runs got %d waiting runs", b.startedRuns, n)
+		flush(t, b.store)
+		kept := 0
+		err := b.store.VisitNewestFirst(func(*state.Archived) bool {
+			kept++
+			return true
+		})
+		if err != nil || kept != b.removedRuns || b.removedRuns+b.machine.Peek().Counts().Runs != b.startedRuns {
+			t.Fatalf("%d runs: got %d removed from the state and %d in the history: %v", b.startedRuns, b.removedRuns, kept, err)
 		}
-	}
-	flush(t, b.store)
-	kept := 0
-	err := b.store.VisitNewestFirst(func(*state.Archived) bool {
-		kept++
-		return true
 	})
-	if err != nil || kept != b.removedRuns || b.removedRuns+b.machine.Peek().Counts().Runs != b.startedRuns {
-		t.Fatalf("%d runs: got %d removed from the state and %d in the history: %v", b.startedRuns, b.removedRuns, kept, err)
-	}
 }
 
 // BenchmarkManyRuns sends two million runs through the state machine and the store. It reports the size of the heap at

@@ -10,59 +10,62 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // The store must list runs in the order in which they ended, even while some of them are being written, and after a
 // write has failed.
 func TestRunsStayInOrderWhileWritesFail(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "history")
-	s, err := Open(Config{Dir: dir, Bounds: Bounds{MaxAge: time.Hour, MaxBytes: 1 << 30}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.RemoveAll(dir); err != nil { // no file can be created then, as on a full disk
-		t.Fatal(err)
-	}
-	n := 0
-	add := func() {
-		n++
-		s.Add([]*state.Archived{{Run: &state.Run{ID: state.RunID(fmt.Sprint("run ", n)), FinishedAt: state.Instant(n), FinishedWall: int64(n)}}})
-	}
-	checkOrder := func(when string, most int) {
-		var got []int
-		if err := s.VisitNewestFirst(func(a *state.Archived) bool {
-			got = append(got, int(a.Run.FinishedAt))
-			return len(got) < most
-		}); err != nil {
+	testkit.AtOnce(t, func(t *testing.T) {
+		dir := filepath.Join(t.TempDir(), "history")
+		s, err := Open(Config{Dir: dir, Bounds: Bounds{MaxAge: time.Hour, MaxBytes: 1 << 30}})
+		if err != nil {
 			t.Fatal(err)
 		}
-		slices.Reverse(got)
-		if len(got) != n || !slices.IsSorted(got) {
-			t.Errorf("%s: got %[3]v for %[2]d runs, oldest first", when, n, got)
+		if err := os.RemoveAll(dir); err != nil { // no file can be created then, as on a full disk
+			t.Fatal(err)
 		}
-	}
-	for range 3 {
-		add()
-		s.disk.mu.Lock() // blocks the write
-		failed := make(chan error, 1)
-		go func() { failed <- s.Flush() }()
-		for writing := 0; writing == 0; runtime.Gosched() {
-			s.mu.Lock()
-			writing = len(s.runsBeingWritten)
-			s.mu.Unlock()
+		n := 0
+		add := func() {
+			n++
+			s.Add([]*state.Archived{{Run: &state.Run{ID: state.RunID(fmt.Sprint("run ", n)), FinishedAt: state.Instant(n), FinishedWall: int64(n)}}})
 		}
-		add()
-		checkOrder("during a write", n) // reads only the runs in memory, because the files are locked
-		s.disk.mu.Unlock()
-		if err := <-failed; err == nil {
-			t.Fatal("the flush succeeded without a directory")
+		checkOrder := func(when string, most int) {
+			var got []int
+			if err := s.VisitNewestFirst(func(a *state.Archived) bool {
+				got = append(got, int(a.Run.FinishedAt))
+				return len(got) < most
+			}); err != nil {
+				t.Fatal(err)
+			}
+			slices.Reverse(got)
+			if len(got) != n || !slices.IsSorted(got) {
+				t.Errorf("%s: got %[3]v for %[2]d runs, oldest first", when, n, got)
+			}
 		}
-		checkOrder("after a write that failed", n+1)
-	}
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+		for range 3 {
+			add()
+			s.disk.mu.Lock() // blocks the write
+			failed := make(chan error, 1)
+			go func() { failed <- s.Flush() }()
+			for writing := 0; writing == 0; runtime.Gosched() {
+				s.mu.Lock()
+				writing = len(s.runsBeingWritten)
+				s.mu.Unlock()
+			}
+			add()
+			checkOrder("during a write", n) // reads only the runs in memory, because the files are locked
+			s.disk.mu.Unlock()
+			if err := <-failed; err == nil {
+				t.Fatal("the flush succeeded without a directory")
+			}
+			checkOrder("after a write that failed", n+1)
+		}
+		if err := os.Mkdir(dir, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+	})
 }

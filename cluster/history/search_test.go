@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // fakeNodes contains, for each other node, the function that returns its answer.
@@ -69,18 +70,20 @@ func TestFindAsksAllNodes(t *testing.T) {
 		"the run is too large":                {fakeNodes{"a": none, "b": answer(10)}, false, `exchange up to 10: send the request to node "b"`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			here := openStoreInMemory(t)
-			defer func() { _ = here.Close() }()
-			a, err := history.NewSearch(here, c.nodes).Find(t.Context(), "t", id)
-			if (a != nil) != c.found || a != nil && a.Run.ID != id {
-				t.Errorf("got %+v, which is not the expected result", a)
-			}
-			if c.why == "" && err != nil || c.why != "" && (!errors.Is(err, seam.ErrUnavailable) || !strings.Contains(err.Error(), c.why)) {
-				t.Errorf("got error %v, want %q", err, c.why)
-			}
-			if got := errors.Is(err, seam.ErrOnlyOnSilentNodes); got != (name == "one is unavailable, one has no run") {
-				t.Errorf("got error %v, which says %t that a majority has answered", err, got)
-			}
+			testkit.AtOnce(t, func(t *testing.T) {
+				here := openStoreInMemory(t)
+				defer func() { _ = here.Close() }()
+				a, err := history.NewSearch(here, c.nodes).Find(t.Context(), "t", id)
+				if (a != nil) != c.found || a != nil && a.Run.ID != id {
+					t.Errorf("got %+v, which is not the expected result", a)
+				}
+				if c.why == "" && err != nil || c.why != "" && (!errors.Is(err, seam.ErrUnavailable) || !strings.Contains(err.Error(), c.why)) {
+					t.Errorf("got error %v, want %q", err, c.why)
+				}
+				if got := errors.Is(err, seam.ErrOnlyOnSilentNodes); got != (name == "one is unavailable, one has no run") {
+					t.Errorf("got error %v, which says %t that a majority has answered", err, got)
+				}
+			})
 		})
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // evenRuns returns the runs with even numbers from first to last.
@@ -29,35 +30,37 @@ func numbersDescending(runs []*state.Archived) (out []int) {
 // A visitor can block while it waits for processor time. If the store were locked during that time, Add would block
 // too, and this test would hang.
 func TestSlowVisitorDoesNotBlockTheStore(t *testing.T) {
-	s := open(t, history.Config{Dir: t.TempDir()})
-	all := evenRuns(2, 400)
-	s.Add(all)
-	flush(t, s)
-	var got []int
-	err := s.VisitNewestFirst(func(a *state.Archived) bool {
-		n := int(a.Run.FinishedAt)
-		got = append(got, n)
-		if n%50 != 0 {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := open(t, history.Config{Dir: t.TempDir()})
+		all := evenRuns(2, 400)
+		s.Add(all)
+		flush(t, s)
+		var got []int
+		err := s.VisitNewestFirst(func(a *state.Archived) bool {
+			n := int(a.Run.FinishedAt)
+			got = append(got, n)
+			if n%50 != 0 {
+				return true
+			}
+			done := make(chan error)
+			go func() {
+				s.Add([]*state.Archived{newRun(n + 1), newRun(1000 + n)}) // the first run is late, and splits a value that is being visited
+				err := s.Flush()
+				s.Expire(time.Now())
+				done <- err
+			}()
+			if err := <-done; err != nil {
+				t.Error(err)
+			}
 			return true
+		})
+		if want := numbersDescending(all); err != nil || !slices.Equal(got, want) {
+			t.Errorf("got %v, %v; want %v", got, err, want)
 		}
-		done := make(chan error)
-		go func() {
-			s.Add([]*state.Archived{newRun(n + 1), newRun(1000 + n)}) // the first run is late, and splits a value that is being visited
-			err := s.Flush()
-			s.Expire(time.Now())
-			done <- err
-		}()
-		if err := <-done; err != nil {
-			t.Error(err)
+		if n := len(listRunNumbers(t, s)); n != len(all)+2*8 {
+			t.Errorf("got %d runs at the end, want %d", n, len(all)+2*8)
 		}
-		return true
 	})
-	if want := numbersDescending(all); err != nil || !slices.Equal(got, want) {
-		t.Errorf("got %v, %v; want %v", got, err, want)
-	}
-	if n := len(listRunNumbers(t, s)); n != len(all)+2*8 {
-		t.Errorf("got %d runs at the end, want %d", n, len(all)+2*8)
-	}
 }
 
 func TestFileCanExpireWhileItIsVisited(t *testing.T) {

@@ -4,11 +4,13 @@ import (
 	"errors"
 	"io"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/logstore/disktest"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // emptyFSM is a state machine without state.
@@ -89,43 +91,47 @@ func (b *followerTest) missingEntry() uint64 {
 // Raft looks up the entry before the new ones in the store, even if it doesn't count that entry as its own. If the
 // entry was written too late and is removed afterwards, the follower would acknowledge a log with a gap.
 func TestFollowerDoesNotAppendAfterALateEntry(t *testing.T) {
-	b := newFollowerTest(t)
-	if !b.sendEntries(2, 1, 1, 1) {
-		t.Fatal("entry 2 was refused")
-	}
-	repair := b.disk.Stall()
-	if b.sendEntries(2, 2, 2, 1) {
-		t.Fatal("an entry whose write stalled was acknowledged")
-	}
-	repair()
-	b.await(func() bool { last, _ := b.store.LastIndex(); return last == 3 })
-	ok := b.sendEntries(2, 3, 2, 1) // in a pipeline, this request may already be on its way
-	if i := b.missingEntry(); i != 0 {
-		t.Errorf("entry 4 was acknowledged (%v), but entry %d is missing", ok, i)
-	}
-	if !b.sendEntries(2, 2, 2, 2) || b.raft.LastIndex() != 4 || b.missingEntry() != 0 {
-		t.Errorf("resent entries were refused: last index %d, missing entry %d", b.raft.LastIndex(), b.missingEntry())
-	}
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		b := newFollowerTest(t)
+		if !b.sendEntries(2, 1, 1, 1) {
+			t.Fatal("entry 2 was refused")
+		}
+		repair := b.disk.Stall()
+		if b.sendEntries(2, 2, 2, 1) {
+			t.Fatal("an entry whose write stalled was acknowledged")
+		}
+		repair()
+		b.checkStore(func() bool { last, _ := b.store.LastIndex(); return last == 3 })
+		ok := b.sendEntries(2, 3, 2, 1) // in a pipeline, this request may already be on its way
+		if i := b.missingEntry(); i != 0 {
+			t.Errorf("entry 4 was acknowledged (%v), but entry %d is missing", ok, i)
+		}
+		if !b.sendEntries(2, 2, 2, 2) || b.raft.LastIndex() != 4 || b.missingEntry() != 0 {
+			t.Errorf("resent entries were refused: last index %d, missing entry %d", b.raft.LastIndex(), b.missingEntry())
+		}
+	})
 }
 
 // If a slow truncation were reported as failed, Raft would look for the truncated entries forever.
 func TestFollowerContinuesAfterASlowTruncation(t *testing.T) {
-	b := newFollowerTest(t)
-	if !b.sendEntries(2, 1, 1, 3) || !b.sendEntries(3, 1, 1, 0) {
-		t.Fatal("entries 2 to 4, or the next term, were refused")
-	}
-	repair := b.disk.Stall()
-	time.AfterFunc(2*b.deadline, repair)
-	b.sendEntries(3, 2, 2, 1)
-	b.await(func() bool { l, _ := b.store.LastIndex(); return l < 4 })
-	for range 5 { // the leader goes back to an earlier entry and sends the rest again
-		if b.sendEntries(3, 2, 2, 1) || b.sendEntries(3, 1, 1, 0) && b.sendEntries(3, 2, 2, 1) {
-			break
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		b := newFollowerTest(t)
+		if !b.sendEntries(2, 1, 1, 3) || !b.sendEntries(3, 1, 1, 0) {
+			t.Fatal("entries 2 to 4, or the next term, were refused")
 		}
-	}
-	if last, missingEntry := b.raft.LastIndex(), b.missingEntry(); last != 3 || missingEntry != 0 {
-		t.Errorf("got last index %d, want 3; missing entry %d", last, missingEntry)
-	}
+		repair := b.disk.Stall()
+		time.AfterFunc(2*b.deadline, repair)
+		b.sendEntries(3, 2, 2, 1)
+		b.checkStore(func() bool { l, _ := b.store.LastIndex(); return l < 4 })
+		for range 5 { // the leader goes back to an earlier entry and sends the rest again
+			if b.sendEntries(3, 2, 2, 1) || b.sendEntries(3, 1, 1, 0) && b.sendEntries(3, 2, 2, 1) {
+				break
+			}
+		}
+		if last, missingEntry := b.raft.LastIndex(), b.missingEntry(); last != 3 || missingEntry != 0 {
+			t.Errorf("got last index %d, want 3; missing entry %d", last, missingEntry)
+		}
+	})
 }
 
 // Raft truncates its log and then writes the new entries. If only the second step failed, Raft would still count the
@@ -140,30 +146,29 @@ func TestFirstWriteAfterATruncationIsRepeated(t *testing.T) {
 		"stalls": (*disktest.Disk).Stall,
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newFollowerTest(t)
-			if !b.sendEntries(2, 1, 1, 3) || !b.sendEntries(3, 1, 1, 0) {
-				t.Fatal("entries 2 to 4, or the next term, were refused")
-			}
-			b.disk.AllowNext(1) // only the truncation succeeds
-			time.AfterFunc(3*b.deadline, trouble(b.disk))
-			b.sendEntries(3, 1, 1, 1)
-			if last, missingEntry := b.raft.LastIndex(), b.missingEntry(); last != 2 || missingEntry != 0 {
-				t.Errorf("got last index %d, want 2; missing entry %d", last, missingEntry)
-			}
-			if !b.sendEntries(3, 1, 1, 2) || b.missingEntry() != 0 {
-				t.Errorf("resent entries were refused: last index %d, missing entry %d", b.raft.LastIndex(), b.missingEntry())
-			}
+			testkit.Within(t, time.Second, func(t *testing.T) {
+				b := newFollowerTest(t)
+				if !b.sendEntries(2, 1, 1, 3) || !b.sendEntries(3, 1, 1, 0) {
+					t.Fatal("entries 2 to 4, or the next term, were refused")
+				}
+				b.disk.AllowNext(1) // only the truncation succeeds
+				time.AfterFunc(3*b.deadline, trouble(b.disk))
+				b.sendEntries(3, 1, 1, 1)
+				if last, missingEntry := b.raft.LastIndex(), b.missingEntry(); last != 2 || missingEntry != 0 {
+					t.Errorf("got last index %d, want 2; missing entry %d", last, missingEntry)
+				}
+				if !b.sendEntries(3, 1, 1, 2) || b.missingEntry() != 0 {
+					t.Errorf("resent entries were refused: last index %d, missing entry %d", b.raft.LastIndex(), b.missingEntry())
+				}
+			})
 		})
 	}
 }
 
-func (b *followerTest) await(ok func() bool) {
+// checkStore waits for all writes that can continue, and then checks a condition.
+func (b *followerTest) checkStore(ok func() bool) {
 	b.t.Helper()
-	for range 1000 {
-		if ok() {
-			return
-		}
-		time.Sleep(5 * time.Millisecond)
+	if synctest.Wait(); !ok() {
+		b.t.Fatal("the late write has not taken effect")
 	}
-	b.t.Fatal("timed out")
 }

@@ -12,9 +12,9 @@ import (
 
 // BenchmarkFrames sends a frame to a node and back, with and without TLS.
 func BenchmarkFrames(b *testing.B) {
-	node, other := openTestNode(b, "node-1", testKey), openTestNode(b, "node-2", testKey)
-	var lc net.ListenConfig
-	ln, err := lc.Listen(b.Context(), "tcp", "127.0.0.1:0")
+	w := &testNetwork{tb: b, dial: TCP{}.Dial, listen: func() (net.Listener, error) { return TCP{}.Listen("127.0.0.1:0") }}
+	node, other := w.openNode("node-1", testKey), w.openNode("node-2", testKey)
+	ln, err := w.listen()
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -25,7 +25,7 @@ func BenchmarkFrames(b *testing.B) {
 		}
 	}()
 	for name, dial := range map[string]func(context.Context) (net.Conn, error){
-		"plain": func(ctx context.Context) (net.Conn, error) { return dialTCP(ctx, ln.Addr().String()) },
+		"plain": func(ctx context.Context) (net.Conn, error) { return w.dial(ctx, ln.Addr().String()) },
 		"tls": func(ctx context.Context) (net.Conn, error) {
 			return node.dial(ctx, "node-2", other.addr, framesProtocol, time.Second)
 		},

@@ -14,102 +14,112 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 func TestCallsUseOneConnectionPerNode(t *testing.T) {
-	a, b := openTestNode(t, "node-1", testKey), openTestNode(t, "node-2", testKey)
-	type refusal struct {
-		group  uint32
-		reason limpetv1.PeerRefused_Reason
-	}
-	refused, traced, broken := make(chan refusal, 9), make(chan *limpetv1.PeerTraced, 9), make(chan bool, 9)
-	calls := NewCalls(a.Port, "test", func(group uint32, r *limpetv1.PeerRefused) { refused <- refusal{group, r.GetReason()} }, func() { broken <- true })
-	calls.OnTraced = func(r *limpetv1.PeerTraced) { traced <- r }
-	for i := range 3 { // the other node returns each frame
-		answer, sent, err := calls.Ask(t.Context(), "node-2", b.addr, &limpetv1.PeerFrame{Group: 4})
-		if err != nil || !sent || answer.GetGroup() != 4 || answer.GetId() != uint64(i)+1 {
-			t.Fatalf("request %d: got %v, %v, %v", i, answer, sent, err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newTestNetwork(t)
+		a, b := w.openNode("node-1", testKey), w.openNode("node-2", testKey)
+		type refusal struct {
+			group  uint32
+			reason limpetv1.PeerRefused_Reason
 		}
-	}
-	if len(b.connectedNodes) != 1 {
-		t.Errorf("got %d connections for three requests, want 1", len(b.connectedNodes))
-	}
-	conn, err := calls.Conn(t.Context(), "node-2", b.addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(
-		conn.Write(&limpetv1.PeerFrame{Group: 3, Body: &limpetv1.PeerFrame_Refused{Refused: &limpetv1.PeerRefused{Reason: limpetv1.PeerRefused_OVERLOADED}}}),
-		conn.Write(&limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_Traced{Traced: &limpetv1.PeerTraced{}}}),
-	); err != nil {
-		t.Fatal(err)
-	}
-	if got := <-refused; got != (refusal{3, limpetv1.PeerRefused_OVERLOADED}) {
-		t.Errorf("got refusal %+v, want the leader's refusal for group 3", got)
-	}
-	<-traced
-	if _, sent, err := calls.Ask(t.Context(), "node-3", b.addr, &limpetv1.PeerFrame{}); sent || !errors.Is(err, ErrWrongNode) {
-		t.Errorf("wrong node name: got sent %v, %v", sent, err)
-	}
-	_ = conn.conn.Close()
-	<-broken
-	if _, err := conn.Call(t.Context(), &limpetv1.PeerFrame{}); err == nil {
-		t.Error("got no error from a broken connection")
-	}
-	if _, _, err := calls.Ask(t.Context(), "node-2", b.addr, &limpetv1.PeerFrame{}); err != nil || len(b.connectedNodes) != 2 {
-		t.Errorf("got error %v and %d connections after the first one broke, want 2", err, len(b.connectedNodes))
-	}
-	if len(calls.slots) != 1 {
-		t.Errorf("got %d slots, want 1", len(calls.slots))
-	}
-	calls.Close()
-	if _, err := calls.Conn(t.Context(), "node-2", b.addr); !errors.Is(err, errClosed) || len(calls.slots) != 0 {
-		t.Errorf("got error %v and %d slots after Close, want errClosed and 0", err, len(calls.slots))
-	}
+		refused, traced, broken := make(chan refusal, 9), make(chan *limpetv1.PeerTraced, 9), make(chan bool, 9)
+		calls := NewCalls(a.Port, "test", func(group uint32, r *limpetv1.PeerRefused) { refused <- refusal{group, r.GetReason()} }, func() { broken <- true })
+		calls.OnTraced = func(r *limpetv1.PeerTraced) { traced <- r }
+		for i := range 3 { // the other node returns each frame
+			answer, sent, err := calls.Ask(t.Context(), "node-2", b.addr, &limpetv1.PeerFrame{Group: 4})
+			if err != nil || !sent || answer.GetGroup() != 4 || answer.GetId() != uint64(i)+1 {
+				t.Fatalf("request %d: got %v, %v, %v", i, answer, sent, err)
+			}
+		}
+		if len(b.connectedNodes) != 1 {
+			t.Errorf("got %d connections for three requests, want 1", len(b.connectedNodes))
+		}
+		conn, err := calls.Conn(t.Context(), "node-2", b.addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(
+			conn.Write(&limpetv1.PeerFrame{Group: 3, Body: &limpetv1.PeerFrame_Refused{Refused: &limpetv1.PeerRefused{Reason: limpetv1.PeerRefused_OVERLOADED}}}),
+			conn.Write(&limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_Traced{Traced: &limpetv1.PeerTraced{}}}),
+		); err != nil {
+			t.Fatal(err)
+		}
+		if got := <-refused; got != (refusal{3, limpetv1.PeerRefused_OVERLOADED}) {
+			t.Errorf("got refusal %+v, want the leader's refusal for group 3", got)
+		}
+		<-traced
+		if _, sent, err := calls.Ask(t.Context(), "node-3", b.addr, &limpetv1.PeerFrame{}); sent || !errors.Is(err, ErrWrongNode) {
+			t.Errorf("wrong node name: got sent %v, %v", sent, err)
+		}
+		_ = conn.conn.Close()
+		<-broken
+		if _, err := conn.Call(t.Context(), &limpetv1.PeerFrame{}); err == nil {
+			t.Error("got no error from a broken connection")
+		}
+		if _, _, err := calls.Ask(t.Context(), "node-2", b.addr, &limpetv1.PeerFrame{}); err != nil || len(b.connectedNodes) != 2 {
+			t.Errorf("got error %v and %d connections after the first one broke, want 2", err, len(b.connectedNodes))
+		}
+		if len(calls.slots) != 1 {
+			t.Errorf("got %d slots, want 1", len(calls.slots))
+		}
+		calls.Close()
+		if _, err := calls.Conn(t.Context(), "node-2", b.addr); !errors.Is(err, errClosed) || len(calls.slots) != 0 {
+			t.Errorf("got error %v and %d slots after Close, want errClosed and 0", err, len(calls.slots))
+		}
+	})
 }
 
 // Raft and gossip send the address of the port to other nodes, so it must be the advertised one.
 func TestPortReturnsItsAdvertisedAddress(t *testing.T) {
-	b := openTestNode(t, "node-1", testKey)
-	for want, p := range map[string]*Port{b.addr: b.Port, "127.0.0.1:1": newDialOnlyPort(t)} {
-		if got := p.Addr(); got.String() != want || got.Network() != "tcp" {
-			t.Errorf("got address %s %s, want %s", got.Network(), got, want)
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newTestNetwork(t)
+		b := w.openNode("node-1", testKey)
+		for want, p := range map[string]*Port{b.addr: b.Port, "127.0.0.1:1": w.newDialOnlyPort()} {
+			if got := p.Addr(); got.String() != want || got.Network() != "tcp" {
+				t.Errorf("got address %s %s, want %s", got.Network(), got, want)
+			}
 		}
-	}
-	for _, target := range []string{"no-name", "node-1@" + b.addr} {
-		conn, err := b.Dial(raft.ServerAddress(target), 0)
-		if (err == nil) != (target != "no-name") {
-			t.Errorf("dialing %s: got error %v", target, err)
+		for _, target := range []string{"no-name", "node-1@" + b.addr} {
+			conn, err := b.Dial(raft.ServerAddress(target), 0)
+			if (err == nil) != (target != "no-name") {
+				t.Errorf("dialing %s: got error %v", target, err)
+			}
+			if err == nil {
+				_ = conn.Close()
+			}
 		}
-		if err == nil {
-			_ = conn.Close()
-		}
-	}
+	})
 }
 
 func TestEndedCallsAndConnectionsAreRemoved(t *testing.T) {
-	p := newDialOnlyPort(t)
-	mine, theirs := net.Pipe()
-	go func() { _, _ = io.Copy(io.Discard, theirs) }()
-	conn := p.trackConn(mine, true)
-	c := &Conn{Frames: NewFrames(conn), pendingCalls: map[uint64]chan *limpetv1.PeerFrame{}, done: make(chan struct{})}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, err := c.Call(ctx, &limpetv1.PeerFrame{}); !errors.Is(err, context.Canceled) || len(c.pendingCalls) != 0 {
-		t.Errorf("got error %v and %d calls after a cancelled call, want context.Canceled and none", err, len(c.pendingCalls))
-	}
-	if err := conn.Close(); err != nil || len(p.openConns) != 0 {
-		t.Errorf("got error %v and %d connections after Close, want neither", err, len(p.openConns))
-	}
-	p.EndRaft()
-	for _, own := range []bool{true, false} { // EndRaft prevents new connections of this node's Raft, but not those of other nodes
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newTestNetwork(t)
+		p := w.newDialOnlyPort()
 		mine, theirs := net.Pipe()
-		late := p.trackConn(mine, own)
-		if (late == nil) != own {
-			t.Errorf("after EndRaft got the connection %[2]v for own %[1]v", own, late)
+		go func() { _, _ = io.Copy(io.Discard, theirs) }()
+		conn := p.trackConn(mine, true)
+		c := &Conn{Frames: NewFrames(conn), pendingCalls: map[uint64]chan *limpetv1.PeerFrame{}, done: make(chan struct{})}
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if _, err := c.Call(ctx, &limpetv1.PeerFrame{}); !errors.Is(err, context.Canceled) || len(c.pendingCalls) != 0 {
+			t.Errorf("got error %v and %d calls after a cancelled call, want context.Canceled and none", err, len(c.pendingCalls))
 		}
-		_, _ = mine.Close(), theirs.Close()
-	}
+		if err := conn.Close(); err != nil || len(p.openConns) != 0 {
+			t.Errorf("got error %v and %d connections after Close, want neither", err, len(p.openConns))
+		}
+		p.EndRaft()
+		for _, own := range []bool{true, false} { // EndRaft prevents new connections of this node's Raft, but not those of other nodes
+			mine, theirs := net.Pipe()
+			late := p.trackConn(mine, own)
+			if (late == nil) != own {
+				t.Errorf("after EndRaft got the connection %[2]v for own %[1]v", own, late)
+			}
+			_, _ = mine.Close(), theirs.Close()
+		}
+	})
 }
 
 func TestHandshakeDeadlineDoesNotEndTheConnection(t *testing.T) {

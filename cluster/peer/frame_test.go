@@ -10,21 +10,24 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // Without a limit, a frame from another node could make this node allocate any amount of memory.
 func TestFrameSizeIsLimited(t *testing.T) {
-	for size, refused := range map[uint32]bool{maxFrameBytes: false, maxFrameBytes + 1: true} {
-		mine, theirs := net.Pipe()
-		go func() {
-			_, _ = theirs.Write(binary.BigEndian.AppendUint32(nil, size))
-			_ = theirs.Close()
-		}()
-		_, err := NewFrames(mine).Read()
-		if err == nil || strings.Contains(err.Error(), "but the limit is") != refused {
-			t.Errorf("a frame of %d bytes: got error %v", size, err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		for size, refused := range map[uint32]bool{maxFrameBytes: false, maxFrameBytes + 1: true} {
+			mine, theirs := net.Pipe()
+			go func() {
+				_, _ = theirs.Write(binary.BigEndian.AppendUint32(nil, size))
+				_ = theirs.Close()
+			}()
+			_, err := NewFrames(mine).Read()
+			if err == nil || strings.Contains(err.Error(), "but the limit is") != refused {
+				t.Errorf("a frame of %d bytes: got error %v", size, err)
+			}
 		}
-	}
+	})
 }
 
 // If a node doesn't read, its connection must be closed, so that other goroutines don't wait for this node again.

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // readSlowly reads rate bytes per second until the connection ends or total bytes have arrived. If total is 0, there is
@@ -117,41 +119,44 @@ func TestReadDeadlineBeginsAfterTheRequest(t *testing.T) {
 // A machine that loses its power does not close its connections. When it has returned, other nodes must close the old
 // connections, even in the middle of a snapshot transfer.
 func TestConnectionsToAnEarlierProcessAreClosed(t *testing.T) {
-	node := openTestNode(t, "node-1", testKey)
-	var at atomic.Pointer[string] // current address of node-2
-	node.cfg.Dial = func(ctx context.Context, _ string) (net.Conn, error) { return dialTCP(ctx, *at.Load()) }
-	dial := func(purpose string) *trackedConn {
-		t.Helper()
-		conn, err := node.dial(t.Context(), "node-2", "node-2:1", purpose, time.Second)
-		if err != nil {
-			t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newTestNetwork(t)
+		node := w.openNode("node-1", testKey)
+		var at atomic.Pointer[string] // current address of node-2
+		node.cfg.Dial = func(ctx context.Context, _ string) (net.Conn, error) { return w.dial(ctx, *at.Load()) }
+		dial := func(purpose string) *trackedConn {
+			t.Helper()
+			conn, err := node.dial(t.Context(), "node-2", "node-2:1", purpose, time.Second)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return conn.(*trackedConn) //nolint:forcetypeassert // always true
 		}
-		return conn.(*trackedConn) //nolint:forcetypeassert // always true
-	}
-	isOpen := func(c *trackedConn) bool {
-		node.mu.Lock()
-		defer node.mu.Unlock()
-		_, ok := node.openConns[c]
-		return ok
-	}
-	before := openTestNode(t, "node-2", testKey)
-	at.Store(&before.addr)
-	earlier := []*trackedConn{dial(raftProtocol), dial(raftProtocol), dial(framesProtocol)}
-	for i, c := range earlier {
-		if !isOpen(c) {
-			t.Errorf("connection %d was closed while the process was running", i)
+		isOpen := func(c *trackedConn) bool {
+			node.mu.Lock()
+			defer node.mu.Unlock()
+			_, ok := node.openConns[c]
+			return ok
 		}
-	}
-	after := openTestNode(t, "node-2", testKey)
-	at.Store(&after.addr)
-	now := dial(raftProtocol)
-	for i, c := range earlier {
-		if isOpen(c) {
-			t.Errorf("connection %d to the earlier process is still open", i)
+		before := w.openNode("node-2", testKey)
+		at.Store(&before.addr)
+		earlier := []*trackedConn{dial(raftProtocol), dial(raftProtocol), dial(framesProtocol)}
+		for i, c := range earlier {
+			if !isOpen(c) {
+				t.Errorf("connection %d was closed while the process was running", i)
+			}
 		}
-	}
-	if !isOpen(now) {
-		t.Error("the new connection was closed")
-	}
-	_ = now.Close()
+		after := w.openNode("node-2", testKey)
+		at.Store(&after.addr)
+		now := dial(raftProtocol)
+		for i, c := range earlier {
+			if isOpen(c) {
+				t.Errorf("connection %d to the earlier process is still open", i)
+			}
+		}
+		if !isOpen(now) {
+			t.Error("the new connection was closed")
+		}
+		_ = now.Close()
+	})
 }

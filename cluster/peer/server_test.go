@@ -4,14 +4,15 @@ import (
 	"context"
 	"errors"
 	"net"
-	"runtime"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // echoHandler ignores reports of heartbeats (PeerVouchers), and answers all other frames with an empty frame.
@@ -57,72 +58,77 @@ func newHelloFrame(name string) *limpetv1.PeerFrame {
 // If a node could choose another name than the one in its certificate, it could report heartbeats, and promise to form
 // a cluster, in the name of another node.
 func TestHelloMustMatchTheCertificate(t *testing.T) {
-	for name, ok := range map[string]bool{"node-2": true, "node-3": false, "": false} {
-		f := connectToNewServer(t)
-		if err := f.Write(newHelloFrame(name)); err != nil {
-			t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		for name, ok := range map[string]bool{"node-2": true, "node-3": false, "": false} {
+			f := connectToNewServer(t)
+			if err := f.Write(newHelloFrame(name)); err != nil {
+				t.Fatal(err)
+			}
+			err := f.Write(&limpetv1.PeerFrame{Id: 1})
+			if err == nil {
+				_, err = f.Read()
+			}
+			if ok != (err == nil) {
+				t.Errorf("hello of node-2 with the name %q: got error %v", name, err)
+			}
 		}
-		err := f.Write(&limpetv1.PeerFrame{Id: 1})
-		if err == nil {
-			_, err = f.Read()
-		}
-		if ok != (err == nil) {
-			t.Errorf("hello of node-2 with the name %q: got error %v", name, err)
-		}
-	}
+	})
 }
 
 // Even if more requests wait than may be processed at once, the server must read later frames.
 func TestWaitingRequestsDoNotBlockOtherFrames(t *testing.T) {
-	f := connectToNewServer(t)
-	frames := []*limpetv1.PeerFrame{newHelloFrame("node-2")}
-	for i := range 2 * maxRequestsPerNode { // no request ends before its answer is read
-		frames = append(frames, &limpetv1.PeerFrame{Id: uint64(i) + 1})
-	}
-	frames = append(frames, &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_Vouchers{Vouchers: &limpetv1.PeerVouchers{}}})
-	for i, frame := range frames {
-		if err := f.Write(frame); err != nil {
-			t.Errorf("frame %d of %d was not read while requests waited: %v", i, len(frames), err)
-			break
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := connectToNewServer(t)
+		frames := []*limpetv1.PeerFrame{newHelloFrame("node-2")}
+		for i := range 2 * maxRequestsPerNode { // no request ends before its answer is read
+			frames = append(frames, &limpetv1.PeerFrame{Id: uint64(i) + 1})
 		}
-	}
+		frames = append(frames, &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_Vouchers{Vouchers: &limpetv1.PeerVouchers{}}})
+		for i, frame := range frames {
+			if err := f.Write(frame); err != nil {
+				t.Errorf("frame %d of %d was not read while requests waited: %v", i, len(frames), err)
+				break
+			}
+		}
+	})
 }
 
 // If one node does not read, Broadcast must still reach the others at once.
 func TestBroadcastReachesAllConnectedNodes(t *testing.T) {
-	s := NewServer(echoHandler{}, hclog.NewNullLogger())
-	peers := []*Frames{connectToServer(t, s), connectToServer(t, s), connectToServer(t, s)}
-	for _, f := range peers { // the answer shows that the server has registered the connection
-		if err := errors.Join(f.Write(newHelloFrame("node-2")), f.Write(&limpetv1.PeerFrame{Id: 7})); err != nil {
-			t.Fatal(err)
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := NewServer(echoHandler{}, hclog.NewNullLogger())
+		peers := []*Frames{connectToServer(t, s), connectToServer(t, s), connectToServer(t, s)}
+		for _, f := range peers { // the answer shows that the server has registered the connection
+			if err := errors.Join(f.Write(newHelloFrame("node-2")), f.Write(&limpetv1.PeerFrame{Id: 7})); err != nil {
+				t.Fatal(err)
+			}
+			if a, err := f.Read(); err != nil || a.GetId() != 7 {
+				t.Fatalf("got an answer with id %d, %v; want 7", a.GetId(), err)
+			}
 		}
-		if a, err := f.Read(); err != nil || a.GetId() != 7 {
-			t.Fatalf("got an answer with id %d, %v; want 7", a.GetId(), err)
+		for i := range 2 * maxRequestsPerNode { // the server must accept further requests after answers
+			err := peers[0].Write(&limpetv1.PeerFrame{Id: 8})
+			if err == nil {
+				_, err = peers[0].Read()
+			}
+			if err != nil {
+				t.Fatalf("request %d: %v", i, err)
+			}
 		}
-	}
-	for i := range 2 * maxRequestsPerNode { // the server must accept further requests after answers
-		err := peers[0].Write(&limpetv1.PeerFrame{Id: 8})
-		if err == nil {
-			_, err = peers[0].Read()
+		var told sync.WaitGroup
+		s.Broadcast(func() *limpetv1.PeerFrame { return &limpetv1.PeerFrame{Group: 5} }, told.Go)
+		for i, f := range peers[1:] {
+			if got, err := f.Read(); err != nil || got.GetGroup() != 5 {
+				t.Errorf("peer %d got %v, %v", i+1, got, err)
+			}
 		}
-		if err != nil {
-			t.Fatalf("request %d: %v", i, err)
+		_ = peers[0].conn.Close()
+		told.Wait()
+		synctest.Wait()
+		if len(s.conns) != 2 {
+			t.Errorf("got %d connections after one was closed, want 2", len(s.conns))
 		}
-	}
-	var told sync.WaitGroup
-	s.Broadcast(func() *limpetv1.PeerFrame { return &limpetv1.PeerFrame{Group: 5} }, told.Go)
-	for i, f := range peers[1:] {
-		if got, err := f.Read(); err != nil || got.GetGroup() != 5 {
-			t.Errorf("peer %d got %v, %v", i+1, got, err)
-		}
-	}
-	_ = peers[0].conn.Close()
-	told.Wait()
-	for connected := 3; connected > 2; runtime.Gosched() {
-		s.mu.Lock()
-		connected = len(s.conns)
-		s.mu.Unlock()
-	}
+	})
 }
 
 // blockingHandler doesn't answer before the context ends.
@@ -134,8 +140,10 @@ func (blockingHandler) Answer(ctx context.Context, _ string, _ *limpetv1.PeerFra
 }
 
 func TestRequestsAreCancelledWhenTheConnectionEnds(t *testing.T) {
-	f := connectToServer(t, NewServer(blockingHandler{}, hclog.NewNullLogger())) // Serve must return when the test ends
-	if err := errors.Join(f.Write(newHelloFrame("node-2")), f.Write(&limpetv1.PeerFrame{Id: 1}), f.Write(&limpetv1.PeerFrame{Id: 2})); err != nil {
-		t.Fatal(err)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := connectToServer(t, NewServer(blockingHandler{}, hclog.NewNullLogger())) // Serve must return when the test ends
+		if err := errors.Join(f.Write(newHelloFrame("node-2")), f.Write(&limpetv1.PeerFrame{Id: 1}), f.Write(&limpetv1.PeerFrame{Id: 2})); err != nil {
+			t.Fatal(err)
+		}
+	})
 }

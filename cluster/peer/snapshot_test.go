@@ -4,19 +4,21 @@ import (
 	"errors"
 	"io"
 	"net"
-	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // newDialOnlyPort returns a port without a listener.
-func newDialOnlyPort(t *testing.T) *Port {
+func (w *testNetwork) newDialOnlyPort() *Port {
+	t := w.tb
 	t.Helper()
-	p, err := New(Config{Name: "node-1", Keys: [][]byte{testKey}, Advertise: "127.0.0.1:1", Dial: dialTCP, Log: hclog.NewNullLogger()})
+	p, err := New(Config{Name: "node-1", Keys: [][]byte{testKey}, Advertise: "127.0.0.1:1", Dial: w.dial, Log: hclog.NewNullLogger()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,7 +28,8 @@ func newDialOnlyPort(t *testing.T) *Port {
 // Raft's main goroutine reads the snapshot, so the node can't vote during a stall.
 func TestStalledSnapshotTransferIsInterrupted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		port := newDialOnlyPort(t)
+		w := newTestNetwork(t)
+		port := w.newDialOnlyPort()
 		pair := func() (*trackedConn, net.Conn) {
 			mine, theirs := net.Pipe()
 			return port.trackConn(mine, false), theirs
@@ -85,28 +88,26 @@ func snapshotRequest() *raft.InstallSnapshotRequest {
 // This node sends a snapshot, and the other node doesn't read it. The test for a snapshot that this node receives is in
 // package cluster.
 func TestEndRaftInterruptsASnapshotTransfer(t *testing.T) {
-	deaf, port := openTestNode(t, "node-2", testKey), newDialOnlyPort(t)
-	sender := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: port, Timeout: time.Hour, Logger: hclog.NewNullLogger()})
-	t.Cleanup(func() { _ = sender.Close() })
-	sent := make(chan error, 1)
-	go func() {
-		var resp raft.InstallSnapshotResponse
-		sent <- sender.InstallSnapshot("node-2", Target("node-2", raft.ServerAddress(deaf.addr)), snapshotRequest(), &resp, &zeroReader{snapshotSize})
-	}()
-	<-deaf.raftConns
-	for opened := 0; opened == 0; {
-		port.mu.Lock()
-		opened = len(port.openConns)
-		port.mu.Unlock()
-		runtime.Gosched()
-	}
-	port.EndRaft()
-	if err := <-sent; err == nil {
-		t.Error("got no error for the snapshot")
-	}
-	if conn, err := port.Dial(Target("node-2", raft.ServerAddress(deaf.addr)), time.Hour); err == nil {
-		t.Errorf("got a new connection after EndRaft: %v", conn)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newTestNetwork(t)
+		deaf, port := w.openNode("node-2", testKey), w.newDialOnlyPort()
+		sender := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: port, Timeout: time.Hour, Logger: hclog.NewNullLogger()})
+		t.Cleanup(func() { _ = sender.Close() })
+		sent := make(chan error, 1)
+		go func() {
+			var resp raft.InstallSnapshotResponse
+			sent <- sender.InstallSnapshot("node-2", Target("node-2", raft.ServerAddress(deaf.addr)), snapshotRequest(), &resp, &zeroReader{snapshotSize})
+		}()
+		<-deaf.raftConns
+		synctest.Wait()
+		port.EndRaft()
+		if err := <-sent; err == nil {
+			t.Error("got no error for the snapshot")
+		}
+		if conn, err := port.Dial(Target("node-2", raft.ServerAddress(deaf.addr)), time.Hour); err == nil {
+			t.Errorf("got a new connection after EndRaft: %v", conn)
+		}
+	})
 }
 
 // zeroReader returns a limited number of zero bytes.

@@ -15,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // saturate makes a proposer refuse all new runs.
@@ -160,97 +161,105 @@ func TestResentReplayUsesNoBudget(t *testing.T) {
 }
 
 func TestResentQueuedCommandsUseNoBudget(t *testing.T) {
-	l := newFakeLog(time.Hour)
-	p := New(l.newConfig(nil))
-	var offers []forward.Offer
-	for range 50 {
-		offers = append(offers, forward.Offer{Command: newTrigger()})
-	}
-	p.Enqueue(offers)
-	setBudget(p, 50)
-	for i := range offers {
-		offers[i].Resent = true
-	}
-	for range 3 {
+	testkit.AtOnce(t, func(t *testing.T) {
+		l := newFakeLog(time.Hour)
+		p := New(l.newConfig(nil))
+		var offers []forward.Offer
+		for range 50 {
+			offers = append(offers, forward.Offer{Command: newTrigger()})
+		}
 		p.Enqueue(offers)
-	}
-	if budget := budgetOf(p); budget != 50 || p.queue.len() != 50 {
-		t.Errorf("got budget %.0f and %d queued commands, want 50 and 50", budget, p.queue.len())
-	}
+		setBudget(p, 50)
+		for i := range offers {
+			offers[i].Resent = true
+		}
+		for range 3 {
+			p.Enqueue(offers)
+		}
+		if budget := budgetOf(p); budget != 50 || p.queue.len() != 50 {
+			t.Errorf("got budget %.0f and %d queued commands, want 50 and 50", budget, p.queue.len())
+		}
+	})
 }
 
 // New runs get into the next entry despite a backlog of large reports, even if the first run is large.
 func TestNewRunsGetSpaceBesideLargeReports(t *testing.T) {
-	q := newQueue(10_000)
-	var cmds []fsm.Command
-	for range 200 {
-		report := newReport()
-		report.GetReportCompleted().Output = make([]byte, 100<<10)
-		cmds = append(cmds, report)
-	}
-	large := newTrigger()
-	large.GetTriggerRuns().Runs = []*limpetv1.RunSpec{{Input: make([]byte, 300<<10)}}
-	q.put(newOffers(append(cmds, large, newTrigger())))
-	b := q.takeBatch()
-	if q.newRuns.len() != 0 || b.reports == 0 || b.bytes > maxEntryBytes {
-		t.Errorf("got %d reports and %d bytes in the first entry, and %d queued runs; want 0 queued runs", b.reports, b.bytes, q.newRuns.len())
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		q := newQueue(10_000)
+		var cmds []fsm.Command
+		for range 200 {
+			report := newReport()
+			report.GetReportCompleted().Output = make([]byte, 100<<10)
+			cmds = append(cmds, report)
+		}
+		large := newTrigger()
+		large.GetTriggerRuns().Runs = []*limpetv1.RunSpec{{Input: make([]byte, 300<<10)}}
+		q.put(newOffers(append(cmds, large, newTrigger())))
+		b := q.takeBatch()
+		if q.newRuns.len() != 0 || b.reports == 0 || b.bytes > maxEntryBytes {
+			t.Errorf("got %d reports and %d bytes in the first entry, and %d queued runs; want 0 queued runs", b.reports, b.bytes, q.newRuns.len())
+		}
+	})
 }
 
 // A saturated leader may refuse events that start runs. It accepts the others, because tasks may wait for them.
 func TestOnlyEventsThatStartRunsCanBeRefused(t *testing.T) {
-	const tenant, id = "707d0855-80ab-4e1f-a156-f1c4546cbf52", "00000000-0000-7000-8000-00000000000"
-	raw, err := proto.Marshal(&limpetv1.WorkflowDefinition{Name: "w", EventTriggers: []string{"paid"}, Tasks: []*limpetv1.TaskDefinition{{Name: "t", Action: "w:t"}}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	m := fsm.NewMachine()
-	m.ApplyCommands([]fsm.Command{
-		{Kind: &limpetv1.Command_Bootstrap{Bootstrap: &limpetv1.Bootstrap{TenantId: tenant, ClusterId: "c", KeyId: "k", Key: []byte{1}}}},
-		{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{TenantId: tenant, WorkflowId: id + "1", VersionId: id + "2", Definition: raw}}},
+	testkit.AtOnce(t, func(t *testing.T) {
+		const tenant, id = "707d0855-80ab-4e1f-a156-f1c4546cbf52", "00000000-0000-7000-8000-00000000000"
+		raw, err := proto.Marshal(&limpetv1.WorkflowDefinition{Name: "w", EventTriggers: []string{"paid"}, Tasks: []*limpetv1.TaskDefinition{{Name: "t", Action: "w:t"}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		m := fsm.NewMachine()
+		m.ApplyCommands([]fsm.Command{
+			{Kind: &limpetv1.Command_Bootstrap{Bootstrap: &limpetv1.Bootstrap{TenantId: tenant, ClusterId: "c", KeyId: "k", Key: []byte{1}}}},
+			{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{TenantId: tenant, WorkflowId: id + "1", VersionId: id + "2", Definition: raw}}},
+		})
+		push := func(keys ...string) fsm.Command {
+			c := &limpetv1.PushEvents{TenantId: tenant}
+			for _, key := range keys {
+				c.Events = append(c.Events, &limpetv1.Event{Key: key})
+			}
+			return &limpetv1.Command{Kind: &limpetv1.Command_PushEvents{PushEvents: c}}
+		}
+		matched := push("other", "other")
+		matched.GetPushEvents().Events[1].Verdicts = []*limpetv1.Verdict{{Matches: []string{"a", "b"}}, {}, {Matches: []string{"c"}}}
+		for name, c := range map[string]struct {
+			cmd       fsm.Command
+			runs      int
+			mandatory bool
+		}{
+			"an event that matches three filters": {matched, 3, false},
+			"an event that starts a run":          {push("paid"), 1, false},
+			"an event that starts no run":         {push("other"), 0, true},
+			"three events":                        {push("paid", "other", "paid"), 2, false},
+			"a run":                               {newTrigger(), 1, false},
+			"a child":                             {newChildTrigger(), 1, true},
+			"a report":                            {newReport(), 0, true},
+		} {
+			if runs, mandatory := countNewRuns(c.cmd, m.View); runs != c.runs || mandatory != c.mandatory {
+				t.Errorf("%s: got %d runs, mandatory %v, want %d and %v", name, runs, mandatory, c.runs, c.mandatory)
+			}
+		}
 	})
-	push := func(keys ...string) fsm.Command {
-		c := &limpetv1.PushEvents{TenantId: tenant}
-		for _, key := range keys {
-			c.Events = append(c.Events, &limpetv1.Event{Key: key})
-		}
-		return &limpetv1.Command{Kind: &limpetv1.Command_PushEvents{PushEvents: c}}
-	}
-	matched := push("other", "other")
-	matched.GetPushEvents().Events[1].Verdicts = []*limpetv1.Verdict{{Matches: []string{"a", "b"}}, {}, {Matches: []string{"c"}}}
-	for name, c := range map[string]struct {
-		cmd       fsm.Command
-		runs      int
-		mandatory bool
-	}{
-		"an event that matches three filters": {matched, 3, false},
-		"an event that starts a run":          {push("paid"), 1, false},
-		"an event that starts no run":         {push("other"), 0, true},
-		"three events":                        {push("paid", "other", "paid"), 2, false},
-		"a run":                               {newTrigger(), 1, false},
-		"a child":                             {newChildTrigger(), 1, true},
-		"a report":                            {newReport(), 0, true},
-	} {
-		if runs, mandatory := countNewRuns(c.cmd, m.View); runs != c.runs || mandatory != c.mandatory {
-			t.Errorf("%s: got %d runs, mandatory %v, want %d and %v", name, runs, mandatory, c.runs, c.mandatory)
-		}
-	}
 }
 
 func TestFullQueueReportsTheRefusedCommands(t *testing.T) {
-	l := newFakeLog(time.Hour)
-	cfg := l.newConfig(nil)
-	cfg.MaxWaiting = 4
-	p := New(cfg)
-	var cmds []fsm.Command
-	for range 6 {
-		cmds = append(cmds, newReport())
-	}
-	got := p.Enqueue(newOffers(cmds))
-	if want := []string{string(cmds[4].GetRequestId()), string(cmds[5].GetRequestId())}; len(got) != 1 || got[0].Reason != limpetv1.PeerRefused_OVERLOADED || !slices.Equal(got[0].IDs, want) {
-		t.Errorf("got refusals %v, want %q", got, want)
-	}
-	if load := p.Load(); !load.Leads || load.Saturated {
-		t.Errorf("got load %+v, want a leader that is not saturated", load)
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		l := newFakeLog(time.Hour)
+		cfg := l.newConfig(nil)
+		cfg.MaxWaiting = 4
+		p := New(cfg)
+		var cmds []fsm.Command
+		for range 6 {
+			cmds = append(cmds, newReport())
+		}
+		got := p.Enqueue(newOffers(cmds))
+		if want := []string{string(cmds[4].GetRequestId()), string(cmds[5].GetRequestId())}; len(got) != 1 || got[0].Reason != limpetv1.PeerRefused_OVERLOADED || !slices.Equal(got[0].IDs, want) {
+			t.Errorf("got refusals %v, want %q", got, want)
+		}
+		if load := p.Load(); !load.Leads || load.Saturated {
+			t.Errorf("got load %+v, want a leader that is not saturated", load)
+		}
+	})
 }

@@ -15,7 +15,8 @@ import (
 )
 
 // One entry may contain 4,096 commands, and each can create a thousand task runs. Without a time limit, such an entry
-// would take many seconds.
+// would take many seconds. The test needs the real clock, because work takes no virtual time. A busy machine only causes
+// more entries.
 func TestExpensiveCommandsAreSpreadOverEntries(t *testing.T) {
 	const tenant, runs = "11111111-1111-4111-8111-111111111111", 200
 	id := func(i int) string { return fmt.Sprintf("%08x-0000-7000-8000-%012x", i, i) }

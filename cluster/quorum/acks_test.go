@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // If the leader's process is paused, another leader can be elected and accept writes. After the pause, the first one
@@ -52,18 +54,20 @@ func TestEarlierAnswersDoNotConfirmLeader(t *testing.T) {
 
 // Heartbeats and entries use several connections, so a late answer to an older message must not replace a newer one.
 func TestLateAnswerDoesNotReplaceNewerOne(t *testing.T) {
-	var a Acks
-	servers := []raft.Server{{ID: "a"}, {ID: "b"}, {ID: "c"}}
-	began := time.Now()
-	a.RecordConfirmation("b", began.Add(time.Second), 7)
-	for _, older := range []ack{{began.Add(-time.Second), 7}, {began.Add(2 * time.Second), 6}} {
-		a.RecordConfirmation("b", older.sentAt, older.term)
-		if ok, _ := a.WasLeaderAt("a", servers, 7, began); !ok {
-			t.Errorf("an answer of term %d to a message sent %v after the start replaced a newer one", older.term, older.sentAt.Sub(began))
+	testkit.AtOnce(t, func(t *testing.T) {
+		var a Acks
+		servers := []raft.Server{{ID: "a"}, {ID: "b"}, {ID: "c"}}
+		began := time.Now()
+		a.RecordConfirmation("b", began.Add(time.Second), 7)
+		for _, older := range []ack{{began.Add(-time.Second), 7}, {began.Add(2 * time.Second), 6}} {
+			a.RecordConfirmation("b", older.sentAt, older.term)
+			if ok, _ := a.WasLeaderAt("a", servers, 7, began); !ok {
+				t.Errorf("an answer of term %d to a message sent %v after the start replaced a newer one", older.term, older.sentAt.Sub(began))
+			}
 		}
-	}
-	a.RecordConfirmation("b", began.Add(-time.Second), 8)
-	if ok, _ := a.WasLeaderAt("a", servers, 7, began); ok {
-		t.Error("an answer of a later term confirmed the leader of an earlier one")
-	}
+		a.RecordConfirmation("b", began.Add(-time.Second), 8)
+		if ok, _ := a.WasLeaderAt("a", servers, 7, began); ok {
+			t.Error("an answer of a later term confirmed the leader of an earlier one")
+		}
+	})
 }

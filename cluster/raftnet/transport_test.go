@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/quorum"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // fixedNode is a Raft node with a constant state and term.
@@ -101,15 +102,17 @@ func TestRaftAlsoGetsAnsweredHeartbeats(t *testing.T) {
 
 // If a node without a working disk answered heartbeats, the leader would count the node as a working follower.
 func TestNodeWithoutDiskAnswersNoHeartbeats(t *testing.T) {
-	dead := make(chan struct{})
-	close(dead)
-	tr := &Transport{calls: make(chan raft.RPC), closed: make(chan struct{}), cfg: Config{Dead: dead, WhyDead: errors.New("the disk is dead")}}
-	tr.SetNode(&fixedNode{state: raft.Follower, term: 4})
-	answer := make(chan raft.RPCResponse, 1)
-	tr.answerHeartbeat(raft.RPC{Command: &raft.AppendEntriesRequest{Term: 4}, RespChan: answer})
-	if res := <-answer; res.Error == nil || !tr.LastHeartbeat().IsZero() {
-		t.Errorf("got answer %+v and LastHeartbeat %v", res, tr.LastHeartbeat())
-	}
+	testkit.AtOnce(t, func(t *testing.T) {
+		dead := make(chan struct{})
+		close(dead)
+		tr := &Transport{calls: make(chan raft.RPC), closed: make(chan struct{}), cfg: Config{Dead: dead, WhyDead: errors.New("the disk is dead")}}
+		tr.SetNode(&fixedNode{state: raft.Follower, term: 4})
+		answer := make(chan raft.RPCResponse, 1)
+		tr.answerHeartbeat(raft.RPC{Command: &raft.AppendEntriesRequest{Term: 4}, RespChan: answer})
+		if res := <-answer; res.Error == nil || !tr.LastHeartbeat().IsZero() {
+			t.Errorf("got answer %+v and LastHeartbeat %v", res, tr.LastHeartbeat())
+		}
+	})
 }
 
 func TestCallToAClosedTransportReturnsAnError(t *testing.T) {

@@ -18,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/pack"
+	"github.com/limpet-dev/limpet/cluster/peer"
 )
 
 // StoppedNode is the data directory of a stopped node, for the recovery of a cluster that has lost its majority.
@@ -33,6 +34,8 @@ type StoppedNode struct {
 	WasAbstaining bool
 	// Servers are the nodes of the cluster, according to this node.
 	Servers []raft.Server
+	// Dial connects to the peer port of another node, to find out whether that node is running. Open sets it to TCP.
+	Dial func(ctx context.Context, addr string) (net.Conn, error)
 
 	store *logstore.Store
 }
@@ -45,7 +48,7 @@ func Open(dir string) (s *StoppedNode, err error) {
 	if err != nil {
 		return nil, err
 	}
-	s = &StoppedNode{Dir: dir, Name: name}
+	s = &StoppedNode{Dir: dir, Name: name, Dial: peer.TCP{}.Dial}
 	if s.store, err = logstore.Open(logstore.Config{
 		Dir: dir, Node: name, Snapshots: group.DefaultRaftConfig().SnapshotRetain, Disk: logstore.DefaultDisk(), Fatal: func(error) {}, Log: hclog.NewNullLogger(),
 	}); err != nil {
@@ -142,8 +145,9 @@ func (s *StoppedNode) CheckRecovery(ctx context.Context, others ...*StoppedNode)
 		if string(server.ID) == s.Name {
 			continue
 		}
-		dial := net.Dialer{Timeout: patience}
-		conn, err := dial.DialContext(ctx, "tcp", string(server.Address))
+		connecting, cancel := context.WithTimeout(ctx, patience)
+		conn, err := s.Dial(connecting, string(server.Address))
+		cancel()
 		if err != nil {
 			continue
 		}
