@@ -372,6 +372,9 @@ func (p *program) stop() error {
 	const calls = 3 * time.Second
 	short, done := context.WithTimeout(ctx, calls)
 	defer done()
+	// gRPC closes its connections only after it has told each of them that the node stops. That can take minutes if they
+	// have many unread calls.
+	context.AfterFunc(short, p.conns.CloseAll)
 	p.grpc.Stop(short)
 	err := p.hub.Close(short)
 	if !errors.Is(err, context.DeadlineExceeded) && err != nil {

@@ -268,3 +268,13 @@ func (p *Pool) unlock() {
 		_ = c.Conn.Close()
 	}
 }
+
+// CloseAll closes all connections that the pool has accepted.
+func (p *Pool) CloseAll() {
+	p.mu.Lock()
+	defer p.unlock()
+	for c := range p.open {
+		p.remove(c)
+		p.toClose = append(p.toClose, c)
+	}
+}

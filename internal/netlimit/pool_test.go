@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // testListener is a listener that accepts the connections that the test creates with dial.
@@ -185,6 +187,29 @@ func TestAcceptAfterClose(t *testing.T) {
 		go func() { _ = l.Close() }()
 		if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) || time.Since(start) != 0 {
 			t.Errorf("got %v after %s, want net.ErrClosed at once", err, time.Since(start))
+		}
+	})
+}
+
+func TestCloseAllClosesTheConnectionsOfAllPorts(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		pool := New(Config{Connections: 100})
+		var conns []*testConn
+		var accepted []*Conn
+		for _, name := range []string{"grpc", "http"} {
+			port := newTestListener(name)
+			l := pool.Listener(port)
+			defer func() { _ = l.Close() }()
+			for range 2 {
+				conns = append(conns, port.dial("10.0.0.9:1"))
+				accepted = append(accepted, accept(t, l))
+			}
+		}
+		pool.CloseAll()
+		for i, c := range conns {
+			if !c.closed.Load() || !accepted[i].Closed() {
+				t.Errorf("connection %d is still open", i)
+			}
 		}
 	})
 }
