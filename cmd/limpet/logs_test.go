@@ -16,6 +16,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // eventPageClient returns one prepared response after another to a command with --follow.
@@ -58,11 +59,12 @@ func TestFollowEventsDuringElection(t *testing.T) {
 		code  codes.Code
 	}{
 		{"an election", []func() ([]*limpetv1.ClusterEvent, error){gives(event(2), event(1)), fails(codes.Unavailable), gives(), gives(event(3))}, "TIME EI EII EIII", []uint64{0, 2, 2, 2, 3}, codes.OK},
+		{"two elections", []func() ([]*limpetv1.ClusterEvent, error){gives(event(1)), fails(codes.Unavailable), fails(codes.DeadlineExceeded), gives(event(2)), fails(codes.Unavailable), gives(event(3))}, "TIME EI EII EIII", []uint64{0, 1, 1, 1, 2, 2, 3}, codes.OK},
 		{"nobody answers", []func() ([]*limpetv1.ClusterEvent, error){fails(codes.Unavailable)}, "", []uint64{0}, codes.Unavailable},
 		{"no right", []func() ([]*limpetv1.ClusterEvent, error){gives(event(1)), fails(codes.PermissionDenied)}, "TIME EI", []uint64{0, 1}, codes.PermissionDenied},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testkit.Within(t, time.Duration(len(c.after)-1)*followInterval, func(t *testing.T) {
 				ctx, stop := context.WithCancel(t.Context())
 				defer stop()
 				var out strings.Builder
@@ -118,7 +120,7 @@ func (c *busyRunClient) ListLogs(_ context.Context, r *limpetv1.ListLogsRequest,
 }
 
 func TestLogLimitAppliesToExistingLines(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testkit.Within(t, 2*followInterval, func(t *testing.T) {
 		var out strings.Builder
 		own := &client{io: stdio{out: &out}, output: output.Table, timeout: time.Minute}
 		if err := pollUntilEnd(t.Context(), &busyRunClient{}, own.timeout, own.newLogPoller(&limpetv1.ListLogsRequest{Run: "r", Limit: 2}, true)); err != nil {
@@ -173,6 +175,7 @@ func TestWatchPrintsChangesOnce(t *testing.T) {
 	}{
 		"it changes twice":            {[]string{"a", "a", "b", "b", "a"}, []error{nil, nil, nil, nil, errWatchDone}, "a|b|a", nil, 8 * time.Second},
 		"no node answers for a while": {[]string{"a", "", "", "b"}, []error{nil, down, down, errWatchDone}, "a|a nobody answers|b", nil, 6 * time.Second},
+		"no node answers twice":       {[]string{"a", "", "b", "", "b"}, []error{nil, down, nil, down, errWatchDone}, "a|a nobody answers|b|b nobody answers|b", nil, 8 * time.Second},
 		"no node answers at first":    {[]string{""}, []error{down}, "", down, 0},
 		"it is not there any more":    {[]string{"a", ""}, []error{nil, &exitError{code: exitNotFound, err: errors.New("gone")}}, "a", errors.New("gone"), 2 * time.Second},
 	} {

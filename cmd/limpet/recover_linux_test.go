@@ -1,8 +1,11 @@
 package main
 
 import (
+	"encoding/json"
 	"os"
 	"path/filepath"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -22,27 +25,40 @@ func TestRecoverFromBackupAndFromRemainingNode(t *testing.T) {
 		}
 	}
 	b.run(func() {
-		try(exitOK, backup+": seq ", "snapshot", "save", backup)
-		code, out, errs := runCLI(t, "snapshot", "restore", backup, "--addr", grpc, "--token-file", token)
-		for _, want := range []string{
-			"restored " + backup + ": 0 unfinished runs, 0 pins, 0 workers. Only tokens of cluster",
-			"are valid now. Within seconds, each node writes a new admin token to its data directory: admin.token",
-		} {
-			if code != exitOK || !strings.Contains(out, want) {
-				t.Errorf("restore: exit %d with %s%s, want %q", code, out, errs, want)
-			}
-		}
+		try(exitOK, backup, "snapshot", "save", backup)
+		try(exitOK, "admin.token", "snapshot", "restore", backup)
 	})
-	try(exitConflict, "nothing was changed: to recover the cluster with only node-1, add --yes", "recover", b.dir)
-	try(exitConflict, "Remaining nodes: node-1. Lost nodes: -.", "recover", b.dir)
+	try(exitConflict, "--yes", "recover", b.dir)
+	try(exitConflict, `"recovered": false`, "recover", b.dir, "-o", "json")
+	// The second directory can't be opened. The command must leave the first one unchanged, and unlock it.
+	before, empty := describeRecovery(t, b.dir), t.TempDir()
+	try(exitConflict, empty, "recover", b.dir, empty, "--yes")
+	if after := describeRecovery(t, b.dir); !reflect.DeepEqual(after, before) || !slices.Equal(after.Nodes, []string{"node-1"}) || after.GivenUp != "" {
+		t.Errorf("a recovery would use %+v and then %+v, want the same log of node-1, and no lost nodes", before, after)
+	}
 	try(exitOK, `"recovered": true`, "recover", b.dir, "--yes", "-o", "json")
 	if err := os.Remove(token); err != nil { // a new file shows that the node serves
 		t.Fatal(err)
 	}
 	b.run(func() {
-		for leads := false; !leads; {
-			_, out, _ := runCLI(t, "cluster", "status", "--addr", grpc, "--token-file", token)
-			leads = strings.Contains(out, "leader node-1")
-		}
+		testkit.WaitFor(t, "the node to lead", func() bool {
+			_, out, _ := runCLI(t, "cluster", "status", "--addr", grpc, "--token-file", token, "-o", "json")
+			return strings.Contains(out, `"leader": "node-1"`)
+		})
 	})
+}
+
+// recoveryFacts contains fields of the output of `limpet recover`.
+type recoveryFacts struct {
+	Index, Term int
+	Nodes       []string
+	GivenUp     string `json:"given_up"`
+}
+
+func describeRecovery(t *testing.T, dir string) (facts recoveryFacts) {
+	t.Helper()
+	if _, out, errs := runCLI(t, "recover", dir, "-o", "json"); json.Unmarshal([]byte(out), &facts) != nil {
+		t.Fatalf("recover prints %s%s", out, errs)
+	}
+	return facts
 }

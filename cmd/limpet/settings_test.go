@@ -54,6 +54,56 @@ func TestPriorityOfSettingSources(t *testing.T) {
 	}
 }
 
+// A list from one source must replace the lists from the others, and a source that is overridden for one setting must
+// still apply to the others.
+func TestEverySettingPrefersFlagToVariableToFile(t *testing.T) {
+	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	defaultSettings().bind(flags)
+	// valuesOf returns the values for the flag, the variable and the file.
+	valuesOf := func(f *pflag.Flag) []string {
+		switch f.Value.Type() {
+		case "bool":
+			return []string{"true", "false", "true"}
+		case "duration":
+			return []string{"1s", "2s", "3s"}
+		}
+		return []string{"11", "12", "13"}
+	}
+	for shift := range 3 {
+		// Neighbouring settings have different numbers of sources.
+		args, env, file, want := []string(nil), map[string]string{}, "", map[string]string{}
+		flags.VisitAll(func(f *pflag.Flag) {
+			values, first := valuesOf(f), (len(want)+shift)%3
+			want[f.Name] = values[first]
+			file += f.Name + ": " + values[2] + "\n"
+			if first <= 1 {
+				env[variableName(f.Name)] = values[1]
+			}
+			if first == 0 {
+				args = append(args, "--"+f.Name+"="+values[0])
+			}
+		})
+		s, err := loadSettings(t, args, file, env)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for name, value := range want {
+			if got := strings.Trim(s.flags.Lookup(name).Value.String(), "[]"); got != value {
+				t.Errorf("%s is %q from %s, want %q", name, got, s.valueSources[name], value)
+			}
+		}
+	}
+}
+
+func TestAllInvalidSettingsAreReportedTogether(t *testing.T) {
+	_, err := loadSettings(t, nil, "colour: y\nmemory-age: x\nshape: z\nmemory-runs: x\n", map[string]string{"LIMPET_LEASE_TTL": "x", "LIMPET_LEASE_GRACE": "x"})
+	for _, want := range []string{"colour", "memory-age", "shape", "memory-runs", "LIMPET_LEASE_TTL", "LIMPET_LEASE_GRACE"} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error that names %s", err, want)
+		}
+	}
+}
+
 func TestInvalidSettingsAreReported(t *testing.T) {
 	for _, c := range []struct{ name, file, env, want string }{
 		{"unknown key", "name: x\ncolour: y\n", "", `limpet.yaml:2: unknown setting "colour"`},

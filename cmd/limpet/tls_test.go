@@ -177,6 +177,20 @@ func TestTLSKeysAreReplacedOnlyWithForce(t *testing.T) {
 	}
 }
 
+func TestTLSInitWritesNothingIfALaterNodeFails(t *testing.T) {
+	t.Parallel()
+	for second, want := range map[string]int{"taken=127.0.0.1": exitConflict, "node-2=127.0.0.1,127.0.0.2:1": exitUsage, "node-1=127.0.0.2": exitUsage} {
+		dir := t.TempDir()
+		if err := os.WriteFile(filepath.Join(dir, "taken.key"), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		code, _, errs := runCLI(t, "tls", "init", "--dir", dir, "node-1=127.0.0.1", second)
+		if files, err := os.ReadDir(dir); code != want || err != nil || len(files) != 1 {
+			t.Errorf("%s: exit %d with %s and the files %v, %v; want exit %d and no new files", second, code, errs, files, err, want)
+		}
+	}
+}
+
 func TestIncompleteTLSSettingsAreReported(t *testing.T) {
 	hideClusters(t)
 	runSuccessfully(t, "tls", "init", "node-1=127.0.0.1")

@@ -4,35 +4,36 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
 // sampleToken has the payload {"limpet_role":"read","token_id":"t-1","sub":"tenant"}. Its signature is invalid.
 const sampleToken = "eyJhbGciOiJFUzI1NiIsImtpZCI6ImsifQ.eyJsaW1wZXRfcm9sZSI6InJlYWQiLCJ0b2tlbl9pZCI6InQtMSIsInN1YiI6InRlbmFudCJ9.eA"
 
-// A running node must replace its admin token within seconds after the token was revoked.
-func TestRevokedAdminTokenIsReplaced(t *testing.T) {
+// A running node must replace its admin token each time the token is revoked.
+func TestEachRevokedAdminTokenIsReplaced(t *testing.T) {
 	t.Parallel()
 	addr, file := startTestNode(t)
-	revoked := readLine(file)
-	claims, err := auth.UnverifiedClaims(revoked)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if code, _, errs := runCLI(t, "token", "revoke", claims.TokenID, "--yes", "--addr", addr, "--token-file", file); code != exitOK {
-		t.Fatalf("token revoke: exit %d: %s", code, errs)
-	}
-	for end := time.Now().Add(time.Minute); readLine(file) == revoked; time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("admin.token still contains the revoked token after a minute")
+	for range 2 {
+		revoked := readLine(file)
+		claims, err := auth.UnverifiedClaims(revoked)
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	if code, _, errs := runCLI(t, "token", "list", "--addr", addr, "--token-file", file); code != exitOK {
-		t.Errorf("token list with the new token: exit %d: %s", code, errs)
+		testkit.WaitFor(t, "the token to be listed", func() bool {
+			return strings.Contains(runSuccessfully(t, "token", "list", "--addr", addr, "--token-file", file), claims.TokenID)
+		})
+		if code, _, errs := runCLI(t, "token", "revoke", claims.TokenID, "--yes", "--addr", addr, "--token-file", file); code != exitOK {
+			t.Fatalf("token revoke: exit %d: %s", code, errs)
+		}
+		testkit.WaitFor(t, "a new admin token", func() bool { return readLine(file) != revoked })
+		if code, _, errs := runCLI(t, "token", "list", "--addr", addr, "--token-file", file); code != exitOK {
+			t.Errorf("token list with the new token: exit %d: %s", code, errs)
+		}
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -140,6 +141,7 @@ func startSingleNode(t *testing.T, limits string) *singleNode {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
+		l.cmd.Process.Signal(syscall.SIGTERM)
 		_ = l.cmd.Process.Kill() // a stopping node would still work on the requests that it has received
 		_ = l.cmd.Wait()
 		if text := readLine(l.logFile); t.Failed() {
