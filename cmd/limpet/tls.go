@@ -185,14 +185,15 @@ func (m *certificateMaker) check(subjects []certificateSubject) error {
 
 func (m *certificateMaker) authority() (*tlsfiles.Authority, error) {
 	var f tlsfiles.Files
-	for name, text := range map[string]*[]byte{"ca.crt": &f.Cert, "ca.key": &f.Key} {
+	texts := map[string]*[]byte{"ca.crt": &f.Cert, "ca.key": &f.Key}
+	for _, name := range []string{"ca.crt", "ca.key"} {
 		raw, err := os.ReadFile(m.filePath(name))
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, &exitError{code: exitNotFound, err: fmt.Errorf("--dir is %q: %s is missing; create it with `limpet tls init`", m.dir, name)}
 		} else if err != nil {
 			return nil, fmt.Errorf("read the authority: %w", err)
 		}
-		*text = raw
+		*texts[name] = raw
 	}
 	a, err := tlsfiles.ReadAuthority(f)
 	if err != nil {
