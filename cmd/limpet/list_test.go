@@ -49,7 +49,8 @@ var listCases = []listCase{
 
 func TestEveryListCommandHasACase(t *testing.T) {
 	t.Parallel()
-	others := []string{"limpet context list", "limpet audit list"} // contexts are local, and the audit grows with each restore
+	// The first two call no node, and the audit grows with each restore.
+	others := []string{"limpet context list", "limpet lab list", "limpet audit list"}
 	for _, group := range newRoot(stdio{}).Commands() {
 		for _, cmd := range group.Commands() {
 			isCase := func(c listCase) bool { return strings.HasPrefix("limpet "+c.line, cmd.CommandPath()) }
@@ -147,13 +148,13 @@ func createListedObjects(t *testing.T, run commandRunner) {
 	run(t, "settings set memory-runs=4321")
 }
 
-// changeListedObjects adds an object to most lists of listCases, and removes one from the others.
+// changeListedObjects adds or removes objects of listCases. It leaves out tokens, which a restore keeps.
 func changeListedObjects(t *testing.T, run commandRunner) {
 	t.Helper()
 	for _, line := range []string{
 		"worker resume gpu-1", `run trigger stay --metadata {"team":"a"}`, "run cancel --workflow hold --yes", "schedule create greet --cron @yearly --name later",
 		"filter create greet --scope eu --expression true", "rate-limit delete 1-api --yes", "webhook delete hook-1 --yes", "tenant delete team-2 --yes",
-		"token create --role read --tenant team-0", "settings set memory-runs=1234",
+		"settings set memory-runs=1234",
 	} {
 		run(t, line)
 	}
@@ -188,17 +189,17 @@ func TestEveryListSurvivesRestoreAndRecovery(t *testing.T) {
 	checkLists("before the backup")
 	backup := filepath.Join(t.TempDir(), "backup")
 	run(t, "snapshot save "+backup)
-	restore := func(when string) {
+	restore := func(when, flags string) {
 		t.Helper()
 		changeListedObjects(t, run)
-		run(t, "snapshot restore --yes "+backup)
+		run(t, "snapshot restore "+backup+" "+flags)
 		checkLists(when)
 	}
-	restore("after a restore")
-	restore("after a second restore")
+	restore("after a restore", "--yes")
+	restore("after a second restore", "--yes")
 	recoverNode(t, d)
 	checkLists("after a restore and a recovery")
-	restore("after a recovery and a restore")
+	restore("after a recovery and a restore", "--yes --other-cluster") // a recovered cluster has a new ID
 	d.Stop()
 	if _, err := d.Start(t.Context()); err != nil {
 		t.Fatal(err)
