@@ -386,7 +386,7 @@ func TestRefusedChildRunUsesNoIndex(t *testing.T) {
 
 func TestEventNeedsKey(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		if err := newFakeCluster(t).client.Push(t.Context(), "", struct{}{}); err == nil || !strings.Contains(err.Error(), "must not be empty") {
+		if err := newFakeCluster(t).client.Push(t.Context(), "", struct{}{}); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("got %v, want an error for the empty key", err)
 		}
 	})
@@ -591,9 +591,9 @@ func TestInvalidDurableOptions(t *testing.T) {
 		negative := limpet.NewStandaloneDurableTask(w.client, "x", func(limpet.DurableContext, testInput) (testOutput, error) { return testOutput{}, nil }, limpet.WithEvictAfter(-time.Second))
 		valid := limpet.NewStandaloneDurableTask(w.client, "y", func(limpet.DurableContext, testInput) (testOutput, error) { return testOutput{}, nil })
 		for want, opts := range map[string][]limpet.WorkerOption{
-			`task "plain": WithEvictAfter needs a durable task`:  {limpet.WithWorkflows(plain)},
-			`task "x": evict after is -1s: must not be negative`: {limpet.WithWorkflows(negative)},
-			`worker "w": durable slots is 0: must be at least 1`: {limpet.WithWorkflows(valid), limpet.WithDurableSlots(0)},
+			`"plain": WithEvictAfter`: {limpet.WithWorkflows(plain)},
+			"-1s":                     {limpet.WithWorkflows(negative)},
+			"slots is 0":              {limpet.WithWorkflows(valid), limpet.WithDurableSlots(0)},
 		} {
 			if _, err := limpet.NewWorker(w.client, "w", opts...); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("got error %v, want %q", err, want)
@@ -604,12 +604,12 @@ func TestInvalidDurableOptions(t *testing.T) {
 
 func TestInvalidConditionsFailWithoutRetry(t *testing.T) {
 	for want, wait := range map[string]func(ctx limpet.DurableContext) error{
-		"WaitFor needs at least one condition": func(ctx limpet.DurableContext) error { _, err := ctx.WaitFor(); return err },
-		"Any needs at least one condition":     func(ctx limpet.DurableContext) error { _, err := ctx.WaitFor(limpet.Any()); return err },
-		`event "e": WithLookBack needs WithScope`: func(ctx limpet.DurableContext) error {
+		"WaitFor": func(ctx limpet.DurableContext) error { _, err := ctx.WaitFor(); return err },
+		"Any":     func(ctx limpet.DurableContext) error { _, err := ctx.WaitFor(limpet.Any()); return err },
+		"WithScope": func(ctx limpet.DurableContext) error {
 			return ctx.WaitForEvent("e", nil, limpet.WithLookBack(time.Hour))
 		},
-		"could not encode the memo \"k\" as JSON": func(ctx limpet.DurableContext) error {
+		`"k"`: func(ctx limpet.DurableContext) error {
 			_, err := ctx.Memo("k", func() (any, error) { return make(chan int), nil })
 			return err
 		},

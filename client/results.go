@@ -80,7 +80,7 @@ func (r *resultReceiver) wait(ctx context.Context, run string) (*Result, error) 
 	case <-ctx.Done():
 		return nil, fmt.Errorf("wait for run %s: %w", run, context.Cause(ctx))
 	case <-r.ctx.Done():
-		return nil, fmt.Errorf("wait for run %s: the client is closed", run)
+		return nil, fmt.Errorf("wait for run %s: %w", run, nodes.ErrClosed)
 	}
 }
 

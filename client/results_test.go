@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
@@ -161,7 +161,7 @@ func TestRunManyReturnsOneOutputPerRun(t *testing.T) {
 		if err := w.client.Close(); err != nil {
 			t.Error(err)
 		}
-		if _, err := refs[0].Result(t.Context()); err == nil || !strings.Contains(err.Error(), "the client is closed") {
+		if _, err := refs[0].Result(t.Context()); !errors.Is(err, nodes.ErrClosed) {
 			t.Errorf("got error %v from a closed client, want an error that the client is closed", err)
 		}
 	})

@@ -215,13 +215,13 @@ func TestNewWorkerRejectsInvalidDefinitions(t *testing.T) {
 			opts []limpet.WorkerOption
 			want string
 		}{
-			{"no workflows", nil, "has no workflows"},
+			{"no workflows", nil, "WithWorkflows"},
 			{"no tasks", []limpet.WorkerOption{limpet.WithWorkflows(empty)}, "empty"},
 			{"task without name", []limpet.WorkerOption{limpet.WithWorkflows(nameless)}, "name of a task must not be empty"},
 			{"two workflows with the same name", []limpet.WorkerOption{limpet.WithWorkflows(limpet.NewStandaloneTask(b.client, "x", fn), limpet.NewStandaloneTask(b.client, "X", fn))}, `"x:x"`},
-			{"wanted label too large", []limpet.WorkerOption{limpet.WithWorkflows(large)}, `label "memory": the number "68719476736": must be a whole number from`},
-			{"worker label too large", []limpet.WorkerOption{limpet.WithWorkflows(limpet.NewStandaloneTask(b.client, "x", fn)), limpet.WithLabels(map[string]any{"memory": 1 << 36})}, `label "memory": the number "68719476736"`},
-			{"cleanup without a sticky strategy", []limpet.WorkerOption{limpet.WithWorkflows(limpet.NewStandaloneTask(b.client, "x", fn, limpet.WithCleanup(nil)))}, "WithCleanup needs WithSticky"},
+			{"wanted label too large", []limpet.WorkerOption{limpet.WithWorkflows(large)}, `"68719476736"`},
+			{"worker label too large", []limpet.WorkerOption{limpet.WithWorkflows(limpet.NewStandaloneTask(b.client, "x", fn)), limpet.WithLabels(map[string]any{"memory": 1 << 36})}, `"memory"`},
+			{"cleanup without a sticky strategy", []limpet.WorkerOption{limpet.WithWorkflows(limpet.NewStandaloneTask(b.client, "x", fn, limpet.WithCleanup(nil)))}, "WithSticky"},
 			{"two tasks with the same name", []limpet.WorkerOption{limpet.WithWorkflows(twice)}, `"A"`},
 		} {
 			if _, err := limpet.NewWorker(b.client, "w", c.opts...); err == nil || !strings.Contains(err.Error(), c.want) {

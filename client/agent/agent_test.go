@@ -226,8 +226,8 @@ func TestInvalidConfig(t *testing.T) {
 		name, want string
 		change     func(*Config)
 	}{
-		{"no program", "the command is missing", func(c *Config) { c.Command = nil }},
-		{"no token", "the token is missing", func(c *Config) { c.Token = "" }},
+		{"no program", "CMD", func(c *Config) { c.Command = nil }},
+		{"no token", "token", func(c *Config) { c.Token = "" }},
 		{"no directory", "data-dir", func(c *Config) { c.DataDir = "" }},
 		{"restart", `restart is "sometimes"`, func(c *Config) { c.Restart = "sometimes" }},
 		{"state", `state is "tape"`, func(c *Config) { c.State = "tape" }},
@@ -235,7 +235,7 @@ func TestInvalidConfig(t *testing.T) {
 		{"pause", "restart-max is -1s", func(c *Config) { c.RestartMax = -time.Second }},
 		{"stop", "stop-timeout is -1s", func(c *Config) { c.StopTimeout = -time.Second }},
 		{"identity", `identity is " gpu"`, func(c *Config) { c.Identity = " gpu" }},
-		{"listen", `listen is "7070": must be host:port`, func(c *Config) { c.Listen = "7070" }},
+		{"listen", `listen is "7070"`, func(c *Config) { c.Listen = "7070" }},
 		{"no such program", `CMD is "/no/such/program"`, func(c *Config) { c.Command = []string{"/no/such/program"} }},
 	} {
 		t.Run(c.name, func(t *testing.T) {

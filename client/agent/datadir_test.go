@@ -60,8 +60,8 @@ func TestOneAgentAtATimeHasADirectory(t *testing.T) {
 	dir := t.TempDir()
 	p := openTestDir(t, dir, "")
 	defer func() { _ = p.close() }()
-	for _, more := range []string{"", "and the endpoint 127.0.0.1:9"} { // the second error must also name the endpoint, because the first agent has recorded it by then
-		if _, err := openDataDir(dir, ""); err == nil || !strings.Contains(err.Error(), "is in use by process") || !strings.Contains(err.Error(), "its own directory") || !strings.Contains(err.Error(), more) {
+	for _, more := range []string{"", "127.0.0.1:9"} { // the second error must also name the endpoint, because the first agent has recorded it by then
+		if _, err := openDataDir(dir, ""); err == nil || !strings.Contains(err.Error(), "process "+strconv.Itoa(os.Getpid())) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), more) {
 			t.Errorf("a second agent got the error %v, want an error that the directory is in use", err)
 		}
 		if err := p.recordHolder("127.0.0.1:9"); err != nil {

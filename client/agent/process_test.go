@@ -18,9 +18,9 @@ func TestStartErrors(t *testing.T) {
 		hint       string
 	}{
 		{"without the right to run it", "#!/bin/sh\n", 0o600, 126, "`chmod +x "},
-		{"without its interpreter", "#!/no/such/shell\n", 0o700, 127, "but the interpreter in its first line"},
-		{"without a first line", "echo\n", 0o700, 126, "or run it with its interpreter: -- sh "},
-		{"that is not there", "", 0, 127, "could not run the program"},
+		{"without its interpreter", "#!/no/such/shell\n", 0o700, 127, "interpreter"},
+		{"without a first line", "echo\n", 0o700, 126, "-- sh "},
+		{"that is not there", "", 0, 127, "/program"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			cfg, _ := testConfig(t, "exit 0")

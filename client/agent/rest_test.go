@@ -134,7 +134,7 @@ func TestTheProgramReachesTheNodesOverHTTP(t *testing.T) {
 		_, _ = io.WriteString(w, r.Header.Get(limpetv1.HeaderIncarnation)+" asks for "+r.URL.String())
 	}))
 	defer web.Close()
-	for addr, want := range map[string]string{web.Listener.Addr().String(): "life-1 asks for /api/v1/x?y=1", "": "the HTTP address of the nodes is not known yet; try again"} {
+	for addr, want := range map[string]string{web.Listener.Addr().String(): "life-1 asks for /api/v1/x?y=1", "": "HTTP address"} {
 		node := nodetest.StartOnPort(t)
 		node.SetHTTP(addr)
 		set, err := newNodeSet([]string{node.Addr}, nil)

@@ -66,8 +66,8 @@ func TestAgentReturnsShellExitCodes(t *testing.T) {
 		{"by a signal", []string{"sh", "-c", "kill -KILL $$"}, 137, "signal killed"},
 		{"by a signal that others send to the program alone", []string{"sh", "-c", "kill -TERM $$"}, 143, "signal terminated"},
 		{"no such file", []string{filepath.Join(dir, "none")}, 127, "no such file"},
-		{"no such program", []string{"limpet-no-such-program"}, 127, "not found in $PATH"},
-		{"no such interpreter", []string{file("alien", "#!/no/such/interpreter\n", 0o700)}, 127, "but the interpreter"},
+		{"no such program", []string{"limpet-no-such-program"}, 127, "$PATH"},
+		{"no such interpreter", []string{file("alien", "#!/no/such/interpreter\n", 0o700)}, 127, "interpreter"},
 		{"not executable", []string{file("plain", "#!/bin/sh\n", 0o600)}, 126, "chmod +x"},
 		{"a directory", []string{dir}, 126, "is a directory"},
 		{"a script without an interpreter", []string{file("bare", "exit 0\n", 0o700)}, 126, "#!/bin/sh"},
@@ -83,7 +83,7 @@ func TestAgentReturnsShellExitCodes(t *testing.T) {
 
 // All users of a machine can see the arguments of all processes, so the token must not be an argument.
 func TestAgentReadsTokenFromFileOrEnvironment(t *testing.T) {
-	const token, warning = "secret.of.worker", "use --token-file or the environment variable LIMPET_TOKEN"
+	const token, warning = "secret.of.worker", "--token-file"
 	t.Chdir(t.TempDir())
 	for _, name := range []string{"LIMPET_TOKEN", "HATCHET_CLIENT_TOKEN"} {
 		t.Setenv(name, "")

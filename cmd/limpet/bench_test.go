@@ -56,26 +56,28 @@ func TestBenchWithSelfCluster(t *testing.T) {
 }
 
 func TestBenchReportsInvalidFlags(t *testing.T) {
+	checkWording := recordedWording(t)
 	t.Chdir(t.TempDir())
 	for _, c := range []struct{ line, want string }{
-		{"throughput --self-cluster 2", `--self-cluster is "2": must be 1, 3 or 5`},
-		{"throughput --target here", `--target is "here": must be host:port`},
-		{"throughput --target a:1 --self-cluster 3", `--target is "a:1": must be empty or self with --self-cluster`},
-		{"throughput --outstanding 0 --target a:1", `--outstanding is "0": must be 1 to 100000`},
-		{"bulk --batch 0 --target a:1 --token x", `--batch is "0": must be 1 to 1000`},
-		{"dag --sticky firm", `--sticky is "firm": must be none, soft or hard`},
-		{"failover --target a:1 --token x", `--self-cluster is "0": must be 3 or 5`},
-		{"sleep --kill --target a:1 --token x", `--kill is "true": must be false without --self-cluster 3 or 5`},
-		{"sleep --sleep 5s --target a:1 --token x", `--sleep is "5s": must be longer than --duration`},
-		{"throughput --compare a:1", "--compare has 1 targets: must be 2"},
-		{"throughput more", `unexpected argument "more"`},
-		{"throughput --compare a:1 b:1 --rounds 0", `--rounds is "0": must be 1 to 1000`},
-		{"throughput --compare a:1 b:1 --restart", `--restart is "true": must be false for the target a:1`},
-		{"throughput --loads 16,1 --target a:1 --token x", `--loads is "[16 1]": must be numbers from 1 to 100000 in ascending order`},
-		{"ceiling --command 0", `--command is "0": must be 1 to 1048576 bytes`},
-		{"throughput --target a:1 --token x -o xml", `--output is "xml": must be table, wide, json, jsonl or yaml`},
+		{"throughput --self-cluster 2", `--self-cluster is "2"`},
+		{"throughput --target here", `--target is "here"`},
+		{"throughput --target a:1 --self-cluster 3", `--target is "a:1"`},
+		{"throughput --outstanding 0 --target a:1", `--outstanding is "0"`},
+		{"bulk --batch 0 --target a:1 --token x", `--batch is "0"`},
+		{"dag --sticky firm", `--sticky is "firm"`},
+		{"failover --target a:1 --token x", `--self-cluster is "0"`},
+		{"sleep --kill --target a:1 --token x", `--kill is "true"`},
+		{"sleep --sleep 5s --target a:1 --token x", `--sleep is "5s"`},
+		{"throughput --compare a:1", "--compare"},
+		{"throughput more", `"more"`},
+		{"throughput --compare a:1 b:1 --rounds 0", `--rounds is "0"`},
+		{"throughput --compare a:1 b:1 --restart", `--restart is "true"`},
+		{"throughput --loads 16,1 --target a:1 --token x", `--loads is "[16 1]"`},
+		{"ceiling --command 0", `--command is "0"`},
+		{"throughput --target a:1 --token x -o xml", `--output is "xml"`},
 	} {
 		code, _, errs := runCLI(t, append([]string{"bench"}, strings.Fields(c.line)...)...)
+		checkWording(c.line, errs)
 		if code != exitUsage || !strings.Contains(errs, c.want) {
 			t.Errorf("%s: exit %d with %q, want %d with %q", c.line, code, errs, exitUsage, c.want)
 		}

@@ -25,11 +25,11 @@ func TestCheckReturnsNagiosExitCodes(t *testing.T) {
 		{"--addr 127.0.0.1:1 --node", gradeCritical, "LIMPET CRITICAL: 127.0.0.1:1: ", ""},
 		{"--addr 127.0.0.1:1 --token-file token", gradeCritical, "LIMPET CRITICAL: 127.0.0.1:1: ", ""},
 		{"--addr 127.0.0.1:1 --node --healthcheck", gradeWarning, "LIMPET CRITICAL: 127.0.0.1:1: ", ""}, // exit code 1, because Docker reserves 2
-		{"--addr 127.0.0.1:1 --healthcheck", gradeWarning, "", "no token"},
-		{"--nope", gradeUnknown, "", "unknown flag: --nope"},
-		{"--disk-warning 3", gradeUnknown, "", "must be percentages from 0 to 100"},
-		{"--addr 127.0.0.1:1", gradeUnknown, "", "no token"},
-		{"more", gradeUnknown, "", "unexpected argument"},
+		{"--addr 127.0.0.1:1 --healthcheck", gradeWarning, "", "--token-file"},
+		{"--nope", gradeUnknown, "", "--nope"},
+		{"--disk-warning 3", gradeUnknown, "", "--disk-warning"},
+		{"--addr 127.0.0.1:1", gradeUnknown, "", "--token-file"},
+		{"more", gradeUnknown, "", `"more"`},
 	} {
 		code, out, errs := runCLI(t, append([]string{"check"}, strings.Fields(c.args)...)...)
 		if code != int(c.code) || !strings.HasPrefix(out, c.out) || !strings.Contains(errs, c.errs) || strings.Count(out, "\n") > 1 {
@@ -39,6 +39,7 @@ func TestCheckReturnsNagiosExitCodes(t *testing.T) {
 }
 
 func TestClusterGrades(t *testing.T) {
+	checkWording := recordedWording(t)
 	node := func(name string, change func(*limpetv1.NodeInfo)) *limpetv1.NodeInfo {
 		n := &limpetv1.NodeInfo{Name: name, Voter: true, Seq: 7, StateHash: "aa", Version: "1", DiskFree: 50, DiskSize: 100}
 		if change != nil {
@@ -53,26 +54,25 @@ func TestClusterGrades(t *testing.T) {
 		change [3]func(*limpetv1.NodeInfo)
 		status *limpetv1.GetClusterStatusResponse
 		grade  grade
-		want   string
 	}{
-		{"all is well", [3]func(*limpetv1.NodeInfo){}, nil, gradeOK, "leader a, 3 of 3 nodes answer, 50% free space on the fullest disk"},
-		{"a node is down", [3]func(*limpetv1.NodeInfo){2: silent}, nil, gradeWarning, "c does not answer; the cluster tolerates no further failure; start it"},
-		{"two are down", [3]func(*limpetv1.NodeInfo){1: silent, 2: silent}, nil, gradeCritical, "no quorum: 1 of 3 nodes answer, and 2 are needed; start b and c"},
-		{"one is down, one abstains", [3]func(*limpetv1.NodeInfo){1: abstains, 2: silent}, &limpetv1.GetClusterStatusResponse{}, gradeCritical, "1 of 3 nodes answer and can vote, and 2 are needed; start c"},
-		{"two abstain", [3]func(*limpetv1.NodeInfo){1: abstains, 2: abstains}, &limpetv1.GetClusterStatusResponse{}, gradeCritical, "limpet recover"},
-		{"no leader", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{}, gradeCritical, "no leader"},
-		{"saturated", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", Saturated: true}, gradeWarning, "saturated"},
-		{"a disk fills up", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 19 }}, nil, gradeWarning, "the disk of a has only 19% free"},
-		{"a disk is full", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 4 }}, nil, gradeCritical, "the disk of a has only 4% free"},
-		{"a disk that is not known", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree, n.DiskSize = 0, 0 }}, nil, gradeOK, ""},
-		{"a disk fails", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFails = true }}, nil, gradeCritical, "a cannot write its log"},
-		{"a certificate ends soon", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.CertificateEndsMs = time.Now().Add(29 * 24 * time.Hour).UnixMilli() }}, nil, gradeWarning, "the certificate of a expires in 28 days"},
-		{"a certificate has ended", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.CertificateEndsMs = 1 }}, nil, gradeCritical, "the certificate of a expires in 0 days"},
-		{"an upgrade", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Version = "2" }}, nil, gradeWarning, "different versions (b and c 1, a 2)"},
-		{"states differ", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.StateHash = "bb" }}, nil, gradeCritical, "differs from that of other nodes at seq 7"},
-		{"a node has no hash", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.StateHash = "" }}, nil, gradeOK, ""},
-		{"a node is behind", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Seq, n.StateHash = 6, "bb" }}, nil, gradeOK, ""},
-		{"a stranger is down", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { silent(n); n.Voter = false }}, nil, gradeOK, "2 of 2 nodes answer"},
+		{"all is well", [3]func(*limpetv1.NodeInfo){}, nil, gradeOK},
+		{"a node is down", [3]func(*limpetv1.NodeInfo){2: silent}, nil, gradeWarning},
+		{"two are down", [3]func(*limpetv1.NodeInfo){1: silent, 2: silent}, nil, gradeCritical},
+		{"one is down, one abstains", [3]func(*limpetv1.NodeInfo){1: abstains, 2: silent}, &limpetv1.GetClusterStatusResponse{}, gradeCritical},
+		{"two abstain", [3]func(*limpetv1.NodeInfo){1: abstains, 2: abstains}, &limpetv1.GetClusterStatusResponse{}, gradeCritical},
+		{"no leader", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{}, gradeCritical},
+		{"saturated", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", Saturated: true}, gradeWarning},
+		{"a disk fills up", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 19 }}, nil, gradeWarning},
+		{"a disk is full", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 4 }}, nil, gradeCritical},
+		{"a disk that is not known", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree, n.DiskSize = 0, 0 }}, nil, gradeOK},
+		{"a disk fails", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFails = true }}, nil, gradeCritical},
+		{"a certificate ends soon", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.CertificateEndsMs = time.Now().Add(29 * 24 * time.Hour).UnixMilli() }}, nil, gradeWarning},
+		{"a certificate has ended", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.CertificateEndsMs = 1 }}, nil, gradeCritical},
+		{"an upgrade", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Version = "2" }}, nil, gradeWarning},
+		{"states differ", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.StateHash = "bb" }}, nil, gradeCritical},
+		{"a node has no hash", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.StateHash = "" }}, nil, gradeOK},
+		{"a node is behind", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Seq, n.StateHash = 6, "bb" }}, nil, gradeOK},
+		{"a stranger is down", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { silent(n); n.Voter = false }}, nil, gradeOK},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			st := c.status
@@ -87,8 +87,9 @@ func TestClusterGrades(t *testing.T) {
 			for _, f := range findings {
 				worst, text = max(worst, f.Grade), f.Text+"; "+text
 			}
-			if worst != c.grade || !strings.Contains(text, c.want) {
-				t.Errorf("%s: %s; want %s: %s", worst, text, c.grade, c.want)
+			checkWording(c.name, text)
+			if worst != c.grade {
+				t.Errorf("%s: %s; want %s", worst, text, c.grade)
 			}
 		})
 	}

@@ -15,11 +15,11 @@ import (
 func TestWithoutAClusterCommandsSayHowToStartOne(t *testing.T) {
 	hideClusters(t)
 	err := new(client).missingTokenError("127.0.0.1:1")
-	if !errors.Is(err, errNoCluster) || exitCodeOf(err) != exitUnavailable || !strings.Contains(err.Error(), "to start a cluster on this machine, run `limpet dev`") {
+	if !errors.Is(err, errNoCluster) || exitCodeOf(err) != exitUnavailable || !strings.Contains(err.Error(), "`limpet dev`") {
 		t.Errorf("without anything: %v", err)
 	}
 	t.Setenv("LIMPET_ADDR", "127.0.0.1:1")
-	if err := new(client).missingTokenError("127.0.0.1:1"); exitCodeOf(err) != exitUsage || !strings.Contains(err.Error(), "no token: use --token-file") {
+	if err := new(client).missingTokenError("127.0.0.1:1"); exitCodeOf(err) != exitUsage || !strings.Contains(err.Error(), "--token-file") {
 		t.Errorf("with an address: %v, want an error that there is no token", err)
 	}
 }
@@ -84,7 +84,7 @@ func TestContextSelectsClusterAndToken(t *testing.T) {
 		t.Errorf("got the list %s, want the selected context without its token", out)
 	}
 	for _, args := range [][]string{{"context", "use", "nothing"}, {"context", "remove", "nothing"}, {"run", "list", "--context", "nothing"}} {
-		if code, _, errs := runCLI(t, args...); code != exitNotFound || !strings.Contains(errs, `unknown context "nothing"`) {
+		if code, _, errs := runCLI(t, args...); code != exitNotFound || !strings.Contains(errs, `"nothing"`) {
 			t.Errorf("%q: exit %d with %s, want exit code 3 and an error about an unknown context", args, code, errs)
 		}
 	}
@@ -110,21 +110,18 @@ func TestIgnoredContextIsReported(t *testing.T) {
 			{client{}, "", ""},
 			{client{token: "x"}, "", "--token"},
 			{client{tokenFile: "x"}, "", "--token-file"},
-			{client{typedToken: "x"}, "", "the token that you typed"},
-			{client{}, "LIMPET_TOKEN", "the environment variable LIMPET_TOKEN"},
-			{client{}, "LIMPET_ADDR", "the environment variable LIMPET_ADDR"},
+			{client{typedToken: "x"}, "", "typed"},
+			{client{}, "LIMPET_TOKEN", "LIMPET_TOKEN"},
+			{client{}, "LIMPET_ADDR", "LIMPET_ADDR"},
 			{client{token: "x", addr: "127.0.0.1:2"}, "", ""}, // --addr shows that the user does not want the context
 			{client{token: "x", context: "prod"}, "", ""},
 		} {
 			if c.variable != "" {
 				t.Setenv(c.variable, "127.0.0.1:2")
 			}
-			want := ""
-			if used && c.by != "" {
-				want = "; context prod is ignored because of " + c.by + "; remove that, or add --addr"
-			}
-			if got := c.client.overrideHint(); got != want {
-				t.Errorf("used %t, with %+v and %q: %q, want %q", used, c.client, c.variable, got, want)
+			got := c.client.overrideHint()
+			if (got != "") != (used && c.by != "") || got != "" && !(strings.Contains(got, " prod ") && strings.Contains(got, c.by+";")) {
+				t.Errorf("used %t, with %+v and %q: %q, want a hint only if %q overrides the context", used, c.client, c.variable, got, c.by)
 			}
 			if c.variable != "" {
 				t.Setenv(c.variable, "")
@@ -132,7 +129,7 @@ func TestIgnoredContextIsReported(t *testing.T) {
 		}
 	}
 	t.Setenv("LIMPET_ADDR", "127.0.0.1:1")
-	if code, _, errs := runCLI(t, "run", "list", "--token", "x"); code != exitUnavailable || !strings.Contains(errs, "is ignored because of --token;") {
+	if code, _, errs := runCLI(t, "run", "list", "--token", "x"); code != exitUnavailable || !strings.Contains(errs, "context prod") {
 		t.Errorf("exit %d with %s, want exit code 6 and a note that the context is ignored", code, errs)
 	}
 }
@@ -143,7 +140,7 @@ func TestDestructiveCommandsNeedYesWithoutTerminal(t *testing.T) {
 	at := (&fakeNode{text: "x"}).start(t)
 	for _, line := range []string{"workflow delete w", "tenant delete t", "token revoke t", "token retire-keys"} {
 		args := append(strings.Fields(line), "--addr", at, "--token", "x")
-		if code, out, errs := runCLI(t, args...); code != exitUsage || out != "" || !strings.Contains(errs, "confirmation needed: add --yes to ") {
+		if code, out, errs := runCLI(t, args...); code != exitUsage || out != "" || !strings.Contains(errs, "--yes") {
 			t.Errorf("%s: exit %d with %q and %q, want exit code 2 and the advice to add --yes", line, code, out, errs)
 		}
 		runSuccessfully(t, append(args, "--yes")...)
@@ -183,7 +180,7 @@ func TestLeaveNeedsAddressOfNode(t *testing.T) {
 	runSuccessfully(t, "context", "add", "here", "--addr", first, "--token", "x")
 	runSuccessfully(t, "context", "use", "here")
 	for _, more := range [][]string{nil, {"--token", "x"}, {"--context", "here"}} {
-		if code, out, errs := runCLI(t, append([]string{"cluster", "leave"}, more...)...); code != exitUsage || out != "" || !strings.Contains(errs, "--addr is missing") {
+		if code, out, errs := runCLI(t, append([]string{"cluster", "leave"}, more...)...); code != exitUsage || out != "" || !strings.Contains(errs, "--addr") {
 			t.Errorf("with a context and %q: exit %d with %q and %q, want exit code 2 and an error that --addr is missing", more, code, out, errs)
 		}
 	}

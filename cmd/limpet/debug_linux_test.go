@@ -66,7 +66,7 @@ func TestDebugBundleContainsNoSecrets(t *testing.T) {
 		if code, out, errs := runCLI(t, "debug", "bundle", "--addr", grpc, "--token-file", adminToken, "--file", file, "--cpu", "1s"); code != exitOK || !strings.Contains(out, "0 could not be collected") {
 			t.Fatalf("%d: %s%s, want exit 0 and all files", code, out, errs)
 		}
-		if code, out, errs := runCLI(t, "check", "--addr", grpc, "--token-file", adminToken, "--disk-warning", "0", "--disk-critical", "0"); code != exitOK || !strings.HasPrefix(out, "LIMPET OK: leader node-1, 1 of 1 nodes answer") {
+		if code, out, errs := runCLI(t, "check", "--addr", grpc, "--token-file", adminToken, "--disk-warning", "0", "--disk-critical", "0"); code != exitOK || !strings.HasPrefix(out, "LIMPET OK: ") {
 			t.Errorf("`limpet check` exits with %d: %s%s, want exit 0 and the status OK", code, out, errs)
 		}
 		if code, out, errs := runCLI(t, "check", "--addr", grpc, "--node"); code != exitOK || !strings.HasPrefix(out, "LIMPET OK: ") {

@@ -37,19 +37,21 @@ func TestDemoLosesNoData(t *testing.T) {
 }
 
 func TestDemoReportsInvalidFlags(t *testing.T) {
+	checkWording := recordedWording(t)
 	t.Chdir(t.TempDir())
 	for _, c := range []struct {
 		args string
 		code int
 		want string
 	}{
-		{"dev --check", exitUsage, "--check needs --demo"},
-		{"dev --demo --demo-runs 0", exitUsage, "--demo-runs is 0: must be 1 to 10000"},
-		{"dev --demo --demo-step 0s", exitUsage, "--demo-step is 0s: must be 1ms to 1h"},
-		{"dev --nodes 2", exitUsage, "--nodes is 2: must be 1, 3 or 5"},
-		{"lab kill leader", exitNotFound, "contains no development cluster; use the --data-dir of `limpet dev`"},
+		{"dev --check", exitUsage, "--demo"},
+		{"dev --demo --demo-runs 0", exitUsage, "--demo-runs is 0"},
+		{"dev --demo --demo-step 0s", exitUsage, "--demo-step is 0s"},
+		{"dev --nodes 2", exitUsage, "--nodes is 2"},
+		{"lab kill leader", exitNotFound, "--data-dir"},
 	} {
 		code, _, errs := runCLI(t, strings.Fields(c.args)...)
+		checkWording(c.args, errs)
 		if code != c.code || !strings.Contains(errs, c.want) {
 			t.Errorf("%s: exit %d with %q", c.args, code, errs)
 		}

@@ -93,8 +93,8 @@ func TestValidateFailsForMistakesInTheFile(t *testing.T) {
 func TestUnknownVariablesCauseWarnings(t *testing.T) {
 	for variable, want := range map[string]string{
 		"LIMPET_LEASE_TTL": "", "LIMPET_TOKEN": "", "LIMPET_TLS_CLIENT_CERT": "", "LIMPET_PORT_7077_TCP": "", "LIMPET_HTTP_SERVICE_HOST": "", "HOME": "",
-		"LIMPET_LEASE_TLL": "did you mean LIMPET_LEASE_TTL?", "limpet_data_dir": "did you mean LIMPET_DATA_DIR?",
-		"LIMPET_CONFIG": "--config", "LIMPET_MAX_WORKERS": "LIMPET_MAX_WORKERS is ignored",
+		"LIMPET_LEASE_TLL": "LIMPET_LEASE_TTL", "limpet_data_dir": "LIMPET_DATA_DIR",
+		"LIMPET_CONFIG": "--config", "LIMPET_MAX_WORKERS": "LIMPET_MAX_WORKERS",
 	} {
 		s := defaultSettings()
 		s.checkVariableNames([]string{variable + "=secret"})

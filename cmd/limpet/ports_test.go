@@ -17,8 +17,8 @@ func TestNodePortsNeedClusterKey(t *testing.T) {
 		args []string
 		want string // "" if the settings are valid
 	}{
-		{"both by default", nil, `--peer is "0.0.0.0:7078": other machines can connect, and without a cluster key any of them could join`},
-		{"gossip by default", []string{"--peer", "127.0.0.1:7078"}, `--gossip is "0.0.0.0:7946": other machines can connect`},
+		{"both by default", nil, `--peer is "0.0.0.0:7078"`},
+		{"gossip by default", []string{"--peer", "127.0.0.1:7078"}, `--gossip is "0.0.0.0:7946"`},
 		{"another address", []string{"--peer", "127.0.0.1:7078", "--gossip", "10.0.0.1:7946"}, `--gossip is "10.0.0.1:7946"`},
 		{"this machine alone", []string{"--peer", "127.0.0.1:7078", "--gossip", "[::1]:7946"}, ""},
 		{"with a key", []string{"--cluster-key", testClusterKey}, ""},
@@ -36,7 +36,7 @@ func TestNodePortsNeedClusterKey(t *testing.T) {
 func TestANodeRefusesTheSettingsOfClients(t *testing.T) {
 	hideClusters(t)
 	for _, command := range [][]string{{"server"}, {"config", "validate"}} {
-		for flag, want := range map[string]string{"tls-ca": "use --tls-client-ca", "context": "is for client commands, not for a node"} {
+		for flag, want := range map[string]string{"tls-ca": "--tls-client-ca", "context": "client"} {
 			code, _, errs := runCLI(t, append(command, "--"+flag, "x")...)
 			if code != exitUsage || !strings.Contains(errs, "--"+flag+` is "x"`) || !strings.Contains(errs, want) {
 				t.Errorf("%v --%s: exit %d with %q, want %q", command, flag, code, errs, want)

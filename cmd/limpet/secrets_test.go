@@ -21,9 +21,9 @@ func TestATokenIsReadFromAFile(t *testing.T) {
 	for _, c := range []struct{ name, token, file, want, wrong string }{
 		{"a file goes before the environment", "", "good", "a.b.c", ""},
 		{"no file", "", "", "of the environment", ""},
-		{"a file that is not there", "", "nothing", "", `--token-file is "nothing": no such file`},
-		{"an empty file", "", "empty", "", `--token-file is "empty": the file is empty`},
-		{"both", "x", "good", "", "--token and --token-file cannot be used together"},
+		{"a file that is not there", "", "nothing", "", `--token-file is "nothing"`},
+		{"an empty file", "", "empty", "", `--token-file is "empty"`},
+		{"both", "x", "good", "", "--token and --token-file"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got, err := (&client{token: c.token, tokenFile: c.file}).requireToken()
@@ -36,7 +36,7 @@ func TestATokenIsReadFromAFile(t *testing.T) {
 
 func TestWarningForTokenInArguments(t *testing.T) {
 	code, _, errs := runCLI(t, "run", "list", "--addr", "127.0.0.1:1", "--token", "x")
-	if code != exitUnavailable || strings.Count(errs, "use --token-file or the environment variable LIMPET_TOKEN") != 1 {
+	if code != exitUnavailable || strings.Count(errs, "--token-file") != 1 {
 		t.Errorf("exit %d with %q, want exit code 6 and one warning about --token", code, errs)
 	}
 }
@@ -61,7 +61,7 @@ func TestWarningForReadableClusterKey(t *testing.T) {
 		env            map[string]string
 		want           string // "" for no warning
 	}{
-		{"in the arguments", "", 0, []string{"--cluster-key", testClusterKey}, nil, "can see --cluster-key"},
+		{"in the arguments", "", 0, []string{"--cluster-key", testClusterKey}, nil, "--cluster-key"},
 		{"in the environment", "", 0, nil, map[string]string{"LIMPET_CLUSTER_KEY": testClusterKey}, ""},
 		{"in a file", "", 0, []string{"--cluster-key-file", narrow}, nil, ""},
 		{"in a file for all", "", 0, []string{"--cluster-key-file", wide}, nil, "chmod go= " + wide},

@@ -105,20 +105,23 @@ func TestAllInvalidSettingsAreReportedTogether(t *testing.T) {
 }
 
 func TestInvalidSettingsAreReported(t *testing.T) {
+	checkWording := recordedWording(t)
 	for _, c := range []struct{ name, file, env, want string }{
 		{"unknown key", "name: x\ncolour: y\n", "", `limpet.yaml:2: unknown setting "colour"`},
-		{"nearly a key", "lease-tll: 3s\n", "", `unknown setting "lease-tll"; did you mean lease-ttl?`},
-		{"bad value in the file", "lease-ttl: soon\n", "", `limpet.yaml:1: setting lease-ttl is "soon": must be a duration`},
-		{"no number in the file", "bootstrap-expect: three\n", "", `limpet.yaml:1: setting bootstrap-expect is "three": must be a whole number`},
-		{"bad value in the environment", "", "soon", `environment variable LIMPET_LEASE_TTL: setting lease-ttl is "soon": must be a duration`},
-		{"not a mapping", "- a\n", "", "must be a list of `name: value` lines"},
+		{"nearly a key", "lease-tll: 3s\n", "", "lease-ttl"},
+		{"bad value in the file", "lease-ttl: soon\n", "", `limpet.yaml:1: setting lease-ttl is "soon"`},
+		{"no number in the file", "bootstrap-expect: three\n", "", `limpet.yaml:1: setting bootstrap-expect is "three"`},
+		{"bad value in the environment", "", "soon", `environment variable LIMPET_LEASE_TTL: setting lease-ttl is "soon"`},
+		{"not a mapping", "- a\n", "", "limpet.yaml:1:"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			env := map[string]string{}
 			if c.env != "" {
 				env["LIMPET_LEASE_TTL"] = c.env
 			}
-			if _, err := loadSettings(t, nil, c.file, env); err == nil || !strings.Contains(err.Error(), c.want) {
+			_, err := loadSettings(t, nil, c.file, env)
+			checkWording(c.name, fmt.Sprint(err))
+			if err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("got %v, want %q", err, c.want)
 			}
 		})
@@ -159,6 +162,7 @@ func runCLI(t *testing.T, args ...string) (code int, out, errs string) {
 }
 
 func TestExitCodesAndErrors(t *testing.T) {
+	checkWording := recordedWording(t)
 	t.Chdir(t.TempDir()) // without a development cluster in the current directory
 	for _, name := range []string{"LIMPET_TOKEN", "LIMPET_ADDR", "HATCHET_CLIENT_TOKEN", "HATCHET_CLIENT_HOST_PORT"} {
 		t.Setenv(name, "")
@@ -169,60 +173,63 @@ func TestExitCodesAndErrors(t *testing.T) {
 		code int
 		want string
 	}{
-		{"nearly a flag", []string{"run", "list", "--staus", "failed"}, exitUsage, "unknown flag: --staus; did you mean --status?"},
-		{"neither a time nor a duration", []string{"schedule", "create", "x", "--at", "tomorrow"}, exitUsage, `--at "tomorrow": must be a date and a time, or a duration from now; for example 2030-01-02T03:04:05Z or 90m`},
-		{"unknown flag", []string{"run", "list", "--nope"}, exitUsage, "unknown flag: --nope; to list all flags, use `limpet run list --help`"},
-		{"no token", []string{"run", "list", "--addr", "127.0.0.1:1"}, exitUsage, "no token: use --token"},
-		{"bad address", []string{"run", "list", "--addr", "here", "--token", "x"}, exitUsage, `--addr is "here": must be host:port`},
-		{"a URL", []string{"run", "list", "--addr", "http://127.0.0.1:7077", "--token", "x"}, exitUsage, `--addr is "http://127.0.0.1:7077": must be host:port of the gRPC port of a node, without http://`},
-		{"a URL without a port", []string{"run", "list", "--addr", "http://here", "--token", "x"}, exitUsage, `--addr is "http://here": must be host:port`},
-		{"no length of a list of acts", []string{"audit", "--limit", "0"}, exitUsage, `--limit "0": must be a whole number from 1`},
-		{"no port", []string{"run", "list", "--addr", "here:", "--token", "x"}, exitUsage, `--addr is "here:": must be host:port`},
-		{"nobody there", []string{"run", "list", "--addr", "127.0.0.1:1", "--token", "x"}, exitUnavailable, "could not connect: connection refused; is a node running there?"},
-		{"no length of a list", []string{"run", "list", "--limit", "-1"}, exitUsage, `--limit "-1": must be a whole number from 1`},
-		{"no length of a list of pins", []string{"pin", "list", "--limit", "0"}, exitUsage, `--limit "0": must be a whole number from 1`},
-		{"a token of the past", []string{"token", "create", "--ttl", "-5h"}, exitUsage, "--ttl is -5h0m0s: must be 1s or more"},
-		{"a token of no time", []string{"token", "create", "--ttl", "0s"}, exitUsage, "--ttl is 0s: must be 1s or more"},
-		{"no such policy", []string{"run", "trigger", "w", "--on-lost", "foo"}, exitUsage, `--on-lost is "foo": must be wait, fail, repin or restart`},
-		{"no program for the lab", []string{"lab", "run", "--random", "--bin", "./nosuch"}, exitUsage, `nosuch": must be an executable program`},
-		{"no program for the agent", []string{"agent", "--token", "x", "--data-dir", "kept", "--", "./nosuch"}, 127, `CMD is "./nosuch": could not run the program`},
-		{"bad output", []string{"run", "list", "--token", "x", "-o", "xml"}, exitUsage, `--output is "xml": must be table, wide, json, jsonl or yaml`},
-		{"bad nodes", []string{"dev", "--nodes", "4"}, exitUsage, "--nodes is 4: must be 1, 3 or 5"},
-		{"no cluster to start a node of", []string{"dev", "start-node", "1", "--data-dir", "nothing"}, exitNotFound, "contains no development cluster"},
-		{"no argument", []string{"run", "get"}, exitUsage, "RUN is missing; usage: limpet run get RUN"},
-		{"a second argument missing", []string{"workflow", "set", "w"}, exitUsage, "on_lost=VALUE|cancelled=VALUE|cleanup=WORKFLOW is missing; usage: limpet workflow set"},
-		{"no number", []string{"dev", "--base-port", "x"}, exitUsage, `--base-port is "x": must be a whole number`},
-		{"a number too large", []string{"run", "list", "--limit", "3000000000"}, exitUsage, `--limit is "3000000000": must be a whole number from -2147483648 to 2147483647`},
-		{"a number far too small", []string{"dev", "--base-port", "-99999999999999999999"}, exitUsage, `must be a smaller number`},
-		{"one too many of one", []string{"pin", "move", "r", "x", "--to", "w"}, exitUsage, `unexpected argument "x"; usage: limpet pin move RUN`},
-		{"too many for a command with others below", []string{"audit", "x"}, exitUsage, `unexpected argument "x"`},
-		{"no such port", []string{"dev", "--base-port", "99999"}, exitUsage, "--base-port is 99999: must be 1 to 65506"},
-		{"no length of time", []string{"worker", "drain", "w", "--deadline", "5"}, exitUsage, `--deadline is "5": must be a duration`},
+		{"nearly a flag", []string{"run", "list", "--staus", "failed"}, exitUsage, "--status"},
+		{"neither a time nor a duration", []string{"schedule", "create", "x", "--at", "tomorrow"}, exitUsage, `--at "tomorrow"`},
+		{"unknown flag", []string{"run", "list", "--nope"}, exitUsage, "--nope"},
+		{"no token", []string{"run", "list", "--addr", "127.0.0.1:1"}, exitUsage, "--token"},
+		{"bad address", []string{"run", "list", "--addr", "here", "--token", "x"}, exitUsage, `--addr is "here"`},
+		{"a URL", []string{"run", "list", "--addr", "http://127.0.0.1:7077", "--token", "x"}, exitUsage, `--addr is "http://127.0.0.1:7077"`},
+		{"a URL without a port", []string{"run", "list", "--addr", "http://here", "--token", "x"}, exitUsage, `--addr is "http://here"`},
+		{"no length of a list of acts", []string{"audit", "--limit", "0"}, exitUsage, `--limit "0"`},
+		{"no port", []string{"run", "list", "--addr", "here:", "--token", "x"}, exitUsage, `--addr is "here:"`},
+		{"nobody there", []string{"run", "list", "--addr", "127.0.0.1:1", "--token", "x"}, exitUnavailable, "127.0.0.1:1"},
+		{"no length of a list", []string{"run", "list", "--limit", "-1"}, exitUsage, `--limit "-1"`},
+		{"no length of a list of pins", []string{"pin", "list", "--limit", "0"}, exitUsage, `--limit "0"`},
+		{"a token of the past", []string{"token", "create", "--ttl", "-5h"}, exitUsage, "--ttl is -5h0m0s"},
+		{"a token of no time", []string{"token", "create", "--ttl", "0s"}, exitUsage, "--ttl is 0s"},
+		{"no such policy", []string{"run", "trigger", "w", "--on-lost", "foo"}, exitUsage, `--on-lost is "foo"`},
+		{"no program for the lab", []string{"lab", "run", "--random", "--bin", "./nosuch"}, exitUsage, "nosuch"},
+		{"no program for the agent", []string{"agent", "--token", "x", "--data-dir", "kept", "--", "./nosuch"}, 127, `CMD is "./nosuch"`},
+		{"bad output", []string{"run", "list", "--token", "x", "-o", "xml"}, exitUsage, `--output is "xml"`},
+		{"bad nodes", []string{"dev", "--nodes", "4"}, exitUsage, "--nodes is 4"},
+		{"no cluster to start a node of", []string{"dev", "start-node", "1", "--data-dir", "nothing"}, exitNotFound, "--data-dir"},
+		{"no argument", []string{"run", "get"}, exitUsage, "RUN"},
+		{"a second argument missing", []string{"workflow", "set", "w"}, exitUsage, "on_lost=VALUE|cancelled=VALUE|cleanup=WORKFLOW"},
+		{"no number", []string{"dev", "--base-port", "x"}, exitUsage, `--base-port is "x"`},
+		{"a number too large", []string{"run", "list", "--limit", "3000000000"}, exitUsage, `--limit is "3000000000"`},
+		{"a number far too small", []string{"dev", "--base-port", "-99999999999999999999"}, exitUsage, "--base-port"},
+		{"one too many of one", []string{"pin", "move", "r", "x", "--to", "w"}, exitUsage, `"x"`},
+		{"too many for a command with others below", []string{"audit", "x"}, exitUsage, `"x"`},
+		{"no such port", []string{"dev", "--base-port", "99999"}, exitUsage, "--base-port is 99999"},
+		{"no length of time", []string{"worker", "drain", "w", "--deadline", "5"}, exitUsage, `--deadline is "5"`},
 		{"a list as of other groups", []string{"audit", "list", "--token", "x", "-o", "xml"}, exitUsage, `--output is "xml"`},
-		{"an argument too many", []string{"run", "list", "x"}, exitUsage, `unexpected argument "x"; usage: limpet run list`},
-		{"unknown command", []string{"frob"}, exitUsage, "unknown command \"frob\"; available commands: agent, audit, "},
-		{"unknown command of a group", []string{"run", "frob"}, exitUsage, "unknown command \"frob\"; available commands: cancel, get, list, "},
-		{"nearly a command", []string{"worker", "lst"}, exitUsage, "did you mean "},
-		{"unknown command below a command", []string{"dev", "frob"}, exitUsage, "unknown command \"frob\"; available commands: start-node"},
-		{"unknown command of the bench", []string{"bench", "frob"}, exitUsage, "available commands: backlog, "},
-		{"an odd number of nodes only", []string{"server", "--bootstrap-expect", "2"}, exitUsage, "--bootstrap-expect is 2: must be 1, 3 or 5, or 0 for a node that only joins"},
-		{"a port that is none", []string{"config", "validate", "--grpc", "127.0.0.1:99999"}, exitUsage, `--grpc is "127.0.0.1:99999": must be host:port with a port from 1 to 65535`},
-		{"a port that is left out", []string{"config", "validate", "--http", "127.0.0.1:"}, exitUsage, `--http is "127.0.0.1:": must be host:port with a port from 1 to 65535`},
-		{"a port for two things", []string{"config", "validate", "--grpc", "127.0.0.1:7078"}, exitUsage, `--peer is "0.0.0.0:7078": uses the same port as --grpc; choose another port`},
-		{"a port beside another address", []string{"config", "validate", "--grpc", "127.0.0.1:7000", "--peer", "[::1]:7000", "--gossip", "127.0.0.1:7000"}, exitUsage, `--gossip is "127.0.0.1:7000": uses the same port as --grpc`},
-		{"a port of all addresses", []string{"config", "validate", "--grpc", ":7000", "--http", "[::1]:7000"}, exitUsage, `--http is "[::1]:7000": uses the same port as --grpc`},
+		{"an argument too many", []string{"run", "list", "x"}, exitUsage, `"x"`},
+		{"unknown command", []string{"frob"}, exitUsage, `"frob"`},
+		{"unknown command of a group", []string{"run", "frob"}, exitUsage, `"frob"`},
+		{"nearly a command", []string{"worker", "lst"}, exitUsage, "list"},
+		{"unknown command below a command", []string{"dev", "frob"}, exitUsage, "start-node"},
+		{"unknown command of the bench", []string{"bench", "frob"}, exitUsage, "backlog"},
+		{"an odd number of nodes only", []string{"server", "--bootstrap-expect", "2"}, exitUsage, "--bootstrap-expect is 2"},
+		{"a port that is none", []string{"config", "validate", "--grpc", "127.0.0.1:99999"}, exitUsage, `--grpc is "127.0.0.1:99999"`},
+		{"a port that is left out", []string{"config", "validate", "--http", "127.0.0.1:"}, exitUsage, `--http is "127.0.0.1:"`},
+		{"a port for two things", []string{"config", "validate", "--grpc", "127.0.0.1:7078"}, exitUsage, `--peer is "0.0.0.0:7078"`},
+		{"a port beside another address", []string{"config", "validate", "--grpc", "127.0.0.1:7000", "--peer", "[::1]:7000", "--gossip", "127.0.0.1:7000"}, exitUsage, `--gossip is "127.0.0.1:7000"`},
+		{"a port of all addresses", []string{"config", "validate", "--grpc", ":7000", "--http", "[::1]:7000"}, exitUsage, `--http is "[::1]:7000"`},
 		{"a port in each family", []string{"config", "validate", "--insecure", "--dev", "--peer", "127.0.0.1:1", "--gossip", "127.0.0.1:2", "--grpc", "0.0.0.0:7000", "--http", "[::1]:7000"}, 0, ""},
-		{"an advertised address without a port", []string{"config", "validate", "--advertise-peer", "here"}, exitUsage, `--advertise-peer is "here": must be host:port`},
-		{"a patience that is none", []string{"config", "validate", "--soft-patience", "-5s"}, exitUsage, `--soft-patience is -5s: must be 1ms or more, or 0 for the default`},
-		{"no time to deliver", []string{"config", "validate", "--delivery-timeout", "-1ns"}, exitUsage, `--delivery-timeout is -1ns: must be 1ms or more`},
-		{"nobody to join", []string{"server", "--insecure", "--bootstrap-expect", "3", "--cluster-key", testClusterKey}, exitUsage, `--join is "": must name at least one other node unless --bootstrap-expect is 1`},
-		{"more grace than life", []string{"server", "--insecure", "--cluster-key", testClusterKey, "--lease-grace", "60s"}, exitUsage, `--lease-grace is "1m0s": must not exceed --lease-ttl, 15s`},
-		{"log level", []string{"server", "--log-level", "loud"}, exitUsage, `--log-level is "loud": must be one of trace, debug, info, warn, error`},
-		{"a bad name validated", []string{"config", "validate", "--insecure", "--cluster-key", testClusterKey, "--name", "A/B"}, exitUsage, `--name is "A/B": must have 1 to 63 characters (a-z`},
+		{"an advertised address without a port", []string{"config", "validate", "--advertise-peer", "here"}, exitUsage, `--advertise-peer is "here"`},
+		{"a patience that is none", []string{"config", "validate", "--soft-patience", "-5s"}, exitUsage, `--soft-patience is -5s`},
+		{"no time to deliver", []string{"config", "validate", "--delivery-timeout", "-1ns"}, exitUsage, `--delivery-timeout is -1ns`},
+		{"nobody to join", []string{"server", "--insecure", "--bootstrap-expect", "3", "--cluster-key", testClusterKey}, exitUsage, `--join is ""`},
+		{"more grace than life", []string{"server", "--insecure", "--cluster-key", testClusterKey, "--lease-grace", "60s"}, exitUsage, `--lease-grace is "1m0s"`},
+		{"log level", []string{"server", "--log-level", "loud"}, exitUsage, `--log-level is "loud"`},
+		{"a bad name validated", []string{"config", "validate", "--insecure", "--cluster-key", testClusterKey, "--name", "A/B"}, exitUsage, `--name is "A/B"`},
 		{"error as JSON", []string{"run", "list", "-o", "json", "--addr", "here", "--token", "x"}, exitUsage, `"code": 2`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			code, _, errs := runCLI(t, c.args...)
+			if code != exitOK {
+				checkWording(c.name, errs)
+			}
 			if code != c.code || !strings.Contains(errs, c.want) {
 				t.Errorf("exit %d with %q, want %d with %q", code, errs, c.code, c.want)
 			}
@@ -336,9 +343,9 @@ func TestInvalidSettingNamesItsSource(t *testing.T) {
 		args       []string
 		want       string
 	}{
-		{"a flag", "", nil, []string{"--log-level", "loud"}, `--log-level is "loud": must be`},
-		{"a variable", "", map[string]string{"LIMPET_LOG_LEVEL": "loud"}, nil, `environment variable LIMPET_LOG_LEVEL: setting log-level is "loud": must be`},
-		{"the file", "name: x\nlog-level: loud\n", nil, nil, `limpet.yaml:2: setting log-level is "loud": must be`},
+		{"a flag", "", nil, []string{"--log-level", "loud"}, `--log-level is "loud"`},
+		{"a variable", "", map[string]string{"LIMPET_LOG_LEVEL": "loud"}, nil, `environment variable LIMPET_LOG_LEVEL: setting log-level is "loud"`},
+		{"the file", "name: x\nlog-level: loud\n", nil, nil, `limpet.yaml:2: setting log-level is "loud"`},
 	} {
 		s, err := loadSettings(t, c.args, c.file, c.env)
 		if err != nil {
@@ -389,21 +396,24 @@ func TestErrorsNameFlagsInsteadOfFields(t *testing.T) {
 }
 
 func TestInvalidLimitsAreReported(t *testing.T) {
-	for _, c := range []struct{ flag, value, want string }{
-		{"--memory-age", "59s", "--memory-age is 59s: must be 1m or more"},
-		{"--memory-runs", "0", "--memory-runs is 0: must be 1 or more"},
-		{"--max-live-runs", "0", "--max-live-runs is 0: must be 1 or more"},
-		{"--max-live-bytes", "100", "--max-live-bytes is 100: must be 1048576 or more, or 0 to choose it by the memory of the smallest node"},
-		{"--memory-limit", "1048576", "--memory-limit is 1048576: must be 268435456 or more, or 0 to detect the limit"},
-		{"--history-age", "1s", "--history-age is 1s: must be 1m or more"},
-		{"--history-bytes", "1048576", "--history-bytes is 1048576: must be 16777216 or more"},
+	checkWording := recordedWording(t)
+	for _, c := range []struct{ flag, value string }{
+		{"--memory-age", "59s"},
+		{"--memory-runs", "0"},
+		{"--max-live-runs", "0"},
+		{"--max-live-bytes", "100"},
+		{"--memory-limit", "1048576"},
+		{"--history-age", "1s"},
+		{"--history-bytes", "1048576"},
 	} {
 		s, err := loadSettings(t, []string{"--grpc", "127.0.0.1:1", "--peer", "127.0.0.1:2", "--gossip", "127.0.0.1:3", "--http", "127.0.0.1:4", c.flag, c.value}, "", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.check(); err == nil || err.Error() != c.want {
-			t.Errorf("%s %s: %v, want %q", c.flag, c.value, err, c.want)
+		err = s.check()
+		checkWording(c.flag, fmt.Sprint(err))
+		if err == nil || !strings.HasPrefix(err.Error(), c.flag+" is "+c.value) {
+			t.Errorf("%s %s: %v, want an error that names both", c.flag, c.value, err)
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 // A node must not ignore a part of the settings file without a warning.
 func TestSettingsFileFormats(t *testing.T) {
+	checkWording := recordedWording(t)
 	right := func(name string, lease time.Duration, join string) func(*settings) bool {
 		return func(s *settings) bool {
 			return s.Name == name && s.LeaseTTL == lease && strings.Join(s.Join, " ") == join
@@ -37,22 +38,25 @@ func TestSettingsFileFormats(t *testing.T) {
 		{"comments alone", "# nothing\n", func(s *settings) bool { return s.LeaseTTL == 15*time.Second }, ""},
 		{"null alone", "null\n", func(s *settings) bool { return s.LeaseTTL == 15*time.Second }, ""},
 
-		{"a key as in Go", "name: a\nleaseTTL: 3s\n", nil, `limpet.yaml:2: unknown setting "leaseTTL"; did you mean lease-ttl?`},
-		{"a merge", "name: a\n<<: {lease-ttl: 3s}\n", nil, `limpet.yaml:2: << is not supported`},
-		{"a length of time without a unit", "lease-ttl: 15\n", nil, `limpet.yaml:1: setting lease-ttl is "15": must be a duration, for example 500ms, 30s`},
-		{"a size with an unknown unit", "max-live-bytes: 4GiBs\n", nil, `limpet.yaml:1: setting max-live-bytes is "4GiBs": must be a whole number`},
-		{"a size that does not fit", "memory-runs: 99999999999\n", nil, `limpet.yaml:1: setting memory-runs is "99999999999": must be a whole number from`},
-		{"a word for yes", "dev: yes\n", nil, `limpet.yaml:1: setting dev is "yes": must be true or false`},
-		{"one text", "hello\n", nil, "limpet.yaml:1: must be a list of `name: value` lines"},
+		{"a key as in Go", "name: a\nleaseTTL: 3s\n", nil, "limpet.yaml:2:"},
+		{"a merge", "name: a\n<<: {lease-ttl: 3s}\n", nil, "limpet.yaml:2:"},
+		{"a length of time without a unit", "lease-ttl: 15\n", nil, `limpet.yaml:1: setting lease-ttl is "15"`},
+		{"a size with an unknown unit", "max-live-bytes: 4GiBs\n", nil, `limpet.yaml:1: setting max-live-bytes is "4GiBs"`},
+		{"a size that does not fit", "memory-runs: 99999999999\n", nil, `limpet.yaml:1: setting memory-runs is "99999999999"`},
+		{"a word for yes", "dev: yes\n", nil, `limpet.yaml:1: setting dev is "yes"`},
+		{"one text", "hello\n", nil, "limpet.yaml:1:"},
 		{"a tab", "name: a\n\tlease-ttl: 3s\n", nil, `limpet.yaml: yaml: `},
-		{"Latin-1", "name: a\nserver-url: J\xfcrg\n", nil, `limpet.yaml:2: must be text in UTF-8`},
-		{"a non-breaking space, as in web pages", "lease-ttl: 3s\nname:\u00a0a\n", nil, "limpet.yaml:2: contains a non-breaking space"},
-		{"Markdown", "```yaml\nname: a\n```\n", nil, "limpet.yaml:1: is a part of a Markdown document"},
-		{"a control character", "name: a\nserver-url: \"\x1b[2J\"\n", nil, `limpet.yaml:2: contains the control character '\x1b'`},
+		{"Latin-1", "name: a\nserver-url: J\xfcrg\n", nil, "limpet.yaml:2:"},
+		{"a non-breaking space, as in web pages", "lease-ttl: 3s\nname:\u00a0a\n", nil, "limpet.yaml:2:"},
+		{"Markdown", "```yaml\nname: a\n```\n", nil, "limpet.yaml:1:"},
+		{"a control character", "name: a\nserver-url: \"\x1b[2J\"\n", nil, "limpet.yaml:2:"},
 		{"an alias of nothing", "name: *a\n", nil, `unknown anchor`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s, err := loadSettings(t, nil, c.file, nil)
+			if err != nil {
+				checkWording(c.name, err.Error())
+			}
 			if c.fault == "" && (err != nil || !c.want(s)) {
 				t.Errorf("got the error %v and the settings %+v", err, s)
 			}
@@ -65,17 +69,18 @@ func TestSettingsFileFormats(t *testing.T) {
 
 // Release 236f2ee accepted these files, so nodes must still start with them after an upgrade.
 func TestSettingsFilesOfEarlierReleasesAreRead(t *testing.T) {
+	checkWording := recordedWording(t)
 	const two = "MDEyMzQ1Njc4OWFiY2RlZg==\nZmVkY2JhOTg3NjU0MzIxMA=="
 	for _, c := range []struct{ name, file, setting, want, warning string }{
-		{"a setting twice", "name: a\nlease-ttl: 3s\nname: b\n", "name", "a", "limpet.yaml:3: setting name is ignored, because line 1 has set it"},
-		{"a setting with a hyphen and an underscore", "lease-ttl: 3s\nlease_ttl: 4s\n", "lease-ttl", "3s", "limpet.yaml:2: setting lease-ttl is ignored"},
-		{"a second document", "name: a\n---\nname: b\n", "name", "a", "limpet.yaml:2: a second document begins here"},
-		{"something else after the first document", "name: a\n---\nb: *nothing\n", "name", "a", "what follows the first document is ignored"},
-		{"a list for one value", "broadcast-address: ['ipv4:a:1', 'b:1']\n", "broadcast-address", "ipv4:a:1,b:1", "limpet.yaml:1: setting broadcast-address is a list"},
-		{"a list with one number", "bootstrap-expect: [3]\n", "bootstrap-expect", "3", "is a list"},
-		{"settings below a setting", "server-url:\n  name: x\n", "server-url", "", "limpet.yaml:1: setting server-url has no value"},
-		{"a list in a list", "join: [[a:1]]\n", "join", "[]", "contains an element that is not text"},
-		{"lines for a list", "join: |\n  a:1\n  b:2\n", "join", "[a:1]", "has several lines"},
+		{"a setting twice", "name: a\nlease-ttl: 3s\nname: b\n", "name", "a", "limpet.yaml:3:"},
+		{"a setting with a hyphen and an underscore", "lease-ttl: 3s\nlease_ttl: 4s\n", "lease-ttl", "3s", "limpet.yaml:2:"},
+		{"a second document", "name: a\n---\nname: b\n", "name", "a", "limpet.yaml:2:"},
+		{"something else after the first document", "name: a\n---\nb: *nothing\n", "name", "a", "limpet.yaml"},
+		{"a list for one value", "broadcast-address: ['ipv4:a:1', 'b:1']\n", "broadcast-address", "ipv4:a:1,b:1", "limpet.yaml:1:"},
+		{"a list with one number", "bootstrap-expect: [3]\n", "bootstrap-expect", "3", "bootstrap-expect"},
+		{"settings below a setting", "server-url:\n  name: x\n", "server-url", "", "limpet.yaml:1:"},
+		{"a list in a list", "join: [[a:1]]\n", "join", "[]", "join"},
+		{"lines for a list", "join: |\n  a:1\n  b:2\n", "join", "[a:1]", "join"},
 		{"two cluster keys", "cluster-key: |\n  " + strings.ReplaceAll(two, "\n", "\n  ") + "\n", "cluster-key", two, ""},
 		{"quotes in a list", "join: '\"a:1\",b:2'\n", "join", "[a:1,b:2]", ""},
 	} {
@@ -83,6 +88,9 @@ func TestSettingsFilesOfEarlierReleasesAreRead(t *testing.T) {
 			s, err := loadSettings(t, nil, c.file, nil)
 			if err != nil {
 				t.Fatal(err)
+			}
+			if len(s.warnings) > 0 {
+				checkWording(c.name, strings.Join(s.warnings, "\n"))
 			}
 			if got := s.flags.Lookup(c.setting).Value.String(); got != c.want {
 				t.Errorf("%s is %q, want %q", c.setting, got, c.want)

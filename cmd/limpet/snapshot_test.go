@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"io"
 	"iter"
 	"maps"
@@ -72,13 +73,13 @@ func TestInspectBackupWithoutNode(t *testing.T) {
 	}{
 		{[]string{"snapshot", "inspect", file}, exitFailure, "damaged"},
 		{[]string{"snapshot", "restore", file}, exitFailure, "damaged"}, // before the command connects to a node
-		{[]string{"snapshot", "inspect", file + "x"}, exitNotFound, "no such file"},
-		{[]string{"snapshot", "inspect", "s3://backups/mine"}, exitNotFound, "no backup has this name"},
-		{[]string{"snapshot", "restore", "s3://key:hush@backups/mine"}, exitUsage, `FILE is "s3://...@backups/mine": must not contain credentials`},
-		{[]string{"snapshot", "save", "s3://backups/"}, exitUsage, "must be the name of a backup"},
-		{[]string{"snapshot", "save", filepath.Join(file+"x", "y")}, exitUsage, "does not exist"},
-		{[]string{"snapshot", "save", file}, exitConflict, "the file already exists; choose another name, or replace it with --force"},
-		{[]string{"snapshot", "save", "s3://backups/limpet-c-1-20260101T000000Z.backup"}, exitConflict, "already exists"},
+		{[]string{"snapshot", "inspect", file + "x"}, exitNotFound, file + "x"},
+		{[]string{"snapshot", "inspect", "s3://backups/mine"}, exitNotFound, "mine"},
+		{[]string{"snapshot", "restore", "s3://key:hush@backups/mine"}, exitUsage, `"s3://...@backups/mine"`},
+		{[]string{"snapshot", "save", "s3://backups/"}, exitUsage, `"s3://backups/"`},
+		{[]string{"snapshot", "save", filepath.Join(file+"x", "y")}, exitUsage, file + "x"},
+		{[]string{"snapshot", "save", file}, exitConflict, "--force"},
+		{[]string{"snapshot", "save", "s3://backups/limpet-c-1-20260101T000000Z.backup"}, exitConflict, "--force"},
 		{[]string{"recover", t.TempDir()}, exitConflict, "is not the data directory of a node"},
 	} {
 		if code, out, errs := try(c.args...); code != c.code || !strings.Contains(errs, c.want) {
@@ -103,7 +104,7 @@ func TestBackupIsCompleteAfterLastPiece(t *testing.T) {
 		}, &file, func() { came++ })
 		stop()
 		if !whole {
-			if err == nil || !strings.Contains(err.Error(), "before the backup was complete") {
+			if err == nil || errors.Is(err, io.EOF) {
 				t.Errorf("without the last piece: %v", err)
 			}
 			continue

@@ -167,7 +167,7 @@ func TestTLSKeysAreReplacedOnlyWithForce(t *testing.T) {
 	read := func(name string) string { return readLine(filepath.Join("tls", name)) }
 	authority, node := read("ca.key"), read("node-1.key")
 	for _, args := range [][]string{{"init", "node-1=127.0.0.1"}, {"cert", "node-1=127.0.0.1"}, {"cert", "client"}} {
-		if code, _, errs := runCLI(t, append([]string{"tls"}, args...)...); code != exitConflict || !strings.Contains(errs, "already exists") {
+		if code, _, errs := runCLI(t, append([]string{"tls"}, args...)...); code != exitConflict || !strings.Contains(errs, "--force") {
 			t.Errorf("%q: exit %d, %s; want exit code 5 and an error that the file exists", args, code, errs)
 		}
 	}
@@ -192,6 +192,7 @@ func TestTLSInitWritesNothingIfALaterNodeFails(t *testing.T) {
 }
 
 func TestIncompleteTLSSettingsAreReported(t *testing.T) {
+	checkWording := recordedWording(t)
 	hideClusters(t)
 	runSuccessfully(t, "tls", "init", "node-1=127.0.0.1")
 	server := func(more ...string) []string {
@@ -202,28 +203,30 @@ func TestIncompleteTLSSettingsAreReported(t *testing.T) {
 		args []string
 		want string
 	}{
-		{"others reach the node in the clear", server(), `--grpc is "0.0.0.0:7077": other machines can connect, and tokens would be sent unencrypted; set --tls-cert and --tls-key`},
-		{"others reach HTTP in the clear", server("--grpc", "127.0.0.1:7077"), `--http is "0.0.0.0:8888": other machines can connect`},
-		{"no key", server("--tls-cert", "tls/node-1.crt"), `--tls-cert is "tls/node-1.crt": needs tls-key`},
-		{"no certificate", server("--tls-key", "tls/node-1.key"), `needs tls-cert`},
-		{"a client's certificate", server("--tls-cert", "tls/client.crt", "--tls-key", "tls/client.key"), `--tls-cert is "tls/client.crt": must be a server certificate, but this is a client certificate`},
-		{"no such file", server("--tls-cert", "nothing", "--tls-key", "tls/node-1.key"), `--tls-cert is "nothing": no such file; ` + "`limpet tls init`"},
-		{"both", server("--tls-cert", "tls/node-1.crt", "--tls-key", "tls/node-1.key", "--insecure"), `--insecure is true: cannot be used with tls-cert`},
-		{"clients' certificates without TLS", server("--tls-client-ca", "tls/ca.crt"), "clients send certificates only over TLS"},
-		{"no certificate for anybody", server("--insecure", "--http-without-cert"), "has no effect without tls-client-ca"},
-		{"no such kind", []string{"dev", "--tls=ssl"}, `--tls is "ssl": must be tls or mtls`},
-		{"neither true nor false", []string{"run", "list", "--token", "x", "--tls=perhaps"}, `setting tls is "perhaps": must be true or false`},
-		{"no authority", []string{"tls", "cert", "x", "--dir", "elsewhere"}, "create it with `limpet tls init`"},
-		{"a port", []string{"tls", "init", "node-1=127.0.0.1:7077", "--dir", "new"}, "must be a host name or an IP address, without a port"},
-		{"no address", []string{"tls", "init", "node-1=", "--dir", "new"}, "must be a host name or an IP address"},
-		{"the authority's name", []string{"tls", "init", "ca=127.0.0.1", "--dir", "new"}, "must not be ca"},
-		{"a way out of the directory", []string{"tls", "cert", "../x"}, "the name can contain only a-z"},
-		{"no days", []string{"tls", "cert", "x", "--days", "0"}, "--days is 0: must be 1 to 3650"},
-		{"nothing to show", []string{"tls", "show", "nothing"}, "must be a PEM file, or host:port of a server"},
-		{"no certificate to show", []string{"tls", "show", "tls/ca.key"}, "must be a PEM file with a certificate, but contains a private key"},
+		{"others reach the node in the clear", server(), `--grpc is "0.0.0.0:7077"`},
+		{"others reach HTTP in the clear", server("--grpc", "127.0.0.1:7077"), `--http is "0.0.0.0:8888"`},
+		{"no key", server("--tls-cert", "tls/node-1.crt"), `--tls-cert is "tls/node-1.crt"`},
+		{"no certificate", server("--tls-key", "tls/node-1.key"), "--tls-key"},
+		{"a client's certificate", server("--tls-cert", "tls/client.crt", "--tls-key", "tls/client.key"), `--tls-cert is "tls/client.crt"`},
+		{"no such file", server("--tls-cert", "nothing", "--tls-key", "tls/node-1.key"), `--tls-cert is "nothing"`},
+		{"both", server("--tls-cert", "tls/node-1.crt", "--tls-key", "tls/node-1.key", "--insecure"), `--insecure is true`},
+		{"clients' certificates without TLS", server("--tls-client-ca", "tls/ca.crt"), "--tls-client-ca"},
+		{"no certificate for anybody", server("--insecure", "--http-without-cert"), "--http-without-cert"},
+		{"no such kind", []string{"dev", "--tls=ssl"}, `--tls is "ssl"`},
+		{"neither true nor false", []string{"run", "list", "--token", "x", "--tls=perhaps"}, `setting tls is "perhaps"`},
+		{"no authority", []string{"tls", "cert", "x", "--dir", "elsewhere"}, `--dir is "elsewhere"`},
+		{"a port", []string{"tls", "init", "node-1=127.0.0.1:7077", "--dir", "new"}, "127.0.0.1:7077"},
+		{"no address", []string{"tls", "init", "node-1=", "--dir", "new"}, "node-1="},
+		{"the authority's name", []string{"tls", "init", "ca=127.0.0.1", "--dir", "new"}, "ca=127.0.0.1"},
+		{"a way out of the directory", []string{"tls", "cert", "../x"}, "../x"},
+		{"no days", []string{"tls", "cert", "x", "--days", "0"}, "--days is 0"},
+		{"nothing to show", []string{"tls", "show", "nothing"}, "nothing"},
+		{"no certificate to show", []string{"tls", "show", "tls/ca.key"}, "tls/ca.key"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			if code, _, errs := runCLI(t, c.args...); code == exitOK || !strings.Contains(errs, c.want) {
+			code, _, errs := runCLI(t, c.args...)
+			checkWording(c.name, errs)
+			if code == exitOK || !strings.Contains(errs, c.want) {
 				t.Errorf("exit %d with %q, want %q", code, errs, c.want)
 			}
 		})

@@ -27,8 +27,8 @@ type userFile struct {
 	read func(t *testing.T, file string) (string, error)
 	// requiresUTF8 is true if the file is read by a library that refuses UTF-16 and CR line ends.
 	requiresUTF8 bool
-	// emptyFileError is a part of the expected error if the file is empty. FILE stands for its path.
-	emptyFileError string
+	// refusesEmpty is true if an empty file causes an error or a warning.
+	refusesEmpty bool
 }
 
 // pemFiles writes a certificate, its key and its authority into a directory, and returns their text.
@@ -78,19 +78,19 @@ func userFiles(t *testing.T) []userFile {
 				err = errors.New(strings.Join(s.warnings, "\n"))
 			}
 			return s.Name + fmt.Sprint(s.Join), err
-		}, emptyFileError: "settings file FILE is empty; the node uses the default of each setting"},
+		}, refusesEmpty: true},
 		{name: "cluster key", text: "# of node-1\n" + testClusterKey + "\nZmVkY2JhOTg3NjU0MzIxMA==", read: func(_ *testing.T, file string) (string, error) {
 			primary, others, err := (&settings{ClusterKeyFile: file}).clusterKeys()
 			return fmt.Sprintf("%s %s", primary, others), err
-		}, emptyFileError: `--cluster-key-file is "FILE": the file contains no key`},
+		}, refusesEmpty: true},
 		{name: "OIDC secret", text: "geheim 鍵", read: func(_ *testing.T, file string) (string, error) {
 			c, err := (&settings{OIDCIssuer: "https://a", OIDCClientID: "c", ServerURL: "https://b", OIDCRoles: []string{"*=read"}, OIDCSecretFile: file}).oidcConfig()
 			if err != nil {
 				return "", err
 			}
 			return c.Secret, nil
-		}, emptyFileError: `--oidc-client-secret-file is "FILE": the file is empty`},
-		{name: "token", text: sampleToken, read: func(_ *testing.T, file string) (string, error) { return (&client{tokenFile: file}).requireToken() }, emptyFileError: `--token-file is "FILE": the file is empty`},
+		}, refusesEmpty: true},
+		{name: "token", text: sampleToken, read: func(_ *testing.T, file string) (string, error) { return (&client{tokenFile: file}).requireToken() }, refusesEmpty: true},
 		{name: "token of a context", text: sampleToken, read: func(t *testing.T, file string) (string, error) {
 			t.Helper()
 			t.Setenv("XDG_CONFIG_HOME", t.TempDir())
@@ -100,7 +100,7 @@ func userFiles(t *testing.T) []userFile {
 			}
 			b.Put(clusterContext{Name: "c", TokenFile: file})
 			return (&client{context: "c", contextStore: b}).requireToken()
-		}, emptyFileError: "context c: no token found in FILE: the file is empty"},
+		}, refusesEmpty: true},
 		{name: "contexts", text: "used: prod\ncontexts:\n  - name: prod\n    addr: 10.0.0.1:7077", read: func(t *testing.T, file string) (string, error) {
 			t.Helper()
 			home := t.TempDir()
@@ -116,22 +116,22 @@ func userFiles(t *testing.T) []userFile {
 			return fmt.Sprint(b.Selected, b.Contexts), nil
 		}},
 		{name: "variables of a development cluster", text: "A='b c'\nB=d", read: func(_ *testing.T, file string) (string, error) { return fmt.Sprint(devcluster.ReadEnv(file)), nil }},
-		{name: "secret of a webhook", text: "geheim", read: func(_ *testing.T, file string) (string, error) { return readSecret(nil, file) }, emptyFileError: `--secret-file is "FILE": the file is empty`},
+		{name: "secret of a webhook", text: "geheim", read: func(_ *testing.T, file string) (string, error) { return readSecret(nil, file) }, refusesEmpty: true},
 		{name: "secret of a webhook on standard input", text: "geheim", read: func(t *testing.T, file string) (string, error) {
 			t.Helper()
 			return readSecret(openFile(t, file), "-")
-		}, emptyFileError: `--secret-file is "-": standard input is empty`},
-		{name: "input of a run", text: object, read: func(_ *testing.T, file string) (string, error) { return inputFlagValue(nil, "@"+file) }, emptyFileError: `--input is "@FILE": the file is empty; must be a JSON object`},
+		}, refusesEmpty: true},
+		{name: "input of a run", text: object, read: func(_ *testing.T, file string) (string, error) { return inputFlagValue(nil, "@"+file) }, refusesEmpty: true},
 		{name: "input of a run on standard input", text: object, read: func(t *testing.T, file string) (string, error) {
 			t.Helper()
 			return inputFlagValue(openFile(t, file), "-")
-		}, emptyFileError: `--input is "-": standard input is empty; must be a JSON object`},
-		{name: "tls-cert of a node", text: string(cert.Cert), read: serves(func(s *settings, file string) { s.TLSCert = file }), emptyFileError: `--tls-cert is "FILE": must be a PEM file with a certificate, but the file is empty`},
-		{name: "tls-key of a node", text: string(cert.Key), read: serves(func(s *settings, file string) { s.TLSKey = file }), emptyFileError: `--tls-key is "FILE": must be a PEM file with a private key, but the file is empty`},
-		{name: "tls-client-ca of a node", text: string(ca.Cert), read: serves(func(s *settings, file string) { s.TLSClientCA = file }), emptyFileError: `--tls-client-ca is "FILE": must be a PEM file with a certificate, but the file is empty`},
-		{name: "tls-ca of a client", text: string(ca.Cert), read: connects(func(s *tlsfiles.Settings, file string) { s.CA = file }), emptyFileError: `setting tls-ca is "FILE": must be a PEM file`},
-		{name: "tls-cert of a client", text: string(cert.Cert), read: connects(func(s *tlsfiles.Settings, file string) { s.Cert, s.Key = file, key }), emptyFileError: `setting tls-cert is "FILE": must be a PEM file`},
-		{name: "tls-key of a client", text: string(cert.Key), read: connects(func(s *tlsfiles.Settings, file string) { s.Cert, s.Key = crt, file }), emptyFileError: `setting tls-key is "FILE": must be a PEM file`},
+		}, refusesEmpty: true},
+		{name: "tls-cert of a node", text: string(cert.Cert), read: serves(func(s *settings, file string) { s.TLSCert = file }), refusesEmpty: true},
+		{name: "tls-key of a node", text: string(cert.Key), read: serves(func(s *settings, file string) { s.TLSKey = file }), refusesEmpty: true},
+		{name: "tls-client-ca of a node", text: string(ca.Cert), read: serves(func(s *settings, file string) { s.TLSClientCA = file }), refusesEmpty: true},
+		{name: "tls-ca of a client", text: string(ca.Cert), read: connects(func(s *tlsfiles.Settings, file string) { s.CA = file }), refusesEmpty: true},
+		{name: "tls-cert of a client", text: string(cert.Cert), read: connects(func(s *tlsfiles.Settings, file string) { s.Cert, s.Key = file, key }), refusesEmpty: true},
+		{name: "tls-key of a client", text: string(cert.Key), read: connects(func(s *tlsfiles.Settings, file string) { s.Cert, s.Key = crt, file }), refusesEmpty: true},
 		{name: "authority of limpet tls cert", text: string(ca.Key), read: func(t *testing.T, file string) (string, error) {
 			t.Helper()
 			raw, err := os.ReadFile(file)
@@ -141,17 +141,17 @@ func userFiles(t *testing.T) []userFile {
 			}
 			_, err = (&certificateMaker{dir: dir}).authority()
 			return "", err
-		}, emptyFileError: "the key of the authority must be in PEM format"},
+		}, refusesEmpty: true},
 		{name: "credentials of a bucket", text: "[default]\naws_access_key_id = a\naws_secret_access_key = b", requiresUTF8: true, read: func(t *testing.T, file string) (string, error) {
 			t.Helper()
 			_, err := bucket.Open(bucket.Config{Location: "s3://b", CredentialsFile: file, Getenv: func(string) string { return "" }})
 			return "", err
-		}, emptyFileError: `could not read credentials from "FILE": the file is empty`},
+		}, refusesEmpty: true},
 		{name: "authority of a bucket", text: string(ca.Cert), read: func(t *testing.T, file string) (string, error) {
 			t.Helper()
 			_, err := bucket.Open(bucket.Config{Location: "s3://b", Getenv: func(name string) string { return map[string]string{"AWS_CA_BUNDLE": file}[name] }})
 			return "", err
-		}, emptyFileError: `AWS_CA_BUNDLE is "FILE": must be a PEM file with a certificate, but the file is empty`},
+		}, refusesEmpty: true},
 	}
 }
 
@@ -182,6 +182,7 @@ func inputFlagValue(stdin *os.File, value string) (string, error) {
 // Files that were saved on Windows must have the same meaning as others, or the error must say to save them as UTF-8.
 // The error for an empty file must say that it is empty.
 func TestUserFilesInAllEncodings(t *testing.T) {
+	checkWording := recordedWording(t)
 	hideClusters(t)
 	for _, x := range userFiles(t) {
 		t.Run(x.name, func(t *testing.T) {
@@ -199,14 +200,16 @@ func TestUserFilesInAllEncodings(t *testing.T) {
 			}
 			for form, raw := range testkit.TextForms(x.text) {
 				got, err := read(raw)
-				if refused := x.requiresUTF8 && (form == "CR" || strings.HasPrefix(form, "UTF-16")); refused != (err != nil) || refused && !strings.Contains(err.Error(), "saved as UTF-8") || !refused && got != want {
+				if refused := x.requiresUTF8 && (form == "CR" || strings.HasPrefix(form, "UTF-16")); refused != (err != nil) || refused && !strings.Contains(err.Error(), "UTF-8") || !refused && got != want {
 					t.Errorf("%s: %q, %v; want %q", form, got, err, want)
 				}
 			}
 			for _, raw := range []string{"", "\r\n", "\ufeff"} {
 				got, err := read([]byte(raw))
-				if x.emptyFileError != "" && (err == nil || !strings.Contains(err.Error(), strings.ReplaceAll(x.emptyFileError, "FILE", file))) || x.emptyFileError == "" && err != nil {
-					t.Errorf("an empty file: %q, %v; want %q", got, err, x.emptyFileError)
+				if (err != nil) != x.refusesEmpty {
+					t.Errorf("an empty file: %q, %v; want an error: %t", got, err, x.refusesEmpty)
+				} else if err != nil {
+					checkWording(x.name, err.Error())
 				}
 			}
 		})

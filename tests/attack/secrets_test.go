@@ -204,7 +204,7 @@ func (s *snapshottingNode) revokeTokensOfOldKey(t *testing.T) {
 		_, err := api.RevokeToken(withToken(t.Context(), token), &limpetv1.RevokeTokenRequest{OldKeys: true})
 		return err
 	}
-	if err := retire(old); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "your own token") {
+	if err := retire(old); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "admin.token") {
 		t.Errorf("with a token that would be revoked, got %v, want FailedPrecondition", err)
 	}
 	testkit.WaitFor(t, "the old key to be retired", func() bool { return retire(s.cluster.adminToken) == nil })

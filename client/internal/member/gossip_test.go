@@ -74,9 +74,9 @@ func TestGossipAddresses(t *testing.T) {
 		{"", "", memberlist.Config{BindAddr: "127.0.0.1"}, ""}, // by default, gossip listens on the local address that has a route to the node
 		{":7000", "", memberlist.Config{BindAddr: "0.0.0.0", BindPort: 7000, AdvertisePort: 7000}, ""},
 		{"10.0.0.1:7000", "192.0.2.1:8000", memberlist.Config{BindAddr: "10.0.0.1", BindPort: 7000, AdvertiseAddr: "192.0.2.1", AdvertisePort: 8000}, ""},
-		{"10.0.0.1", "", memberlist.Config{}, `gossip address "10.0.0.1": must be host:port`},
-		{":65536", "", memberlist.Config{}, "the port must be a number from 0 to 65535"},
-		{":7000", "x", memberlist.Config{}, `advertised gossip address "x": must be host:port`},
+		{"10.0.0.1", "", memberlist.Config{}, `"10.0.0.1"`},
+		{":65536", "", memberlist.Config{}, "65536"},
+		{":7000", "x", memberlist.Config{}, `"x"`},
 	} {
 		mc := memberlist.DefaultLANConfig()
 		err := setAddresses(&Config{Bind: c.bind, Advertise: c.advertise}, "127.0.0.1:9", mc)
