@@ -75,8 +75,8 @@ var keptStreams = map[string]func(*testing.T, *testBed) (deliver func(node *node
 			if got := stream.Receive(t); got.GetMemo().GetDurableTaskExternalId() != task {
 				t.Fatalf("the node got %v, want the memo of task %s", got, task)
 			}
-			stream.Send(t, memoAck(task, 1))
-			wantResponse(t, s, memoAck(task, 1))
+			stream.Send(t, memoAck(task, int64(number)))
+			wantResponse(t, s, memoAck(task, int64(number)))
 			sendSteps(t, s, memoRequest(strconv.Itoa(number+1)))
 		}
 	},

@@ -429,7 +429,7 @@ func TestRoutesOfEarlierReleasesAreKept(t *testing.T) {
 }
 
 // TestANodeServesEarlierReleases asks one node for the metrics and the HTTP requests that earlier releases served.
-func TestANodeServesEarlierReleases(t *testing.T) {
+func TestANodeServesEarlierReleases(t *testing.T) { //nolint:tparallel // the subtests share the IDs of objects
 	t.Parallel()
 	addr, tokenFile := startTestNode(t)
 	host, port, err := net.SplitHostPort(addr)

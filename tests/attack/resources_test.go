@@ -15,7 +15,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -141,7 +140,6 @@ func startSingleNode(t *testing.T, limits string) *singleNode {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		l.cmd.Process.Signal(syscall.SIGTERM)
 		_ = l.cmd.Process.Kill() // a stopping node would still work on the requests that it has received
 		_ = l.cmd.Wait()
 		if text := readLine(l.logFile); t.Failed() {
