@@ -83,12 +83,15 @@ func (s *server) describeOneTimeSchedule(view state.View, x *state.Schedule) one
 }
 
 // statusOfSchedule returns the status by which a list selects a one-time schedule. It is the status of the schedule's
-// run, or SCHEDULED if there is no such run in memory.
+// run, or SCHEDULED if the schedule has none. It is empty if the run has moved to the history.
 func statusOfSchedule(view state.View, x *state.Schedule) string {
-	if r, ok := view.Run(x.Run); ok {
+	r, inMemory := view.Run(x.Run)
+	switch {
+	case inMemory:
 		return strings.Replace(sdkStatusName(r.Status), "COMPLETED", "SUCCEEDED", 1)
-	}
-	if x.Run == "" && x.LastResult == cause.Dropped {
+	case x.Run != "":
+		return ""
+	case x.LastResult == cause.Dropped:
 		return "CANCELLED"
 	}
 	return "SCHEDULED"

@@ -13,6 +13,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
@@ -204,6 +205,30 @@ func TestFiltersSearchMoreSchedulesThanFitOnAPage(t *testing.T) {
 		}
 		if got := b.listSchedules(path+"scheduled", "statuses=SCHEDULED&limit=1&offset=10000"); got != "0 of 10001" {
 			t.Errorf("the last page of the waiting schedules is %q", got)
+		}
+	})
+}
+
+func TestScheduleDoesntWaitAgainWhenItsRunLeavesMemory(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		h := newClusterWithRuns(t)
+		path := "/api/v1/tenants/" + string(h.cluster.Tenant) + "/workflows/scheduled"
+		var started struct{ ExternalID string }
+		h.read(http.MethodPost, path+"/"+scheduleRun(t, h.client, "w"), "", &started)
+		stream := h.client.Listen(t, h.idleWorker)
+		for range 2 { // the waiting child run, and the run of the schedule
+			stream.Completed(t, stream.Next(t), "{}")
+		}
+		if got := h.listSchedules(path, "statuses=SUCCEEDED"); got != "0 of 1" {
+			t.Errorf("the schedules with a completed run are %q, want one", got)
+		}
+
+		h.archiveRuns()
+		if _, ok := h.cluster.View().Run(state.RunID(started.ExternalID)); ok {
+			t.Fatal("the run is still in memory")
+		}
+		if all, waiting := h.listSchedules(path, ""), h.listSchedules(path, "statuses=SCHEDULED"); all != "0 of 1" || waiting != " of 1" {
+			t.Errorf("got the schedules %q, of which %q wait; want one schedule that doesn't wait", all, waiting)
 		}
 	})
 }
