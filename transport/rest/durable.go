@@ -150,16 +150,18 @@ func (s *server) branchTask(r *http.Request, tenant state.TenantID) (any, error)
 
 // retryCount returns the number that SDKs use for an attempt of a task run. They don't count evictions.
 func retryCount(view state.View, id state.TaskRunID, attempt int32) int32 {
-	n := view.RetryCount(id, attempt)
-	if n == attempt {
-		return n
+	l, ok := view.DurableLog(id)
+	if !ok || l.Evictions == 0 {
+		return attempt
 	}
+
+	earlierEvictions := l.Evictions
 	if t, ok := view.TaskRun(id); ok {
 		for _, e := range t.Events() {
-			if e.Kind == taskevent.Evicted && e.Attempt >= attempt { // RetryCount has subtracted all evictions
-				n++
+			if e.Kind == taskevent.Evicted && e.Attempt >= attempt {
+				earlierEvictions--
 			}
 		}
 	}
-	return n
+	return max(0, attempt-earlierEvictions)
 }

@@ -3,6 +3,7 @@ package rest_test
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -163,5 +164,35 @@ func TestBranchDurableTaskOverHTTP(t *testing.T) {
 		}
 		wantError(t, b.do(http.MethodPost, path, body(string(task.ID), 9, 0)), notFound("nodeId").because(cause.StepUnknown))
 		wantError(t, b.do(http.MethodPost, path, body(uuid.NewString(), 1, 0)), notFound("taskExternalId").because(cause.TaskRunUnknown))
+	})
+}
+
+// SDKs don't count an eviction as an attempt. Here, two evictions come before a replay, and one after it.
+func TestEvictionsAreNotCountedAsAttempts(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		task := b.cluster.StartDurableTask(t, b.node.Client(t))
+		path := "/api/v1/stable/tasks/" + string(task.ID)
+		evictAndRestore := func() {
+			task.Wait(t, "", transporttest.Event("paid", "a"))
+			task.Evict(t)
+			b.read(http.MethodPost, path+"/restore", "", new(row))
+		}
+		evictAndRestore()
+		evictAndRestore()
+		b.post("tasks/cancel", fmt.Sprintf(`{"externalIds":[%q]}`, task.Run), nil)
+		b.post("tasks/replay", fmt.Sprintf(`{"externalIds":[%q]}`, task.Run), nil)
+		evictAndRestore()
+
+		var events struct{ Rows []row }
+		b.get(path+"/task-events", &events)
+		if got := transporttest.Column(transporttest.Where("", "eventType", "DURABLE_EVICTED").Select(events.Rows), "attempt"); !slices.Equal(got, []string{"1", "1", "2"}) {
+			t.Errorf("the evictions belong to the attempts %q, want 1, 1 and 2", got)
+		}
+		var first, latest sdkTask
+		b.get(path+"?attempt=1", &first)
+		if b.get(path, &latest); first.Status != "CANCELLED" || *first.Attempt != 1 || *latest.Attempt != 2 {
+			t.Errorf("the first attempt is %s with the number %d, and the latest has the number %d", first.Status, *first.Attempt, *latest.Attempt)
+		}
 	})
 }
