@@ -1,6 +1,7 @@
 package admin_test
 
 import (
+	"math"
 	"testing"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/admin"
 )
 
 // All fields of the run and the worker have different values, so that the test fails if the service swaps two of them.
@@ -91,5 +93,20 @@ func TestRunAndWorkerHaveAllFields(t *testing.T) {
 				WhyCode: waits.Code.Name(), WhyDetail: "gpu-1", Why: say.Reason(waits), FailsInSeconds: 119, QueuedMs: began + 2000, Parents: []string{first.GetTaskRunExternalId()},
 			}},
 		})
+	})
+}
+
+// The clock in the state stands still between two commands. Ages must grow all the same.
+func TestAgesGrowOnAQuietCluster(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.startHardRun(t)
+		for _, idle := range []time.Duration{10 * time.Second, 30 * time.Second} {
+			s := admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: func() time.Time { return b.cluster.Wall().Add(idle) }})
+			got, err := s.GetWorker(b.ctx, &limpetv1.GetWorkerRequest{Worker: "gpu-1"})
+			if err != nil || math.Round(got.GetWorker().GetLeaseSeconds()) != idle.Seconds() || math.Round(got.GetPins()[0].GetAgeSeconds()) != idle.Seconds() {
+				t.Errorf("after %v: got %v, %v", idle, got, err)
+			}
+		}
 	})
 }

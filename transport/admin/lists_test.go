@@ -412,3 +412,44 @@ func TestEveryAnswerIsTheSameAfterASnapshot(t *testing.T) {
 		}
 	})
 }
+
+// A list reuses the reason of one run for similar runs, so its rows could differ from the answers for single objects.
+func TestRowsEqualTheAnswersForSingleObjects(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := newSampleCluster(t)
+		s.call("SetMode", "worker=gpu-1&mode=WORKER_MODE_PAUSED")
+		s.cluster.LoseLease(t, s.Workers[0], "silent")
+		s.startPinnedRuns(t, s.cluster.Tenant, "hard", string(s.Workers[0]), string(s.Workers[1]), "")
+		for _, c := range []struct {
+			list
+			get, field, single string
+		}{
+			{list{method: "ListRuns", member: "runs", key: "id"}, "GetRun", "id", "run"},
+			{list{method: "ListWorkers", member: "workers", key: "id"}, "GetWorker", "worker", "worker"},
+			{list{method: "ListPins", member: "pins", key: "run_id"}, "GetRun", "id", "pin"},
+		} {
+			for _, r := range c.rowsIn(s.call(c.method)) {
+				if diff := cmp.Diff(s.call(c.get, c.field+"="+r.Text(c.key))[c.single], map[string]any(r)); diff != "" {
+					t.Errorf("a row of %s differs from the answer of %s (-single +row):\n%s", c.method, c.get, diff)
+				}
+			}
+		}
+	})
+}
+
+// A backup brings back runs that have moved to the history since. They are then in both places, and must count once.
+func TestRestoredRunsAreListedOnce(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, l := newSampleCluster(t), &list{method: "ListRuns", member: "runs", key: "id"}
+		want := transporttest.Column(l.rowsIn(s.call(l.method)), l.key)
+		s.RestoreArchivedRuns(t)
+		for _, limit := range []int{1, 4, 100} {
+			s.checkLimit(l, "", want, limit)
+		}
+
+		overview, failed := &list{member: "failures"}, transporttest.Column(l.rowsIn(s.call(l.method, "status=failed")), l.key)
+		if got := transporttest.Column(overview.rowsIn(s.call("GetOverview")), "id"); !slices.Equal(got, failed) {
+			t.Errorf("the overview has the failures %q, want %q", got, failed)
+		}
+	})
+}

@@ -3,13 +3,18 @@ package admin_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // change is a call that changes an object, and the value that a field of the object must have afterwards.
@@ -32,6 +37,9 @@ func TestChangesCanBeUndoneAndRepeated(t *testing.T) {
 		"pause of a workflow": {list{method: "ListWorkflows", options: "name=mail", member: "workflows"}, "pause.crons", []change{
 			{"PauseWorkflow", "workflow=mail&crons=drop", "drop"}, {"PauseWorkflow", "workflow=mail", "queue"},
 			{"UnpauseWorkflow", "workflow=mail", ""}, {"UnpauseWorkflow", "workflow=mail", ""},
+		}},
+		"time limit of a pause": {list{method: "ListWorkflows", options: "name=mail", member: "workflows"}, "pause.queue_ttl", []change{
+			{"PauseWorkflow", "workflow=mail&queue_ttl=5m", "5m0s"}, {"PauseWorkflow", "workflow=mail&queue_ttl=1h", "1h0m0s"}, {"PauseWorkflow", "workflow=mail", ""},
 		}},
 		"pause of a rate limit": {list{method: "ListRateLimits", options: "search=api-0", member: "rate_limits"}, "paused_until_ms", []change{
 			{"PauseRateLimit", limit + "until_ms=" + until, until}, {"PauseRateLimit", limit + "until_ms=0", ""},
@@ -83,4 +91,20 @@ func TestChangesCanBeUndoneAndRepeated(t *testing.T) {
 func (b *testCluster) withRequestID(method, id string) context.Context {
 	claims, _ := auth.FromContext(b.ctx)
 	return transport.WithRequestID(b.ctx, method, claims, id)
+}
+
+func TestFiltersAreDeletedOneByOne(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, l := newSampleCluster(t), &list{member: "filters"}
+		for ids := transporttest.Column(l.rowsIn(s.call("ListFilters")), "id"); len(ids) > 0; {
+			id := ids[len(ids)/2]
+			deleted := s.call("DeleteFilter", "filter="+strings.ToUpper(id[:30]))
+			ids = slices.DeleteFunc(ids, func(other string) bool { return other == id })
+			if left := transporttest.Column(l.rowsIn(s.call("ListFilters")), "id"); deleted.Text("filter.id") != id || !slices.Equal(left, ids) {
+				t.Fatalf("the deletion of %s returns %v and leaves %q, want %q", id, deleted, left, ids)
+			}
+			_, err := s.admin.DeleteFilter(s.ctx, &limpetv1.DeleteFilterRequest{Filter: id})
+			transporttest.WantError(t, err, refusal(codes.NotFound, "filter", id))
+		}
+	})
 }

@@ -191,3 +191,49 @@ func TestRestoreRunRestoresEachEvictedTask(t *testing.T) {
 		}
 	})
 }
+
+func TestReplayFromStepSelectsOneOfSeveralTasks(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		run, tasks := b.startDurableTasks(t)
+		_, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: run, FromStep: 1})
+		transporttest.WantError(t, err, transporttest.Invalid("task", "a, b, c"))
+
+		for _, step := range []int64{2, 1} {
+			got, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: run, Task: "b", FromStep: step})
+			if err != nil || !slices.Equal(got.GetTaskRuns(), []string{string(tasks[1].ID)}) {
+				t.Fatalf("from step %d: got %v, %v; want the second task", step, got, err)
+			}
+			steps, err := b.admin.ListSteps(b.ctx, &limpetv1.ListStepsRequest{Id: run})
+			if err != nil || len(steps.GetSteps()) != 6 {
+				t.Fatal(steps, err)
+			}
+			for _, x := range steps.GetSteps() {
+				if x.GetReplaced() != (x.GetTask() == "b" && x.GetNumber() >= step) {
+					t.Errorf("after the replay from step %d: got %v", step, x)
+				}
+			}
+		}
+	})
+}
+
+func TestStepShowsWhichConditionsRemain(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		task := b.cluster.StartDurableTask(t, b.node.Client(t))
+		task.Wait(t, "", transporttest.Event("paid", "a"), transporttest.Sleep(time.Hour, "a"), transporttest.Event("checked", "b"))
+		for _, c := range []struct{ pushed, status, awaited, result string }{
+			{"paid", "OPEN", "checked", ""},
+			{"checked", "DONE", "", `{"checked":{"order":1},"paid":{"order":1}}`},
+		} {
+			b.pushEvent(t, c.pushed)
+			got, err := b.admin.ListSteps(b.ctx, &limpetv1.ListStepsRequest{Id: string(task.Run)})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if x := got.GetSteps()[0]; x.GetStatus() != c.status || x.GetEvent() != c.awaited || x.GetResult() != c.result {
+				t.Errorf("got the step %v, want %+v", x, c)
+			}
+		}
+	})
+}

@@ -173,3 +173,19 @@ func TestCallsWithoutLeaderEndInTime(t *testing.T) {
 		}
 	})
 }
+
+func TestWaitRunFindsARunThatMovesToTheHistoryMeanwhile(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		_, run := b.startHardRun(t)
+		synctest.Wait()
+		const beforeWaiting = 2 // the last read of the state before WaitRun watches the run
+		b.node.CallBetweenReads(beforeWaiting, func() {
+			b.cancelRuns(t, string(run))
+			b.cluster.Advance(24 * time.Hour)
+		})
+		if got, err := b.admin.WaitRun(b.ctx, &limpetv1.GetRunRequest{Id: string(run)}); err != nil || got.GetRun().GetStatus() != "CANCELLED" {
+			t.Errorf("got %v, %v; want the cancelled run", got, err)
+		}
+	})
+}

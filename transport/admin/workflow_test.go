@@ -1,6 +1,8 @@
 package admin_test
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -62,5 +64,28 @@ func TestSetWorkflowPolicy(t *testing.T) {
 			t.Errorf("got the notes %q, want one about the missing cleanup workflow", want.GetNotes())
 		}
 		wantMessage(t, "the deleted one", gone.GetWorkflow(), want)
+	})
+}
+
+func TestEachVersionIsListedWithItsRuns(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		workflow := &compatv1.CreateWorkflowVersionRequest{Name: "w"}
+		var want []string
+		for version := 1; version <= 3; version++ {
+			workflow.Tasks = append(workflow.Tasks, &compatv1.CreateTaskOpts{ReadableId: fmt.Sprint("t", version), Action: "w:w"})
+			b.node.Client(t).PutWorkflow(t, workflow)
+			b.startRuns(t, "w", 2*version, "")
+			want = slices.Insert(want, 0, fmt.Sprint(version, version, 2*version))
+		}
+		got, err := b.admin.ListWorkflows(b.ctx, &limpetv1.ListWorkflowsRequest{Name: "w"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		w := got.GetWorkflows()[0]
+		versions := pageOf(w.GetHistory(), func(v *limpetv1.WorkflowVersion) string { return fmt.Sprint(v.GetNumber(), v.GetTasks(), v.GetRuns()) }, false, "").ids
+		if !slices.Equal(versions, want) || len(w.GetDefinition()) != 3 {
+			t.Errorf("got the numbers, tasks and runs %q and %d tasks in the definition, want %q and 3", versions, len(w.GetDefinition()), want)
+		}
 	})
 }

@@ -171,3 +171,13 @@ func TestNewNodeKeepsSessions(t *testing.T) {
 		t.Errorf("got %d %s, want 503", w.Code, w.Body)
 	}
 }
+
+func TestDurationsAreClearedAtEveryDepth(t *testing.T) {
+	got := &limpetv1.GetWorkerResponse{
+		Worker: &limpetv1.WorkerInfo{Name: "a", LeaseSeconds: 1, QuietSeconds: 2}, Pins: []*limpetv1.PinInfo{{Moves: 1, AgeSeconds: 3}, {Moves: 2, AgeSeconds: 4}},
+	}
+	clearDurations(got.ProtoReflect())
+	if want := (&limpetv1.GetWorkerResponse{Worker: &limpetv1.WorkerInfo{Name: "a"}, Pins: []*limpetv1.PinInfo{{Moves: 1}, {Moves: 2}}}); !proto.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}

@@ -105,3 +105,41 @@ func TestGetEventShowsOutcomeByWorkflow(t *testing.T) {
 		}
 	})
 }
+
+func TestSummaryOfAnEventFollowsEachOfItsRuns(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		for _, name := range []string{"bill", "mail"} {
+			flow := oneTaskWorkflow()
+			flow.Name, flow.EventTriggers = name, []string{"paid"}
+			client.PutWorkflow(t, flow)
+		}
+		stream := client.Listen(t, client.Register(t, workerRequest("one", "w:w")))
+		var event row
+		b.read(http.MethodPost, "/api/v1/tenants/"+string(b.cluster.Tenant)+"/events", `{"key":"paid"}`, &event)
+		type summary struct{ Queued, Running, Succeeded, Failed int }
+		check := func(want summary, statuses ...string) {
+			t.Helper()
+			for _, path := range []string{"/api/v1/events/", b.tenantPath("events/")} {
+				var got struct{ WorkflowRunSummary summary }
+				if b.get(path+event.Text("metadata.id"), &got); got.WorkflowRunSummary != want {
+					t.Errorf("%s: got %+v, want %+v", path, got.WorkflowRunSummary, want)
+				}
+			}
+			for _, status := range []string{"QUEUED", "RUNNING", "COMPLETED", "FAILED"} {
+				var got struct{ Rows []row }
+				if b.get(b.tenantPath("events?workflowRunStatuses="+status), &got); (len(got.Rows) == 1) != slices.Contains(statuses, status) {
+					t.Errorf("with the runs %+v, the status %s selects %d events", want, status, len(got.Rows))
+				}
+			}
+		}
+
+		first, second := stream.Next(t), stream.Next(t)
+		stream.Started(t, first)
+		check(summary{Queued: 1, Running: 1}, "QUEUED", "RUNNING")
+		stream.Completed(t, first, "{}")
+		stream.Failed(t, second, "no paper")
+		check(summary{Succeeded: 1, Failed: 1}, "COMPLETED", "FAILED")
+	})
+}

@@ -447,3 +447,16 @@ func TestQueueMetricsWithTwoFilters(t *testing.T) {
 		}
 	})
 }
+
+// A backup brings back runs that have moved to the history since. They are then in both places, and must count once.
+func TestRestoredRunsAreListedOnce(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, l := newSampleCluster(t), &list{route: stableRoute + "/workflow-runs", key: "taskExternalId"}
+		want, _ := s.readPage(l, "")
+		s.RestoreArchivedRuns(t)
+		if got, _ := s.readPage(l, ""); !slices.Equal(transporttest.Column(got, l.key), transporttest.Column(want, l.key)) {
+			t.Errorf("got the runs %q, want %q", transporttest.Column(got, l.key), transporttest.Column(want, l.key))
+		}
+		s.checkCount("", len(want))
+	})
+}

@@ -13,6 +13,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/auth"
 )
 
 // Each case makes its changes three times, with a snapshot before the last time. So it finds state that the first
@@ -34,10 +35,12 @@ func TestChangesCanBeUndoneAndRepeated(t *testing.T) {
 		}},
 		"workflow": {"/api/v1/workflows/{workflow}", []string{"isPaused", "onLost"}, []change{
 			{patch, "", `{"isPaused":true,"onLost":"fail"}`, "true fail"}, {patch, "", `{"onLost":"repin"}`, "true repin"},
-			{patch, "", `{"isPaused":false}`, "false repin"}, {patch, "", `{"isPaused":false,"onLost":"wait"}`, "false wait"},
+			{patch, "", `{"isPaused":false,"onLost":"fail"}`, "false fail"}, {patch, "", `{"isPaused":true}`, "true fail"}, {patch, "", `{"isPaused":false}`, "false fail"},
 		}},
 		"cron": {tenantRoute + "/workflows/crons/{schedule}", []string{"enabled"}, []change{
-			{patch, "", `{"enabled":false}`, "false"}, {patch, "", `{"enabled":false}`, "false"}, {patch, "", `{"enabled":true}`, "true"}, {post, "", "", "true"},
+			{patch, "", `{"enabled":false}`, "false"}, {patch, "", `{"enabled":false}`, "false"},
+			{patch, "", `{"enabled":true}`, "true"},
+			{post, "", "", "true"},
 		}},
 		"filter": {stableRoute + "/filters/{filter}", []string{"scope", "expression", "payload.n"}, []change{
 			{patch, "", `{"scope":"a","expression":"true","payload":{"n":1}}`, "a true 1"}, {patch, "", `{"scope":"b"}`, "b true 1"},
@@ -88,6 +91,45 @@ func TestPinCanBeMovedAgain(t *testing.T) {
 			s.read(http.MethodPost, "/api/v1/stable/workflow-runs/"+run+"/pin/move", fmt.Sprintf(`{"workerId":%q,"reason":"test"}`, to), new(row))
 			if pin, ok := s.cluster.View().Pin(state.RunID(run)); !ok || pin.Worker != to || int(pin.Moves) != move {
 				t.Fatalf("after move %d, the pin is %+v; want it on %s", move, pin, to)
+			}
+		}
+	})
+}
+
+func TestIdempotencyKeyCanBeReleasedAgain(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := newSampleCluster(t)
+		const request = `{"workflowName":"bill","input":{"id":"order"}}`
+		for range 3 {
+			var started sdkRun
+			s.post("workflow-runs/trigger", request, &started)
+			wantError(t, s.do(http.MethodPost, s.tenantPath("workflow-runs/trigger"), request), withStatus(http.StatusConflict).naming(started.Run.Metadata.ID))
+			var released row
+			if s.read(http.MethodDelete, "/api/v1/stable/workflow-runs/"+started.Run.Metadata.ID+"/idempotency-key", "", &released); released.Text("idempotencyKey") != "order" {
+				t.Errorf("the release returns %v, want the key order", released)
+			}
+		}
+	})
+}
+
+func TestWorkerEndsOnlyItsOwnPause(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		path := "/api/v1/workers/" + string(b.node.Client(t).Register(t, workerRequest("w", "w:w")))
+		worker, operator := b.token, b.node.Token(t, auth.RoleOperate)
+		for round := range 2 {
+			for i, c := range []struct {
+				token    string
+				isPaused bool
+				status   int
+			}{
+				{worker, true, http.StatusOK}, {worker, false, http.StatusOK},
+				{operator, true, http.StatusOK}, {worker, false, http.StatusConflict}, {worker, true, http.StatusOK}, {worker, false, http.StatusConflict}, {operator, false, http.StatusOK},
+			} {
+				b.token = c.token
+				if w := b.do(http.MethodPatch, path, fmt.Sprintf(`{"isPaused":%t}`, c.isPaused)); w.Code != c.status {
+					t.Fatalf("round %d, request %d: got %d %s, want %d", round, i, w.Code, w.Body, c.status)
+				}
 			}
 		}
 	})

@@ -2,6 +2,7 @@ package rest_test
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"regexp"
 	"strings"
@@ -82,4 +83,38 @@ func sortJSONMembers(t *testing.T, text string) string {
 		t.Fatal(err)
 	}
 	return string(out)
+}
+
+func TestTaskStatisticsKeepTheMostFrequentKeysOfEachLimit(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client, flow := b.node.Client(t), oneTaskWorkflow()
+		for _, key := range []string{"input.user", "input.team"} {
+			flow.ConcurrencyArr = append(flow.ConcurrencyArr, &compatv1.Concurrency{Expression: key, MaxRuns: new(int32(5)), LimitStrategy: new(compatv1.ConcurrencyLimitStrategy_GROUP_ROUND_ROBIN)})
+		}
+		client.PutWorkflow(t, flow)
+		worker := workerRequest("one", "w:w")
+		worker.SlotConfig = map[string]int32{"default": 200}
+		client.Listen(t, client.Register(t, worker))
+		for i := range 103 { // the last key has two runs
+			client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w", Input: fmt.Sprintf(`{"user":"k%03d","team":"k%03[1]d"}`, min(i, 101))})
+		}
+
+		var got map[string]struct {
+			Running struct {
+				Total       int
+				Concurrency []struct{ Keys map[string]int }
+			}
+		}
+		b.get("/api/v1/tenants/"+string(b.cluster.Tenant)+"/task-stats", &got)
+		running := got["w"].Running
+		if running.Total != 103 || len(running.Concurrency) != 2 {
+			t.Fatalf("got %d running task runs and %d limits, want 103 and 2", running.Total, len(running.Concurrency))
+		}
+		for i, limit := range running.Concurrency {
+			if len(limit.Keys) != 100 || limit.Keys["k101"] != 2 {
+				t.Errorf("limit %d: got the keys %v, want 100 keys, including k101 with two runs", i, limit.Keys)
+			}
+		}
+	})
 }

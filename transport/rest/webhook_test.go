@@ -17,6 +17,8 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/rest"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 const webhookBody = `{"type":"paid"}`
@@ -331,6 +333,30 @@ func TestWebhookCanBeCreatedAgainWithAnotherSecret(t *testing.T) {
 			}
 			b.read(http.MethodDelete, path, "", new(row))
 			wantError(t, b.callWebhook(path, webhookBody, map[string]string{"X-Key": current}), withStatus(http.StatusNotFound))
+		}
+	})
+}
+
+// A request that creates no event must not keep the sender's next attempt from creating one.
+func TestWebhookAcceptsADeliveryAfterItsFailures(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b, outside := newTestCluster(t), ""
+		b.handler = rest.New(rest.Config{Backend: b.node, Verifier: b.node.Verifier, Metrics: b.node.Metrics, Budget: b.budget, Outside: func() string { return outside }})
+		path := b.createWebhook("w", "GITHUB", "API_KEY", `"headerName":"X-Key","apiKey":"k"`)
+		for round := 1; round <= 2; round++ {
+			header := map[string]string{"X-Key": "k", "X-GitHub-Delivery": fmt.Sprint("d", round)}
+			wantError(t, b.callWebhook(path, `{"kind":"paid"}`, header), withStatus(http.StatusBadRequest))
+			outside = "removed"
+			wantError(t, b.callWebhook(path, webhookBody, header), withStatus(http.StatusServiceUnavailable))
+			outside = ""
+			if w := b.callWebhook(path, webhookBody, header); w.Code != http.StatusOK || len(b.cluster.View().Events(b.cluster.Tenant)) != round {
+				t.Errorf("delivery %d: got %d %s and %d events", round, w.Code, w.Body, len(b.cluster.View().Events(b.cluster.Tenant)))
+			}
+			for _, reason := range []string{"no_event", "not_taken"} {
+				if n := transporttest.MetricValue(t, b.node.Metrics, `limpet_webhook_refusals_total{reason="`+reason+`"}`); int(n) != round {
+					t.Errorf("got %v refusals with the reason %s, want %d", n, reason, round)
+				}
+			}
 		}
 	})
 }

@@ -3,6 +3,7 @@ package tracing
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"testing"
 	"testing/synctest"
@@ -27,7 +28,8 @@ type runningExporter struct {
 	isLeader bool
 	isDown   bool // the collector answers no message
 	refusals int  // the number of further messages with spans that the collector refuses
-	received int  // spans, one for each run
+	received int  // spans; a run without tasks has one
+	messages int
 }
 
 func startExporter(t *testing.T) *runningExporter {
@@ -52,6 +54,7 @@ func (x *runningExporter) UploadTraces(_ context.Context, spans []*tracepb.Resou
 		x.refusals--
 		return errors.New("413 Request Entity Too Large")
 	default:
+		x.messages++
 		x.received += len(spans[0].GetScopeSpans()[0].GetSpans())
 	}
 	return nil
@@ -63,14 +66,14 @@ func (x *runningExporter) endRuns(number int) {
 	}
 }
 
-// wantReceived lets time pass, and checks how many runs the collector has received meanwhile.
+// wantReceived lets time pass, and checks how many spans the collector has received meanwhile.
 func (x *runningExporter) wantReceived(within time.Duration, want int) {
 	x.t.Helper()
 	x.received = 0
 	time.Sleep(within)
 	synctest.Wait()
 	if x.received != want {
-		x.t.Fatalf("got the traces of %d runs within %v, want %d", x.received, within, want)
+		x.t.Fatalf("got %d spans within %v, want %d", x.received, within, want)
 	}
 }
 
@@ -109,6 +112,21 @@ func TestRefusalsAreCountedForEachBatch(t *testing.T) {
 			x.refusals = c.refusals
 			x.endRuns(1)
 			x.wantReceived(5*time.Minute, c.received)
+		}
+	})
+}
+
+// A message ends after maxBatchSpans spans. The runs that don't fit must be in the next one.
+func TestRunsAfterAFullMessageAreSent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := startExporter(t)
+		const runs, spansPerRun = 10, maxBatchSpans / 4
+		x.endRuns(runs)
+		for _, a := range x.past {
+			a.Tasks = slices.Repeat([]*state.TaskRun{{ID: "t", Status: state.Cancelled, QueuedWall: 1, FinishedWall: 2}}, spansPerRun-1)
+		}
+		if x.wantReceived(pollInterval, runs*spansPerRun); x.messages != 3 {
+			t.Errorf("got %d messages, want 3", x.messages)
 		}
 	})
 }

@@ -49,10 +49,7 @@ type Sample struct {
 // names and lie between them in all indexes.
 func (c *Cluster) AddSample(tb testing.TB) *Sample {
 	tb.Helper()
-	const hour = int64(time.Hour)
-	c.accept(tb, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{Settings: &limpetv1.Settings{
-		RetentionAge: int64(SampleRounds/2*time.Minute - time.Second), ScheduleTimeout: hour, ExecutionTimeout: hour, DeliveryTimeout: hour,
-	}}}})
+	c.setRetention(tb, SampleRounds/2*time.Minute-time.Second)
 	neighbour, own := c.newSample(tb, c.AddTenant(tb, "neighbour")), c.newSample(tb, c.Tenant)
 	for round := range SampleRounds {
 		c.Advance(time.Minute)
@@ -273,4 +270,29 @@ func (s *Sample) addIdleWorkers(tb testing.TB) {
 			s.cluster.LoseLease(tb, id, "silent")
 		}
 	}
+}
+
+// RestoreArchivedRuns moves all finished runs to the history, and then restores a backup in which some of them are
+// still in memory. So these runs are in both places.
+func (s *Sample) RestoreArchivedRuns(tb testing.TB) {
+	tb.Helper()
+	s.cluster.setRetention(tb, time.Hour)
+	backup := s.cluster.View()
+	s.cluster.setRetention(tb, time.Second)
+	s.cluster.Advance(time.Minute)
+	s.cluster.Restore(backup, backup.Era()+1)
+
+	last := string(s.Runs[SampleRounds-2])
+	if _, inMemory := s.FindRun(last); !inMemory || s.cluster.findArchived(last) == nil {
+		tb.Fatalf("run %s is not both in memory and in the history", last)
+	}
+}
+
+// setRetention sets how long finished runs stay in memory. It also makes all timeouts longer than a sample's age.
+func (c *Cluster) setRetention(tb testing.TB, age time.Duration) {
+	tb.Helper()
+	const hour = int64(time.Hour)
+	c.accept(tb, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{Settings: &limpetv1.Settings{
+		RetentionAge: int64(age), ScheduleTimeout: hour, ExecutionTimeout: hour, DeliveryTimeout: hour,
+	}}}})
 }
