@@ -83,7 +83,7 @@ func TestOverviewShowsEachNewFailure(t *testing.T) {
 			check(b.ctx, runs)
 			check(other, nil)
 
-			time.Sleep(1)
+			time.Sleep(time.Nanosecond)
 			runs = slices.Insert(runs, 0, string(run))
 			check(b.ctx, runs)
 		}

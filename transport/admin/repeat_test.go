@@ -31,12 +31,17 @@ func TestChangesCanBeUndoneAndRepeated(t *testing.T) {
 		changes []change
 	}{
 		"mode of a worker": {list{method: "ListWorkers", options: "name=gpu-1", member: "workers"}, "mode", []change{
-			{"SetMode", worker + "PAUSED", "paused"}, {"SetMode", worker + "PAUSED", "paused"}, {"SetMode", worker + "ACTIVE", "active"},
-			{"SetMode", worker + "DRAINING", "draining"}, {"SetMode", worker + "ACTIVE", "active"},
+			{"SetMode", worker + "PAUSED", "paused"},
+			{"SetMode", worker + "PAUSED", "paused"},
+			{"SetMode", worker + "ACTIVE", "active"},
+			{"SetMode", worker + "DRAINING", "draining"},
+			{"SetMode", worker + "ACTIVE", "active"},
 		}},
 		"pause of a workflow": {list{method: "ListWorkflows", options: "name=mail", member: "workflows"}, "pause.crons", []change{
-			{"PauseWorkflow", "workflow=mail&crons=drop", "drop"}, {"PauseWorkflow", "workflow=mail", "queue"},
-			{"UnpauseWorkflow", "workflow=mail", ""}, {"UnpauseWorkflow", "workflow=mail", ""},
+			{"PauseWorkflow", "workflow=mail&crons=drop", "drop"},
+			{"PauseWorkflow", "workflow=mail", "queue"},
+			{"UnpauseWorkflow", "workflow=mail", ""},
+			{"UnpauseWorkflow", "workflow=mail", ""},
 		}},
 		"time limit of a pause": {list{method: "ListWorkflows", options: "name=mail", member: "workflows"}, "pause.queue_ttl", []change{
 			{"PauseWorkflow", "workflow=mail&queue_ttl=5m", "5m0s"}, {"PauseWorkflow", "workflow=mail&queue_ttl=1h", "1h0m0s"}, {"PauseWorkflow", "workflow=mail", ""},
@@ -48,8 +53,10 @@ func TestChangesCanBeUndoneAndRepeated(t *testing.T) {
 			{"PutRateLimit", limit + "limit=3&window=hour", "3"}, {"PutRateLimit", limit + "limit=4&window=hour", "4"}, {"DeleteRateLimit", limit, ""},
 		}},
 		"cron": {list{method: "ListSchedules", options: "workflow=bill", member: "schedules"}, "enabled", []change{
-			{"CreateSchedule", "workflow=bill&name=daily&cron=@daily", "true"}, {"SetSchedule", "schedule=daily&enabled=false", ""},
-			{"SetSchedule", "schedule=daily&enabled=true", "true"}, {"DeleteSchedule", "schedule=daily", ""},
+			{"CreateSchedule", "workflow=bill&name=daily&cron=@daily", "true"},
+			{"SetSchedule", "schedule=daily&enabled=false", ""},
+			{"SetSchedule", "schedule=daily&enabled=true", "true"},
+			{"DeleteSchedule", "schedule=daily", ""},
 		}},
 		"webhook": {list{method: "ListWebhooks", member: "webhooks"}, "name", []change{
 			{"CreateWebhook", "name=a&source=generic&event_key='k'&auth_type=api_key&header=x-key&secret=0123456789abcdef", "a"}, {"DeleteWebhook", "name=a", "hook-0"},

@@ -62,6 +62,7 @@ func (b *testCluster) openPage(session *http.Cookie, ended chan<- *streamRecorde
 func (b *testCluster) openPageWith(ctx context.Context, session *http.Cookie, q string, ended chan<- *streamRecorder) *streamRecorder {
 	b.t.Helper()
 	p := &streamRecorder{}
+	//nolint:contextcheck // ctx replaces the context of the test.
 	r := b.request(http.MethodGet, "/ui/watch?q="+url.QueryEscape(q), "", session).WithContext(ctx)
 	b.streams.Go(func() {
 		b.handlers[0].ServeHTTP(p, r)

@@ -133,11 +133,11 @@ func TestHandbookEscapesHTML(t *testing.T) {
 func TestSearchesAreIndependent(t *testing.T) {
 	pages := fstest.MapFS{"index.md": {Data: []byte("# Index\n")}}
 	for _, name := range []string{"a", "b"} {
-		text := "# Page\n"
+		text := []byte("# Page\n")
 		for i := range 12 {
-			text += fmt.Sprintf("\n## Part %d\n\nlease %s\n", i, []string{"pin", "fence", "pin fence"}[i%3])
+			text = fmt.Appendf(text, "\n## Part %d\n\nlease %s\n", i, []string{"pin", "fence", "pin fence"}[i%3])
 		}
-		pages[name+".md"] = &fstest.MapFile{Data: []byte(text)}
+		pages[name+".md"] = &fstest.MapFile{Data: text}
 	}
 	h, hit := handbook.New(pages), regexp.MustCompile(`href="/docs/[ab]#part-`)
 	for range 3 {

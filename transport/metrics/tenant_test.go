@@ -16,8 +16,8 @@ import (
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
-// addWaitingRuns gives a tenant three workflows, whose runs wait because of a pause, of a limit, and for a worker. It
-// also adds a live worker, two workers with slot types of their own, and a run that is pinned to each of these.
+// addWaitingRuns adds three workflows to a tenant. Their runs wait for the end of a pause, for a limit and for a worker.
+// It also adds a live worker, two workers with their own slot types, and one run pinned to each of those two.
 // All names begin with prefix.
 func addWaitingRuns(t *testing.T, c *transporttest.Cluster, tenant state.TenantID, prefix string) {
 	t.Helper()

@@ -108,7 +108,7 @@ func TestPublicStatusIsRequestedAgainAfterEachOutcome(t *testing.T) {
 
 			time.Sleep(time.Second - 1)
 			want(load(t.Context()), leader)
-			time.Sleep(1)
+			time.Sleep(time.Nanosecond)
 		}
 	})
 }

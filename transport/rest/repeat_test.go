@@ -27,27 +27,36 @@ func TestChangesCanBeUndoneAndRepeated(t *testing.T) {
 		changes []change
 	}{
 		"pause of a worker": {"/api/v1/workers/{worker}", []string{"status"}, []change{
-			{patch, "", `{"isPaused":true}`, "PAUSED"}, {patch, "", `{"isPaused":false}`, "ACTIVE"},
-			{patch, "", `{"isPaused":true}`, "PAUSED"}, {post, "/resume", "{}", "ACTIVE"},
+			{patch, "", `{"isPaused":true}`, "PAUSED"},
+			{patch, "", `{"isPaused":false}`, "ACTIVE"},
+			{patch, "", `{"isPaused":true}`, "PAUSED"},
+			{post, "/resume", "{}", "ACTIVE"},
 		}},
 		"drain of a worker": {"/api/v1/workers/{worker}", []string{"status"}, []change{
 			{post, "/drain", `{"deadline":"1s"}`, "PAUSED"}, {patch, "", `{"isPaused":true}`, "PAUSED"}, {post, "/resume", "{}", "ACTIVE"},
 		}},
 		"workflow": {"/api/v1/workflows/{workflow}", []string{"isPaused", "onLost"}, []change{
-			{patch, "", `{"isPaused":true,"onLost":"fail"}`, "true fail"}, {patch, "", `{"onLost":"repin"}`, "true repin"},
-			{patch, "", `{"isPaused":false,"onLost":"fail"}`, "false fail"}, {patch, "", `{"isPaused":true}`, "true fail"}, {patch, "", `{"isPaused":false}`, "false fail"},
+			{patch, "", `{"isPaused":true,"onLost":"fail"}`, "true fail"},
+			{patch, "", `{"onLost":"repin"}`, "true repin"},
+			{patch, "", `{"isPaused":false,"onLost":"fail"}`, "false fail"},
+			{patch, "", `{"isPaused":true}`, "true fail"},
+			{patch, "", `{"isPaused":false}`, "false fail"},
 		}},
 		"cron": {tenantRoute + "/workflows/crons/{schedule}", []string{"enabled"}, []change{
-			{patch, "", `{"enabled":false}`, "false"}, {patch, "", `{"enabled":false}`, "false"},
+			{patch, "", `{"enabled":false}`, "false"},
+			{patch, "", `{"enabled":false}`, "false"},
 			{patch, "", `{"enabled":true}`, "true"},
 			{post, "", "", "true"},
 		}},
 		"filter": {stableRoute + "/filters/{filter}", []string{"scope", "expression", "payload.n"}, []change{
-			{patch, "", `{"scope":"a","expression":"true","payload":{"n":1}}`, "a true 1"}, {patch, "", `{"scope":"b"}`, "b true 1"},
-			{patch, "", `{"expression":"false"}`, "b false 1"}, {patch, "", `{"payload":{"n":2}}`, "b false 2"},
+			{patch, "", `{"scope":"a","expression":"true","payload":{"n":1}}`, "a true 1"},
+			{patch, "", `{"scope":"b"}`, "b true 1"},
+			{patch, "", `{"expression":"false"}`, "b false 1"},
+			{patch, "", `{"payload":{"n":2}}`, "b false 2"},
 		}},
 		"webhook": {stableRoute + "/webhooks/{webhook}", []string{"eventKeyExpression", "returnEventAsResponsePayload"}, []change{
-			{patch, "", `{"eventKeyExpression":"'a'","returnEventAsResponsePayload":false}`, "'a' false"}, {patch, "", `{"eventKeyExpression":"'b'"}`, "'b' false"},
+			{patch, "", `{"eventKeyExpression":"'a'","returnEventAsResponsePayload":false}`, "'a' false"},
+			{patch, "", `{"eventKeyExpression":"'b'"}`, "'b' false"},
 			{patch, "", `{"returnEventAsResponsePayload":true}`, "'b' true"},
 		}},
 	} {
@@ -123,8 +132,13 @@ func TestWorkerEndsOnlyItsOwnPause(t *testing.T) {
 				isPaused bool
 				status   int
 			}{
-				{worker, true, http.StatusOK}, {worker, false, http.StatusOK},
-				{operator, true, http.StatusOK}, {worker, false, http.StatusConflict}, {worker, true, http.StatusOK}, {worker, false, http.StatusConflict}, {operator, false, http.StatusOK},
+				{worker, true, http.StatusOK},
+				{worker, false, http.StatusOK},
+				{operator, true, http.StatusOK},
+				{worker, false, http.StatusConflict},
+				{worker, true, http.StatusOK},
+				{worker, false, http.StatusConflict},
+				{operator, false, http.StatusOK},
 			} {
 				b.token = c.token
 				if w := b.do(http.MethodPatch, path, fmt.Sprintf(`{"isPaused":%t}`, c.isPaused)); w.Code != c.status {

@@ -268,7 +268,6 @@ func TestManageWebhooks(t *testing.T) {
 }
 
 func FuzzWebhook(f *testing.F) {
-
 	f.Add(webhookBody, "k", "application/json")
 	f.Add("type=a", "k", "application/x-www-form-urlencoded")
 	f.Add("", "", "")
