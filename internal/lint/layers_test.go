@@ -47,7 +47,8 @@ var layers = []layer{
 	// The external tests of transport need the explanations of the scheduler.
 	{dir: "transport", allowedDirs: []string{"api", "fsm", "web", "docs", "internal", "transport/metrics"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}, testOnlyDirs: []string{"scheduler"}},
 	// All other packages of transport import transport/metrics, so it can't import them.
-	{dir: "transport/metrics", allowedDirs: []string{"api", "fsm", "internal"}, deniedLibs: []string{raftLib, memberlistLib}},
+	// Its external tests create runs and workers through the API.
+	{dir: "transport/metrics", allowedDirs: []string{"api", "fsm", "internal"}, deniedLibs: []string{raftLib, memberlistLib}, testOnlyDirs: []string{"transport/auth", "transport/transporttest"}},
 	// The client checks values with the same rules as a node, before it sends them.
 	{dir: "client", allowedDirs: []string{"api", "internal/files", "internal/frozen", "internal/gossipnet", "internal/input", "internal/naming", "internal/netlimit", "internal/tlsfiles"}, deniedLibs: []string{raftLib, metricsLib}},
 	{dir: "web"},
