@@ -25,6 +25,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/badinput"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport"
@@ -76,14 +77,21 @@ func withVictimIncarnation(ctx context.Context) context.Context {
 
 func newClusterEnv(t testing.TB) *tenantEnv { //nolint:thelper // the parameter has the name t, as in the tests
 	t.Helper()
+	budget := cpubudget.New(cpubudget.Config{})
 	c := transporttest.New(t, transporttest.Config{
-		RegisterTimeout: time.Millisecond,
+		RegisterTimeout: time.Millisecond, Budget: budget,
 		Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
 			limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Leaver: nodeThatCannotLeave{}, Explainer: scheduler.Explainer{}}))
 			if s, ok := to.(*transport.Server); ok {
 				s.RegisterHealth(n.Ready)
 			}
 		},
+	})
+	t.Cleanup(func() {
+		synctest.Wait()
+		if s := budget.Stats(); s.Running != 0 || s.Waiting != 0 {
+			t.Errorf("after the last call, %d permits are taken and %d calls wait for one", s.Running, s.Waiting)
+		}
 	})
 	return newTenantEnv(t, c, c.Tenant, "")
 }

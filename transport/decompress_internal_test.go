@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 
 	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/encoding/gzip"
 
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/testkit"
@@ -44,4 +45,22 @@ func TestLargeMessagesLeaveRoomForSmallOnes(t *testing.T) {
 			t.Errorf("%d messages were decompressed in the end, want 65", read.Load())
 		}
 	})
+}
+
+func TestDecompressorGivesSlotsBack(t *testing.T) {
+	gz := encoding.GetCompressor(gzip.Name).(*decompressor).Compressor //nolint:forcetypeassert // init has registered it
+	var large bytes.Buffer
+	w, _ := gz.Compress(&large)
+	_, _ = w.Write(make([]byte, 2*cpubudget.LargePayload))
+	_ = w.Close()
+	for name, data := range map[string][]byte{"large": large.Bytes(), "cut": large.Bytes()[:large.Len()-10], "short": large.Bytes()[:20], "not gzip": []byte("plain")} {
+		d := newDecompressor(gz, 2)
+		if r, err := d.Decompress(bytes.NewReader(data)); err == nil {
+			_, _ = io.Copy(io.Discard, r)
+			_ = r.(io.Closer).Close() //nolint:forcetypeassert // gRPC relies on it too
+		}
+		if len(d.slots) != 0 || len(d.largeSlots) != 0 {
+			t.Errorf("%s: %d slots and %d large slots are still taken", name, len(d.slots), len(d.largeSlots))
+		}
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -42,4 +43,19 @@ func BenchmarkStepAfterManySteps(b *testing.B) {
 			}
 		})
 	}
+}
+
+// framesUntilNow returns the frames that the node has due for the stream. A registration makes it send all due results, and
+// the answer to a second one marks their end.
+func (w *durableWorker) framesUntilNow() (frames []*compatv1.DurableTaskResponse) {
+	w.t.Helper()
+	for range 2 {
+		w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_RegisterWorker{
+			RegisterWorker: &compatv1.DurableTaskRequestRegisterWorker{WorkerId: string(w.id)},
+		}})
+		for r := w.next(); r.GetRegisterWorker() == nil; r = w.next() {
+			frames = append(frames, r)
+		}
+	}
+	return frames
 }

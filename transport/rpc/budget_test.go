@@ -387,3 +387,36 @@ func TestEventMeetsManyConditionsInLinearWork(t *testing.T) {
 		}
 	})
 }
+
+// SDKs don't repeat a call after InvalidArgument. So a busy node must not take its own delay for a fault of an expression.
+func TestBusyNodeDoesNotBlameExpressions(t *testing.T) {
+	const costly = "input.l.all(x, x == 1)"
+	input := `{"l":[` + strings.Repeat("1,", 1000) + `1]}`
+	for name, call := range map[string]func(e *budgetEnv) error{
+		"an idempotency key": func(e *budgetEnv) error {
+			return secondError(e.client.Workflows.TriggerWorkflow(e.t.Context(), triggerRequest("keyed", input)))
+		},
+		"a filter": func(e *budgetEnv) error {
+			return secondError(e.client.Events.Push(e.t.Context(), &compat.PushEventRequest{Key: "e", Scope: new("s"), Payload: input}))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, time.Millisecond, func(t *testing.T) {
+				type flow = *compatv1.CreateWorkflowVersionRequest
+				e := newBudgetEnv(t)
+				e.client.PutWorkflow(t, workflowV1("keyed", func(r flow) {
+					r.Idempotency = &compatv1.IdempotencyConfig{Expression: costly + " ? 'ones' : 'other'", TtlMs: 1000}
+				}))
+				e.client.PutWorkflow(t, workflowV1("filtered", func(r flow) {
+					r.EventTriggers, r.DefaultFilters = []string{"e"}, []*compatv1.DefaultFilter{{Scope: "s", Expression: costly}}
+				}))
+				release, before := e.takePermit(), e.cluster.View().Counts().Runs
+				transporttest.WantError(t, call(e), transporttest.Error{Code: codes.ResourceExhausted})
+				release()
+				if err, started := call(e), e.cluster.View().Counts().Runs-before; err != nil || started != 1 {
+					t.Errorf("the repeated call returned %v, and both have started %d runs, want 1", err, started)
+				}
+			})
+		})
+	}
+}

@@ -29,6 +29,7 @@ type durableWorker struct {
 	id      state.WorkerID
 	tasks   *transporttest.Stream
 	steps   compatv1.V1Dispatcher_DurableTaskClient
+	frames  *transporttest.Inbox[*compatv1.DurableTaskResponse] // receives from steps
 }
 
 func newDurableWorker(tb testing.TB, sdk compat.SDKS) *durableWorker {
@@ -38,7 +39,12 @@ func newDurableWorker(tb testing.TB, sdk compat.SDKS) *durableWorker {
 
 func newDurableWorkerIn(tb testing.TB, cluster *transporttest.Cluster, sdk compat.SDKS) *durableWorker {
 	tb.Helper()
-	client := cluster.Nodes[0].Client(tb)
+	return newDurableWorkerAt(tb, cluster, 0, sdk)
+}
+
+func newDurableWorkerAt(tb testing.TB, cluster *transporttest.Cluster, node int, sdk compat.SDKS) *durableWorker {
+	tb.Helper()
+	client := cluster.Nodes[node].Client(tb)
 	r := oneTaskWorkflow("agent")
 	r.Tasks[0].IsDurable, r.Tasks[0].Timeout = true, "24h"
 	client.PutWorkflow(tb, r)
@@ -47,17 +53,33 @@ func newDurableWorkerIn(tb testing.TB, cluster *transporttest.Cluster, sdk compa
 	in.SlotConfig["durable"] = 10
 	in.RuntimeInfo = &compat.RuntimeInfo{Language: new(sdk)}
 	w := &durableWorker{t: tb, cluster: cluster, client: client, id: client.Register(tb, in)}
-	w.tasks = client.Listen(tb, w.id)
+	w.tasks = client.ListenWithContext(longContext(tb), tb, w.id)
 	w.connect()
 	return w
+}
+
+// longContext returns a context for a stream that must outlast the longest delays of durable tasks.
+func longContext(tb testing.TB) context.Context {
+	tb.Helper()
+	ctx, cancel := context.WithTimeout(tb.Context(), 5*time.Minute)
+	tb.Cleanup(cancel)
+	return ctx
+}
+
+// connectTo opens a new stream for steps at the node with the given index.
+func (w *durableWorker) connectTo(node int) {
+	w.t.Helper()
+	w.client = w.cluster.Nodes[node].Client(w.t)
+	w.connect()
 }
 
 func (w *durableWorker) connect() {
 	w.t.Helper()
 	var err error
-	if w.steps, err = w.client.Durable.DurableTask(transporttest.Context(w.t)); err != nil {
+	if w.steps, err = w.client.Durable.DurableTask(longContext(w.t)); err != nil {
 		w.t.Fatal(err)
 	}
+	w.frames = transporttest.NewInbox(w.steps.Recv)
 	w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_RegisterWorker{
 		RegisterWorker: &compatv1.DurableTaskRequestRegisterWorker{WorkerId: string(w.id)},
 	}})
@@ -75,11 +97,7 @@ func (w *durableWorker) send(r *compatv1.DurableTaskRequest) {
 
 func (w *durableWorker) next() *compatv1.DurableTaskResponse {
 	w.t.Helper()
-	r, err := w.steps.Recv()
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	return r
+	return w.frames.Next(w.t)
 }
 
 func (w *durableWorker) sleep(a *compat.AssignedAction, length string) *compatv1.DurableEventLogEntryRef {
@@ -134,29 +152,16 @@ func TestDurableTaskIsEvictedAndRestored(t *testing.T) {
 	})
 }
 
-// askForResult tells the node that the task waits for the result of a step.
-func (w *durableWorker) askForResult(ref *compatv1.DurableEventLogEntryRef) {
+// askForResult tells the node in one frame that tasks wait for the results of the steps.
+func (w *durableWorker) askForResult(refs ...*compatv1.DurableEventLogEntryRef) {
 	w.t.Helper()
-	w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_WorkerStatus{WorkerStatus: &compatv1.DurableTaskWorkerStatusRequest{
-		WorkerId: string(w.id), WaitingEntries: []*compatv1.DurableTaskAwaitedCompletedEntry{{
+	m := &compatv1.DurableTaskWorkerStatusRequest{WorkerId: string(w.id)}
+	for _, ref := range refs {
+		m.WaitingEntries = append(m.WaitingEntries, &compatv1.DurableTaskAwaitedCompletedEntry{
 			DurableTaskExternalId: ref.GetDurableTaskExternalId(), InvocationCount: ref.GetInvocationCount(), BranchId: ref.GetBranchId(), NodeId: ref.GetNodeId(),
-		}},
-	}}})
-}
-
-// framesUntilNow returns the frames that the node has due for the stream. A registration makes it send all due results, and
-// the answer to a second one marks their end.
-func (w *durableWorker) framesUntilNow() (frames []*compatv1.DurableTaskResponse) {
-	w.t.Helper()
-	for range 2 {
-		w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_RegisterWorker{
-			RegisterWorker: &compatv1.DurableTaskRequestRegisterWorker{WorkerId: string(w.id)},
-		}})
-		for r := w.next(); r.GetRegisterWorker() == nil; r = w.next() {
-			frames = append(frames, r)
-		}
+		})
 	}
-	return frames
+	w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_WorkerStatus{WorkerStatus: m}})
 }
 
 func TestResultsOfStepsGoOnlyToTheirWorker(t *testing.T) {
@@ -184,7 +189,7 @@ func TestResultsOfStepsGoOnlyToTheirWorker(t *testing.T) {
 					t.Fatal("the worker of the task has not received the result")
 				}
 				other.askForResult(ref)
-				if got := other.framesUntilNow(); len(got) > 0 {
+				if got := other.frames.Arrived(t); len(got) > 0 {
 					t.Errorf("the other caller receives %v, want nothing", got)
 				}
 			})
@@ -203,7 +208,7 @@ func TestLaggingNodeDoesNotStopNewerInvocation(t *testing.T) {
 		}}})
 		ref.InvocationCount = 2 // the node has not applied this assignment
 		w.askForResult(ref)
-		for _, r := range w.framesUntilNow() {
+		for _, r := range w.frames.Arrived(t) {
 			if r.GetServerEvict().GetInvocationCount() == 2 {
 				t.Errorf("the worker receives %v, want no end of the invocation that it runs", r)
 			}
@@ -240,7 +245,7 @@ func TestChildThatIsNotAwaitedDelaysNoResult(t *testing.T) {
 		ref := w.sleep(a, "1m")
 		w.askForResult(ref)
 		w.cluster.Advance(time.Minute)
-		if got := w.framesUntilNow(); len(got) != 1 || got[0].GetEntryCompleted().GetRef().GetNodeId() != 2 {
+		if got := w.frames.Arrived(t); len(got) != 1 || got[0].GetEntryCompleted().GetRef().GetNodeId() != 2 {
 			t.Errorf("the worker receives %v, want only the result of the sleep", got)
 		}
 	})
@@ -263,7 +268,7 @@ func TestChildThatIsAwaitedLate(t *testing.T) {
 		w.next() // the result of the sleep
 		ref.NodeId = 1
 		w.askForResult(ref)
-		if got := w.framesUntilNow(); len(got) != 1 || got[0].GetEntryCompleted().GetRef().GetNodeId() != 1 {
+		if got := w.frames.Arrived(t); len(got) != 1 || got[0].GetEntryCompleted().GetRef().GetNodeId() != 1 {
 			t.Errorf("the worker receives %v, want only the result of the child run", got)
 		}
 	})
@@ -294,7 +299,7 @@ func TestResultsAfterReconnect(t *testing.T) {
 		if err := w.steps.CloseSend(); err != nil {
 			t.Fatal(err)
 		}
-		if r, err := w.steps.Recv(); err == nil {
+		if r, err := w.frames.Recv(); err == nil {
 			t.Fatalf("the closed stream still sends %v", r)
 		}
 		w.cluster.Advance(time.Minute)
@@ -339,7 +344,7 @@ func TestReceivedResultIsNotRepeatedAfterReconnect(t *testing.T) {
 		if err := w.steps.CloseSend(); err != nil {
 			t.Fatal(err)
 		}
-		if r, err := w.steps.Recv(); err == nil {
+		if r, err := w.frames.Recv(); err == nil {
 			t.Fatalf("the closed stream still sends %v", r)
 		}
 		w.connect()
@@ -372,7 +377,7 @@ func TestRepeatedStepIsAppliedOnce(t *testing.T) {
 		if err := w.steps.CloseSend(); err != nil {
 			t.Fatal(err)
 		}
-		if r, err := w.steps.Recv(); err == nil {
+		if r, err := w.frames.Recv(); err == nil {
 			t.Fatalf("the closed stream still sends %v", r)
 		}
 		w.connect()
@@ -555,7 +560,7 @@ func TestDurableStreamSurvivesShortIsolation(t *testing.T) {
 			t.Errorf("after the isolation, the second step is %v, want 1/2", ref)
 		}
 		hub.Shutdown("the test ends")
-		if r, err := w.steps.Recv(); status.Code(err) != codes.Unavailable {
+		if r, err := w.frames.Recv(); status.Code(err) != codes.Unavailable {
 			t.Errorf("when the node stops, the stream returns %v and %v, want UNAVAILABLE", r, err)
 		}
 	})

@@ -19,7 +19,12 @@ import (
 // newRunInHistory returns a cluster and the id of a completed run that has moved from the state to the history.
 func newRunInHistory(t *testing.T) (*transporttest.Cluster, *transporttest.Client, state.RunID) {
 	t.Helper()
-	cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
+	return newRunInHistoryOf(t, transporttest.Config{Nodes: 2})
+}
+
+func newRunInHistoryOf(t *testing.T, cfg transporttest.Config) (*transporttest.Cluster, *transporttest.Client, state.RunID) {
+	t.Helper()
+	cluster := transporttest.New(t, cfg)
 	client := cluster.Nodes[0].Client(t)
 	client.PutWorkflow(t, oneTaskWorkflow("w"))
 	stream := client.Listen(t, client.Register(t, workerRequest("w:w")))

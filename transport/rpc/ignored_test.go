@@ -3,9 +3,11 @@ package rpc_test
 import (
 	"bytes"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -250,25 +252,37 @@ func TestReplayedEventKeepsItsPriority(t *testing.T) {
 	})
 }
 
-func TestCleanupWorkflowAppliesAfterTheUpgrade(t *testing.T) {
-	testkit.Within(t, time.Minute+2*time.Second, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{Level: 5})
-		client := cluster.Nodes[0].Client(t)
-		hard := func(r *compatv1.CreateWorkflowVersionRequest) { r.Sticky = new(compatv1.StickyStrategy_HARD) }
-		client.PutWorkflow(t, workflowV1("free", hard))
-		var header metadata.MD
-		ctx := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderCleanup, "free")
-		if _, err := client.Admin.PutWorkflow(ctx, workflowV1("w", hard), grpc.Header(&header)); err != nil {
-			t.Fatal(err)
-		}
-		wantWarning(t, "registration", strings.Join(header.Get(limpetv1.HeaderWarning), "\n"), `"free"`)
-		time.Sleep(time.Minute)
-		cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: state.NewestLevel}}})
-		time.Sleep(2 * time.Second)
-		if w, _ := cluster.View().Workflow(cluster.Tenant, "w"); w.Cleanup != "free" {
-			t.Errorf("the cleanup workflow is %q, want free", w.Cleanup)
-		}
-	})
+func TestCleanupWorkflowsApplyAfterTheUpgrade(t *testing.T) {
+	for _, election := range []time.Duration{0, 15 * time.Second} { // a command waits 10 s for a leader
+		testkit.Within(t, time.Minute+election+time.Second, func(t *testing.T) {
+			cluster := transporttest.New(t, transporttest.Config{Level: 5})
+			client := cluster.Nodes[0].Client(t)
+			hard := func(r *compatv1.CreateWorkflowVersionRequest) { r.Sticky = new(compatv1.StickyStrategy_HARD) }
+			cleanups := map[string]string{"v": "free", "w": "drop", "x": "free"}
+			for name, cleanup := range cleanups {
+				client.PutWorkflow(t, workflowV1(cleanup, hard))
+				var header metadata.MD
+				ctx := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderCleanup, cleanup)
+				if _, err := client.Admin.PutWorkflow(ctx, workflowV1(name, hard), grpc.Header(&header)); err != nil {
+					t.Fatal(err)
+				}
+				wantWarning(t, "registration", strings.Join(header.Get(limpetv1.HeaderWarning), "\n"), strconv.Quote(cleanup))
+			}
+			time.Sleep(time.Minute)
+			synctest.Wait()
+			cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: state.NewestLevel}}})
+			cluster.SetLeader(false)
+			time.Sleep(election)
+			cluster.SetLeader(true)
+			time.Sleep(time.Second)
+			synctest.Wait()
+			for name, want := range cleanups {
+				if w, _ := cluster.View().Workflow(cluster.Tenant, name); w.Cleanup != want {
+					t.Errorf("election of %v: the cleanup workflow of %s is %q, want %s", election, name, w.Cleanup, want)
+				}
+			}
+		})
+	}
 }
 
 // Clients end a stream whose headers are too large.

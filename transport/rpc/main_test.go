@@ -1,6 +1,8 @@
 package rpc_test
 
 import (
+	"context"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -46,17 +48,24 @@ func workerRequest(actions ...string) *compat.WorkerRegisterRequest {
 
 // resultSubscription is a stream of run results.
 type resultSubscription struct {
+	*transporttest.Inbox[*compat.WorkflowRunEvent]
+
 	t      testing.TB
 	stream compat.Dispatcher_SubscribeToWorkflowRunsClient
 }
 
 func subscribe(tb testing.TB, c *transporttest.Client, runs ...state.RunID) *resultSubscription {
 	tb.Helper()
-	stream, err := c.Dispatcher.SubscribeToWorkflowRuns(transporttest.Context(tb))
+	return subscribeWithContext(transporttest.Context(tb), tb, c, runs...)
+}
+
+func subscribeWithContext(ctx context.Context, tb testing.TB, c *transporttest.Client, runs ...state.RunID) *resultSubscription {
+	tb.Helper()
+	stream, err := c.Dispatcher.SubscribeToWorkflowRuns(ctx)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	s := &resultSubscription{tb, stream}
+	s := &resultSubscription{transporttest.NewInbox(stream.Recv), tb, stream}
 	for _, run := range runs {
 		s.sendRunID(run)
 	}
@@ -82,7 +91,7 @@ func (s *resultSubscription) waitUntilServed() {
 
 func (s *resultSubscription) next() *compat.WorkflowRunEvent {
 	s.t.Helper()
-	e, err := s.stream.Recv()
+	e, err := s.Recv()
 	if err != nil {
 		s.t.Fatal("waiting for a result: ", err)
 	}
@@ -90,6 +99,18 @@ func (s *resultSubscription) next() *compat.WorkflowRunEvent {
 		s.t.Fatalf("run %s has no results", e.GetWorkflowRunId())
 	}
 	return e
+}
+
+// wantResults stops the test unless exactly the results of these runs have arrived, in any order. No time passes.
+func (s *resultSubscription) wantResults(runs ...string) {
+	s.t.Helper()
+	var got []string
+	for _, e := range s.Arrived(s.t) {
+		got = append(got, e.GetWorkflowRunId())
+	}
+	if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(runs))) {
+		s.t.Fatalf("got the results of %q, want %q", got, runs)
+	}
 }
 
 // resultsByTask maps the name of each task to its output, or to "!" and its error.

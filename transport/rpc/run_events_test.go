@@ -258,3 +258,42 @@ func TestFollowerGetsOnlyItsTenantsRuns(t *testing.T) {
 		}
 	})
 }
+
+// Each gap in the chunks of each run gets the whole patience, and no more.
+func TestEachMissingChunkIsAwaitedForFiveSeconds(t *testing.T) {
+	const patience, look = 5 * time.Second, 500 * time.Millisecond
+	testkit.Within(t, 2*(patience+look), func(t *testing.T) {
+		e := newTwoNodes(t)
+		follower, tasks := followTeam(t, e.local, "red"), []*compat.AssignedAction{e.start("w"), e.start("w")}
+		for _, index := range []int64{1, 3} {
+			follower.Arrived(t)
+			for _, a := range tasks {
+				e.must(e.remote.Events.PutStreamEvent(t.Context(), &compat.PutStreamEventRequest{TaskRunExternalId: a.GetTaskRunExternalId(), EventIndex: &index}))
+			}
+			testkit.TakesBetween(t, patience, patience+look, func() { follower.Next(t) })
+			if rest := follower.Arrived(t); len(rest) != 1 || rest[0].GetEventIndex() != index {
+				t.Fatalf("got %v, want chunk %d of the other run", rest, index)
+			}
+		}
+	})
+}
+
+// The node starts a feed for the first follower of a tenant, and stops it after the last.
+func TestFollowersComeAndGo(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		e := newTwoNodes(t)
+		for range rounds {
+			green := followTeam(t, e.local, "green")
+			a := e.start("w") // the feed notes that nobody follows this run
+			green.WantNothing(t)
+			red := followTeam(t, e.local, "red")
+			e.tasks.Completed(t, a, "{}")
+			if got, want := eventTypes(red.Arrived(t)), []string{"STARTED", "COMPLETED", "run COMPLETED"}; !slices.Equal(got, want) {
+				t.Fatalf("the later follower got %q, want %q", got, want)
+			}
+			e.cluster.Nodes[0].Hub.Reset()
+			transporttest.WantError(t, green.WaitForEnd(), transporttest.Unavailable(rpc.ErrMissedChanges))
+			transporttest.WantError(t, red.WaitForEnd(), transporttest.Unavailable(rpc.ErrMissedChanges))
+		}
+	})
+}

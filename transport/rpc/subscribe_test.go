@@ -1,12 +1,15 @@
 package rpc_test
 
 import (
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/google/uuid"
 
+	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -30,6 +33,47 @@ func TestRunsOnSilentNodeDoNotDelayOtherRuns(t *testing.T) {
 		allNodesRun.Store(true)
 		for range silentRuns {
 			s.next()
+		}
+	})
+}
+
+// One search handles a limited number of runs. If it finds some, the next search follows at once.
+func TestManyRunsInHistoryAreAnsweredWithoutPauses(t *testing.T) {
+	const runs = 600
+	testkit.Within(t, searchDelay, func(t *testing.T) {
+		cluster, client, _ := newRunInHistory(t)
+		client.PutWorkflow(t, oneTaskWorkflow("idle"))
+		started, err := client.Workflows.BulkTriggerWorkflow(t.Context(), &compat.BulkTriggerWorkflowRequest{
+			Workflows: slices.Repeat([]*compatv1.TriggerWorkflowRequest{{Name: "idle"}}, runs),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range runs / 10 { // the runs time out, and each entry moves some of them to the history
+			cluster.Advance(time.Hour)
+		}
+		s := subscribe(t, client)
+		for _, id := range started.GetWorkflowRunIds() {
+			s.sendRunID(state.RunID(id))
+		}
+		s.WantNothing(t)
+		time.Sleep(searchDelay)
+		s.wantResults(started.GetWorkflowRunIds()...)
+	})
+}
+
+func TestSearchForUnknownRunsContinuesAfterEachElection(t *testing.T) {
+	const election = 4 * time.Second
+	testkit.Within(t, 2*(election+searchInterval), func(t *testing.T) {
+		cluster, _, run := newRunInHistoryOf(t, transporttest.Config{LeaderTimeout: time.Second})
+		s := subscribe(t, cluster.Nodes[0].Client(t))
+		for range 2 {
+			cluster.SetLeader(false)
+			s.sendRunID(run)
+			time.Sleep(election)
+			s.WantNothing(t)
+			cluster.SetLeader(true)
+			testkit.TakesBetween(t, 0, searchInterval, func() { s.next() })
 		}
 	})
 }

@@ -149,7 +149,7 @@ func (b *testNode) reportCompleted(run string) {
 	b.t.Helper()
 	t := b.firstTask(run)
 	b.propose(&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{
-		TenantId: b.tenant(), TaskRunId: string(t.ID), Attempt: t.Attempt, Output: []byte("{}"),
+		TenantId: b.tenant(), TaskRunId: string(t.ID), Attempt: t.Attempt, Output: []byte("{}"), Era: b.cluster.View().Era(),
 	}}})
 }
 
@@ -233,6 +233,14 @@ func (s *stream) next() *compat.AssignedAction {
 func (s *stream) wantMessages(want ...string) {
 	s.node.t.Helper()
 	if got := s.receivedMessages(); !slices.Equal(got, want) {
+		s.node.t.Errorf("the worker got %q, want %q", got, want)
+	}
+}
+
+// wantMessagesInAnyOrder is like wantMessages. want must be sorted.
+func (s *stream) wantMessagesInAnyOrder(want ...string) {
+	s.node.t.Helper()
+	if got := slices.Sorted(slices.Values(s.receivedMessages())); !slices.Equal(got, want) {
 		s.node.t.Errorf("the worker got %q, want %q", got, want)
 	}
 }

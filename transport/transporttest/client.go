@@ -110,6 +110,13 @@ func (c *Client) ListenWithContext(ctx context.Context, tb testing.TB, worker st
 // Close cancels the stream, as if the worker had disconnected.
 func (s *Stream) Close() { s.cancel() }
 
+// ReportingTo returns the same stream, but its reports go through the given client.
+func (s *Stream) ReportingTo(c *Client) *Stream {
+	other := *s
+	other.client = c
+	return &other
+}
+
 // Report sends a report about an attempt, as an SDK does.
 func (s *Stream) Report(tb testing.TB, a *compat.AssignedAction, kind compat.StepActionEventType, payload string) {
 	tb.Helper()

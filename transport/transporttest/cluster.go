@@ -316,7 +316,7 @@ func (c *Cluster) visitArchived(visit func(*state.Archived) bool) {
 
 func (c *Cluster) notifyNodes(effects []fsm.Effect) {
 	for _, n := range c.Nodes {
-		n.Hub.Wake(effects)
+		n.notify(effects)
 	}
 }
 

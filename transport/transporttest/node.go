@@ -50,6 +50,7 @@ type Node struct {
 	heartbeats   map[state.WorkerID]int
 	readsLeft    int // number of reads of the state until betweenReads is called
 	betweenReads func()
+	backlog      *backlog // nil unless the node lags
 }
 
 func newNode(tb testing.TB, c *Cluster, name string) *Node {
@@ -169,6 +170,9 @@ func (n *Node) Incarnation() string { return n.incarnation }
 func (n *Node) View() state.View {
 	view := n.cluster.View()
 	n.mu.Lock()
+	if n.backlog != nil {
+		view = n.backlog.view
+	}
 	n.readsLeft--
 	between := n.betweenReads
 	if n.readsLeft != 0 {
@@ -241,7 +245,11 @@ func (n *Node) Ports() seam.Ports { return seam.Ports{} }
 func (n *Node) ProposeWithin(ctx context.Context, timeout time.Duration, cmd fsm.Command) (fsm.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return n.cluster.propose(ctx, cmd)
+	res, err := n.cluster.propose(ctx, cmd)
+	if err == nil {
+		n.CatchUp()
+	}
+	return res, err
 }
 
 // RecordHeartbeat implements [transport.Backend].
@@ -252,7 +260,13 @@ func (n *Node) RecordHeartbeat(w state.WorkerID) {
 }
 
 // Barrier implements [transport.Backend].
-func (n *Node) Barrier(ctx context.Context) error { return n.cluster.awaitLeader(ctx) }
+func (n *Node) Barrier(ctx context.Context) error {
+	err := n.cluster.awaitLeader(ctx)
+	if err == nil {
+		n.CatchUp()
+	}
+	return err
+}
 
 // Past implements [transport.Backend].
 func (n *Node) Past(_ context.Context, _ state.TenantID, id string) (*state.Archived, error) {

@@ -71,7 +71,7 @@ func (p *Pending[T]) Wait() (T, error) {
 // Inbox receives the messages of a stream. Unlike the stream itself, it can assert that no message has arrived.
 type Inbox[T any] struct {
 	recv    func() (T, error)
-	pending *Pending[T] // the call of recv that WantNothing has started, or nil
+	pending *Pending[T] // the call of recv that WantNothing or Arrived has started, or nil
 }
 
 // NewInbox returns an inbox that calls recv for each message.
@@ -104,6 +104,21 @@ func (in *Inbox[T]) WantNothing(tb testing.TB) {
 		in.pending = Start(in.recv)
 	}
 	in.pending.WantWaiting(tb)
+}
+
+// Arrived lets all goroutines run until they wait, and returns the messages that have arrived. If the stream has ended,
+// the next call of Recv returns its error.
+func (in *Inbox[T]) Arrived(tb testing.TB) (messages []T) {
+	tb.Helper()
+	for {
+		if in.pending == nil {
+			in.pending = Start(in.recv)
+		}
+		if !in.pending.IsDone() || in.pending.err != nil {
+			return messages
+		}
+		messages = append(messages, in.Next(tb))
+	}
 }
 
 // WaitForEnd waits until the stream ends, and returns its error. It ignores messages that still arrive.

@@ -1,0 +1,72 @@
+package call_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/transporttest"
+)
+
+// echoingNode is a node that reports all IDs of a command as changed. Its second command ends with secondErr, unless that is nil.
+type echoingNode struct {
+	*laggingNode
+	secondErr error
+}
+
+func (n echoingNode) ProposeWithin(_ context.Context, _ time.Duration, cmd fsm.Command) (fsm.Result, error) {
+	if n.proposed = append(n.proposed, cmd); len(n.proposed) == 2 && n.secondErr != nil {
+		return fsm.Result{}, n.secondErr
+	}
+	return fsm.Result{IDs: slices.Concat(cmd.GetCancelTasks().GetIds(), cmd.GetReplayTasks().GetIds())}, nil
+}
+
+func TestManyRunsAreChangedInSeveralCommands(t *testing.T) {
+	var ids []string
+	for i := range 2345 {
+		ids = append(ids, fmt.Sprintf("00000000-0000-7000-8000-%012d", i))
+	}
+	progress := []string{"1000", "2345", "1345", ids[1000]}
+	for _, c := range []struct {
+		secondErr  error
+		want       transporttest.Error
+		retryAfter time.Duration
+	}{
+		{},
+		{context.DeadlineExceeded, transporttest.Error{Code: codes.Unavailable, Names: progress}, 0},
+		{&seam.SaturatedError{After: time.Second}, transporttest.Error{Code: codes.ResourceExhausted, Names: progress}, time.Second},
+	} {
+		for _, replay := range []bool{false, true} {
+			node := echoingNode{&laggingNode{applied: fsm.NewMachine()}, c.secondErr}
+			d := &call.Cluster{Backend: node}
+			change := d.CancelTasks
+			if replay {
+				change = d.ReplayTasks
+			}
+			got, err := change(transport.WithRequestID(t.Context(), "m", &auth.Claims{Tenant: tenant}, "once"), tenant, "", ids, nil)
+			transporttest.WantError(t, err, c.want)
+			if c.secondErr != nil {
+				if len(node.proposed) != 2 || transport.RetryAfter(err) != c.retryAfter {
+					t.Errorf("%v: got %d commands and a retry after %v, want 2 and %v", c.secondErr, len(node.proposed), transport.RetryAfter(err), c.retryAfter)
+				}
+				continue
+			}
+			requests := map[string]bool{}
+			for _, cmd := range node.proposed {
+				requests[string(cmd.GetRequestId())] = true
+			}
+			if !slices.Equal(got, ids) || len(node.proposed) != 3 || len(requests) != 3 {
+				t.Errorf("got %d IDs from %d commands with %d request IDs, want %d from 3 with 3", len(got), len(node.proposed), len(requests), len(ids))
+			}
+		}
+	}
+}
