@@ -8,12 +8,15 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -212,6 +215,60 @@ func TestLaterElementsCauseWarnings(t *testing.T) {
 			},
 		} {
 			wantWarning(t, method, warningsOf(t, e.remote, method, request), "limpet.onlost")
+		}
+	})
+}
+
+func TestWrongSecondPartRefusesWorkflow(t *testing.T) {
+	type flow = *compatv1.CreateWorkflowVersionRequest
+	base := &compatv1.BaseMatchCondition{Action: compatv1.Action_QUEUE}
+	testkit.AtOnce(t, func(t *testing.T) {
+		client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
+		for field, change := range map[string]func(flow){
+			"cron_triggers[1]": func(r flow) { r.CronTriggers = []string{"@daily", "often"} },
+			"tasks[1].timeout": func(r flow) { r.Tasks[1].Timeout = "60" },
+			"concurrency[1].expression": func(r flow) {
+				r.ConcurrencyArr = []*compatv1.Concurrency{{Expression: "'a'"}, {Expression: "input."}}
+			},
+			"tasks[1].concurrency[1].expression": func(r flow) {
+				r.Tasks[1].Concurrency = []*compatv1.Concurrency{{Expression: "'a'"}, {Expression: "input."}}
+			},
+			"tasks[1].rate_limits[1].key": func(r flow) { r.Tasks[1].RateLimits = []*compatv1.CreateTaskRateLimit{{Key: "k"}, {}} },
+			"default_filters[1].payload": func(r flow) {
+				r.DefaultFilters = []*compatv1.DefaultFilter{{Expression: "true", Scope: "a"}, {Expression: "true", Scope: "b", Payload: []byte("[]")}}
+			},
+			"tasks[1].conditions.sleep_conditions[1].sleep_for": func(r flow) {
+				r.Tasks[1].Conditions = &compatv1.TaskConditions{SleepConditions: []*compatv1.SleepMatchCondition{{Base: base, SleepFor: "1s"}, {Base: base, SleepFor: "5"}}}
+			},
+			`tasks[1].slot_requests["b"]`: func(r flow) { r.Tasks[1].SlotRequests = map[string]int32{"a": 1, "b": -1} },
+		} {
+			r := workflowWithTasks("w", "a", "b")
+			change(r)
+			transporttest.WantError(t, secondError(client.Admin.PutWorkflow(t.Context(), r)), transporttest.Invalid(field))
+		}
+	})
+}
+
+func TestEachEventReportsTheRunsThatItDidNotStart(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
+		for _, name := range []string{"v", "w"} {
+			client.PutWorkflow(t, workflowV1(name, func(r *compatv1.CreateWorkflowVersionRequest) {
+				r.EventTriggers, r.Idempotency = []string{"e"}, &compatv1.IdempotencyConfig{Expression: "input.id + '" + name + "'", TtlMs: 1000}
+			}))
+		}
+		var header metadata.MD
+		answer, err := client.Events.BulkPush(t.Context(), &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{
+			{Key: "e", Payload: `{"id":"1"}`}, {Key: "e"}, {Key: "e"},
+		}}, grpc.Header(&header))
+		if err != nil {
+			t.Fatal(err)
+		}
+		lines := strings.Join(header.Get(limpetv1.HeaderNoRun), "\n")
+		for i, want := range []int{0, 2, 2} {
+			if got := strings.Count(lines, answer.GetEvents()[i].GetEventId()); got != want {
+				t.Errorf("event %d is named %d times in %q, want %d", i, got, lines, want)
+			}
 		}
 	})
 }

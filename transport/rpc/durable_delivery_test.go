@@ -15,6 +15,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -411,6 +412,7 @@ func TestTaskThatMayLackResultIsResumedAfterEviction(t *testing.T) {
 			w.cluster.Advance(time.Second)
 			w.wantFrames("result 2")
 			time.Sleep(since)
+			synctest.Wait() // for the check that the stream makes once a second
 			w.send(evictFrame(a))
 			w.wantFrames("evicted 1")
 			wantTaskStatus(t, w.cluster, a, want)
@@ -510,5 +512,128 @@ func TestEachIsolationGetsTheWholePatience(t *testing.T) {
 		testkit.TakesBetween(t, patience, patience+time.Second, func() {
 			transporttest.WantError(t, w.frames.WaitForEnd(), transporttest.Error{Code: codes.Unavailable, Is: session.ErrIsolated})
 		})
+	})
+}
+
+// restart makes the cluster start the next attempt of a durable task, and returns it.
+func (w *durableWorker) restart(a *compat.AssignedAction) *compat.AssignedAction {
+	w.t.Helper()
+	w.tasks.Failed(w.t, a, "crashed")
+	if _, err := w.client.Admin.ReplayTasks(w.t.Context(), &compatv1.ReplayTasksRequest{ExternalIds: []string{a.GetTaskRunExternalId()}}); err != nil {
+		w.t.Fatal(err)
+	}
+	w.frames.Arrived(w.t)
+	return w.tasks.Next(w.t)
+}
+
+func TestLaterAttemptsGetStoredResultsAtOnceAndInTheSameOrder(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newDurableWorker(t, compat.SDKS_GO)
+		a, children := w.startTask(), []*compatv1.TriggerWorkflowRequest{newChild(), newChild()}
+		w.send(memoFrame(a, "k"))
+		w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_CompleteMemo{
+			CompleteMemo: &compatv1.DurableTaskCompleteMemoRequest{Ref: stepRef(a, 1), Payload: []byte("7")},
+		}})
+		w.wantFrames("memo 1", "result 1")
+		w.send(childrenFrame(a, children...))
+		for _, child := range w.wantFrames("children 2 3")[0].GetTriggerRunsAck().GetRunEntries() {
+			w.cancel(child.GetWorkflowRunExternalId())
+		}
+		w.wantFrames("failure 2", "failure 3")
+		w.tasks.Arrived(t)
+		w.sleep(a, "2s")
+		w.sleep(a, "1s")
+		w.cluster.Advance(2 * time.Second)
+		w.wantFrames("result 5", "result 4")
+		for range 2 {
+			a = w.restart(a)
+			w.send(memoFrame(a, "k"))
+			if ack := w.wantFrames("memo 1", "result 1")[0].GetMemoAck(); !ack.GetMemoAlreadyExisted() || string(ack.GetMemoResultPayload()) != "7" {
+				t.Errorf("the memo is answered with %v, want its value", ack)
+			}
+			w.send(childrenFrame(a, children...))
+			w.wantFrames("children 2 3", "failure 2", "failure 3")
+			w.sleep(a, "2s")
+			w.wantFrames() // step 5 has ended first
+			w.sleep(a, "1s")
+			w.wantFrames("result 5", "result 4")
+		}
+	})
+}
+
+// If the task doesn't ask for the result of a child in time, it doesn't wait for it.
+func TestResultWaitsASecondForRequestOfEarlierChild(t *testing.T) {
+	testkit.Within(t, 2*time.Second, func(t *testing.T) {
+		w := newDurableWorker(t, compat.SDKS_PYTHON)
+		a := w.startTask()
+		endChildThenSleep := func() {
+			w.send(childrenFrame(a, newChild()))
+			w.next()
+			w.tasks.Completed(t, w.tasks.Next(t), "{}")
+			w.sleep(a, "0s")
+			w.wantFrames()
+		}
+		endChildThenSleep()
+		w.askForResult(stepRef(a, 1))
+		w.wantFrames("result 1", "result 2")
+		endChildThenSleep()
+		w.wantFrameAfter(time.Second, "result 4")
+	})
+}
+
+func TestTaskIsResumedIfResultStillWaitsForBudgetAtEviction(t *testing.T) {
+	testkit.Within(t, 2*busyTime, func(t *testing.T) {
+		e := newBudgetEnv(t)
+		e.sleep(e.task, "1h")
+		e.send(childrenFrame(e.task, newChild()))
+		e.next()
+		child := e.tasks.Next(t)
+		defer e.takePermit()()
+		e.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{
+			TenantId: string(e.cluster.Tenant), TaskRunId: child.GetTaskRunExternalId(), Output: []byte(largeObject(cpubudget.LargePayload)),
+		}}})
+		time.Sleep(2 * busyTime)
+		e.send(evictFrame(e.task))
+		synctest.Wait()
+		if task, _ := e.cluster.View().TaskRun(state.TaskRunID(e.task.GetTaskRunExternalId())); task.Attempt != 1 || task.Status != state.Assigned {
+			t.Errorf("the task is %s at attempt %d, want the next attempt assigned", task.Status, task.Attempt)
+		}
+	})
+}
+
+func TestWrongSecondConditionRefusesWait(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newDurableWorker(t, compat.SDKS_GO)
+		a := w.startTask()
+		event := func(key, expression string) *compatv1.UserEventMatchCondition {
+			return &compatv1.UserEventMatchCondition{UserEventKey: key, Base: &compatv1.BaseMatchCondition{Expression: expression}}
+		}
+		sleeps := []*compatv1.SleepMatchCondition{{SleepFor: "1s"}, {SleepFor: "soon"}}
+		for field, conditions := range map[string]*compatv1.DurableEventListenerConditions{
+			"sleep_conditions[1].sleep_for":            {SleepConditions: sleeps},
+			"user_event_conditions[1].user_event_key":  {UserEventConditions: []*compatv1.UserEventMatchCondition{event("e", ""), event("", "")}},
+			"user_event_conditions[1].base.expression": {SleepConditions: sleeps[:1], UserEventConditions: []*compatv1.UserEventMatchCondition{event("e", ""), event("e", "input.")}},
+		} {
+			frame := waitFrame(a.GetTaskRunExternalId(), 1, "")
+			frame.GetWaitFor().WaitForConditions = conditions
+			w.send(frame)
+			if text := w.wantFrames("error")[0].GetError().GetErrorMessage(); !strings.HasPrefix(text, "wait_for_conditions."+field+" ") {
+				t.Errorf("got the error %q, want one for the field %s", text, field)
+			}
+		}
+	})
+}
+
+func TestLaggingNodeAcceptsReportOfResumedTask(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		w := newDurableWorkerIn(t, transporttest.New(t, transporttest.Config{Nodes: 2}), compat.SDKS_GO)
+		a := w.startTask()
+		w.cluster.Nodes[1].Lag()
+		w.sleep(a, "1h")
+		w.send(evictFrame(a))
+		w.wantFrames("evicted 1")
+		w.cluster.Advance(time.Hour)
+		w.tasks.ReportingTo(w.cluster.Nodes[1].Client(t)).Completed(t, w.tasks.Next(t), "{}")
+		wantTaskStatus(t, w.cluster, a, state.Completed)
 	})
 }

@@ -168,7 +168,8 @@ func TestLargeRequestsGiveEverythingBack(t *testing.T) {
 				waiting := e.budget.Stats().Waiting
 				last := report(t.Context(), e.client, large)
 				if c.busy && e.budget.Stats().Waiting != waiting+1 {
-					t.Error("the node doesn't read the next large request")
+					release()
+					t.Fatal("the node doesn't read the next large request")
 				}
 				release()
 				_, err := last.Now(t)
@@ -180,6 +181,26 @@ func TestLargeRequestsGiveEverythingBack(t *testing.T) {
 			})
 		})
 	}
+}
+
+// If too many calls run at once, the node closes the connection with the most.
+func TestEndedCallsDoNotCountAsRunning(t *testing.T) {
+	const limit, uses = 10, 200 // a connection with few calls is never closed
+	testkit.AtOnce(t, func(t *testing.T) {
+		node := transporttest.New(t, transporttest.Config{MaxCalls: limit}).Nodes[0]
+		client := node.ClientWith(t, node.Token(t, auth.RoleRead))
+		witness := subscribe(t, client)
+		for range uses {
+			transporttest.WantError(t, secondError(client.Dispatcher.GetVersion(t.Context(), &compat.GetVersionRequest{})), transporttest.Error{})
+			transporttest.WantError(t, secondError(client.Events.Push(t.Context(), &compat.PushEventRequest{})), transporttest.Error{Code: codes.PermissionDenied})
+			transporttest.WantError(t, openAssignmentStream(t, client, noSuchID)(), transporttest.Error{Code: codes.PermissionDenied})
+			ctx, leave := context.WithCancel(t.Context())
+			subscribeWithContext(ctx, t, client).waitUntilServed()
+			leave()
+			synctest.Wait()
+		}
+		witness.WantNothing(t)
+	})
 }
 
 // A call that waits for the cluster must not keep the permit, or an election would stop all expensive work of the node.

@@ -297,3 +297,23 @@ func TestFollowersComeAndGo(t *testing.T) {
 		}
 	})
 }
+
+// A notification can name a run whose end the follower has already received.
+func TestReportedRunDelaysNoOtherRuns(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		e := newTwoNodes(t)
+		follower, node := followTeam(t, e.local, "red"), e.cluster.Nodes[0]
+		var reported []fsm.Effect
+		for range 20 { // the node handles the runs of a notification in random order
+			node.Lag()
+			run := e.trigger("unserved")
+			e.cancel(string(run))
+			e.cluster.Notify(reported...)
+			node.CatchUp()
+			if got := follower.Arrived(t); len(got) != 2 || got[1].GetWorkflowRunId() != string(run) {
+				t.Fatalf("got %v, want the ends of the task and the run %s", got, run)
+			}
+			reported = append(reported, fsm.Effect{Kind: fsm.RunChanged, ID: string(run)})
+		}
+	})
+}

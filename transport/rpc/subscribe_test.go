@@ -77,3 +77,17 @@ func TestSearchForUnknownRunsContinuesAfterEachElection(t *testing.T) {
 		}
 	})
 }
+
+// A run that no node can find must not make the stream search without pauses.
+func TestSearchSlowsDownAgainAfterItHasHelped(t *testing.T) {
+	const wait = 4 * searchInterval
+	testkit.Within(t, searchDelay+wait, func(t *testing.T) {
+		var searches atomic.Int32
+		_, client, past := newRunInHistoryOf(t, transporttest.Config{HistoryNodeDown: func(string) bool { return searches.Add(1) < 100 }})
+		subscribe(t, client, past, noSuchID).next()
+		time.Sleep(wait)
+		if n := searches.Load(); n < 4 || n > 6 {
+			t.Errorf("the stream has searched %d times in %v, want two searches at first and then one every %v", n, wait, searchInterval)
+		}
+	})
+}

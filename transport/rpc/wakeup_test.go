@@ -424,6 +424,48 @@ func TestLaggingNodeServesCallsAtOnce(t *testing.T) {
 	}
 }
 
+// The node knows the object of each call, but in an older state, in which the caller had no right to it.
+func TestLaggingNodeRefusesNothingBecauseOfOldState(t *testing.T) {
+	for name, test := range map[string]func(e *twoNodes, lag func()){
+		"a child of a task that was queued": func(e *twoNodes, lag func()) {
+			e.setLabel("no")
+			task := string(e.trigger("picky")) // the only task run of a run has the run's ID
+			lag()
+			e.setLabel("yes")
+			e.local.Trigger(e.t, &compatv1.TriggerWorkflowRequest{Name: "unserved", ParentTaskRunExternalId: &task})
+		},
+		"a heartbeat of a restarted worker": func(e *twoNodes, lag func()) {
+			one, two := workerProcess{e.t, e.remote, "p1"}, workerProcess{e.t, e.remote, "p2"}
+			id := one.requireWorkerID(one.register("gpu-1", "g1"))
+			lag()
+			one.reportExit(id)
+			two.requireWorkerID(two.register("gpu-1", "g1"))
+			e.must(e.local.Dispatcher.Heartbeat(two.ctx(), &compat.HeartbeatRequest{WorkerId: string(id)}))
+		},
+		"a report about a batch that was not full": func(e *twoNodes, lag func()) {
+			e.remote.PutWorkflow(e.t, workflowV1("many", func(r *compatv1.CreateWorkflowVersionRequest) {
+				r.Tasks[0].Batch = &compatv1.TaskBatchConfig{BatchMaxSize: 2}
+			}))
+			stream := e.remote.Listen(e.t, e.remote.Register(e.t, workerRequest("many:many")))
+			first := e.trigger("many")
+			lag()
+			second, a := e.trigger("many"), stream.Next(e.t)
+			e.must(e.local.Dispatcher.SendBatchActionEvent(e.t.Context(), &compat.BatchActionEvent{
+				JobId: a.GetJobId(), BatchId: a.BatchId, EventType: compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED,
+				Items: []*compat.BatchActionEventItem{{TaskRunExternalId: string(first), EventPayload: "{}"}, {TaskRunExternalId: string(second), EventPayload: "{}"}},
+			}))
+			subscribe(e.t, e.remote, first, second).wantResults(string(first), string(second))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				e := newTwoNodes(t)
+				test(e, e.cluster.Nodes[0].Lag)
+			})
+		})
+	}
+}
+
 func wantTaskStatus(tb testing.TB, cluster *transporttest.Cluster, a *compat.AssignedAction, want state.Status) {
 	tb.Helper()
 	if task, _ := cluster.View().TaskRun(state.TaskRunID(a.GetTaskRunExternalId())); task.Status != want {

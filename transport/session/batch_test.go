@@ -97,3 +97,17 @@ func TestInvalidBatchMemberFailsAlone(t *testing.T) {
 		}
 	})
 }
+
+func TestMemberOfRunningBatchDelaysNoOtherCancellation(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestNode(t, session.Config{})
+		b.putWorkflow(&limpetv1.WorkflowDefinition{Name: "many", Tasks: []*limpetv1.TaskDefinition{{Name: "m", Action: "w:w", Batch: &limpetv1.Batch{MaxSize: 2}}}})
+		s := b.listen(b.registerWorker(&limpetv1.RegisterWorker{}))
+		for i, workflow := range []string{"many", "many", "w"} { // the session handles attempts in the order of their IDs
+			b.startRunWith(fmt.Sprint(i), &limpetv1.RunSpec{RunId: fmt.Sprintf("00000000-0000-7000-8000-%012d", i), Workflow: workflow})
+		}
+		s.receivedMessages()
+		b.propose(&limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: b.tenant(), Ids: []string{b.runs["0"], b.runs["2"]}}}})
+		s.wantMessages("cancel 2 0")
+	})
+}

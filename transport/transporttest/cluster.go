@@ -61,6 +61,8 @@ type Config struct {
 	Budget *cpubudget.Budget
 	// MaxWaitingBytes limits the size of the requests that wait for the budget at a node, or is 0 for the default.
 	MaxWaitingBytes int
+	// MaxCalls limits the calls that run at a node at the same time, or is 0 for the default.
+	MaxCalls int
 	// HistoryNodeDown reports whether a node that is down may have the run with an ID in its history. It can be nil.
 	HistoryNodeDown func(id string) bool
 	// Logger may be nil.
@@ -170,7 +172,7 @@ func (c *Cluster) Advance(d time.Duration) {
 	}
 	effects = append(effects, c.applyDecisionsLocked()...)
 	c.mu.Unlock()
-	c.notifyNodes(effects)
+	c.Notify(effects...)
 }
 
 // SetLeader sets whether the cluster has a leader. While it has none, proposals and barriers wait.
@@ -239,7 +241,7 @@ func (c *Cluster) Restore(saved state.View, era int64) {
 	c.machine = fsm.Fork(saved)
 	c.machine.Resume(fsm.ResumeOptions{ClusterID: saved.ClusterID(), Era: era, Action: "snapshot restore", Why: cause.Because(cause.ClusterRestored, "1970-01-01T00:00:00Z")})
 	c.mu.Unlock()
-	c.notifyNodes([]fsm.Effect{{Kind: fsm.Reset}})
+	c.Notify(fsm.Effect{Kind: fsm.Reset})
 }
 
 func (c *Cluster) propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
@@ -261,7 +263,7 @@ func (c *Cluster) propose(ctx context.Context, cmd fsm.Command) (fsm.Result, err
 	}
 	effects = append(effects, c.applyDecisionsLocked()...)
 	c.mu.Unlock()
-	c.notifyNodes(effects)
+	c.Notify(effects...)
 	return out.Results[0], nil
 }
 
@@ -314,7 +316,8 @@ func (c *Cluster) visitArchived(visit func(*state.Archived) bool) {
 	}
 }
 
-func (c *Cluster) notifyNodes(effects []fsm.Effect) {
+// Notify passes effects to all nodes, as an applied entry does.
+func (c *Cluster) Notify(effects ...fsm.Effect) {
 	for _, n := range c.Nodes {
 		n.notify(effects)
 	}

@@ -57,7 +57,7 @@ func newNode(tb testing.TB, c *Cluster, name string) *Node {
 	tb.Helper()
 	n := &Node{
 		Metrics: metrics.New("v1.2.3"), cluster: c, name: state.NodeID(name), incarnation: uuid.NewString(),
-		heartbeats: map[state.WorkerID]int{}, Connections: netlimit.New(netlimit.Config{}),
+		heartbeats: map[state.WorkerID]int{}, Connections: netlimit.New(netlimit.Config{Calls: c.cfg.MaxCalls}),
 	}
 	n.Metrics.AddNodeMetrics(n, n.Connections)
 	n.Verifier = auth.NewVerifier(c.View, c.Wall) // c.View and not n.View, so that CallBetweenReads doesn't count the verifier's reads of the state
