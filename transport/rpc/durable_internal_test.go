@@ -7,7 +7,10 @@ import (
 	"google.golang.org/grpc"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/session"
 )
 
 // recordedStream stores the last frame that was sent.
@@ -36,5 +39,34 @@ func TestResultWithHTMLKeepsItsSize(t *testing.T) {
 	x := &state.DurableStep{Conds: []state.StepCond{{State: state.CondMet, Key: "k", EventKey: "loaded", Data: []byte(page)}}}
 	if got, want := string(waitResult(x)), `{"CREATE":{"k":[`+page+`]}}`; got != want {
 		t.Errorf("the result of the wait is %s, want %s", got, want)
+	}
+}
+
+// viewFunc is a backend that gets each view from a function.
+type viewFunc struct {
+	transport.Backend
+	view func() state.View
+}
+
+func (b viewFunc) View() state.View { return b.view() }
+
+// A worker that has asked for an eviction waits for the answer, and must not be told that its invocation was replaced.
+func TestEvictionDuringCheckForResultsStopsNoInvocation(t *testing.T) {
+	evicted := fsm.NewMachine().View().Clone()
+	evicted.SetTaskRun(&state.TaskRun{ID: "task", Tenant: "tenant", Attempt: 1, Status: state.Evicted})
+	for _, ownRequest := range []bool{true, false} {
+		stream, i := &recordedStream{}, &invocation{task: "task"}
+		backend := viewFunc{view: func() state.View {
+			i.evicting = ownRequest // the request arrives and is applied just before the stream reads the state
+			return evicted.View
+		}}
+		s := &durableStream{
+			durableService: &durableService{Services: &Services{cfg: Config{Backend: backend}}}, tenant: "tenant", stream: stream,
+			sending: make(longLock, 1), delivering: make(longLock, 1), tasks: map[state.TaskRunID]*invocation{"task": i},
+			changes: session.NewHub(session.Config{}).WatchChanges(),
+		}
+		if s.sendResults("task"); (stream.last == nil) != ownRequest {
+			t.Errorf("own request %t: the worker receives %v", ownRequest, stream.last)
+		}
 	}
 }

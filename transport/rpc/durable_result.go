@@ -280,6 +280,9 @@ func (s *durableStream) sendResults(id state.TaskRunID) {
 		s.forget(i)
 		return
 	case t.Attempt > i.attempt: // for example because the lease of the worker was lost for a moment
+		if s.isEvicting(i) { // the worker has asked for the eviction since the check above
+			return
+		}
 		s.sendStop(i, "a later attempt of the task has replaced this one")
 		s.forget(i)
 		return

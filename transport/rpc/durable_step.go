@@ -416,6 +416,12 @@ func (s *durableStream) setEvicting(i *invocation, on bool) {
 	i.evicting = on
 }
 
+func (s *durableStream) isEvicting(i *invocation) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return i.evicting
+}
+
 // evict takes a waiting task away from its worker. After the answer, the worker stops the function of the task.
 func (s *durableStream) evict(i *invocation, r *compatv1.DurableTaskRequest) {
 	s.setEvicting(i, true)
