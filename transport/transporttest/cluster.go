@@ -24,6 +24,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/internal/verdict"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
@@ -91,9 +92,10 @@ type Cluster struct {
 	history           []*state.Archived // runs that are no longer in the state, oldest first
 }
 
-// New starts a cluster that stops at the end of the test.
+// New starts a cluster that stops at the end of the test. The test must run in virtual time.
 func New(tb testing.TB, cfg Config) *Cluster {
 	tb.Helper()
+	testkit.RequireVirtualTime(tb)
 	if cfg.Nodes == 0 {
 		cfg.Nodes = 1
 	}

@@ -26,8 +26,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
-// Timeout is how long a test waits for an expected event. It is long, because a test only has to wait for the whole
-// time if something is broken.
+// Timeout is how long a test waits for an expected event, in virtual time.
 const Timeout = 20 * time.Second
 
 // Node is a node of the cluster that listens in memory. It implements [transport.Backend].
