@@ -22,8 +22,9 @@ var textFunctions = []string{
 }
 
 // filesThatExamineTexts contains files that can examine texts: a search in logs, the frozen rules of an old release,
-// and a client, which finds the code of an error only at the start of its message.
-var filesThatExamineTexts = []string{"transport/rest/logs.go", "fsm/format1/workers.go", "faults/lab/sdks.go"}
+// a client, which finds the code of an error only at the start of its message, and a helper of tests, which looks for
+// names and values in messages.
+var filesThatExamineTexts = []string{"transport/rest/logs.go", "fsm/format1/workers.go", "faults/lab/sdks.go", "transport/transporttest/status.go"}
 
 func TestCodeDoesNotDependOnTextsForPeople(t *testing.T) {
 	all := sources(t)

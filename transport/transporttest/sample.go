@@ -107,7 +107,7 @@ func (c *Cluster) ReloadSnapshot(tb testing.TB) {
 	c.mu.Lock()
 	c.machine = machine
 	c.mu.Unlock()
-	c.notifyNodes([]fsm.Effect{{Kind: fsm.Reset}})
+	c.Notify(fsm.Effect{Kind: fsm.Reset})
 }
 
 // accept applies a command that must not be refused.
