@@ -161,6 +161,9 @@ func TestConnectionsWithoutTokenNeedLittleMemory(t *testing.T) {
 		count int
 		greet func(net.Conn)
 	}{
+		// The heap of a new node grows until it holds the connections that the node accepts, and their garbage. On a
+		// busy machine, this growth and the next case together would come close to the limit.
+		{"a few idle gRPC connections", grpcPort, 1000, greetHTTP2},
 		{"idle gRPC connections", grpcPort, 10_000, greetHTTP2},
 		{"incomplete calls", grpcPort, 100, startIncompleteCalls},
 		{"idle HTTP connections", httpPort, 10_000, func(conn net.Conn) { _, _ = io.WriteString(conn, "GET /livez HTTP/1.1\r\nHost: limpet\r\n\r\n") }},
