@@ -142,3 +142,40 @@ func TestTenantsShareAuditSpace(t *testing.T) {
 	}
 	verifyReplay(t, b)
 }
+
+// Each of these commands of an operator adds one record with its actor, also when it is used a second time.
+func TestCommandsOfOperatorsAreAudited(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(durableFlow + "wait r.a event/e")
+	for round := range 2 {
+		id := p.nextID()
+		apply := func(c fsm.Command) func() { return func() { p.apply(c) } }
+		for _, c := range []struct {
+			action string
+			do     func()
+		}{
+			{"schedule create", apply(putSchedules(&limpetv1.ScheduleSpec{Id: id, Workflow: "w", Due: 1}))},
+			{"schedule set", apply(&limpetv1.Command{Kind: &limpetv1.Command_SetSchedules{SetSchedules: &limpetv1.SetSchedules{
+				TenantId: testTenant, Actor: "ops", Changes: []*limpetv1.ScheduleChange{{Id: id, Due: 2}},
+			}}})},
+			{"schedule delete", apply(&limpetv1.Command{Kind: &limpetv1.Command_DeleteSchedules{DeleteSchedules: &limpetv1.DeleteSchedules{
+				TenantId: testTenant, Actor: "ops", Ids: []string{id},
+			}}})},
+			{"filter set", apply(putFilter(id, "w", "eu", "true", ""))},
+			{"filter delete", apply(deleteFilter(id))},
+			{"webhook set", apply(putWebhook("hook", id, "'key'"))},
+			{"webhook delete", apply(deleteWebhook("hook"))},
+			{"task restore", func() { p.playLines("wait r.a event/e", "evict r.a", "restore r.a") }},
+			{"task branch", func() { p.playLines("branch r.a 1") }},
+			{"workflow pause", func() { p.playLines("hold w") }},
+			{"workflow unpause", func() { p.playLines("let-go w") }},
+			{"workflow set cleanup", func() { p.playLines("cleanup w") }},
+		} {
+			before := len(p.m.Peek().Audits(testTenant, 0))
+			c.do()
+			if got := p.m.Peek().Audits(testTenant, 0); len(got) != before+1 || got[0].Action != c.action || got[0].Actor != "ops" || got[0].Target == "" {
+				t.Errorf("%s, round %d: the audit is %q, want one more record (refusal: %v)", c.action, round, p.answerQuery([]string{"audit"}), p.last.Refusal)
+			}
+		}
+	}
+}

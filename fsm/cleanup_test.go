@@ -77,6 +77,8 @@ cleanup x free
 
 		{"moved", between + "move r two\n? cleanups => r moved on one: ASSIGNED\nfreed r\nlet-go w\ncomplete r.b\n? cleanups => r moved on one: COMPLETED, r completed on two: ASSIGNED"},
 		{"moved and back", between + "pause one\nmove r two\n? cleanups => r moved on one: QUEUED\nresume one\n? cleanups => r moved on one: ASSIGNED\nmove r one\n? cleanups => r moved on one: ASSIGNED, r moved on two: ASSIGNED"},
+		{"moved back before the cleanup", between + "no-scheduler\nmove r two\nmove r one\n? cleanups => r moved on one: CANCELLED, r moved on two: QUEUED\nmove r two\n? cleanups => r moved on one: CANCELLED, r moved on two: CANCELLED, r moved on one: QUEUED"},
+		{"assigned back before the cleanup", between + "no-scheduler\nmove r two\nrelease r\nlet-go w\nassign r.b one\n? cleanups => r moved on one: CANCELLED, r moved on two: QUEUED"},
 		{"released to another worker", between + "release r\n? cleanups =>\npause one\nlet-go w\n? r.b => ASSIGNED attempt=0 on two...\n? cleanups => r moved on one: QUEUED\ncomplete r.b\n? cleanups => r moved on one: QUEUED, r completed on two: ASSIGNED"},
 		{"released to another worker while the first one is free", between + "release r\ntrigger q x desired=one\nlet-go w\n? r.b => ASSIGNED attempt=0 on two...\n? cleanups => r moved on one: ASSIGNED"},
 		{"released to the same worker", between + "release r\npause two\nlet-go w\n? r.b => ASSIGNED attempt=0 on one...\n? cleanups =>\ncomplete r.b\n? cleanups => r completed on one: ASSIGNED"},
@@ -93,6 +95,8 @@ cleanup x free
 		{"worker without a free slot", "trigger q w desired=one\ntrigger p w desired=one\ntrigger r w desired=one\ncancel r\n? cleanups => r cancelled on one: QUEUED\nstart q.a\nstart p.a\nrefresh q.a 3h\nrefresh p.a 3h\nsleep 2h\n? cleanups => r cancelled on one: QUEUED\ncomplete q.a\n? cleanups => r cancelled on one: ASSIGNED"},
 
 		{"drained worker, HARD", start + "drain one\ncomplete r.a\ncomplete r.b\n? drain one => drained=false...\n? worker one => live epoch=1 draining\nfreed r\n? worker one => lost epoch=1 draining drained"},
+		{"drained worker, deleted cleanup workflow", start + "drain one\ndelete free\ncancel r\n? cleanups =>\n? worker one => lost epoch=1 draining drained"},
+		{"drained worker, two runs", start + "trigger s w desired=one\ndrain one\ncancel r\ncancel s\nfreed r\n? worker one => live epoch=1 draining\nfreed s\n? worker one => lost epoch=1 draining drained"},
 		{"drain with a deadline", start + "drain one 10s\npause one\ndrain one 10s\ncancel r\nsleep 10s\n? worker one => lost epoch=1 draining drained\n? cleanups => r cancelled on one: CANCELLED"},
 
 		{"replayed after the cleanup", start + "cancel r\nfreed r\nreplay r\n? r.a => ASSIGNED attempt=1 on one...\ncancel r\n? cleanups => r cancelled on one: COMPLETED, r cancelled on one: ASSIGNED"},

@@ -697,3 +697,22 @@ func TestLimitWithNewMaxRunsExpression(t *testing.T) {
 	b.expectRunStates("ASSIGNED ASSIGNED WAITS WAITS", "a", "b", "c", "d")
 	verifyReplay(t, b)
 }
+
+// The task runs that wait for the place of their run need not be the first ones of the run.
+func TestReplayedLaterTasksWaitForPlaceOfTheirRun(t *testing.T) {
+	playScenarios(t, []scenario{{"with and without limits of their own", `
+		workflow w NONE a:runlimit=1 b<a c<a:limit=1 d<a
+		worker one 9 w
+		trigger r w
+		complete r.a
+		cancel r
+		trigger s w
+		replay r.b
+		replay r.c
+		replay r.d
+		? why r.d => CONCURRENCY_LIMIT...
+		cancel s
+		? r.b => ASSIGNED...
+		? r.c => ASSIGNED...
+		? r.d => ASSIGNED...`}})
+}

@@ -46,6 +46,7 @@ func featuresInUse() []featureInUse {
 		{"an evicted parent", "workflow w HARD a:durable\nworkflow kid HARD a\non-lost w restart" + two + "\nspawn r.a c=kid d=kid\nevict r.a", 0},
 		{"an evicted task at a limit", "workflow w HARD a:durable;limit=1 b<a" + three + "\nwait r.a event/go\nevict r.a", 0},
 		{"a limit of runs", "workflow w HARD a:runlimit=1 b<a" + three, 0},
+		{"a limit of runs that wait for a slot", "workflow w NONE a:runlimit=9;slots=2 b<a" + three + "\ntrigger u w", 0},
 		{"a limit of tasks", "workflow w SOFT a b<a:limit=1;retries=1" + three + "\ncomplete r.a\ncomplete s.a", 0},
 		{"limits of runs and of tasks", "workflow w HARD a:runlimit=2 b<a:limit=1\non-lost w repin" + three + "\ncomplete r.a\ncomplete s.a", 0},
 		{"a limit that cancels running runs", "workflow w HARD a:runlimit=2/in-progress b<a" + three, 0},
@@ -86,6 +87,7 @@ func disturbances() []disturbance {
 		{"move", "move r OTHER"},
 		{"release", "release r"},
 		{"pause of the workflow", "hold w"},
+		{"restore of a backup", "restore-backup"},
 	}
 }
 

@@ -558,3 +558,40 @@ func TestLateVerdictOfStep(t *testing.T) {
 		})
 	}
 }
+
+// A command that changes several steps, or a later step of a task, must treat each like the first.
+func TestLaterStepsOfDurableTasks(t *testing.T) {
+	playScenarios(t, []scenario{
+		{"one event meets a part of the waits of two tasks", durableFlow + `
+			trigger s w
+			wait r.a event/e event/f
+			wait s.a event/e event/g
+			evict r.a
+			evict s.a
+			push e
+			? steps r.a => 1/1 wait open e; at 1
+			? steps s.a => 1/1 wait open e; at 1
+			push f
+			? r.a => ASSIGNED attempt=1...
+			? s.a => EVICTED attempt=1
+			push g
+			? s.a => ASSIGNED attempt=1...`},
+		{"an earlier event meets a part of a wait", durableFlow + `
+			push e scope=eu
+			wait r.a earlier/e/eu event/f
+			? steps r.a => 1/1 wait open e; at 1
+			push f
+			? steps r.a => 1/1 wait done#1 e f; at 1`},
+		{"the reason for a wait names the step after those that have ended", durableFlow + `
+			wait r.a event/e
+			push e
+			wait r.a event/f
+			evict r.a
+			? why r.a => CONDITIONS_PENDING/STEPS(f, ...)[EVENT_PENDING(f, ...)]`},
+		{"an index is used twice after a child with a key", durableFlow + `
+			workflow other NONE o
+			spawn r.a x=child/k y=child
+			spawn r.a z=child/l u=other
+			? refusal => CONFLICT child_index "1": STEP_DIFFERS/CHILD_INDEX(a)`},
+	})
+}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -33,6 +34,7 @@ func (c *stepCheck) run() []string {
 	for r := range c.after.Runs(false) {
 		c.checkRunIsAnnounced(r)
 		c.checkPinIsAnnounced(r)
+		c.checkAdmittedRunWantsWorker(r)
 		for _, id := range r.Tasks {
 			t, _ := c.after.TaskRun(id)
 			c.checkTaskRunIsAnnounced(t)
@@ -141,6 +143,17 @@ func (c *stepCheck) checkSteps(t *state.TaskRun) {
 		if child, ok := c.after.Run(x.Child); ok && child.Status.Final() {
 			c.addProblem("step %s of task run %s still waits for run %s, which has ended", x.Position(), t.ID, child.ID)
 		}
+	}
+}
+
+// checkAdmittedRunWantsWorker checks that a run which can't start doesn't keep others from a free place at a limit.
+func (c *stepCheck) checkAdmittedRunWantsWorker(r *state.Run) {
+	claim, ok := c.after.Claim(admission.RunClaim(r.ID))
+	if ok && claim.Stage == admission.Admitted && !slices.ContainsFunc(r.Tasks, func(id state.TaskRunID) bool {
+		t, _ := c.after.TaskRun(id)
+		return t.WantsWorker()
+	}) {
+		c.addProblem("run %s is admitted at a limit, but none of its task runs wants a worker", r.ID)
 	}
 }
 

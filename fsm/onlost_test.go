@@ -304,3 +304,17 @@ func TestPolicyOfRunPrecedesWorkflow(t *testing.T) {
 		}
 	}
 }
+
+func TestRunWithActiveTaskDoesNotDelayPolicyOfNextRun(t *testing.T) {
+	playScenarios(t, []scenario{{"after a label is lost", `
+		workflow w HARD a b:label=zone=north;required
+		worker one 1 zone=north w
+		on-lost w fail
+		trigger r w desired=one
+		trigger s w desired=one
+		label one zone=south
+		? r.b => QUEUED attempt=0
+		? s.b => FAILED attempt=0
+		complete r.a
+		? r.b => FAILED attempt=0`}})
+}

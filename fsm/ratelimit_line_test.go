@@ -80,3 +80,12 @@ func TestKeysWithoutUnitsDoNotBlockOthers(t *testing.T) {
 		t.Error(text)
 	}
 }
+
+func TestFixedUnitsBeyondRateLimitDoNotBlockOthers(t *testing.T) {
+	b := newRateLimitCluster(t, rateLimitedWorkflow{rates: apiRateLimit(101)})
+	b.apply(putRateLimitCommand("api", 100, time.Minute))
+	b.triggerWithInput("huge", "w", ``)
+	b.registerWorkflowWithRateLimits(rateLimitedWorkflow{name: "w", scheduleTimeout: time.Hour, rates: apiRateLimit(1)})
+	b.triggerWithInput("small", "w", ``)
+	b.expectRunStates("WAITS ASSIGNED", "huge", "small")
+}

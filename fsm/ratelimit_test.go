@@ -588,3 +588,17 @@ func TestOperatorTakesOverDeclaredRateLimit(t *testing.T) {
 	}
 	verifyReplay(t, b)
 }
+
+func TestResumeAfterEndOfWindowAdmitsTasksAtOnce(t *testing.T) {
+	b := newRateLimitCluster(t, rateLimitedWorkflow{rates: apiRateLimit(1)})
+	b.apply(putRateLimitCommand("api", 1, time.Second))
+	b.startRuns("first")
+	for _, run := range []string{"second", "third"} {
+		b.apply(pauseRateLimitCommand("api", int64(b.now.Add(time.Hour))))
+		b.startRuns(run)
+		b.advance(2 * time.Second)
+		b.expectRunStates("WAITS", run)
+		b.apply(resumeRateLimitCommand("api"))
+		b.expectRunStates("ASSIGNED", run)
+	}
+}

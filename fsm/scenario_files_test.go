@@ -33,6 +33,7 @@ import (
 //	hold WORKFLOW [ttl=1m] [drop-crons] [drop-scheduled] | let-go WORKFLOW   pause and unpause it | delete WORKFLOW
 //	cleanup WORKFLOW [FREE] | freed RUN   set the cleanup workflow; complete the latest cleanup run of a run
 //	rate KEY UNITS WINDOW   set a rate limit; tasks have the options rate=KEY, limit=MAX[/STRATEGY], runlimit=... and batch=SIZE/INTERVAL
+//	restore-backup   continue from a snapshot in a new era; verifyReplay fails afterwards, because this is no log entry
 //	no-scheduler | assign RUN.TASK WORKER [move|borrow] | suspect NODE KEEP | own-mode WORKER MODE | label WORKER KEY=VALUE
 //	? worker W | ? drain W | ? audit | ? lease W | ? slots W | ? labels W | ? woken
 //	? cleanups   the cleanup runs with their reasons and workers, oldest first
@@ -242,6 +243,13 @@ func (p *scenarioPlayer) playOther(verb string, args []string) {
 			c.DropCrons, c.DropScheduled = c.DropCrons || a == "drop-crons", c.DropScheduled || a == "drop-scheduled"
 		}
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_PauseWorkflow{PauseWorkflow: c}})
+	case "restore-backup":
+		p.m = restoreFromSnapshot(p.t, p.m)
+		p.checkStep(func() fsm.Outcome {
+			p.m.Resume(fsm.ResumeOptions{ClusterID: p.nextID(), Era: p.m.Peek().Era() + 1})
+			return fsm.Outcome{}
+		})
+		p.apply()
 	case "rate":
 		p.apply(putRateLimitCommand(args[0], int64(atoi(p.t, args[1])), parseDuration(p.t, args[2])))
 	case "cleanup":

@@ -235,6 +235,15 @@ func TestCronsStartWhenLevelIsRaised(t *testing.T) {
 	}
 }
 
+func TestCronsStartWhenOldBackupIsRestored(t *testing.T) {
+	b := newTestClusterAt(t, state.FirstLevel)
+	b.registerWorkflowWithCrons("@daily")
+	b.m.Resume(fsm.ResumeOptions{ClusterID: "c2", Era: 2, Level: state.NewestLevel})
+	if got := cronsOf(b.m.Peek()); len(got) != 1 {
+		t.Errorf("after the restore there are the crons %q, want one", got)
+	}
+}
+
 func TestInvalidScheduleIsRefused(t *testing.T) {
 	b := newTestCluster(t)
 	b.registerWorkflow("w", 0, []taskSpec{{name: "a"}})

@@ -257,6 +257,29 @@ func TestFormat1Log(t *testing.T) {
 	}
 }
 
+// Entries of format 1 change another state than later ones. Each method of the machine must first convert that state.
+func TestEachMethodSeesEntriesOfFormat1(t *testing.T) {
+	for name, read := range map[string]func(*fsm.Machine) state.View{
+		"View": (*fsm.Machine).View, "Peek": (*fsm.Machine).Peek,
+		"Clone": func(m *fsm.Machine) state.View { return m.Clone().View() },
+		"Draft": func(m *fsm.Machine) state.View { return m.Draft(m.Stamp()).View() },
+		"Resume": func(m *fsm.Machine) state.View {
+			if m.Resume(fsm.ResumeOptions{ClusterID: "c2", Era: 2}); m.View().Era() != 2 {
+				t.Error("the conversion has undone Resume")
+			}
+			return m.View()
+		},
+	} {
+		b := newTestClusterAt(t, state.FirstLevel)
+		for _, workflow := range []string{"first", "second"} {
+			b.applyFormat1(putDefinition(b, newDefinition(workflow, "a")))
+			if _, ok := read(b.m).Workflow(testTenant, workflow); !ok {
+				t.Errorf("%s doesn't show the workflow %s", name, workflow)
+			}
+		}
+	}
+}
+
 // The current rules treat these two names as equal, but an old log may contain a workflow for each. Until one of them
 // is deleted, all nodes must find the same one.
 func TestTwoWorkflowsWithSameName(t *testing.T) {

@@ -427,3 +427,11 @@ func BenchmarkExplain(b *testing.B) {
 		}
 	})
 }
+
+func TestPlannedRunListsTasksAfterThoseThatStartLater(t *testing.T) {
+	s := newScriptedMachine(t)
+	s.play("flow f NONE a b<a c d<c e\nworker w 9 f")
+	if plan, _ := s.planRun(s.machine.View(), s.newStartCommand("f", "", 0)); len(plan.GetTasks()) != 3 || plan.GetLater() != 2 {
+		t.Errorf("got the plan %v, want three tasks now and two later", plan)
+	}
+}

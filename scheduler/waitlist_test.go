@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/scheduler"
 )
@@ -36,6 +37,24 @@ func TestWaitingListIsPerTenant(t *testing.T) {
 		"PARENTS_PENDING pinned 2, PIN_WORKER_FULL w 1, PIN_WORKER_LOST lost 1, SLOTS_FULL full:a 1"
 	if got := s.groupsOf(testTenant); got != want {
 		t.Errorf("own tenant: got\n  %s, want\n  %s", got, want)
+	}
+	if got := s.groupsOf("22222222-2222-4222-8222-222222222222"); got != "" {
+		t.Errorf("another tenant: got %s, want nothing", got)
+	}
+}
+
+func TestWaitingListIncludesEachPausedWorkflow(t *testing.T) {
+	s := newScriptedMachine(t)
+	s.play("flow f NONE a\nflow g HARD a\nworker w 9 f g")
+	for _, flow := range []string{"f", "g"} {
+		s.apply(&limpetv1.Command{Kind: &limpetv1.Command_PauseWorkflow{PauseWorkflow: &limpetv1.PauseWorkflow{TenantId: testTenant, Workflow: flow, Paused: true}}})
+	}
+	s.play("run x f\nrun y f\nrun z g on=w\nsettle")
+	if got, want := s.groupsOf(testTenant), "WORKFLOW_PAUSED f 2, WORKFLOW_PAUSED g 1"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	if l := (scheduler.Explainer{}).Waiting(s.machine.View(), testTenant, "WORKFLOW_PAUSED", 10); len(l.GetTasks()) != 3 || l.GetMore() {
+		t.Errorf("got the list %v, want all three task runs", l)
 	}
 	if got := s.groupsOf("22222222-2222-4222-8222-222222222222"); got != "" {
 		t.Errorf("another tenant: got %s, want nothing", got)
