@@ -94,9 +94,11 @@ func (s *StoppedNode) copyState(from *StoppedNode, trans raft.Transport) error {
 	if err != nil {
 		return fmt.Errorf("remove the old log: %w", err)
 	}
-	// If no term was saved, the result is 0 and an error, which can be ignored.
-	own, _ := s.store.Stable.GetUint64([]byte(logstore.TermKey))
-	term, _ := from.store.Stable.GetUint64([]byte(logstore.TermKey))
+	own, err := s.store.Term()
+	term, err2 := from.store.Term()
+	if err = errors.Join(err, err2); err != nil {
+		return err
+	}
 	if err := s.store.Stable.SetUint64([]byte(logstore.TermKey), max(own, term, meta.Term)); err != nil {
 		return fmt.Errorf("write the term: %w", err)
 	}

@@ -65,7 +65,10 @@ func (s *StoppedNode) Close() error { return s.store.Close() }
 
 // readLog finds the newest entry of the log and the nodes of the cluster.
 func (s *StoppedNode) readLog() error {
-	id, _ := s.store.Stable.Get([]byte(member.ClusterIDKey)) // after an error, the id counts as missing, because each store has its own error for a missing key
+	id, err := s.store.Stable.Get([]byte(member.ClusterIDKey))
+	if err != nil && !logstore.IsMissingKey(err) {
+		return fmt.Errorf("read the id of the cluster: %w", err)
+	}
 	s.ClusterID = string(id)
 	term, err := s.store.Term()
 	if err != nil {
