@@ -116,7 +116,7 @@ func TestReadyNamesMissingNodes(t *testing.T) {
 		b.kill(b.names[2])
 		b.await(maxWait, func() error {
 			ok, why := b.nodes[b.names[0]].Ready()
-			for _, part := range []string{"2 of 3 nodes do not answer", b.names[1] + " (was at " + b.peerAddr(b.names[1]) + ")", b.names[2], "join"} {
+			for _, part := range []string{"2 of 3", b.names[1], b.peerAddr(b.names[1]), b.names[2], "`join`"} {
 				if ok || !strings.Contains(why, part) {
 					return fmt.Errorf("ready %v: %q, want %q in it", ok, why, part)
 				}

@@ -399,7 +399,7 @@ func TestNodesWithDifferentSizesFormNoCluster(t *testing.T) {
 		b.start(b.names...)
 		b.await(10*time.Second, func() error {
 			for _, n := range b.nodes {
-				if ok, why := n.Ready(); ok || !strings.HasPrefix(why, "bootstrap_expect is") {
+				if ok, why := n.Ready(); ok || !strings.Contains(why, "bootstrap_expect") {
 					return fmt.Errorf("%s: ready %v, %q", n.Name(), ok, why)
 				}
 			}
@@ -420,12 +420,12 @@ func TestDirectoryBelongsToOneProcessAndOneNode(t *testing.T) {
 		b.awaitReady()
 		second := b.config("node-1")
 		second.Network = b.network.NewNodeEndpoint("n2")
-		if n, err := Open(t.Context(), second); err == nil || !strings.Contains(err.Error(), "is in use by another process") {
+		if n, err := Open(t.Context(), second); !errors.Is(err, ErrDirectory) {
 			t.Errorf("open the directory twice: got %v, %v", n, err)
 		}
 		b.kill("node-1")
 		second.Name = "node-9"
-		if n, err := Open(t.Context(), second); err == nil || !strings.Contains(err.Error(), `belongs to node "node-1"`) {
+		if n, err := Open(t.Context(), second); !errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), `"node-1"`) {
 			t.Errorf("open the directory with another name: got %v, %v", n, err)
 		}
 	})

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -116,18 +116,21 @@ func newDetachSessionCommand(at *Node) fsm.Command {
 }
 
 // awaitLostLease waits until worker 1 loses its lease, and returns the reason.
-func awaitLostLease(b *testCluster, at *Node) string {
+func awaitLostLease(b *testCluster, at *Node) (reason *cause.Reason) {
 	b.t.Helper()
-	var reason string
 	b.await(30*time.Second, func() error {
 		w, _ := at.View().Worker(clustertest.WorkerID(1))
 		if w.Lease.State != state.LeaseLost {
 			return fmt.Errorf("got lease %s, want it lost", w.Lease.State)
 		}
-		reason = say.Lease(w.Lease.Because())
+		reason = w.Lease.Because()
 		return nil
 	})
 	return reason
+}
+
+func isReason(r *cause.Reason, code cause.Code, args ...string) bool {
+	return r != nil && r.Code == code && slices.Equal(r.Args, args)
 }
 
 // withLongLeases sets lease times that never end during a test, so that workers lose their leases only for other
@@ -143,8 +146,8 @@ func TestWorkerThatNoNodeReachesIsLostImmediately(t *testing.T) {
 			t.Fatal(err)
 		}
 		mustPropose(t, at, newDetachSessionCommand(at))
-		if reason := awaitLostLease(b, at); !strings.Contains(reason, "did not answer a ping from 3 nodes") {
-			t.Errorf("got reason %q, want that the process did not answer a ping from 3 nodes", reason)
+		if reason := awaitLostLease(b, at); !isReason(reason, cause.ProcessAnswersNobody, "3") {
+			t.Errorf("got reason %+v, want that the process did not answer a ping from 3 nodes", reason)
 		}
 	})
 }
@@ -168,8 +171,8 @@ func TestWorkerThatLeavesIsLostImmediately(t *testing.T) {
 			return nil
 		})
 		mustPropose(t, at, newDetachSessionCommand(at))
-		if reason := awaitLostLease(b, at); !strings.Contains(reason, "was stopping") && !strings.Contains(reason, "answers none") {
-			t.Errorf("got reason %q, want that the process was stopping or answers no node", reason)
+		if reason := awaitLostLease(b, at); !isReason(reason, cause.ProcessSaidGoodbye) {
+			t.Errorf("got reason %+v, want that the process was stopping", reason)
 		}
 	})
 }
@@ -206,8 +209,8 @@ func TestWorkerAndLeaderDieTogether(t *testing.T) {
 			t.Fatal(err)
 		}
 		b.kill(string(at.Name()))
-		if reason := awaitLostLease(b, b.follower()); !strings.Contains(reason, "did not answer a ping from 2 nodes") {
-			t.Errorf("got reason %q, want that the process did not answer a ping from 2 nodes", reason)
+		if reason := awaitLostLease(b, b.follower()); !isReason(reason, cause.ProcessAnswersNobody, "2") {
+			t.Errorf("got reason %+v, want that the process did not answer a ping from 2 nodes", reason)
 		}
 	})
 }
@@ -241,7 +244,7 @@ func TestClusterKeyCanBeReplacedWhileRunning(t *testing.T) {
 		number++
 		mustPropose(t, b.nodes[last], clustertest.RegisterWorker(number))
 		b.awaitEqualStates(3)
-		if err := b.nodes[last].SetKeys([]byte("short"), nil); err == nil || !strings.Contains(err.Error(), "16, 24 or 32 bytes") {
+		if err := b.nodes[last].SetKeys([]byte("short"), nil); !isSettingError(err, "ClusterKey", "5 bytes") {
 			t.Errorf("short key: got %v", err)
 		}
 		if got := b.nodes[last].Membership().Keys; len(got) != 1 || string(got[0]) == string(next) {

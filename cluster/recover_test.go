@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
+	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/recovery"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
@@ -44,7 +45,7 @@ func TestRecoverFromLastNode(t *testing.T) {
 		b.awaitEqualStates(3)
 		b.awaitSavedClusterID(b.names...)
 		last := b.names[1]
-		if _, err := recovery.Open(b.dirs[last]); err == nil || !strings.Contains(err.Error(), "is in use by another process") {
+		if _, err := recovery.Open(b.dirs[last]); !errors.Is(err, ErrDirectory) {
 			t.Fatalf("open the directory of a running node: got %v", err)
 		}
 		b.destroy(b.names[0])
@@ -88,7 +89,7 @@ func TestUnsafeRecoveryIsRefused(t *testing.T) {
 		mustPropose(t, b.leader(), clustertest.RegisterWorker(2))
 		s := b.openStoppedNode(old)
 		defer func() { _ = s.Close() }()
-		if err := s.CheckRecovery(t.Context()); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "the node is not lost") {
+		if err := s.CheckRecovery(t.Context()); !errors.Is(err, ErrRefused) || !errors.Is(err, recovery.ErrNodeAnswers) {
 			t.Errorf("while the other nodes are running: got %v", err)
 		}
 		var newest string
@@ -108,13 +109,13 @@ func TestUnsafeRecoveryIsRefused(t *testing.T) {
 		}
 		other := b.openStoppedNode(newest)
 		defer func() { _ = other.Close() }()
-		if err := s.CheckRecovery(t.Context(), other); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), b.dirs[newest]+`, of node "`+newest+`", has a newer log`) {
+		if err := s.CheckRecovery(t.Context(), other); !errors.Is(err, ErrRefused) || !errors.Is(err, recovery.ErrNewerLog) || !strings.Contains(err.Error(), b.dirs[newest]) {
 			t.Errorf("recover from the older log: got %v", err)
 		}
 		if err := other.CheckRecovery(t.Context(), s); err != nil {
 			t.Errorf("recover from the newer log: %v", err)
 		}
-		if _, err := recovery.Open(t.TempDir()); err == nil || !strings.Contains(err.Error(), "is not the data directory of a node") {
+		if _, err := recovery.Open(t.TempDir()); !errors.Is(err, logstore.ErrNoDataDirectory) {
 			t.Errorf("empty directory: got %v", err)
 		}
 	})
@@ -166,13 +167,13 @@ func TestNodesLeftBehindStopServing(t *testing.T) {
 		b.awaitReady()
 		b.start(one)
 		for range old {
-			if err := <-ends; !errors.Is(err, ErrLeftBehind) || !strings.Contains(err.Error(), `recovered from other nodes and is now cluster "the recovered"`) {
+			if err := <-ends; !errors.Is(err, ErrLeftBehind) || !strings.Contains(err.Error(), `"the recovered"`) {
 				t.Fatalf("got fatal error %v, want ErrLeftBehind", err)
 			}
 		}
 		for _, name := range old {
-			if why := b.nodes[name].Outside(); !strings.Contains(why, "is not part of its cluster any more") {
-				t.Errorf("%s: got %q, want a reason that says that the node isn't part of its cluster", name, why)
+			if why := b.nodes[name].Outside(); !strings.Contains(why, "the recovered") {
+				t.Errorf("%s: got %q, want a reason that names the recovered cluster", name, why)
 			}
 			b.kill(name)
 			if _, err := Open(t.Context(), b.config(name)); !errors.Is(err, ErrLeftBehind) {

@@ -18,7 +18,7 @@ func TestRunningNodeIsRemovedOnlyWithForce(t *testing.T) {
 		leader, victim := b.leader(), b.follower()
 		mustPropose(t, victim, clustertest.RegisterWorker(1))
 		err := leader.RemoveNode(t.Context(), victim.Name(), false)
-		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "is running: stop it first") {
+		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "--force") {
 			t.Fatalf("remove a running node without force: got %v, want ErrRefused", err)
 		}
 		if why := victim.Outside(); why != "" || len(leader.nodes.Servers()) != 3 {
@@ -29,7 +29,7 @@ func TestRunningNodeIsRemovedOnlyWithForce(t *testing.T) {
 		}
 		b.await(10*time.Second, func() error {
 			ok, why := victim.Ready()
-			if ok || victim.Outside() == "" || !strings.Contains(why, "is not in the cluster") {
+			if ok || victim.Outside() == "" || why != victim.Outside() {
 				return fmt.Errorf("removed node: got ready %v, %q, want a reason why it is not ready", ok, why)
 			}
 			return nil

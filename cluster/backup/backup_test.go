@@ -125,20 +125,21 @@ func TestDamagedBackupIsRefused(t *testing.T) {
 		}
 	}
 	for _, c := range []struct {
-		name, want string
-		raw        []byte
+		name string
+		want error
+		raw  []byte
 	}{
-		{"nothing", "it is not a backup, or is incomplete", nil},
-		{"another file", "is not a backup", bytes.Repeat([]byte("x"), 600)},
-		{"the first half", "it is not a backup, or is incomplete", whole[:len(whole)/2]},
-		{"additional data", "data was added to it", append(bytes.Clone(whole), 0)},
-		{"a later format", "upgrade this node", bytes.Replace(whole, []byte(`shot":1`), []byte(`shot":2`), 1)},
-		{"zeros in the middle", "is damaged before byte", append(append(bytes.Clone(whole[:600]), make([]byte, 30)...), whole[630:]...)},
+		{"nothing", backup.ErrNoBackup, nil},
+		{"another file", backup.ErrNoBackup, bytes.Repeat([]byte("x"), 600)},
+		{"the first half", backup.ErrNoBackup, whole[:len(whole)/2]},
+		{"additional data", backup.ErrWrongSize, append(bytes.Clone(whole), 0)},
+		{"a later format", state.ErrNewer, bytes.Replace(whole, []byte(`shot":1`), []byte(`shot":2`), 1)},
+		{"zeros in the middle", backup.ErrDamaged, append(append(bytes.Clone(whole[:600]), make([]byte, 30)...), whole[630:]...)},
 	} {
 		if err := os.WriteFile(path, c.raw, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := readBackup(path); err == nil || !strings.Contains(err.Error(), c.want) {
+		if _, err := readBackup(path); !errors.Is(err, c.want) {
 			t.Errorf("%s: got error %v, want %q", c.name, err, c.want)
 		}
 		if _, err := backup.Receive(t.TempDir(), bytes.NewReader(c.raw)); err == nil {

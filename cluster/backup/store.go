@@ -103,6 +103,12 @@ func parseName(name string) (prefix string, at time.Time, ok bool) {
 	return name[:cut], at, ok && err == nil && strings.HasPrefix(name, namePrefix)
 }
 
+// Errors of Newest.
+const (
+	ErrNoneFound       = seam.SentinelError("no backups found")
+	ErrSeveralClusters = seam.SentinelError("found backups of several clusters")
+)
+
 // Newest returns the name of the newest automatic backup. It returns an error if there is none, or if the backups
 // belong to several clusters.
 func Newest(names []string) (string, error) {
@@ -122,10 +128,10 @@ func Newest(names []string) (string, error) {
 	}
 	switch len(clusters) {
 	case 0:
-		return "", errors.New("no backups found")
+		return "", ErrNoneFound
 	case 1:
 		return newest, nil
 	}
 	slices.Sort(clusters)
-	return "", fmt.Errorf("found backups of %d clusters, %s*: choose one", len(clusters), strings.Join(clusters, "*, "))
+	return "", seam.Mark(fmt.Errorf("found backups of %d clusters, %s*: choose one", len(clusters), strings.Join(clusters, "*, ")), ErrSeveralClusters)
 }

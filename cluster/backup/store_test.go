@@ -1,6 +1,7 @@
 package backup_test
 
 import (
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -18,17 +19,18 @@ import (
 func TestNewest(t *testing.T) {
 	const one, two = "limpet-c-1-", "limpet-c-2-"
 	for _, c := range []struct {
-		names      []string
-		want, says string
+		names []string
+		want  string
+		err   error
 	}{
-		{nil, "", "no backups found"},
-		{[]string{"mine", "mine.backup", one + "20000101T000000Z", one + "20001301T000000Z.backup", "limpet.backup", "other-c-1-20000101T000000Z.backup"}, "", "no backups found"},
-		{[]string{one + "20010101T000000Z.backup", one + "20260101T000000Z.backup", "zzz", one + "20000101T000000Z.backup"}, one + "20260101T000000Z.backup", ""},
-		{[]string{two + "20260101T000000Z.backup", one + "20000101T000000Z.backup", two + "20000101T000000Z.backup"}, "", "backups of 2 clusters, limpet-c-1-*, limpet-c-2-*: choose one"},
+		{nil, "", backup.ErrNoneFound},
+		{[]string{"mine", "mine.backup", one + "20000101T000000Z", one + "20001301T000000Z.backup", "limpet.backup", "other-c-1-20000101T000000Z.backup"}, "", backup.ErrNoneFound},
+		{[]string{one + "20010101T000000Z.backup", one + "20260101T000000Z.backup", "zzz", one + "20000101T000000Z.backup"}, one + "20260101T000000Z.backup", nil},
+		{[]string{two + "20260101T000000Z.backup", one + "20000101T000000Z.backup", two + "20000101T000000Z.backup"}, "", backup.ErrSeveralClusters},
 	} {
 		got, err := backup.Newest(c.names)
-		if got != c.want || (err == nil) != (c.says == "") || err != nil && !strings.Contains(err.Error(), c.says) {
-			t.Errorf("names %q: got %q, %v; want %q, %q", c.names, got, err, c.want, c.says)
+		if got != c.want || !errors.Is(err, c.err) || errors.Is(err, backup.ErrSeveralClusters) && !strings.Contains(err.Error(), one+"*, "+two+"*") {
+			t.Errorf("names %q: got %q, %v; want %q, %v", c.names, got, err, c.want, c.err)
 		}
 	}
 }

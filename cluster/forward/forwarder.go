@@ -3,7 +3,6 @@ package forward
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"math"
 	"runtime"
@@ -31,6 +30,12 @@ const (
 	// expiryInterval is the minimum pause between two checks for callers that have waited for their maximum time. So a
 	// caller may get its timeout error this much too late.
 	expiryInterval = 10 * time.Millisecond
+)
+
+const (
+	errEmptyCommand   = seam.SentinelError("the command is empty")
+	errTooLarge       = seam.SentinelError("the command is too large")
+	errUnknownCommand = seam.SentinelError("propose: the version of the leader does not support this command: upgrade all nodes")
 )
 
 // Route is the current way to the leader: the proposer of this node, or a connection to another node. Routes must be
@@ -126,7 +131,7 @@ func (f *Forwarder) Propose(ctx context.Context, maxWait time.Duration, cmd fsm.
 
 func (f *Forwarder) register(cmd fsm.Command, maxWait time.Duration) (*pendingCommand, error) {
 	if cmd.GetKind() == nil {
-		return nil, errors.New("the command is empty")
+		return nil, errEmptyCommand
 	}
 	if len(cmd.GetRequestId()) == 0 {
 		cmd.RequestId = NewRequestID()
@@ -139,7 +144,7 @@ func (f *Forwarder) register(cmd fsm.Command, maxWait time.Duration) (*pendingCo
 		return nil, fmt.Errorf("encode command: %w", err)
 	}
 	if len(data) > MaxCommandBytes {
-		return nil, fmt.Errorf("the request has %d bytes, but the limit is %d: split it", len(data), MaxCommandBytes)
+		return nil, seam.Mark(fmt.Errorf("the request has %d bytes, but the limit is %d: split it", len(data), MaxCommandBytes), errTooLarge)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -270,7 +275,7 @@ func (f *Forwarder) HandleRefusal(r Refusal) {
 	for _, id := range r.IDs {
 		switch r.Reason {
 		case limpetv1.PeerRefused_UNKNOWN_COMMAND:
-			f.pending.failCommand(id, errors.New("propose: the version of the leader does not support this command: upgrade all nodes"))
+			f.pending.failCommand(id, errUnknownCommand)
 		case limpetv1.PeerRefused_SATURATED:
 			if r.Memory != nil { // the leader may accept a smaller command, so don't throttle
 				f.pending.failIfSentOnce(id, fmt.Errorf("propose: %w", r.Memory))

@@ -475,7 +475,7 @@ func TestUnknownCommandReturnsAdvice(t *testing.T) {
 		}()
 		time.Sleep(time.Second)
 		f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_UNKNOWN_COMMAND, IDs: []string{string(cmd.GetRequestId())}})
-		if err := <-answer; err == nil || !strings.Contains(err.Error(), "upgrade all nodes") {
+		if err := <-answer; !errors.Is(err, errUnknownCommand) {
 			t.Errorf("got error %v, want advice to upgrade", err)
 		}
 	})

@@ -3,7 +3,6 @@ package forward
 import (
 	"bytes"
 	"errors"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -161,14 +160,14 @@ func TestResentCommandsAreMarked(t *testing.T) {
 
 func TestEmptyAndLargeCommandsAreRefused(t *testing.T) {
 	f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 1000})
-	if _, err := f.register(&limpetv1.Command{}, Forever); err == nil || !strings.Contains(err.Error(), "empty") {
+	if _, err := f.register(&limpetv1.Command{}, Forever); !errors.Is(err, errEmptyCommand) {
 		t.Errorf("got error %v for an empty command", err)
 	}
 	report := func(size int) *limpetv1.Command {
 		return withID("a", &limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{Output: make([]byte, size)}}})
 	}
 	rest := proto.Size(report(MaxCommandBytes)) - MaxCommandBytes
-	if _, err := f.register(report(MaxCommandBytes-rest+1), Forever); err == nil || !strings.Contains(err.Error(), "split it") {
+	if _, err := f.register(report(MaxCommandBytes-rest+1), Forever); !errors.Is(err, errTooLarge) {
 		t.Errorf("got error %v for a command above the limit", err)
 	}
 	if _, err := f.register(report(MaxCommandBytes-rest), Forever); err != nil {

@@ -24,6 +24,8 @@ const (
 	catchUpTimeout = 3 * time.Second
 )
 
+const errOldLeader = seam.SentinelError("the version of the leader does not support this request")
+
 // Barrier waits until this node has applied all entries that were committed when Barrier was called. A read of View
 // after that is linearizable. If ctx ends first, the error wraps [seam.ErrUnavailable].
 func (g *Group) Barrier(ctx context.Context) error {
@@ -184,7 +186,7 @@ func AskReadIndex(ctx context.Context, group uint32, call func(context.Context, 
 	}
 	switch a := f.GetReadIndexAnswer(); {
 	case a == nil:
-		return 0, errors.New("the version of the leader does not support this request")
+		return 0, errOldLeader
 	case a.GetError() != "":
 		return 0, errors.New(a.GetError())
 	default:

@@ -194,12 +194,12 @@ func TestAskReadIndex(t *testing.T) {
 		frame *limpetv1.PeerFrame
 		err   error
 		want  state.Instant
-		wrong string
+		wrong error
 	}{
-		{answer(&limpetv1.ReadIndexAnswer{Instant: 7}), nil, 7, ""},
-		{answer(&limpetv1.ReadIndexAnswer{Error: "this node does not lead"}), nil, 0, "this node does not lead"},
-		{&limpetv1.PeerFrame{}, nil, 0, "the version of the leader does not support this request"},
-		{nil, io.ErrUnexpectedEOF, 0, "ask the leader for the read index: unexpected EOF"},
+		{answer(&limpetv1.ReadIndexAnswer{Instant: 7}), nil, 7, nil},
+		{answer(&limpetv1.ReadIndexAnswer{Error: "this node does not lead"}), nil, 0, errors.New("this node does not lead")},
+		{&limpetv1.PeerFrame{}, nil, 0, errOldLeader},
+		{nil, io.ErrUnexpectedEOF, 0, io.ErrUnexpectedEOF},
 	} {
 		got, err := AskReadIndex(t.Context(), 3, func(_ context.Context, f *limpetv1.PeerFrame) (*limpetv1.PeerFrame, error) {
 			if f.GetGroup() != 3 {
@@ -207,8 +207,9 @@ func TestAskReadIndex(t *testing.T) {
 			}
 			return c.frame, c.err
 		})
-		if got != c.want || (err == nil) != (c.wrong == "") || err != nil && err.Error() != c.wrong {
-			t.Errorf("%v, %v: got %d, %v; want %d, %q", c.frame, c.err, got, err, c.want, c.wrong)
+		fromLeader := err != nil && err.Error() == c.frame.GetReadIndexAnswer().GetError() // only the text crosses the network
+		if got != c.want || !errors.Is(err, c.wrong) && !fromLeader {
+			t.Errorf("%v, %v: got %d, %v; want %d, %v", c.frame, c.err, got, err, c.want, c.wrong)
 		}
 	}
 }
@@ -287,7 +288,7 @@ func TestReplaceRequiresOnlyVoter(t *testing.T) {
 			await(t, leader.Leads)
 			return err
 		}
-		if err := replace(); err == nil || !strings.Contains(err.Error(), `server "b" can vote`) || hasWorker(leader, 9) {
+		if err := replace(); err == nil || !strings.Contains(err.Error(), `"b"`) || hasWorker(leader, 9) {
 			t.Errorf("with another voter: got %v, replaced state: %v", err, hasWorker(leader, 9))
 		}
 		if err := leader.Configuration().Demote(t.Context(), "b"); err != nil {

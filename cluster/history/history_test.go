@@ -318,8 +318,8 @@ func TestStoreWorksAfterAFileWasDamaged(t *testing.T) {
 				s.Add([]*state.Archived{newRun(51)})
 				flush(t, s)
 				checkSameRun(t, get(t, s, string(newRun(51).Run.ID)), newRun(51))
-				if name != "empty" && !strings.Contains(said.String(), "damaged") {
-					t.Fatalf("the log doesn't mention the damage: %q", said.String())
+				if name != "empty" && !strings.Contains(said.String(), ".history") {
+					t.Fatalf("the log doesn't name the damaged file: %q", said.String())
 				}
 			})
 		})

@@ -63,11 +63,11 @@ func TestFindAsksAllNodes(t *testing.T) {
 		"no node has the run":                 {fakeNodes{"a": none, "b": none}, false, ""},
 		"the second node has the run":         {fakeNodes{"a": none, "b": answer(1 << 20)}, true, ""},
 		"one is unavailable, one has the run": {fakeNodes{"a": say(nil, errors.New("away")), "b": answer(1 << 20)}, true, ""},
-		"one is unavailable, one has no run":  {fakeNodes{"a": say(nil, errors.New("away")), "b": none}, false, `could not ask node "a"`},
-		"both are unavailable":                {fakeNodes{"a": say(nil, errors.New("away")), "b": say(nil, errors.New("away"))}, false, `could not ask node "b"`},
-		"the only other node is unavailable":  {fakeNodes{"a": say(nil, errors.New("away"))}, false, `could not ask node "a"`},
-		"one has an earlier version":          {fakeNodes{"a": say(nil, nil), "b": none}, false, "does not support this request"},
-		"the run is too large":                {fakeNodes{"a": none, "b": answer(10)}, false, `exchange up to 10: send the request to node "b"`},
+		"one is unavailable, one has no run":  {fakeNodes{"a": say(nil, errors.New("away")), "b": none}, false, `"a"`},
+		"both are unavailable":                {fakeNodes{"a": say(nil, errors.New("away")), "b": say(nil, errors.New("away"))}, false, `"b"`},
+		"the only other node is unavailable":  {fakeNodes{"a": say(nil, errors.New("away"))}, false, `"a"`},
+		"one has an earlier version":          {fakeNodes{"a": say(nil, nil), "b": none}, false, `"a"`},
+		"the run is too large":                {fakeNodes{"a": none, "b": answer(10)}, false, `"b"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
@@ -78,7 +78,7 @@ func TestFindAsksAllNodes(t *testing.T) {
 					t.Errorf("got %+v, which is not the expected result", a)
 				}
 				if c.why == "" && err != nil || c.why != "" && (!errors.Is(err, seam.ErrUnavailable) || !strings.Contains(err.Error(), c.why)) {
-					t.Errorf("got error %v, want %q", err, c.why)
+					t.Errorf("got error %v, want one that names node %s", err, c.why)
 				}
 				if got := errors.Is(err, seam.ErrOnlyOnSilentNodes); got != (name == "one is unavailable, one has no run") {
 					t.Errorf("got error %v, which says %t that a majority has answered", err, got)

@@ -2,10 +2,12 @@ package lease
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -36,11 +38,8 @@ type simulation struct {
 	probeCount        int
 
 	lossCause cause.Lease
-	reason    string
+	reason    *limpetv1.Why
 }
-
-// withReasonText adds the text of the reason to a command. Clusters with an older level of the rules store this text.
-func withReasonText(c fsm.Command) fsm.Command { return fsm.ForLevel(state.New().View, c) }
 
 func newSimulation() *simulation {
 	b := &simulation{began: time.Unix(1e9, 0), gossip: NodeAlive}
@@ -61,15 +60,15 @@ func (b *simulation) now() time.Time { return b.began.Add(b.elapsed) }
 // attach opens a stream of the worker.
 func (b *simulation) attach(session state.SessionID) {
 	b.worker.Lease.Node, b.worker.Lease.Session = "node-2", session
-	b.setLease(state.LeaseLive, cause.LeaseNone, "")
+	b.setLease(state.LeaseLive, nil)
 }
 
 // detach ends the worker's stream.
-func (b *simulation) detach() { b.setLease(state.LeaseSuspect, cause.LeaseNone, "stream ended") }
+func (b *simulation) detach() { b.setLease(state.LeaseSuspect, new(cause.StreamEnded.Because())) }
 
-func (b *simulation) setLease(to state.LeaseState, why cause.Lease, reason string) {
+func (b *simulation) setLease(to state.LeaseState, why *cause.Reason) {
 	l := &b.worker.Lease
-	l.State, l.Cause, l.Reason, l.Since = to, why, reason, l.Since+1
+	l.State, l.Cause, l.Why, l.Since = to, cause.LeaseNone, why, l.Since+1
 	b.checkLease()
 }
 
@@ -119,9 +118,10 @@ func (b *simulation) checkLease() {
 			l := &b.worker.Lease
 			switch {
 			case cmd.GetSuspectSessions() != nil:
-				l.State, l.Cause, l.Reason = state.LeaseSuspect, cause.NodeGone, withReasonText(cmd).GetSuspectSessions().GetReason()
+				why := cmd.GetSuspectSessions().GetWhy()
+				l.State, l.Cause, l.Why = state.LeaseSuspect, cause.NodeGone, new(cause.Because(cause.Code(why.GetCode()), why.GetArgs()...))
 			case l.State != state.LeaseLost:
-				b.lossCause, b.reason = cause.Lease(cmd.GetLoseLease().GetCause()), withReasonText(cmd).GetLoseLease().GetReason()
+				b.lossCause, b.reason = cause.Lease(cmd.GetLoseLease().GetCause()), cmd.GetLoseLease().GetWhy()
 				l.State = state.LeaseLost
 			}
 			l.Since++
@@ -139,56 +139,65 @@ func (b *simulation) checkLease() {
 
 // A lease must be lost exactly at its deadline, and not earlier.
 func TestLeasesEndAtTheirDeadlines(t *testing.T) {
+	var (
+		streamEnded       = cause.StreamEnded.Because()
+		nodeDead          = cause.Because(cause.NodeDead, "node-2")
+		silent            = cause.Because(cause.SilentFor, "15s")
+		silentEverywhere  = cause.Because(cause.SilentEverywhere, "15s")
+		silentSinceStream = cause.Because(cause.SilentSinceStream, "5s").From(streamEnded)
+		noStream          = cause.Because(cause.NoStreamFor, "30s")
+		gone              = cause.Because(cause.ProcessAnswersNobody, "3")
+	)
 	for _, c := range []struct {
-		name  string
-		story func(b *simulation)
-		at    time.Duration // when the lease is lost; 0 for never
-		why   cause.Lease
-		words string
+		name   string
+		story  func(b *simulation)
+		at     time.Duration // when the lease is lost; 0 for never
+		why    cause.Lease
+		reason cause.Reason
 	}{
-		{"live worker with heartbeats keeps its lease", func(b *simulation) { b.attach("s"); b.setHeartbeatInterval(heartbeatInterval) }, 0, 0, ""},
-		{"silent worker loses it after the TTL", func(b *simulation) { b.attach("s") }, ttl, cause.Silent, "no heartbeat for 15s"},
-		{"silent worker that is alive in gossip isn't probed", func(b *simulation) { b.joinGossip(Gone); b.attach("s") }, ttl, cause.Silent, "no heartbeat for 15s"},
+		{"live worker with heartbeats keeps its lease", func(b *simulation) { b.attach("s"); b.setHeartbeatInterval(heartbeatInterval) }, 0, 0, cause.Reason{}},
+		{"silent worker loses it after the TTL", func(b *simulation) { b.attach("s") }, ttl, cause.Silent, silent},
+		{"silent worker that is alive in gossip isn't probed", func(b *simulation) { b.joinGossip(Gone); b.attach("s") }, ttl, cause.Silent, silent},
 		{"new stream gets a full TTL, even if its node was silent before", func(b *simulation) {
 			b.sendHeartbeatsUntil(20 * time.Second)
 			b.nodeSilent = true
 			b.advanceTo(30 * time.Second)
 			b.attach("t")
-		}, 30*time.Second + ttl, cause.Silent, "no heartbeat for 15s"},
+		}, 30*time.Second + ttl, cause.Silent, silent},
 		{"silent worker whose node dies gets a TTL from then", func(b *simulation) {
 			b.sendHeartbeatsUntil(20 * time.Second)
 			b.advanceTo(30 * time.Second)
 			b.attach("t")
 			b.advanceTo(40 * time.Second)
 			b.nodeSilent, b.gossip = true, NodeDead
-		}, 40*time.Second + ttl, cause.Silent, "node node-2 is dead"},
+		}, 40*time.Second + ttl, cause.Silent, silentEverywhere.From(nodeDead)},
 		{"TTL starts with the last heartbeat", func(b *simulation) {
 			b.sendHeartbeatsUntil(21 * time.Second)
-		}, 20*time.Second + ttl, cause.Silent, "no heartbeat for 15s"},
+		}, 20*time.Second + ttl, cause.Silent, silent},
 		{"worker without stream and heartbeats gets the grace time", func(b *simulation) {
 			b.sendHeartbeatsUntil(21 * time.Second)
 			b.detach()
-		}, 21*time.Second + grace, cause.SilentAfterStream, "stream ended; no heartbeat for 5s"},
+		}, 21*time.Second + grace, cause.SilentAfterStream, silentSinceStream},
 		{"heartbeat from before the end of the stream doesn't count", func(b *simulation) {
 			b.sendHeartbeatsUntil(20 * time.Second)
 			b.detach()
 			b.advanceTo(20500 * time.Millisecond)
 			b.recordHeartbeat(time.Second)
-		}, 20*time.Second + grace, cause.SilentAfterStream, "no heartbeat for 5s"},
-		{"right after an election, a broken stream gets a full TTL", func(b *simulation) { b.attach("s"); b.detach() }, ttl, cause.SilentAfterStream, "stream ended"},
+		}, 20*time.Second + grace, cause.SilentAfterStream, silentSinceStream},
+		{"right after an election, a broken stream gets a full TTL", func(b *simulation) { b.attach("s"); b.detach() }, ttl, cause.SilentAfterStream, silentSinceStream},
 		{"worker that returns in time keeps its lease", func(b *simulation) {
 			b.sendHeartbeatsUntil(21 * time.Second)
 			b.detach()
 			b.advanceTo(21*time.Second + grace + justBefore)
 			b.attach("t")
 			b.setHeartbeatInterval(heartbeatInterval)
-		}, 0, 0, ""},
+		}, 0, 0, cause.Reason{}},
 		{"heartbeats keep the lease without a stream, but not forever", func(b *simulation) {
 			b.attach("s")
 			b.setHeartbeatInterval(heartbeatInterval)
 			b.advanceTo(20 * time.Second)
 			b.detach()
-		}, 20*time.Second + 2*ttl, cause.NoStream, "no stream for 30s"},
+		}, 20*time.Second + 2*ttl, cause.NoStream, noStream},
 		{"without a stream, the lease ends a TTL after the last heartbeat", func(b *simulation) {
 			b.attach("s")
 			b.setHeartbeatInterval(heartbeatInterval)
@@ -196,23 +205,23 @@ func TestLeasesEndAtTheirDeadlines(t *testing.T) {
 			b.detach()
 			b.advanceTo(24 * time.Second)
 			b.setHeartbeatInterval(0)
-		}, 24*time.Second + ttl, cause.Silent, "neither stream nor heartbeat for 15s"},
+		}, 24*time.Second + ttl, cause.Silent, silentEverywhere.From(streamEnded)},
 		{"worker whose node dies gets a TTL from then", func(b *simulation) {
 			b.sendHeartbeatsUntil(20 * time.Second)
 			b.nodeSilent, b.gossip = true, NodeDead
-		}, 20*time.Second + ttl, cause.Silent, "node node-2 is dead; neither stream nor heartbeat for 15s"},
+		}, 20*time.Second + ttl, cause.Silent, silentEverywhere.From(nodeDead)},
 		{"worker whose node dies, noticed late", func(b *simulation) {
 			b.sendHeartbeatsUntil(20 * time.Second)
 			b.nodeSilent = true
 			b.advanceTo(30 * time.Second)
 			b.gossip = NodeDead
-		}, 20*time.Second + ttl, cause.Silent, "node node-2 is dead"},
+		}, 20*time.Second + ttl, cause.Silent, silentEverywhere.From(nodeDead)},
 		{"worker whose node dies and returns", func(b *simulation) {
 			b.sendHeartbeatsUntil(20 * time.Second)
 			b.nodeSilent, b.gossip = true, NodeDead
 			b.advanceTo(25 * time.Second)
 			b.nodeSilent, b.gossip = false, NodeAlive
-		}, 20*time.Second + nodeSilenceTimeout + ttl, cause.Silent, "neither stream nor heartbeat for 15s"},
+		}, 20*time.Second + nodeSilenceTimeout + ttl, cause.Silent, silentEverywhere.From(nodeDead)},
 		{"worker that attaches to another node keeps its lease", func(b *simulation) {
 			b.sendHeartbeatsUntil(20 * time.Second)
 			b.nodeSilent, b.gossip = true, NodeDead
@@ -220,46 +229,46 @@ func TestLeasesEndAtTheirDeadlines(t *testing.T) {
 			b.nodeSilent, b.gossip = false, NodeAlive
 			b.attach("t")
 			b.setHeartbeatInterval(heartbeatInterval)
-		}, 0, 0, ""},
+		}, 0, 0, cause.Reason{}},
 		{"worker whose process is gone loses its lease immediately", func(b *simulation) {
 			b.joinGossip(Gone)
 			b.attach("s")
 			b.setHeartbeatInterval(heartbeatInterval)
 			b.advanceTo(21 * time.Second)
 			b.detach()
-		}, 21 * time.Second, cause.ProcessGone, "stream ended, and its process does not answer any of 3 nodes"},
+		}, 21 * time.Second, cause.ProcessGone, gone.From(streamEnded)},
 		{"worker whose process is gone, right after an election", func(b *simulation) {
 			b.joinGossip(Gone)
 			b.attach("s")
 			b.advanceTo(time.Second)
 			b.detach()
-		}, time.Second, cause.ProcessGone, "does not answer any of 3 nodes"},
+		}, time.Second, cause.ProcessGone, gone.From(streamEnded)},
 		{"worker whose process is gone together with its node", func(b *simulation) {
 			b.joinGossip(Gone)
 			b.sendHeartbeatsUntil(20 * time.Second)
 			b.nodeSilent, b.gossip = true, NodeDead
-		}, 20*time.Second + nodeSilenceTimeout, cause.ProcessGone, "node node-2 is dead, and its process does not answer any of 3 nodes"},
+		}, 20*time.Second + nodeSilenceTimeout, cause.ProcessGone, gone.From(nodeDead)},
 		{"worker without a stream whose process answers gets the grace time", func(b *simulation) {
 			b.joinGossip(Alive)
 			b.sendHeartbeatsUntil(21 * time.Second)
 			b.detach()
-		}, 21*time.Second + grace, cause.SilentAfterStream, "stream ended; no heartbeat for 5s"},
+		}, 21*time.Second + grace, cause.SilentAfterStream, silentSinceStream},
 		{"worker without a stream and with an unsure probe gets the grace time", func(b *simulation) {
 			b.joinGossip(Unsure)
 			b.sendHeartbeatsUntil(21 * time.Second)
 			b.detach()
-		}, 21*time.Second + grace, cause.SilentAfterStream, "no heartbeat for 5s"},
+		}, 21*time.Second + grace, cause.SilentAfterStream, silentSinceStream},
 		{"worker with heartbeats isn't probed, whatever gossip says", func(b *simulation) {
 			b.joinGossip(Gone)
 			b.processGone = true
 			b.attach("s")
 			b.setHeartbeatInterval(heartbeatInterval)
-		}, 0, 0, ""},
+		}, 0, 0, cause.Reason{}},
 		{"silent worker that is dead in gossip loses its lease after the grace time", func(b *simulation) {
 			b.joinGossip(Gone)
 			b.sendHeartbeatsUntil(21 * time.Second)
 			b.processGone = true
-		}, 20*time.Second + grace, cause.ProcessGone, "no heartbeat, and its process does not answer any of 3 nodes"},
+		}, 20*time.Second + grace, cause.ProcessGone, gone.From(cause.Because(cause.SilentNow))},
 		{"worker with a heartbeat during the probe keeps its lease", func(b *simulation) {
 			b.joinGossip(Gone)
 			b.sendHeartbeatsUntil(21 * time.Second)
@@ -272,9 +281,9 @@ func TestLeasesEndAtTheirDeadlines(t *testing.T) {
 			b.advanceTo(21*time.Second + grace + justBefore)
 			b.attach("t")
 			b.setHeartbeatInterval(heartbeatInterval)
-		}, 0, 0, ""},
-		{"worker that never attached loses its lease after a TTL", func(*simulation) {}, ttl, cause.Silent, "opened no stream"},
-		{"worker with heartbeats that never attached loses its lease after two TTLs", func(b *simulation) { b.setHeartbeatInterval(heartbeatInterval) }, 2 * ttl, cause.NoStream, "no stream for 30s"},
+		}, 0, 0, cause.Reason{}},
+		{"worker that never attached loses its lease after a TTL", func(*simulation) {}, ttl, cause.Silent, cause.Because(cause.NeverAttached, "15s")},
+		{"worker with heartbeats that never attached loses its lease after two TTLs", func(b *simulation) { b.setHeartbeatInterval(heartbeatInterval) }, 2 * ttl, cause.NoStream, noStream},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b := newSimulation()
@@ -282,7 +291,7 @@ func TestLeasesEndAtTheirDeadlines(t *testing.T) {
 				c.story(b)
 				if b.elapsed < c.at {
 					if b.advanceTo(c.at + justBefore); b.lossCause != 0 {
-						t.Fatalf("lease lost before its deadline: cause %d, %q", b.lossCause, b.reason)
+						t.Fatalf("lease lost before its deadline: cause %d, %v", b.lossCause, b.reason)
 					}
 					b.advanceTo(c.at)
 				}
@@ -290,8 +299,8 @@ func TestLeasesEndAtTheirDeadlines(t *testing.T) {
 				c.story(b)
 				b.advanceTo(b.elapsed + 2*time.Minute)
 			}
-			if b.lossCause != c.why || !strings.Contains(b.reason, c.words) {
-				t.Errorf("lease at %v: got cause %d, %q; want %d, %q", b.elapsed, b.lossCause, b.reason, c.why, c.words)
+			if b.lossCause != c.why || c.at != 0 && !proto.Equal(b.reason, fsm.ReasonToProto(c.reason)) {
+				t.Errorf("lease at %v: got cause %d, %v; want %d, %+v", b.elapsed, b.lossCause, b.reason, c.why, c.reason)
 			}
 		})
 	}
@@ -372,7 +381,7 @@ func TestCommandsAreProposedUntilTheyTakeEffect(t *testing.T) {
 	b.gossip = NodeLeft
 	from := ttl + 2*proposeRetryPause
 	got := look(from)
-	if len(got) != 1 || got[0].GetSuspectSessions().GetNode() != "node-2" || withReasonText(got[0]).GetSuspectSessions().GetReason() != "node node-2 has left" {
+	if len(got) != 1 || got[0].GetSuspectSessions().GetNode() != "node-2" || !proto.Equal(got[0].GetSuspectSessions().GetWhy(), fsm.ReasonToProto(cause.Because(cause.NodeLeft, "node-2"))) {
 		t.Fatalf("got %v, want suspect sessions on node-2", got)
 	}
 	if got := look(from + proposeRetryPause + justBefore); len(got) != 0 {

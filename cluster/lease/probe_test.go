@@ -3,13 +3,13 @@ package lease
 import (
 	"context"
 	"fmt"
-	"strings"
+	"reflect"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/say"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -58,28 +58,27 @@ func TestProbe(t *testing.T) {
 		name  string
 		nodes fakeNodes
 		want  Finding
-		words string
+		why   *cause.Reason
 	}{
-		{"one node reaches it", fakeNodes{answers: says{answerSilent, answerAlive, answerLeft}}, Alive, ""},
-		{"no node reaches it any more", fakeNodes{answers: says{answerSilent, answerSilent, answerSilent}}, Gone, "did not answer a ping from 3 nodes"},
-		{"no living node reaches it", fakeNodes{answers: says{answerSilent, answerSilent, deadNode}}, Gone, "did not answer a ping from 2 nodes"},
-		{"it told one node that it stops", fakeNodes{answers: says{answerSilent, answerLeft, answerUnknown}}, Gone, "reported that it was stopping"},
-		{"no node has ever reached it", fakeNodes{answers: says{answerUnknown, answerUnknown, answerUnknown}}, Unsure, ""},
-		{"a living node doesn't answer", fakeNodes{answers: says{answerSilent, answerSilent, muteNode}}, Unsure, ""},
-		{"one of three nodes is alive", fakeNodes{answers: says{answerSilent, deadNode, deadNode}}, Unsure, ""},
-		{"two of four nodes are alive", fakeNodes{answers: says{answerSilent, answerSilent, deadNode, deadNode}}, Unsure, ""},
-		{"nodes without a vote don't count for the majority", fakeNodes{answers: says{answerSilent, deadNode, deadNode, answerSilent, answerSilent}, nonvoters: 2}, Unsure, ""},
-		{"nodes without a vote don't increase the majority", fakeNodes{answers: says{answerSilent, answerSilent, answerSilent, deadNode, deadNode, deadNode}, nonvoters: 3}, Gone, "did not answer a ping from 3 nodes"},
-		{"a node without a vote reaches it", fakeNodes{answers: says{answerSilent, answerSilent, answerAlive}, nonvoters: 1}, Alive, ""},
+		{"one node reaches it", fakeNodes{answers: says{answerSilent, answerAlive, answerLeft}}, Alive, nil},
+		{"no node reaches it any more", fakeNodes{answers: says{answerSilent, answerSilent, answerSilent}}, Gone, new(cause.Because(cause.ProcessAnswersNobody, "3"))},
+		{"no living node reaches it", fakeNodes{answers: says{answerSilent, answerSilent, deadNode}}, Gone, new(cause.Because(cause.ProcessAnswersNobody, "2"))},
+		{"it told one node that it stops", fakeNodes{answers: says{answerSilent, answerLeft, answerUnknown}}, Gone, new(cause.Because(cause.ProcessSaidGoodbye))},
+		{"no node has ever reached it", fakeNodes{answers: says{answerUnknown, answerUnknown, answerUnknown}}, Unsure, nil},
+		{"a living node doesn't answer", fakeNodes{answers: says{answerSilent, answerSilent, muteNode}}, Unsure, nil},
+		{"one of three nodes is alive", fakeNodes{answers: says{answerSilent, deadNode, deadNode}}, Unsure, nil},
+		{"two of four nodes are alive", fakeNodes{answers: says{answerSilent, answerSilent, deadNode, deadNode}}, Unsure, nil},
+		{"nodes without a vote don't count for the majority", fakeNodes{answers: says{answerSilent, deadNode, deadNode, answerSilent, answerSilent}, nonvoters: 2}, Unsure, nil},
+		{"nodes without a vote don't increase the majority", fakeNodes{answers: says{answerSilent, answerSilent, answerSilent, deadNode, deadNode, deadNode}, nonvoters: 3}, Gone, new(cause.Because(cause.ProcessAnswersNobody, "3"))},
+		{"a node without a vote reaches it", fakeNodes{answers: says{answerSilent, answerSilent, answerAlive}, nonvoters: 1}, Alive, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
 				away := func(name state.NodeID) bool { return c.nodes.answerOf(name) == deadNode }
 				got, seen := probe(t.Context(), c.nodes, away, "worker-1")
-				words := say.Lease(seen)
-				if got != c.want || !strings.Contains(words, c.words) {
-					t.Errorf("got %d, %q; want %d, %q", got, words, c.want, c.words)
+				if got != c.want || !reflect.DeepEqual(seen, c.why) {
+					t.Errorf("got %d, %+v; want %d, %+v", got, seen, c.want, c.why)
 				}
 				if took := time.Since(began); took > probeTimeout {
 					t.Errorf("got an answer after %v, want at most probeTimeout", took)

@@ -16,6 +16,8 @@ const (
 	ErrNewer = journal.ErrNewer
 	// ErrDirectory means that the data directory belongs to another node, or that another process uses it.
 	ErrDirectory = seam.SentinelError("the data directory is in use")
+	// ErrNoDataDirectory means that a directory has never been the data directory of a node.
+	ErrNoDataDirectory = seam.SentinelError("not the data directory of a node")
 )
 
 // MarkDamaged wraps an error that was caused by damaged data. It marks the error as [ErrDamaged] and tells the operator

@@ -309,7 +309,7 @@ func Home(dir string) string { return files.PrivateHome(dir, nameFile) }
 func Owner(dir string) (string, error) {
 	b, err := os.ReadFile(filepath.Join(dir, nameFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("%q is not the data directory of a node: the file %s is missing", dir, nameFile)
+		return "", fmt.Errorf("%q is %w: the file %s is missing", dir, ErrNoDataDirectory, nameFile)
 	}
 	if err != nil {
 		return "", fmt.Errorf("read node name: %w", err)

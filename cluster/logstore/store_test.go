@@ -26,7 +26,7 @@ func newConfig(dir, node string) Config {
 // After a failed attempt to open a directory, the directory must be unlocked again.
 func TestDirectoryBelongsToOneNodeAndProcess(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := Owner(dir); err == nil || !strings.Contains(err.Error(), "is not the data directory of a node") {
+	if _, err := Owner(dir); !errors.Is(err, ErrNoDataDirectory) {
 		t.Errorf("got error %v for the owner of an empty directory", err)
 	}
 	for life := range uint64(3) {
@@ -87,7 +87,7 @@ func TestDirectoryWithDamagedNodeNameIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		err := claimDirectory(path, strings.TrimSpace(text))
-		if (err == nil) != ok || !ok && (!errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), "is damaged")) {
+		if (err == nil) != ok || !ok && (!errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), filepath.Join(dir, nameFile))) {
 			t.Errorf("name %.20q: got error %v", text, err)
 		}
 		if after, err := os.ReadFile(path); string(after) != text {

@@ -23,6 +23,9 @@ const (
 
 	// ErrRefused means that a membership change is unsafe. Nothing was changed.
 	ErrRefused = seam.SentinelError("refused")
+	// errLastVoter and errNoMajority are reasons for ErrRefused. They don't reach other nodes.
+	errLastVoter  = seam.SentinelError("the node is the last voter")
+	errNoMajority = seam.SentinelError("the other voters have no live majority")
 )
 
 // lockMembership waits until no other membership change is in progress. The caller must call unlock when its change is
@@ -292,10 +295,10 @@ func checkRemoval(name string, servers []raft.Server, alive map[string]bool) err
 	}
 	switch need := voters/2 + 1; {
 	case voters == 0:
-		return fmt.Errorf("%w: node %q is the last node that can vote; to delete the cluster, stop the node and delete its data directory", ErrRefused, name)
+		return seam.Mark(fmt.Errorf("%w: node %q is the last node that can vote; to delete the cluster, stop the node and delete its data directory", ErrRefused, name), errLastVoter)
 	case live < need:
-		return fmt.Errorf("%w: without node %q, %d of %d nodes would be alive, but %d are needed; first start or replace %s",
-			ErrRefused, name, live, voters, need, strings.Join(dead, ", "))
+		return seam.Mark(fmt.Errorf("%w: without node %q, %d of %d nodes would be alive, but %d are needed; first start or replace %s",
+			ErrRefused, name, live, voters, need, strings.Join(dead, ", ")), errNoMajority)
 	}
 	return nil
 }

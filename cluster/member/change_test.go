@@ -28,18 +28,20 @@ func TestCheckRemovalRequiresLiveMajority(t *testing.T) {
 		return list
 	}
 	for _, c := range []struct {
-		name, cluster, alive, remove, want string
+		name, cluster, alive, remove string
+		want                         error
+		dead                         string // the nodes that the error must list at its end
 	}{
-		{"dead node of three", "a b c", "a b", "c", ""},
-		{"live node of three", "a b c", "a b c", "c", ""},
-		{"live node while another is dead", "a b c", "a b", "b", "first start or replace c"},
-		{"live node of five while two are dead", "a b c d e", "a b c", "c", "2 of 4 nodes would be alive, but 3 are needed"},
-		{"one of two dead nodes of five", "a b c d e", "a b c", "d", ""},
-		{"last node", "a", "a", "a", "is the last node that can vote"},
-		{"live node while a voter is dead and a node has no vote", "a b c d+", "a b d", "b", "1 of 2 nodes would be alive, but 2 are needed; first start or replace c"},
-		{"dead node while nodes without votes are dead", "a b c d+ e+", "a b", "c", ""},
-		{"node without a vote", "a b c d+", "a b d", "d", ""},
-		{"last voter", "a d+", "a d", "a", "is the last node that can vote"},
+		{"dead node of three", "a b c", "a b", "c", nil, ""},
+		{"live node of three", "a b c", "a b c", "c", nil, ""},
+		{"live node while another is dead", "a b c", "a b", "b", errNoMajority, " c"},
+		{"live node of five while two are dead", "a b c d e", "a b c", "c", errNoMajority, " d, e"},
+		{"one of two dead nodes of five", "a b c d e", "a b c", "d", nil, ""},
+		{"last node", "a", "a", "a", errLastVoter, ""},
+		{"live node while a voter is dead and a node has no vote", "a b c d+", "a b d", "b", errNoMajority, " c"},
+		{"dead node while nodes without votes are dead", "a b c d+ e+", "a b", "c", nil, ""},
+		{"node without a vote", "a b c d+", "a b d", "d", nil, ""},
+		{"last voter", "a d+", "a d", "a", errLastVoter, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			alive := map[string]bool{}
@@ -47,13 +49,13 @@ func TestCheckRemovalRequiresLiveMajority(t *testing.T) {
 				alive[name] = true
 			}
 			err := checkRemoval(c.remove, servers(c.cluster), alive)
-			if c.want == "" && err != nil || c.want != "" && (!errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), c.want)) {
-				t.Errorf("got %v, want %q", err, c.want)
+			if !errors.Is(err, c.want) || err != nil && (!errors.Is(err, ErrRefused) || !strings.HasSuffix(err.Error(), c.dead)) {
+				t.Errorf("got %v, want %v and the dead nodes %q", err, c.want, c.dead)
 			}
 		})
 	}
 	err := checkRemoval("x", servers("a b"), map[string]bool{"a": true, "b": true})
-	if !errors.Is(err, seam.ErrNoNode) || !strings.Contains(err.Error(), "the nodes of this cluster are a, b") {
+	if !errors.Is(err, seam.ErrNoNode) || !strings.Contains(err.Error(), "a, b") {
 		t.Errorf("remove an unknown node: got %v, want ErrNoNode", err)
 	}
 }
@@ -78,7 +80,7 @@ func TestTransferIsForwardedToLeader(t *testing.T) {
 		if err := ask(time.Minute); err != nil || nodes[0].transfers.Load() != 1 || nodes[1].transfers.Load() != 0 {
 			t.Errorf("got %v, %d transfers by the leader and %d by the other node, want 1 and 0", err, nodes[0].transfers.Load(), nodes[1].transfers.Load())
 		}
-		if a := nodes[0].AnswerMembershipRequest(t.Context(), &limpetv1.MembershipRequest{Action: 99}); !strings.Contains(a.GetError(), "unknown membership request") {
+		if a := nodes[0].AnswerMembershipRequest(t.Context(), &limpetv1.MembershipRequest{Action: 99}); !strings.Contains(a.GetError(), "99") {
 			t.Errorf("unknown action: got %v", a)
 		}
 		if err := b.Demote(t.Context(), "node-2"); err != nil {

@@ -2,6 +2,7 @@ package member
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -23,7 +24,7 @@ func TestNodePromisesToFormOnlyOneCluster(t *testing.T) {
 		join := func(name string, meta *limpetv1.GossipMeta) { f.table.NotifyJoin(gossipNode(name, meta)) }
 		join("b", &limpetv1.GossipMeta{BootstrapExpect: 3})
 		join("c", &limpetv1.GossipMeta{BootstrapExpect: 3})
-		if a := ask("a", "b", "c"); a.GetPromised() || !strings.Contains(a.GetReason(), "found 2 of 3 nodes") {
+		if a := ask("a", "b", "c"); a.GetPromised() || !strings.Contains(a.GetReason(), "2 of 3") {
 			t.Errorf("promised with two nodes: %v", a)
 		}
 		join("a", &limpetv1.GossipMeta{BootstrapExpect: 3})
@@ -38,7 +39,7 @@ func TestNodePromisesToFormOnlyOneCluster(t *testing.T) {
 		}
 		f.table.NotifyLeave(gossipNode("a", &limpetv1.GossipMeta{BootstrapExpect: 3}))
 		join("d", &limpetv1.GossipMeta{BootstrapExpect: 3})
-		if a := ask("b", "c", "d"); a.GetPromised() || !strings.Contains(a.GetReason(), "another cluster") {
+		if a := ask("b", "c", "d"); a.GetPromised() || !slices.Equal(f.promisedNodes, []string{"a", "b", "c"}) {
 			t.Errorf("promised twice: %v", a)
 		}
 		time.Sleep(promiseDuration)
@@ -46,11 +47,11 @@ func TestNodePromisesToFormOnlyOneCluster(t *testing.T) {
 			t.Errorf("did not promise after the first promise expired: %v", a)
 		}
 		join("d", &limpetv1.GossipMeta{BootstrapExpect: 5})
-		if _, why := f.candidates(); !strings.HasPrefix(why, "bootstrap_expect is") {
+		if _, why := f.candidates(); !strings.Contains(why, "bootstrap_expect") {
 			t.Errorf("different cluster sizes: got %q, want a text about bootstrap_expect", why)
 		}
 		join("d", &limpetv1.GossipMeta{BootstrapExpect: 3, HasState: true})
-		if _, why := f.candidates(); !strings.Contains(why, `"d" already belongs to a cluster`) {
+		if _, why := f.candidates(); !strings.Contains(why, `"d"`) || strings.Contains(why, "bootstrap_expect") {
 			t.Errorf("with an existing cluster: got %q, want the name of the node that has a cluster", why)
 		}
 	})

@@ -20,6 +20,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/workergossip"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
+	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 const (
@@ -114,6 +115,8 @@ func openGossip(ctx context.Context, name string, cfg GossipConfig) (*gossip, er
 // clusterIDSize is the length of a cluster's id, a UUID.
 const clusterIDSize = 36
 
+const errTooLong = seam.SentinelError("too long for gossip")
+
 // checkAddresses returns an error if the addresses of a node are too long for gossip. It counts all metadata that the
 // node may ever publish, so a node that could start once can always start again.
 func checkAddresses(meta *limpetv1.GossipMeta) error {
@@ -127,8 +130,8 @@ func checkAddresses(meta *limpetv1.GossipMeta) error {
 	if over <= 0 {
 		return nil
 	}
-	return fmt.Errorf("the addresses of this node are %d bytes too long for gossip; use shorter addresses instead of %q (peers), %q (gRPC) and %q (HTTP)",
-		over, meta.GetPeerAddr(), meta.GetGrpcAddr(), meta.GetHttpAddr())
+	return fmt.Errorf("the addresses of this node are %d bytes %w; use shorter addresses instead of %q (peers), %q (gRPC) and %q (HTTP)",
+		over, errTooLong, meta.GetPeerAddr(), meta.GetGrpcAddr(), meta.GetHttpAddr())
 }
 
 // encodeMeta encodes the metadata that a node publishes. Memberlist panics if the metadata is too long, so encodeMeta

@@ -28,9 +28,9 @@ func TestGossipAddresses(t *testing.T) {
 		{"localhost:7072", "", "127.0.0.1", "", 7072, 7072, ""},
 		{"127.0.0.1:7072", "10.0.0.1:99", "127.0.0.1", "10.0.0.1", 7072, 99, ""},
 		{"127.0.0.1:7072", "localhost:99", "127.0.0.1", "127.0.0.1", 7072, 99, ""},
-		{"127.0.0.1", "", "", "", 0, 0, `address "127.0.0.1"`},
-		{"127.0.0.1:65536", "", "", "", 0, 0, `port of address "127.0.0.1:65536"`},
-		{"127.0.0.1:7072", "10.0.0.1", "", "", 0, 0, `address "10.0.0.1"`},
+		{"127.0.0.1", "", "", "", 0, 0, `"127.0.0.1"`},
+		{"127.0.0.1:65536", "", "", "", 0, 0, `"127.0.0.1:65536"`},
+		{"127.0.0.1:7072", "10.0.0.1", "", "", 0, 0, `"10.0.0.1"`},
 	} {
 		mc := &memberlist.Config{}
 		err := setGossipAddresses(t.Context(), GossipConfig{Listen: c.listen, Advertise: c.advertise}, mc)
@@ -67,7 +67,7 @@ func TestMetadataFitsAfterEveryRestart(t *testing.T) {
 		for _, life := range lives {
 			life.change(meta)
 			err := checkAddresses(meta)
-			if (err == nil) != wantStart || err != nil && !strings.Contains(err.Error(), "use shorter addresses instead of") {
+			if (err == nil) != wantStart || err != nil && !errors.Is(err, errTooLong) {
 				t.Errorf("addresses of %d bytes, %s: got %v, want that the node starts: %v", size, life.name, err, wantStart)
 			}
 			b, err := encodeMeta(meta)
@@ -123,7 +123,7 @@ func TestNodeWithLongAddressesDoesNotStart(t *testing.T) {
 	_, err := openGossip(t.Context(), "node-1", GossipConfig{
 		Keys: NewKeys(testKey, nil), Meta: &limpetv1.GossipMeta{GrpcAddr: strings.Repeat("a", memberlist.MetaMaxSize)}, Wall: time.Now, Log: hclog.NewNullLogger(),
 	})
-	if err == nil || !strings.Contains(err.Error(), "too long for gossip") {
+	if !errors.Is(err, errTooLong) {
 		t.Errorf("got %v, want an error about the length", err)
 	}
 }

@@ -52,7 +52,7 @@ func TestNodesStopAfterClusterWasRecoveredWithoutThem(t *testing.T) {
 					}
 					time.Sleep(recoveryCheckInterval)
 				}
-				if why := nodes[0].Outside(); !strings.Contains(why, "cluster the next one") || nodes[0].fatal.Load() != nil {
+				if why := nodes[0].Outside(); !strings.Contains(why, "the next one") || nodes[0].fatal.Load() != nil {
 					t.Errorf("got %q and fatal error: %v, want the recovered cluster and no fatal error yet", why, nodes[0].fatal.Load() != nil)
 				}
 				time.Sleep(2*leftBehindNoticeTime + recoveryCheckInterval) // long enough for the node to tell the other one before it stops

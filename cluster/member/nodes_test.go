@@ -165,7 +165,7 @@ func TestNodeWithOlderBuildIsNotAdded(t *testing.T) {
 	if err := n.checkMemberLevel(Member{Meta: &limpetv1.GossipMeta{Level: state.NewestLevel}}, 0); err != nil {
 		t.Errorf("node that supports the level: %v", err)
 	}
-	if err := n.checkMemberLevel(Member{Meta: &limpetv1.GossipMeta{}}, 0); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("supports level %d, but the cluster uses level %d: upgrade the node", state.FirstLevel, state.NewestLevel)) {
+	if err := n.checkMemberLevel(Member{Meta: &limpetv1.GossipMeta{}}, 0); err == nil || !strings.Contains(err.Error(), fmt.Sprint("level ", state.FirstLevel)) || !strings.Contains(err.Error(), fmt.Sprint("level ", state.NewestLevel)) {
 		t.Errorf("node with an older build: got %v", err)
 	}
 	if err := n.checkMemberLevel(Member{Meta: &limpetv1.GossipMeta{Level: state.NewestLevel}}, state.NewestLevel+1); err == nil {
@@ -187,10 +187,10 @@ func TestRemovalKeepsLiveMajority(t *testing.T) {
 				t.Errorf("remove %s: got %v, want %v with %q", name, err, want, words)
 			}
 		}
-		remove("stranger", false, seam.ErrNoNode, "the nodes of this cluster are node-1, node-2, node-3")
-		remove(dead.name, false, ErrRefused, "is running: stop it first")
+		remove("stranger", false, seam.ErrNoNode, "node-1, node-2, node-3")
+		remove(dead.name, false, ErrRefused, "--force")
 		dead.neverAnswers.Store(true) // gossip still reports this node as alive
-		remove(asked.name, true, ErrRefused, "first start or replace node-3")
+		remove(asked.name, true, ErrRefused, "node-3")
 		remove(dead.name, false, nil, "")
 		if _, ok := b.server(dead.name); ok || len(b.servers) != 2 {
 			t.Errorf("got servers %v, want node-1 and node-2", b.Servers())
@@ -198,14 +198,14 @@ func TestRemovalKeepsLiveMajority(t *testing.T) {
 		if err := asked.Leave(t.Context()); err != nil {
 			t.Errorf("leave the cluster: %v", err)
 		}
-		if why := asked.Outside(); !strings.Contains(why, "node-2 is not in the cluster") || leader.Outside() != "" {
+		if why := asked.Outside(); !strings.Contains(why, "node-2") || leader.Outside() != "" {
 			t.Errorf("got %q from the node that left, and %q from the leader, want a reason only from the node that left", why, leader.Outside())
 		}
 		time.Sleep(2 * time.Minute)
 		if _, ok := b.server(asked.name); ok {
 			t.Error("the node that left was added back")
 		}
-		remove(leader.name, true, ErrRefused, "is the last node that can vote")
+		remove(leader.name, true, ErrRefused, leader.name)
 	})
 }
 
@@ -257,11 +257,11 @@ func TestLevelRisesWhenAllServersSupportIt(t *testing.T) {
 		know(nodes[1])
 		revoke := &limpetv1.Command{Kind: &limpetv1.Command_RevokeToken{RevokeToken: &limpetv1.RevokeToken{}}}
 		time.Sleep(2 * levels.SettleTime)
-		if no := nodes[0].CheckLevel(revoke); no == nil || !strings.Contains(no.Error(), "these nodes do not support it: node-3 (version test)") {
+		if no := nodes[0].CheckLevel(revoke); no == nil || !strings.HasSuffix(no.Want, ": node-3 (version test)") {
 			t.Errorf("while node-3 has an older build: got %v", no)
 		}
 		restart := &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{OnLost: limpetv1.OnLost_ON_LOST_RESTART}}}
-		if no := nodes[0].CheckLevel(restart); no == nil || !strings.Contains(no.Error(), "must be 6 for this, but these nodes do not support it: node-3") {
+		if no := nodes[0].CheckLevel(restart); no == nil || !strings.Contains(no.Want, " 6 ") || !strings.Contains(no.Want, "node-3") {
 			t.Errorf("on_lost=restart while node-3 has an older build: got %v", no)
 		}
 		know(nodes[2])
@@ -298,13 +298,13 @@ func TestMissingMajorityNamesDeadServers(t *testing.T) {
 		nodes[1].kill()
 		nodes[2].kill()
 		time.Sleep(10 * time.Second)
-		if got := nodes[0].MissingMajority(); !strings.Contains(got, "2 of 3 nodes do not answer: node-2 (was at peer-node-2), node-3") {
+		if got := nodes[0].MissingMajority(); !containsAll(got, "2 of 3", "peer-node-2", "node-3") {
 			t.Errorf("with two dead nodes: got %q, want the names of both dead nodes", got)
 		}
 		b.mu.Lock()
 		b.servers[1].ID = "node-9" // a name that gossip has never seen
 		b.mu.Unlock()
-		if got := nodes[0].MissingMajority(); !strings.Contains(got, "2 of 3 nodes do not answer: node-9") {
+		if got := nodes[0].MissingMajority(); !containsAll(got, "2 of 3", "node-9") {
 			t.Errorf("with a server unknown to gossip: got %q, want its name", got)
 		}
 	})
@@ -333,4 +333,8 @@ func TestMembershipForWorkers(t *testing.T) {
 			t.Errorf("got %d keys for workers, want only the key of their ring", len(info.Keys))
 		}
 	})
+}
+
+func containsAll(text string, values ...string) bool {
+	return !slices.ContainsFunc(values, func(v string) bool { return !strings.Contains(text, v) })
 }

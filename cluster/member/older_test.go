@@ -98,8 +98,8 @@ func TestOlderReleaseIsDistinguishedFromOtherKey(t *testing.T) {
 				if by, _ := p.KeyMismatch(); (by != "") != c.otherKey {
 					t.Errorf("got key mismatch at %q, want one: %v", by, c.otherKey)
 				}
-				if why := p.FormationStatus(); strings.Contains(why, "stop all nodes") != c.isOlder {
-					t.Errorf("got formation status %q; it must ask the operator to stop all nodes only for an older release", why)
+				if why := p.FormationStatus(); strings.Contains(why, "127.0.0.1:999") != c.isOlder {
+					t.Errorf("got formation status %q; it must name the other node only for an older release", why)
 				}
 				p.kill()
 				stop()

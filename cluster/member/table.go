@@ -13,6 +13,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
+	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // roleNode is the role that nodes publish in their gossip metadata.
@@ -188,6 +189,8 @@ func (t *memberTable) nameConflict() (text string) {
 	return text
 }
 
+const errEarlierStart = seam.SentinelError("ignored an old message from before a restart")
+
 // NotifyAlive implements memberlist.AliveDelegate. It accepts only nodes that prove the cluster key and don't belong to
 // another cluster. It also rejects messages from before a node's latest start, because a recorded packet could
 // otherwise restore an old address.
@@ -208,7 +211,7 @@ func (t *memberTable) NotifyAlive(n *memberlist.Node) error {
 	case n.Name == t.self && start > latest:
 		signal(t.laterStartSeen) // this node's clock was set back since its previous start
 	case n.Name != t.self && start < latest:
-		return fmt.Errorf("ignored an old message from before a restart of node %q at %s", n.Name, n.Address())
+		return fmt.Errorf("%w of node %q at %s", errEarlierStart, n.Name, n.Address())
 	}
 	if theirs := meta.GetClusterId(); mine != "" && theirs != "" && mine != theirs {
 		t.addForeignMember(Member{Name: n.Name, Addr: n.Address(), Meta: meta})

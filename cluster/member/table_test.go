@@ -1,6 +1,7 @@
 package member
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"strings"
@@ -58,28 +59,28 @@ func TestNodeMustProveItsLatestStart(t *testing.T) {
 		n.Meta = gossipnet.SignNode(NewKeys(key, nil).derivedKeys(purposeProofs)[0], n.Name, n.Address(), start, said)
 		return table.NotifyAlive(n)
 	}
-	expect := func(what string, err error, words string) {
+	expect := func(what string, err, want error) {
 		t.Helper()
-		if words == "" && err != nil || words != "" && (err == nil || !strings.Contains(err.Error(), words)) {
-			t.Errorf("%s: got %v, want %q", what, err, words)
+		if !errors.Is(err, want) {
+			t.Errorf("%s: got %v, want %v", what, err, want)
 		}
 	}
-	expect("a node", claim(testKey, 5), "")
-	expect("the same again", claim(testKey, 5), "")
-	expect("an older start", claim(testKey, 4), "from before a restart")
-	expect("a later start", claim(testKey, 6), "")
-	expect("the previous start", claim(testKey, 5), "from before a restart")
-	expect("another key", claim(next, 7), "did not prove")
-	expect("no proof", table.NotifyAlive(&memberlist.Node{Name: "node-3", Meta: said}), "did not prove")
+	expect("a node", claim(testKey, 5), nil)
+	expect("the same again", claim(testKey, 5), nil)
+	expect("an older start", claim(testKey, 4), errEarlierStart)
+	expect("a later start", claim(testKey, 6), nil)
+	expect("the previous start", claim(testKey, 5), errEarlierStart)
+	expect("another key", claim(next, 7), gossipnet.ErrInvalidProof)
+	expect("no proof", table.NotifyAlive(&memberlist.Node{Name: "node-3", Meta: said}), gossipnet.ErrInvalidProof)
 	if err := own.Set(next, [][]byte{testKey}); err != nil {
 		t.Fatal(err)
 	}
-	expect("the new key", claim(next, 6), "")
-	expect("the old key, while it is accepted", claim(testKey, 6), "")
+	expect("the new key", claim(next, 6), nil)
+	expect("the old key, while it is accepted", claim(testKey, 6), nil)
 	if err := own.Set(next, nil); err != nil {
 		t.Fatal(err)
 	}
-	expect("the old key, when it is not", claim(testKey, 6), "did not prove")
+	expect("the old key, when it is not", claim(testKey, 6), gossipnet.ErrInvalidProof)
 }
 
 // Gossip reports a name conflict up to 1,000 times a second, but the log must contain only a few messages about it.

@@ -74,7 +74,10 @@ func (p *Packer) Encode(e *fsm.Entry) ([]byte, error) {
 }
 
 // errChecksum means that the bytes of an entry were changed after it was written.
-var errChecksum = errors.New("wrong checksum: the log is damaged")
+var (
+	errChecksum = errors.New("wrong checksum: the log is damaged")
+	errTooLarge = errors.New("it is too large")
+)
 
 func checksum(b []byte) uint32 { return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) }
 
@@ -88,7 +91,7 @@ func (p *Packer) Decode(data []byte) (*fsm.Entry, error) {
 		return nil, fmt.Errorf("unpack log entry: %w", errChecksum)
 	}
 	if size := EntrySize(data); size > maxDecompressed {
-		return nil, fmt.Errorf("unpack log entry: it has %d bytes, but the limit is %d", size, maxDecompressed)
+		return nil, fmt.Errorf("unpack log entry: %w: it has %d bytes, but the limit is %d", errTooLarge, size, maxDecompressed)
 	}
 	plain, release := p.getBuffer()
 	defer release()

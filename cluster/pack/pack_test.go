@@ -3,9 +3,9 @@ package pack
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"io"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/klauspost/compress/s2"
@@ -84,18 +84,18 @@ func TestDecodeRefusesDamagedEntry(t *testing.T) {
 	noise := bytes.Repeat([]byte{0xff}, 600)
 	for what, c := range map[string]struct {
 		bad []byte
-		why string
+		why error
 	}{
-		"truncated":      {good[:len(good)/2], errChecksum.Error()},
-		"one byte":       {good[:1], errChecksum.Error()},
-		"no block":       {withChecksum(noise), "corrupt"},
-		"random block":   {withChecksum(s2.Encode(nil, noise)), "proto"},
-		"an empty block": {withChecksum(nil), "unpack log entry"},
-		"huge":           {withChecksum(protowire.AppendVarint(nil, maxDecompressed+1)), "but the limit is"},
-		"newer format":   {append([]byte{compressedMark + 1}, good[1:]...), "proto"},
+		"truncated":      {good[:len(good)/2], errChecksum},
+		"one byte":       {good[:1], errChecksum},
+		"no block":       {withChecksum(noise), s2.ErrCorrupt},
+		"random block":   {withChecksum(s2.Encode(nil, noise)), proto.Error},
+		"an empty block": {withChecksum(nil), s2.ErrCorrupt},
+		"huge":           {withChecksum(protowire.AppendVarint(nil, maxDecompressed+1)), errTooLarge},
+		"newer format":   {append([]byte{compressedMark + 1}, good[1:]...), proto.Error},
 	} {
-		if _, err := p.Decode(c.bad); err == nil || !strings.Contains(err.Error(), c.why) {
-			t.Errorf("%s: got %v, want an error with %q", what, err, c.why)
+		if _, err := p.Decode(c.bad); !errors.Is(err, c.why) {
+			t.Errorf("%s: got %v, want %v", what, err, c.why)
 		}
 	}
 	for i := range good {

@@ -23,6 +23,8 @@ const (
 	writeTimeout = 3 * time.Second
 )
 
+const errFrameTooLarge = sentinelError("the message is too large")
+
 // Frames sends and receives PeerFrames, the messages between nodes, over one connection. Each is encoded as a length of
 // four bytes, followed by the message. Only one goroutine may read. Any goroutine may write.
 type Frames struct {
@@ -101,7 +103,7 @@ func (c *Frames) Read() (*limpetv1.PeerFrame, error) {
 	}
 	size := binary.BigEndian.Uint32(head[:])
 	if size > maxFrameBytes {
-		return nil, fmt.Errorf("the message has %d bytes, but the limit is %d", size, maxFrameBytes)
+		return nil, fmt.Errorf("%w: it has %d bytes, but the limit is %d", errFrameTooLarge, size, maxFrameBytes)
 	}
 	b := make([]byte, size)
 	if _, err := io.ReadFull(c.reader, b); err != nil {

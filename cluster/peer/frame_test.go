@@ -2,9 +2,9 @@ package peer
 
 import (
 	"encoding/binary"
+	"errors"
 	"io"
 	"net"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,7 +23,7 @@ func TestFrameSizeIsLimited(t *testing.T) {
 				_ = theirs.Close()
 			}()
 			_, err := NewFrames(mine).Read()
-			if err == nil || strings.Contains(err.Error(), "but the limit is") != refused {
+			if err == nil || errors.Is(err, errFrameTooLarge) != refused {
 				t.Errorf("a frame of %d bytes: got error %v", size, err)
 			}
 		}

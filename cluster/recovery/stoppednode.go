@@ -19,7 +19,21 @@ import (
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/cluster/peer"
+	"github.com/limpet-dev/limpet/internal/seam"
 )
+
+// Reasons why CheckRecovery refuses a recovery. Its errors also match [member.ErrRefused].
+const (
+	ErrNewerLog     = seam.SentinelError("another directory has a newer log")
+	ErrOtherCluster = seam.SentinelError("the data belongs to another cluster")
+	ErrSameNode     = seam.SentinelError("two directories belong to the same node")
+	ErrNodeAnswers  = seam.SentinelError("a node of the cluster seems to be running")
+)
+
+// refuse returns an error that matches [member.ErrRefused] and reason. Its text explains the refusal to the operator.
+func refuse(reason seam.SentinelError, format string, args ...any) error {
+	return seam.Mark(fmt.Errorf("%w: %s", member.ErrRefused, fmt.Sprintf(format, args...)), reason)
+}
 
 // StoppedNode is the data directory of a stopped node, for the recovery of a cluster that has lost its majority.
 type StoppedNode struct {
@@ -133,14 +147,14 @@ func SortByLog(all []*StoppedNode) []*StoppedNode {
 func (s *StoppedNode) CheckRecovery(ctx context.Context, others ...*StoppedNode) error {
 	for _, o := range others {
 		if s.isBehind(o) {
-			return fmt.Errorf("%w: %s, of node %q, has a newer log (term %d, entry %d) than %s (term %d, entry %d): recover from the newer one",
-				member.ErrRefused, o.Dir, o.Name, o.Term, o.Index, s.Dir, s.Term, s.Index)
+			return refuse(ErrNewerLog, "%s, of node %q, has a newer log (term %d, entry %d) than %s (term %d, entry %d): recover from the newer one",
+				o.Dir, o.Name, o.Term, o.Index, s.Dir, s.Term, s.Index)
 		}
 		if s.ClusterID != "" && o.ClusterID != "" && o.ClusterID != s.ClusterID {
-			return fmt.Errorf("%w: %s belongs to cluster %s, but %s belongs to %s: use only the directories of one cluster, and let the other nodes join it with empty data directories", member.ErrRefused, o.Dir, o.ClusterID, s.Dir, s.ClusterID)
+			return refuse(ErrOtherCluster, "%s belongs to cluster %s, but %s belongs to %s: use only the directories of one cluster, and let the other nodes join it with empty data directories", o.Dir, o.ClusterID, s.Dir, s.ClusterID)
 		}
 		if o.Name == s.Name {
-			return fmt.Errorf("%w: %s and %s both belong to node %q: use only one of them", member.ErrRefused, s.Dir, o.Dir, s.Name)
+			return refuse(ErrSameNode, "%s and %s both belong to node %q: use only one of them", s.Dir, o.Dir, s.Name)
 		}
 	}
 	const patience = time.Second
@@ -155,8 +169,8 @@ func (s *StoppedNode) CheckRecovery(ctx context.Context, others ...*StoppedNode)
 			continue
 		}
 		_ = conn.Close()
-		return fmt.Errorf("%w: a program answers at %s, the peer address of node %q. If it is the node and it has lost its data, stop it until the recovery is done. If it has its data, the node is not lost: start all remaining nodes, and if they find no leader, stop them and recover from all of them",
-			member.ErrRefused, server.Address, server.ID)
+		return refuse(ErrNodeAnswers, "a program answers at %s, the peer address of node %q. If it is the node and it has lost its data, stop it until the recovery is done. If it has its data, the node is not lost: start all remaining nodes, and if they find no leader, stop them and recover from all of them",
+			server.Address, server.ID)
 	}
 	return nil
 }

@@ -2,7 +2,6 @@ package recovery
 
 import (
 	"errors"
-	"strings"
 	"testing"
 
 	"github.com/limpet-dev/limpet/cluster/member"
@@ -15,7 +14,7 @@ func TestNewerLogIsPreferredToLongerLog(t *testing.T) {
 	if err := newer.CheckRecovery(t.Context(), longer); err != nil {
 		t.Errorf("recover from the newer log: %v", err)
 	}
-	if err := longer.CheckRecovery(t.Context(), newer); !errors.Is(err, member.ErrRefused) || !strings.Contains(err.Error(), "a, of node \"a\", has a newer log") {
+	if err := longer.CheckRecovery(t.Context(), newer); !errors.Is(err, member.ErrRefused) || !errors.Is(err, ErrNewerLog) {
 		t.Errorf("recover from the longer log: got %v", err)
 	}
 	if got := SortByLog([]*StoppedNode{longer, newer}); got[0] != newer {

@@ -29,7 +29,8 @@ const (
 	memberProofSize = ed25519.PublicKeySize + ed25519.SignatureSize
 )
 
-var errInvalidProof = errors.New("the proof does not match its name, address and data")
+// ErrInvalidProof means that the metadata of a member has no valid proof.
+var ErrInvalidProof = errors.New("the proof does not match its name, address and data")
 
 // signedData returns the data that a proof covers.
 func signedData(kind, name, addr string, metadata []byte) []byte {
@@ -65,7 +66,7 @@ func VerifyNode(keys [][]byte, name, addr string, b []byte) (start int64, err er
 			}
 		}
 	}
-	return 0, fmt.Errorf("%q at %s did not prove that it is a node: %w; check that all nodes have the same cluster key", name, addr, errInvalidProof)
+	return 0, fmt.Errorf("%q at %s did not prove that it is a node: %w; check that all nodes have the same cluster key", name, addr, ErrInvalidProof)
 }
 
 // NodeMetadata returns the metadata of a node without the proof.
@@ -108,7 +109,7 @@ func VerifyMember(name, addr string, b []byte) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("member %q at %s: %w", name, addr, errInvalidProof)
+	return fmt.Errorf("member %q at %s: %w", name, addr, ErrInvalidProof)
 }
 
 // ShortVersion shortens the version that a member publishes. Memberlist panics if a member's metadata is too long.

@@ -2,9 +2,9 @@ package gossipnet_test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"net"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -119,7 +119,7 @@ func TestMemberLimit(t *testing.T) {
 				t.Fatal(fmt.Errorf("member %d: %w", i, err))
 			}
 		}
-		if err := join(); err == nil || !strings.Contains(err.Error(), "too many members") {
+		if err := join(); !errors.Is(err, gossipnet.ErrTooManyMembers) {
 			t.Errorf("one member too many: got %v, want an error about too many members", err)
 		}
 		if err := members.NotifyAlive(known); err != nil {

@@ -20,6 +20,9 @@ const (
 	memberExpiry = 30 * time.Minute
 )
 
+// ErrTooManyMembers means that [Members] has refused a new member because of its limit.
+var ErrTooManyMembers = errors.New("gossip has too many members")
+
 // Members implements memberlist.AliveDelegate for the gossip that nodes share with workers. It accepts only members
 // with a valid proof.
 type Members struct {
@@ -48,7 +51,7 @@ func (m *Members) NotifyAlive(n *memberlist.Node) error {
 		}
 	}
 	if !ok && len(m.current)+len(m.previous) >= cmp.Or(m.Limit, MaxMembers) {
-		return errors.New("gossip has too many members")
+		return ErrTooManyMembers
 	}
 	delete(m.previous, n.Name)
 	m.current[n.Name] = claim

@@ -111,7 +111,7 @@ func TestBackupCanBeUploadedAndDownloaded(t *testing.T) {
 	if _, err := s.Fetch(t.Context(), "yours"); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("got error %v for a missing backup, want ErrNotExist", err)
 	}
-	if _, err := s.Fetch(t.Context(), ""); err == nil || !strings.Contains(err.Error(), "no backups found") {
+	if _, err := s.Fetch(t.Context(), ""); !errors.Is(err, backup.ErrNoneFound) {
 		t.Errorf("got error %v for the newest of no backups", err)
 	}
 }
@@ -149,7 +149,7 @@ func TestLeaderKeepsTheNewestBackupsInABucket(t *testing.T) {
 	if err != nil || newest != "limpet-c-1-20260101T000000Z.backup" {
 		t.Errorf("got newest %q, %v", newest, err)
 	}
-	if _, err := b.open(t).Fetch(t.Context(), ""); err == nil || !strings.Contains(err.Error(), "backups of 2 clusters") {
+	if _, err := b.open(t).Fetch(t.Context(), ""); !errors.Is(err, backup.ErrSeveralClusters) {
 		t.Errorf("got error %v for backups of two clusters", err)
 	}
 }
@@ -158,7 +158,7 @@ func TestRefusedRequestErrorHidesTheSecret(t *testing.T) {
 	b := newTestBucket(t)
 	b.Secret = "another"
 	_, err := b.open(t).Create(t.Context(), "mine", func(w io.Writer) (seam.Snapshot, error) { return b.save(t.Context(), w) })
-	if err == nil || !strings.Contains(err.Error(), "use credentials with permission to read, write, list and delete there") || strings.Contains(err.Error(), secret) {
+	if err == nil || !strings.Contains(err.Error(), "AWS_SECRET_ACCESS_KEY") || strings.Contains(err.Error(), secret) {
 		t.Errorf("got error %v", err)
 	}
 	if got := b.Names(); len(got) > 0 {
@@ -172,15 +172,15 @@ func TestLocationErrorsHideSecrets(t *testing.T) {
 		"s3://bucket/a/b?region=eu-1":                           "",
 		"s3://bucket?endpoint=http://127.0.0.1:9000":            "",
 		"s3://bucket?endpoint=http://minio:9000&insecure=true":  "",
-		"s3://bucket?endpoint=http://minio:9000":                "must start with https://",
-		"s3://bucket?endpoint=minio:9000":                       "must be https://HOST",
-		"s3://bucket?endpoint=https://key:" + "hush@minio":      "must be https://HOST",
-		"s3://key:hush@bucket/x":                                "must not contain credentials",
-		"s3://key:hu/sh@bucket/x":                               "must be s3://BUCKET/PREFIX",
-		"s3:///x":                                               "must be s3://BUCKET/PREFIX",
-		"s3://bucket?acl=public":                                `unknown parameter "acl"`,
-		"s3://bucket?insecure=perhaps":                          "must be true or false",
-		"s3://UPPER_case?endpoint=https://minio.example.org:9k": "must be https://HOST",
+		"s3://bucket?endpoint=http://minio:9000":                "insecure=true",
+		"s3://bucket?endpoint=minio:9000":                       "https://HOST",
+		"s3://bucket?endpoint=https://key:" + "hush@minio":      "https://HOST",
+		"s3://key:hush@bucket/x":                                "AWS_SECRET_ACCESS_KEY",
+		"s3://key:hu/sh@bucket/x":                               "s3://BUCKET/PREFIX",
+		"s3:///x":                                               "s3://BUCKET/PREFIX",
+		"s3://bucket?acl=public":                                `"acl"`,
+		"s3://bucket?insecure=perhaps":                          `"perhaps"`,
+		"s3://UPPER_case?endpoint=https://minio.example.org:9k": "https://HOST",
 	} {
 		_, err := bucket.Open(bucket.Config{Location: location, Getenv: func(string) string { return "" }})
 		if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hu")) {

@@ -76,10 +76,10 @@ func TestErrorsOfTheStoreContainAdvice(t *testing.T) {
 	for code, want := range map[string]string{
 		minio.NoSuchBucket:      "create the bucket",
 		minio.NoSuchKey:         "no backup has this name",
-		minio.AccessDenied:      "use credentials",
-		"InvalidAccessKeyId":    "use credentials",
-		"SignatureDoesNotMatch": "use credentials",
-		"ExpiredToken":          "use credentials",
+		minio.AccessDenied:      "AWS_ACCESS_KEY_ID",
+		"InvalidAccessKeyId":    "AWS_ACCESS_KEY_ID",
+		"SignatureDoesNotMatch": "AWS_ACCESS_KEY_ID",
+		"ExpiredToken":          "AWS_ACCESS_KEY_ID",
 		"RequestTimeTooSkewed":  "correct the clock of this machine",
 		"SlowDown":              "look in s3://bucket/p/: wait",
 	} {

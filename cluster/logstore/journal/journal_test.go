@@ -428,11 +428,11 @@ func TestDamagedFramesAreDetected(t *testing.T) {
 		at   int
 		want string // expected error; empty if the damage cannot be detected
 	}{
-		{0, "at byte 0"},
-		{9, "at byte 0"},
-		{len(magic) - 1, "at byte 0"}, // the checksum shows that the version of the format is damaged, and not newer
-		{pageSize + 1, "at byte 4096"},
-		{2*pageSize + offsetEntries + 3, "at byte 8192"},
+		{0, "byte 0"},
+		{9, "byte 0"},
+		{len(magic) - 1, "byte 0"}, // the checksum shows that the version of the format is damaged, and not newer
+		{pageSize + 1, "byte 4096"},
+		{2*pageSize + offsetEntries + 3, "byte 8192"},
 		{3*pageSize + offsetEntries, ""},
 		{3*pageSize + 4000, ""},
 	} {
@@ -441,7 +441,7 @@ func TestDamagedFramesAreDetected(t *testing.T) {
 		_, err := New([Files]File{d, w.disks[1-s.currentFile]}, testSize, simulatedBackend{newSimulatedMachine(2)})
 		d.content[c.at] ^= 1
 		copy(d.content, d.durable)
-		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+		if (err == nil) != (c.want == "") || err != nil && (!errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("a change at %d: got error %v, want %q", c.at, err, c.want)
 		}
 	}
@@ -511,7 +511,7 @@ func TestMissingFrameBetweenTheFilesIsDetected(t *testing.T) {
 	}
 	s.waitForFlush()
 	w.disks[0].content[testSize-pageSize+offsetEntries] ^= 1
-	if _, err := w.open(); err == nil || !strings.Contains(err.Error(), "its frame 6 is missing") {
+	if _, err := w.open(); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "frame 6") {
 		t.Errorf("got error %v, want a missing frame 6", err)
 	}
 }
@@ -625,13 +625,13 @@ func TestOpenCreatesAndReopensTheFiles(t *testing.T) {
 	if err := os.Truncate(path, 100); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(dir, both); err == nil || !strings.Contains(err.Error(), "raft.journal.1") {
+	if _, err := Open(dir, both); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "raft.journal.1") {
 		t.Errorf("got error %v for a truncated file", err)
 	}
 	if err := errors.Join(os.Remove(path), os.Remove(filepath.Join(dir, "raft.journal.0"))); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(dir, both); err == nil || !strings.Contains(err.Error(), "raft.journal.0\" is missing") {
+	if _, err := Open(dir, both); !errors.As(err, new(MissingFileError)) || !strings.Contains(err.Error(), "raft.journal.0") {
 		t.Errorf("got error %v for missing files", err)
 	}
 }
