@@ -28,8 +28,14 @@ import (
 // createBackup creates a backup of the cluster through node n, and returns the bytes of the file.
 func (b *testCluster) createBackup(n *Node) []byte {
 	b.t.Helper()
+	return b.writeBackup(func(w io.Writer) (seam.Snapshot, error) { return n.SaveSnapshot(b.t.Context(), w) })
+}
+
+// writeBackup creates a backup file whose content save writes, and returns the bytes of the file.
+func (b *testCluster) writeBackup(save func(io.Writer) (seam.Snapshot, error)) []byte {
+	b.t.Helper()
 	path := filepath.Join(b.t.TempDir(), "backup")
-	_, err := backup.Create(path, func(w io.Writer) (seam.Snapshot, error) { return n.SaveSnapshot(b.t.Context(), w) })
+	_, err := backup.Create(path, save)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -250,6 +256,109 @@ func TestRestoreConfirmsNoCommandWithoutMajority(t *testing.T) {
 		}
 		if got := <-votes; got != 3 {
 			t.Errorf("got %d voters when a command was confirmed, want 3", got)
+		}
+	})
+}
+
+// hookWriter calls a function before the first write.
+type hookWriter struct {
+	io.Writer
+
+	beforeWrite func()
+}
+
+func (w *hookWriter) Write(b []byte) (int, error) {
+	if hook := w.beforeWrite; hook != nil {
+		w.beforeWrite = nil
+		hook()
+	}
+	return w.Writer.Write(b)
+}
+
+// A slow receiver of a backup must not stop the node, and the backup must contain the state from its start.
+func TestBackupIsUnaffectedByCommandsAndCompaction(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startTestCluster(t, 3, func(c *Config) {
+			c.Raft.SnapshotThreshold, c.Raft.SnapshotInterval, c.Raft.TrailingLogs = 16, 20*time.Millisecond, minTrailingLogs
+		})
+		n := b.follower()
+		mustApply(t, b.leader(), clustertest.RegisterWorker(0)) // n may not have applied this command yet
+		last := b.leader().group.Raft().LastIndex()
+		saved := b.writeBackup(func(w io.Writer) (seam.Snapshot, error) {
+			return n.SaveSnapshot(t.Context(), &hookWriter{w, func() {
+				for i := range 2 * minTrailingLogs {
+					testkit.TakesBetween(t, 0, callTime, func() { mustApply(t, n, clustertest.RegisterWorker(1+i)) })
+				}
+				b.await(maxWait, func() error {
+					if first, err := n.storage.Logs.FirstIndex(); err != nil || first <= last {
+						return fmt.Errorf("the log still starts at entry %d: %w", first, err)
+					}
+					return nil
+				})
+			}})
+		})
+		if err := b.restore(saved, seam.Restore{Replace: true}); err != nil {
+			t.Fatal(err)
+		}
+		b.awaitEqualStates(3)
+		if got := countWorkers(n); got != 1 {
+			t.Errorf("got %d workers after the restore, want 1", got)
+		}
+	})
+}
+
+func TestOnlyTheLatestUploadIsRestoredAndOnlyOnce(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startTestCluster(t, 3, nil)
+		leader, follower := b.leader(), b.follower()
+		var backups [2][]byte
+		for i := range backups {
+			mustApply(t, leader, clustertest.RegisterWorker(i))
+			backups[i] = b.createBackup(leader)
+		}
+		mustApply(t, leader, clustertest.RegisterWorker(2))
+		upload := func(n *Node, raw []byte) seam.Restore {
+			info, err := n.ReceiveSnapshot(bytes.NewReader(raw))
+			if err != nil {
+				t.Fatal(err)
+			}
+			return seam.Restore{Sum: info.Sum, Replace: true}
+		}
+		expect := func(step string, n *Node, r seam.Restore, want error, workers int) {
+			t.Helper()
+			if err := n.RestoreSnapshot(t.Context(), r); !errors.Is(err, want) || countWorkers(leader) != workers {
+				t.Fatalf("%s: got %v and %d workers, want %v and %d", step, err, countWorkers(leader), want, workers)
+			}
+		}
+		expect("at a follower", follower, upload(follower, backups[0]), seam.ErrNotLeader, 3)
+		first, second := upload(leader, backups[0]), upload(leader, backups[1])
+		expect("the earlier upload", leader, first, ErrRefused, 3)
+		expect("the later upload after a failed restore", leader, second, ErrRefused, 3)
+		upload(leader, backups[0])
+		expect("the later upload", leader, upload(leader, backups[1]), nil, 2)
+		b.awaitNewLeader()
+		expect("the same upload again", leader, second, ErrRefused, 2)
+		expect("an older backup", leader, upload(leader, backups[0]), nil, 1)
+	})
+}
+
+// The recovered cluster has a new id, but the backup is still its own.
+func TestBackupFromBeforeARecoveryCanBeRestored(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		c := startOperatedCluster(t)
+		saved, workers := c.createBackup(c.follower()), c.workers
+		for range 2 {
+			c.recoverFromOneNode()
+			c.checkHealth()
+		}
+		mustApply(t, c.leader(), &limpetv1.Command{Kind: &limpetv1.Command_PutKey{PutKey: &limpetv1.PutKey{Id: "key-2", Private: []byte("private"), Public: []byte("public")}}})
+		if err := c.restore(saved, seam.Restore{Replace: true, Foreign: true}); err != nil {
+			t.Fatal(err)
+		}
+		c.workers = workers
+		c.checkHealth()
+		if _, ok := c.follower().View().Key("key-2"); !ok {
+			t.Error("the restore has removed a newer signing key")
 		}
 	})
 }

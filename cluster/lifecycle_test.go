@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/fsm"
@@ -100,20 +98,15 @@ func TestReplaysAndCancelsDuringLeaderFailures(t *testing.T) {
 // timeout must be longer than the test.
 func registerWorkflowAndWorker(t *testing.T, n *Node) {
 	t.Helper()
-	def, err := proto.Marshal(&limpetv1.WorkflowDefinition{
+	workflow := newPutWorkflowCommand(t, &limpetv1.WorkflowDefinition{
 		Name: "life", Sticky: limpetv1.Strategy_STRATEGY_HARD,
 		Tasks: []*limpetv1.TaskDefinition{{Name: "b", Action: "a:b", ScheduleTimeout: int64(time.Hour), ExecutionTimeout: int64(time.Hour)}},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 	worker := clustertest.RegisterWorker(testWorker)
 	worker.GetRegisterWorker().Slots[0].Units = 1000
 	for _, c := range []fsm.Command{
 		{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{Settings: &limpetv1.Settings{DeliveryTimeout: int64(time.Hour)}}}},
-		{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{
-			TenantId: testTenant, WorkflowId: "00000000-0000-7000-8000-aaaaaaaaaaaa", VersionId: "00000000-0000-7000-8000-bbbbbbbbbbbb", Definition: def,
-		}}},
+		workflow,
 		worker,
 		newAttachWorkerCommand(n, "session-0"),
 	} {
@@ -125,7 +118,7 @@ func registerWorkflowAndWorker(t *testing.T, n *Node) {
 
 func newAttachWorkerCommand(n *Node, session string) fsm.Command {
 	return &limpetv1.Command{Kind: &limpetv1.Command_AttachSession{AttachSession: &limpetv1.AttachSession{
-		WorkerId: string(clustertest.WorkerID(testWorker)), Node: string(n.Name()), Session: session,
+		WorkerId: string(clustertest.WorkerID(testWorker)), Node: string(n.Name()), Session: n.Incarnation() + "-" + session,
 	}}}
 }
 
@@ -141,6 +134,9 @@ func simulateRun(t *testing.T, nodes *nodeSet, l *expectedRun, random *rand.Rand
 	err := step(&limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{
 		TenantId: testTenant, Runs: []*limpetv1.RunSpec{{RunId: l.id, Workflow: "life", Input: []byte("{}")}},
 	}}})
+	if err == nil {
+		err = nodes.awaitAssigned(t.Context(), l)
+	}
 	for i := 0; err == nil && i < 12; i++ {
 		switch verb := random.IntN(4); {
 		case verb == 0 && !l.status.Final():
@@ -249,10 +245,6 @@ func (s *nodeSet) propose(ctx context.Context, random *rand.Rand, c fsm.Command)
 		s.forEachNode(func(n *Node) { up = append(up, n) })
 		r, err := up[random.IntN(len(up))].Propose(ctx, c)
 		switch {
-		case err == nil && r.Refusal != nil && r.Refusal.Code == fsm.CodeStale && strings.Contains(r.Refusal.Want, "QUEUED"):
-			// The task isn't assigned, because the worker has no stream at the moment. Try again with a new request id,
-			// because the state machine answers a repeated request with the same refusal.
-			c = &limpetv1.Command{Kind: c.GetKind()}
 		case err == nil && r.Refusal != nil:
 			return r.Refusal
 		case err == nil || ctx.Err() != nil:

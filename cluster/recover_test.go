@@ -31,6 +31,12 @@ func (b *testCluster) openStoppedNode(name string) *recovery.StoppedNode {
 func (b *testCluster) destroy(name string) {
 	b.t.Helper()
 	b.kill(name)
+	b.deleteData(name)
+}
+
+// deleteData deletes the data directory of a stopped node.
+func (b *testCluster) deleteData(name string) {
+	b.t.Helper()
 	if err := os.RemoveAll(b.dirs[name]); err != nil {
 		b.t.Fatal(err)
 	}
@@ -134,6 +140,12 @@ func newClusterWithErrorChannel(t *testing.T, size int) (b *testCluster, ends ch
 // recoverFrom kills all nodes, and recovers the cluster from the data of the given nodes.
 func (b *testCluster) recoverFrom(names ...string) {
 	b.t.Helper()
+	b.recoverAs("the recovered", names...)
+}
+
+// recoverAs is like recoverFrom, with the id of the recovered cluster.
+func (b *testCluster) recoverAs(id string, names ...string) {
+	b.t.Helper()
 	up := slices.Sorted(maps.Keys(b.nodes))
 	b.awaitSavedClusterID(up...)
 	for _, name := range up {
@@ -144,7 +156,7 @@ func (b *testCluster) recoverFrom(names ...string) {
 		left = append(left, b.openStoppedNode(name))
 	}
 	left = recovery.SortByLog(left)
-	err := errors.Join(left[0].CheckRecovery(b.t.Context(), left[1:]...), left[0].Recover("the recovered", left[1:]...))
+	err := errors.Join(left[0].CheckRecovery(b.t.Context(), left[1:]...), left[0].Recover(id, left[1:]...))
 	for _, s := range left {
 		err = errors.Join(err, s.Close())
 	}

@@ -26,6 +26,8 @@ import (
 const (
 	// delay is how long each message takes from one node to another.
 	delay = time.Millisecond
+	// pollInterval is how often tests look for an expected state.
+	pollInterval = 20 * time.Millisecond
 	// maxWait limits how long tests wait for an expected state, in virtual time.
 	maxWait = 30 * time.Second
 	// maxRealWait replaces maxWait in real time. It is long because the machine may be busy.
@@ -173,9 +175,15 @@ func (b *testCluster) kill(name string) {
 	b.t.Helper()
 	n := b.nodes[name]
 	delete(b.nodes, name)
+	b.stop(n)
+}
+
+// stop is like kill, for a node that is no longer in b.nodes. A second call does nothing.
+func (b *testCluster) stop(n *Node) {
+	b.t.Helper()
 	b.settle() // if Raft shuts down while it has work, it leaves some futures unanswered, and their goroutines never end
 	if err := n.Kill(); err != nil {
-		b.t.Errorf("kill %s: %v", name, err)
+		b.t.Errorf("kill %s: %v", n.Name(), err)
 	}
 }
 
@@ -207,7 +215,7 @@ func (b *testCluster) await(limit time.Duration, check func() error) {
 		if time.Now().After(end) {
 			b.t.Fatalf("after %v: %v", limit, err)
 		}
-		time.Sleep(20 * time.Millisecond)
+		time.Sleep(pollInterval)
 	}
 }
 
@@ -284,6 +292,24 @@ func mustPropose(tb testing.TB, n *Node, cmd fsm.Command) fsm.Result {
 		tb.Fatalf("propose at %s: %v", n.Name(), err)
 	}
 	return r
+}
+
+// mustApply proposes a command, and fails the test unless it takes effect. Any goroutine may call it.
+func mustApply(tb testing.TB, n *Node, cmd fsm.Command) {
+	tb.Helper()
+	if r, err := n.ProposeWithin(tb.Context(), maxWait, cmd); err != nil || r.Refusal != nil {
+		tb.Errorf("propose at %s: got error %v, refusal %v", n.Name(), err, r.Refusal)
+	}
+}
+
+// mustCatchUp waits until a node has applied all committed entries.
+func mustCatchUp(tb testing.TB, n *Node) {
+	tb.Helper()
+	ctx, cancel := context.WithTimeout(tb.Context(), maxWait)
+	defer cancel()
+	if err := n.Barrier(ctx); err != nil {
+		tb.Fatalf("barrier at %s: %v", n.Name(), err)
+	}
 }
 
 func countWorkers(n *Node) int {
