@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strconv"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,6 +25,9 @@ type runningExporter struct {
 	node
 	otlptrace.Client
 
+	// mu orders the changes of the test before the next reads of the exporter. A sleep alone doesn't.
+	mu sync.Mutex
+
 	t        *testing.T
 	isLeader bool
 	isDown   bool // the collector answers no message
@@ -41,11 +45,18 @@ func startExporter(t *testing.T) *runningExporter {
 	return x
 }
 
-func (x *runningExporter) Load() seam.Load             { return seam.Load{Leads: x.isLeader} }
+func (x *runningExporter) Load() seam.Load {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return seam.Load{Leads: x.isLeader}
+}
+
 func (x *runningExporter) Start(context.Context) error { return nil }
 func (x *runningExporter) Stop(context.Context) error  { return nil }
 
 func (x *runningExporter) UploadTraces(_ context.Context, spans []*tracepb.ResourceSpans) error {
+	x.mu.Lock()
+	defer x.mu.Unlock()
 	switch {
 	case x.isDown:
 		return errors.New("connection refused")
@@ -69,7 +80,9 @@ func (x *runningExporter) endRuns(number int) {
 // wantReceived lets time pass, and checks how many spans the collector has received meanwhile.
 func (x *runningExporter) wantReceived(within time.Duration, want int) {
 	x.t.Helper()
+	x.mu.Lock()
 	x.received = 0
+	x.mu.Unlock()
 	time.Sleep(within)
 	synctest.Wait()
 	if x.received != want {
