@@ -154,10 +154,10 @@ func (t namedTB) Fatalf(format string, args ...any) {
 // branch returns an independent copy of the player, whose failures begin with name.
 func (p *scenarioPlayer) branch(t *testing.T, name string) *scenarioPlayer {
 	t.Helper()
-	b := *p.testCluster
-	b.t, b.m, b.entries = namedTB{t, name}, p.m.Clone(), slices.Clip(p.entries)
-	b.names, b.incarnation = maps.Clone(p.names), maps.Clone(p.incarnation)
-	return &scenarioPlayer{testCluster: &b, actionsOfWorkflows: p.actionsOfWorkflows}
+	return &scenarioPlayer{actionsOfWorkflows: p.actionsOfWorkflows, testCluster: &testCluster{
+		t: namedTB{t, name}, m: p.m.Clone(), now: p.now, createdIDs: p.createdIDs, entries: slices.Clip(p.entries),
+		names: maps.Clone(p.names), incarnation: maps.Clone(p.incarnation),
+	}}
 }
 
 // restore continues from a snapshot. All tables and indexes must be the same as before.

@@ -61,7 +61,7 @@ func Differences(a, b state.View) []string {
 
 // tableContent returns the entries of a table. The shape of its tree does not matter.
 func tableContent(field reflect.Value) any {
-	if table, ok := field.Addr().Interface().(interface{ Len() int }); ok && table.Len() == 0 { // most tables are empty, and calls by name are slow
+	if table, ok := reflect.TypeAssert[interface{ Len() int }](field.Addr()); ok && table.Len() == 0 { // most tables are empty, and calls by name are slow
 		return nil
 	}
 	var out []any

@@ -262,7 +262,13 @@ func TestEachMethodSeesEntriesOfFormat1(t *testing.T) {
 	for name, read := range map[string]func(*fsm.Machine) state.View{
 		"View": (*fsm.Machine).View, "Peek": (*fsm.Machine).Peek,
 		"Clone": func(m *fsm.Machine) state.View { return m.Clone().View() },
-		"Draft": func(m *fsm.Machine) state.View { return m.Draft(m.Stamp()).View() },
+		"Draft": func(m *fsm.Machine) state.View {
+			v := m.Draft(state.Stamp{Instant: 7}).View()
+			if v.Now() != 7 {
+				t.Error("the conversion has undone the stamp of the draft")
+			}
+			return v
+		},
 		"Resume": func(m *fsm.Machine) state.View {
 			if m.Resume(fsm.ResumeOptions{ClusterID: "c2", Era: 2}); m.View().Era() != 2 {
 				t.Error("the conversion has undone Resume")
