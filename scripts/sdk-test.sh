@@ -195,12 +195,12 @@ example_leader() {
 		sed -nE 's/.*"leader": *"(node-[0-9]+)".*/\1/p' || true
 }
 
-# Prints the first of 30 free ports. The other tests use lower and higher ports.
+# Prints the first of 30 free ports. The other tests use lower ports, and outgoing connections higher ones.
 free_base_port() {
 	python3 - <<-'PY'
 		import random, socket
 		while True:
-		    base = 19_100 + 30 * random.randrange(30)
+		    base = 31_000 + 30 * random.randrange(50)
 		    try:
 		        for port in range(base, base + 30):
 		            with socket.socket() as probe:

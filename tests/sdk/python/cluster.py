@@ -22,19 +22,19 @@ _reservations: list[socket.socket] = []
 def reserve_ports() -> int:
     """Returns the first of 30 free ports on the loopback address. Each of the three nodes needs ten.
 
-    This process listens on the port after them until it exits, so that no other test chooses the same ports. They are
-    below the ports of the Go tests and of outgoing connections.
+    All tests reserve ports in the same way (internal/testkit/ports.go): they listen on the last port of a block of 50.
+    This process does so until it exits.
     """
-    for base in random.sample(range(10_000, 19_000, 40), 50):
+    for base in random.sample(range(10_000, 20_000, 50), 50):
         try:
-            _reservations.append(socket.create_server(("127.0.0.1", base + 30)))
+            _reservations.append(socket.create_server(("127.0.0.1", base + 49)))
             for port in range(base, base + 30):
                 with socket.socket() as probe:
                     probe.bind(("127.0.0.1", port))
         except OSError:
             continue
         return base
-    raise RuntimeError("no 30 free ports in a row between 10000 and 19000")
+    raise RuntimeError("no 30 free ports in a row between 10000 and 20000")
 
 
 class Cluster:

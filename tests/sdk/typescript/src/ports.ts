@@ -16,17 +16,17 @@ async function isFree(port: number): Promise<boolean> {
 /**
  * Returns the first of 30 free ports on the loopback address. Each of the three nodes needs ten.
  *
- * This process listens on the port after them until it exits, so that no other test chooses the same ports. They are
- * below the ports of the Go tests and of outgoing connections.
+ * All tests reserve ports in the same way (internal/testkit/ports.go): they listen on the last port of a block of 50.
+ * This process does so until it exits.
  */
 export async function reservePorts(): Promise<number> {
   for (let tries = 0; tries < 50; tries++) {
-    const base = 10_000 + 40 * Math.floor(Math.random() * 225);
-    const reservation = await listen(base + 30);
+    const base = 10_000 + 50 * Math.floor(Math.random() * 200);
+    const reservation = await listen(base + 49);
     if (reservation === undefined) continue;
     reservation.unref();
     const ports = Array.from({ length: 30 }, (_, k) => base + k);
     if ((await Promise.all(ports.map(isFree))).every(Boolean)) return base;
   }
-  throw new Error('no 30 free ports in a row between 10000 and 19000');
+  throw new Error('no 30 free ports in a row between 10000 and 20000');
 }
