@@ -118,6 +118,10 @@ linters:
       # the program under test, and need no comment on what they export.
       - path: '_test\.go$'
         linters: [gochecknoglobals, gosec, revive, forbidigo]
+      # The function that these calls get is the test itself, and not a helper.
+      - path: '_test\.go$'
+        linters: [thelper]
+        source: '\b(AtOnce|Within)\(.*func\(t \*testing\.T\)'
       # The operator names the data directory. gosec takes the path that a test passes for a stranger's.
       - path: '^cluster/logstore/'
         linters: [gosec]

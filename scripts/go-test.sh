@@ -13,7 +13,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # The tests of these packages start processes or use real time. They run after the other tests, which fill all cores.
-real_time='/(cmd/limpet|tests/.*|faults/lab|client/agent|bench/ceiling)$'
+real_time='/(cmd/limpet|tests/.*|faults/lab|client/agent|client/internal/member|bench/ceiling|internal/(devcluster|gossipnet|tlsfiles))$'
 
 # These packages run the commands of all pages, and build the published packages. They need more tools.
 only_long='/tests/(documents|packages)$'
