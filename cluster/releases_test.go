@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // savedCluster lists the runs and logs of a cluster, as an earlier release returned them before it stopped.
@@ -86,8 +87,33 @@ func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
 					b.awaitReady()
 				}
 				b.awaitEqualStates(3)
+				if len(saved.Workflows) > 0 { // the archive has every kind of object
+					checkRestoreAndRestart(t, b, saved)
+				}
 			})
 		})
+	}
+}
+
+// checkRestoreAndRestart checks that all runs and objects survive a restore of the cluster's own backup, and a restart
+// from the snapshot that the restore has written.
+func checkRestoreAndRestart(t *testing.T, b *testCluster, want savedCluster) {
+	t.Helper()
+	if err := b.restore(b.createBackup(b.follower()), seam.Restore{Replace: true}); err != nil {
+		t.Fatal(err)
+	}
+	b.awaitEqualStates(3)
+	for _, name := range b.names {
+		b.kill(name)
+	}
+	b.start(b.names...)
+	b.awaitReady()
+	for _, n := range b.nodes {
+		compareRuns(t, n, want, true)
+		compareObjects(t, n, want)
+		if wrong := n.View().Check(); len(wrong) > 0 {
+			t.Errorf("%s: the state is inconsistent: %q", n.Name(), wrong)
+		}
 	}
 }
 
