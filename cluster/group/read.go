@@ -153,21 +153,20 @@ func (g *Group) confirmReads(ctx context.Context, l *leadership) error {
 	free <- struct{}{}
 	return l.readConfirmations.run(ctx, func(ctx context.Context) error {
 		began := time.Now()
-		select {
-		case <-free:
-			f := g.raft.VerifyLeader() // this also sends heartbeats immediately
-			asked.Go(func() {
-				_ = Await(ctx, f) // [quorum.Acks] counts the answers of the followers, so the result doesn't matter
-				free <- struct{}{}
-			})
-		default: // an earlier request is still waiting, so rely on the regular heartbeats
-		}
+		mayAsk := free // nil after the request; until then, the regular heartbeats can confirm the leadership too
 		for {
 			sure, changed := g.cfg.Acks.WasLeaderAt(raft.ServerID(g.cfg.Name), g.Configuration().Servers(), l.term, began)
 			if sure {
 				return nil
 			}
 			select {
+			case <-mayAsk:
+				mayAsk = nil
+				f := g.raft.VerifyLeader() // this also sends heartbeats immediately
+				asked.Go(func() {
+					_ = Await(ctx, f) // [quorum.Acks] counts the answers of the followers, so the result doesn't matter
+					free <- struct{}{}
+				})
 			case <-changed:
 			case <-ctx.Done():
 				return context.Cause(ctx)
