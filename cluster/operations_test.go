@@ -180,6 +180,7 @@ func (c *operatedCluster) installSnapshot() {
 	if err := leader.group.Raft().Snapshot().Error(); err != nil {
 		c.t.Fatal(err)
 	}
+	time.Sleep(connectTime) // the leader may be connecting, with entries that it read before the compaction
 	c.start(behind)
 	c.settle()
 	_, before := c.sinks[behind].counts()
