@@ -44,7 +44,7 @@ const (
 	NotReady
 )
 
-// Flaw tells why a token is not accepted.
+// Flaw is the reason why a token is not accepted.
 type Flaw string
 
 // The flaws of tokens.

@@ -3,6 +3,7 @@ package rpc_test
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -39,11 +40,11 @@ func describeFrame(r *compatv1.DurableTaskResponse) string {
 	case r.GetMemoAck() != nil:
 		return fmt.Sprint("memo ", r.GetMemoAck().GetRef().GetNodeId())
 	case r.GetTriggerRunsAck() != nil:
-		text := "children"
+		words := []string{"children"}
 		for _, e := range r.GetTriggerRunsAck().GetRunEntries() {
-			text += fmt.Sprint(" ", e.GetNodeId())
+			words = append(words, strconv.FormatInt(e.GetNodeId(), 10))
 		}
-		return text
+		return strings.Join(words, " ")
 	case r.GetEntryCompleted().GetIsFailure():
 		return fmt.Sprint("failure ", r.GetEntryCompleted().GetRef().GetNodeId())
 	case r.GetEntryCompleted() != nil:
