@@ -217,7 +217,7 @@ model: ## check the formal model of pins and leases, and its broken variants (ab
 
 .PHONY: deploy-test
 deploy-test: ## check the files in deploy with the libraries of the programs that read them
-	(cd deploy/check && go test ./...)
+	(cd deploy/check && go test -count=1 ./...) # Go can't see that these tests depend on the program
 	cd deploy/prometheus/check && go test ./...
 
 .PHONY: packages

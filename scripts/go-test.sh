@@ -4,7 +4,7 @@
 #	scripts/go-test.sh                   all tests
 #	scripts/go-test.sh --short           the tests of `make test`
 #	scripts/go-test.sh --long            the packages that --short leaves out or shortens
-#	scripts/go-test.sh --race            the packages that start goroutines, with the race detector
+#	scripts/go-test.sh --race            the short tests of the packages that start goroutines, with the race detector
 #	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; an option above can come first
 #
 # gotestsum prints the failed tests. The numbers of passed, failed and skipped tests are written to .cache/counts.
@@ -15,11 +15,14 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # The tests of these packages start processes or use real time. They run after the other tests, which fill all cores.
 real_time='/(cmd/limpet|tests/.*|faults/lab|client/agent|client/internal/member|bench/ceiling|internal/(devcluster|gossipnet|tlsfiles))$'
 
+# These packages of that kind fill all cores themselves, with floods of calls or with builds. They run alone.
+alone='/tests/(attack|packages)$'
+
 # These packages run the commands of all pages, and build the published packages. They need more tools.
 only_long='/tests/(documents|packages)$'
 
 # These packages take longest. They start first, so that no core is idle at the end.
-slowest='/(fsm|faults/sim|cluster|cmd/limpet|tests/attack|tests/documents)$'
+slowest='/(fsm|faults/sim|cluster|cmd/limpet|tests/documents)$'
 
 # The race detector makes tests up to ten times slower. It can find nothing in these packages, because they start no
 # goroutines, or because their tests start nodes as separate processes.
@@ -33,13 +36,15 @@ name=go
 case ${1:-} in
 --short) name=go-short flags+=(-short) && shift ;;
 --long) name=go-long && shift ;;
---race) name=go-race flags+=(-race) CGO_ENABLED=1 && shift ;;
+# With several threads, the race detector of Go 1.26 can crash in virtual time (golang/go#78156). It also finds races
+# with one thread, because it looks for missing synchronization, and not for accesses at the same moment.
+--race) name=go-race flags+=(-race -short -cpu 1) CGO_ENABLED=1 && shift ;;
 esac
 
 # Prints the packages that the option selects, one in each line.
 selected_packages() {
 	local all
-	all=$(go list ./...)
+	all=$(go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
 	case $name in
 	go) echo "$all" ;;
 	go-short) grep -vE "$only_long" <<<"$all" ;;
@@ -71,9 +76,11 @@ packages=$(selected_packages)
 packages=$(grep -E "$slowest" <<<"$packages" || true; grep -vE "$slowest" <<<"$packages")
 # Tests also wait for the disk or for other processes, so test one more package at a time than there are cores.
 at_a_time=$(($(getconf _NPROCESSORS_ONLN) + 1))
-# shellcheck disable=SC2046 # lists of packages
-run_tests virtual-time -p "$at_a_time" $(grep -vE "$real_time" <<<"$packages")
-# Go can't see everything that these tests depend on, so it must not reuse their results.
-# shellcheck disable=SC2046
-run_tests real-time -p "$at_a_time" -count=1 $(grep -E "$real_time" <<<"$packages")
+mapfile -t first < <(grep -vE "$real_time" <<<"$packages")
+mapfile -t second < <(grep -E "$real_time" <<<"$packages" | grep -vE "$alone")
+mapfile -t third < <(grep -E "$alone" <<<"$packages")
+[ "${#first[@]}" -eq 0 ] || run_tests virtual-time -p "$at_a_time" "${first[@]}"
+# Go can't see everything that the other tests depend on, so it must not reuse their results.
+[ "${#second[@]}" -eq 0 ] || run_tests real-time -p "$at_a_time" -count=1 "${second[@]}"
+[ "${#third[@]}" -eq 0 ] || run_tests alone -p 1 -count=1 "${third[@]}"
 exit "$status"

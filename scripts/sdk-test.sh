@@ -140,7 +140,7 @@ set_up_node() {
 	local dir=$1 stamp=$1/node_modules/.limpet-stamp
 	fresh "$stamp" "$dir/package.json" "$dir/package-lock.json" && return 0
 	say "npm ci in ${dir#"$PWD"/}"
-	(cd "$dir" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error)
+	(cd "$dir" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error) || return
 	cat "$dir/package.json" "$dir/package-lock.json" | sha256sum >"$stamp"
 }
 
@@ -152,8 +152,8 @@ set_up_python() {
 	fi
 	say "python environment in .cache/venv"
 	rm -rf "$cache/venv"
-	python3 -m venv "$cache/venv"
-	"$python" -m pip install -q --disable-pip-version-check -r "$storm_py/requirements.txt" -r "$example_py/requirements.txt"
+	python3 -m venv "$cache/venv" || return
+	"$python" -m pip install -q --disable-pip-version-check -r "$storm_py/requirements.txt" -r "$example_py/requirements.txt" || return
 	cat "$storm_py/requirements.txt" "$example_py/requirements.txt" | sha256sum >"$stamp"
 }
 
@@ -220,11 +220,14 @@ example_workers() {
 	"$@" "$work" "$name-1" & one=$!
 	"$@" "$work" "$name-2" & two=$!
 	trap 'kill "$one" "$two" 2>/dev/null; wait' EXIT
-	for _ in $(seq 200); do
+	for _ in $(seq 1200); do
 		workers=$(LIMPET_TOKEN=$HATCHET_CLIENT_TOKEN "$binary" worker list -o json --addr "$example_addr")
-		[[ $workers == *"\"$name-1\""* && $workers == *"\"$name-2\""* ]] && break
+		[[ $workers == *"\"$name-1\""* && $workers == *"\"$name-2\""* ]] && return 0
+		kill -0 "$one" && kill -0 "$two" || break
 		sleep 0.1
 	done
+	echo "BROKEN  the workers $name-1 and $name-2 have not both registered"
+	exit 1
 }
 
 # example NAME WORKER RUNNER COMMAND...: starts two workers and the runner of an example. The runner fails if the tasks of a
