@@ -217,6 +217,7 @@ func (c *operatedCluster) restartAll() {
 // removeAndJoin removes node-3, which may be the leader. It then joins again without its data.
 func (c *operatedCluster) removeAndJoin() {
 	c.destroy("node-3")
+	c.addWorker(c.nodes["node-1"]) // node-1 now knows the next leader; it doesn't repeat a removal that it sent to node-3
 	if err := c.nodes["node-1"].RemoveNode(c.t.Context(), "node-3", false); err != nil {
 		c.t.Fatal(err)
 	}

@@ -210,6 +210,7 @@ func (b *testCluster) await(limit time.Duration, check func() error) {
 		b.settle()
 		err := check()
 		if err == nil {
+			b.settle() // check may have taken time, and have returned at the very moment of the change
 			return
 		}
 		if time.Now().After(end) {
