@@ -38,7 +38,7 @@ func TestBenchWithSelfCluster(t *testing.T) {
 	var out, errs strings.Builder
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "bench", "throughput", "--self-cluster", "3", "--dir", dir,
 		"--runs", "100", "--outstanding", "10", "--warmup", "0s", "--payload", "100", "--csv", dir+"/figures.csv", "-o", "json")
-	cmd.Stdout, cmd.Stderr = &out, &errs
+	cmd.Stdout, cmd.Stderr, cmd.Env = &out, &errs, append(os.Environ(), raftTimeout(3))
 	if err := cmd.Run(); err != nil {
 		t.Fatalf("%v: %s", err, errs.String())
 	}

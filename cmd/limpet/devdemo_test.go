@@ -16,7 +16,7 @@ func TestDemoLosesNoData(t *testing.T) {
 	t.Parallel()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "dev", "--demo", "--check", "--demo-runs", "8", "--demo-step", "100ms",
 		"--base-port", strconv.Itoa(testkit.FreePorts(t)))
-	cmd.Dir = t.TempDir()
+	cmd.Dir, cmd.Env = t.TempDir(), append(os.Environ(), raftTimeout(3))
 	raw, err := cmd.CombinedOutput()
 	out := string(raw)
 	if err != nil {

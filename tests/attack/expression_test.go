@@ -48,7 +48,6 @@ func TestExpensiveExpressionsAreRefusedAtRegistration(t *testing.T) {
 // The cost of an expression may depend on the event. So conditions are evaluated outside of the log, and a new leader
 // must continue the evaluation.
 func TestSlowConditionsDoNotBlockLeader(t *testing.T) {
-	t.Parallel()
 	c := ownCluster(t)
 	conn, ctx := c.conn(t, 0), withToken(t.Context(), c.token(t))
 	admin := compatv1.NewAdminServiceClient(conn)
@@ -77,7 +76,7 @@ func TestSlowConditionsDoNotBlockLeader(t *testing.T) {
 		if _, err := admin.TriggerWorkflowRun(contextWithToken(t, c.adminToken), &compatv1.TriggerWorkflowRunRequest{WorkflowName: "slow"}); err != nil {
 			t.Fatalf("a trigger during the evaluation failed: %v", err)
 		}
-		if i == 0 && !hasOpenConditions() {
+		if i < 3 && !hasOpenConditions() {
 			t.Error("a trigger was answered only after the evaluation")
 		}
 	}

@@ -135,7 +135,6 @@ func TestGossipMemberDoesNotBecomeNode(t *testing.T) {
 }
 
 func TestForgedDeathIsIgnored(t *testing.T) {
-	t.Parallel()
 	c := sharedCluster(t)
 	known := c.gossipInfo(t)
 	conn, err := net.Dial("udp", c.addr(0, gossipPort))
