@@ -14,6 +14,9 @@ import (
 // ErrUnknownOutcome means that a command was sent, but its result has not arrived.
 var ErrUnknownOutcome = errors.New("the cluster did not confirm the change in time, so it may or may not take effect")
 
+// NothingChanged is the promise in each refusal of an overloaded cluster.
+const NothingChanged = "refused, and nothing was changed"
+
 // retryError is an error with the time to wait before the next try.
 type retryError struct {
 	error
@@ -43,14 +46,14 @@ func RetryAfter(err error) time.Duration {
 func ProposalError(what string, err error) error {
 	if short, ok := errors.AsType[*seam.MemoryError](err); ok {
 		return WithRetryAfter(&fsm.Refusal{
-			Code: fsm.CodeExhausted, Field: "call", Got: what, Want: "refused, and nothing was changed: " + short.Reason(),
+			Code: fsm.CodeExhausted, Field: "call", Got: what, Want: NothingChanged + ": " + short.Reason(),
 			Hint: "try again when runs have finished, or cancel some runs; store large data elsewhere, or give the node more memory; `limpet settings` shows and changes max-live-bytes",
 		}, short.After)
 	}
 	if full, ok := errors.AsType[*seam.SaturatedError](err); ok {
 		return WithRetryAfter(&fsm.Refusal{
 			Code: fsm.CodeExhausted, Field: "call", Got: what,
-			Want: "refused, and nothing was changed: clients start more runs than the cluster can finish",
+			Want: NothingChanged + ": clients start more runs than the cluster can finish",
 			Hint: fmt.Sprintf("try again in %v, and double the wait after each failure; other nodes would refuse the call too", full.After),
 		}, full.After)
 	}
@@ -59,7 +62,7 @@ func ProposalError(what string, err error) error {
 	}
 	if errors.Is(err, seam.ErrOverloaded) {
 		return &fsm.Refusal{
-			Code: fsm.CodeExhausted, Field: "call", Got: what, Want: "refused, and nothing was changed: " + err.Error(),
+			Code: fsm.CodeExhausted, Field: "call", Got: what, Want: NothingChanged + ": " + err.Error(),
 			Hint: "try again in a second, and double the wait after each failure, or use another node",
 		}
 	}

@@ -17,7 +17,7 @@ import (
 func TestOverloadDiffersFromUnknownOutcome(t *testing.T) {
 	const what = "start workflow w"
 	exhausted := func(names ...string) transporttest.Error {
-		return transporttest.Error{Code: codes.ResourceExhausted, Field: "call", Got: what, Names: names}
+		return transporttest.Error{Code: codes.ResourceExhausted, Field: "call", Got: what, Names: append(names, transport.NothingChanged)}
 	}
 	saturated := &seam.SaturatedError{After: 3 * time.Second}
 	for _, c := range []struct {

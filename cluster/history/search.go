@@ -95,7 +95,7 @@ func (s *Search) askOtherNodes(ctx context.Context, tenant state.TenantID, id st
 		case err != nil:
 			unreached = searchError(n, id, err)
 		case answer == nil:
-			failed = searchError(n, id, errors.New("its version does not support this request"))
+			failed = searchError(n, id, ErrOldVersion)
 		case answer.GetError() != "":
 			failed = searchError(n, id, errors.New(answer.GetError()))
 		case len(answer.GetRecord()) == 0:
@@ -116,6 +116,9 @@ func (s *Search) askOtherNodes(ctx context.Context, tenant state.TenantID, id st
 	}
 	return nil, unreached
 }
+
+// ErrOldVersion means that another node can't search its history, because its version is too old.
+var ErrOldVersion = errors.New("its version does not support this request")
 
 func searchError(n Node, id string, err error) error {
 	return fmt.Errorf("%w: could not ask node %q for the finished run %q: %w", seam.ErrUnavailable, n.Name, id, err)

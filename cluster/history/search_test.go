@@ -54,6 +54,10 @@ func TestFindAsksAllNodes(t *testing.T) {
 		return say(has.Answer(&limpetv1.HistoryRequest{Id: id}, "b", most), nil)
 	}
 	none := say(has.Answer(&limpetv1.HistoryRequest{Id: "other"}, "a", 1<<20), nil)
+	tooLarge := has.Answer(&limpetv1.HistoryRequest{Id: id}, "b", 10).GetError()
+	if !strings.Contains(tooLarge, `"b"`) {
+		t.Errorf("got the answer %q for a large run, want one that names the node that has it", tooLarge)
+	}
 	for name, c := range map[string]struct {
 		nodes fakeNodes
 		found bool
@@ -66,8 +70,8 @@ func TestFindAsksAllNodes(t *testing.T) {
 		"one is unavailable, one has no run":  {fakeNodes{"a": say(nil, errors.New("away")), "b": none}, false, `"a"`},
 		"both are unavailable":                {fakeNodes{"a": say(nil, errors.New("away")), "b": say(nil, errors.New("away"))}, false, `"b"`},
 		"the only other node is unavailable":  {fakeNodes{"a": say(nil, errors.New("away"))}, false, `"a"`},
-		"one has an earlier version":          {fakeNodes{"a": say(nil, nil), "b": none}, false, `"a"`},
-		"the run is too large":                {fakeNodes{"a": none, "b": answer(10)}, false, `"b"`},
+		"one has an earlier version":          {fakeNodes{"a": say(nil, nil), "b": none}, false, history.ErrOldVersion.Error()},
+		"the run is too large":                {fakeNodes{"a": none, "b": answer(10)}, false, tooLarge},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
@@ -78,7 +82,7 @@ func TestFindAsksAllNodes(t *testing.T) {
 					t.Errorf("got %+v, which is not the expected result", a)
 				}
 				if c.why == "" && err != nil || c.why != "" && (!errors.Is(err, seam.ErrUnavailable) || !strings.Contains(err.Error(), c.why)) {
-					t.Errorf("got error %v, want one that names node %s", err, c.why)
+					t.Errorf("got error %v, want one with %s", err, c.why)
 				}
 				if got := errors.Is(err, seam.ErrOnlyOnSilentNodes); got != (name == "one is unavailable, one has no run") {
 					t.Errorf("got error %v, which says %t that a majority has answered", err, got)

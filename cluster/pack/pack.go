@@ -73,10 +73,10 @@ func (p *Packer) Encode(e *fsm.Entry) ([]byte, error) {
 	return append(make([]byte, 0, len(from)), from...), nil
 }
 
-// errChecksum means that the bytes of an entry were changed after it was written.
 var (
+	// errChecksum means that the bytes of an entry were changed after it was written.
 	errChecksum = errors.New("wrong checksum: the log is damaged")
-	errTooLarge = errors.New("it is too large")
+	errTooLarge = errors.New("too large")
 )
 
 func checksum(b []byte) uint32 { return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) }

@@ -113,7 +113,7 @@ func TestWarningForSecretInReadableFile(t *testing.T) {
 			if code := run(t.Context(), args, stdio{strings.NewReader(""), out, &errs}); code != exitOK {
 				t.Errorf("%q: exit %d: %s", args, code, &errs)
 			}
-			if got := strings.Contains(errs.String(), "warning"); got != want {
+			if got := strings.Contains(errs.String(), "chmod go="); got != want {
 				t.Errorf("%q into a file with mode %o: warns %q", args, mode, &errs)
 			}
 			if err := out.Close(); err != nil {

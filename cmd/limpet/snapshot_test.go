@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -66,7 +67,8 @@ func TestInspectBackupWithoutNode(t *testing.T) {
 	if err := os.WriteFile(file, raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for _, c := range []struct {
+	checkWording := recordedWording(t)
+	for i, c := range []struct {
 		args []string
 		code int
 		want string
@@ -80,10 +82,14 @@ func TestInspectBackupWithoutNode(t *testing.T) {
 		{[]string{"snapshot", "save", filepath.Join(file+"x", "y")}, exitUsage, file + "x"},
 		{[]string{"snapshot", "save", file}, exitConflict, "--force"},
 		{[]string{"snapshot", "save", "s3://backups/limpet-c-1-20260101T000000Z.backup"}, exitConflict, "--force"},
-		{[]string{"recover", t.TempDir()}, exitConflict, "is not the data directory of a node"},
+		{[]string{"recover", t.TempDir()}, exitConflict, os.TempDir()},
 	} {
-		if code, out, errs := try(c.args...); code != c.code || !strings.Contains(errs, c.want) {
+		code, out, errs := try(c.args...)
+		if code != c.code || !strings.Contains(errs, c.want) {
 			t.Errorf("%v: exit %d, want %d; %s%s", c.args, code, c.code, out, errs)
+		}
+		if c.code != exitFailure { // errors about damage contain checksums, which differ each time
+			checkWording(strconv.Itoa(i), errs)
 		}
 	}
 }

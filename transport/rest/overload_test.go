@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -60,7 +61,8 @@ func TestRetryAfterHeaderMatchesText(t *testing.T) {
 		} {
 			b.failAfter(0, c.err)
 			w := b.do(http.MethodPost, b.tenantPath("workflow-runs/trigger"), `{"workflowName":"w"}`)
-			wantError(t, w, withStatus(c.status).naming(c.delay))
+			outcome := map[int]string{429: transport.NothingChanged, 503: transport.ErrUnknownOutcome.Error()}[c.status]
+			wantError(t, w, withStatus(c.status).naming(c.delay, outcome))
 			if got := w.Header().Get("Retry-After"); got != c.header {
 				t.Errorf("%v: Retry-After is %q, want %q", c.err, got, c.header)
 			}
@@ -91,7 +93,7 @@ func TestErrorReportsProcessedBatches(t *testing.T) {
 			b.failAfter(1, c.err)
 			w := b.do(http.MethodPost, b.tenantPath("tasks/"+c.what), `{"externalIds":[`+ids+`]}`)
 			wantError(t, w, withStatus(c.status).naming("1000", "1001", c.todo))
-			if strings.Contains(w.Body.String(), "nothing was changed") {
+			if strings.Contains(w.Body.String(), transport.NothingChanged) {
 				t.Errorf("%s: the answer says that nothing was changed: %s", c.what, w.Body)
 			}
 		}

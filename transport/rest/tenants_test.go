@@ -20,6 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -48,7 +49,8 @@ func TestManageTenants(t *testing.T) {
 
 		operator := b.token
 		b.token = b.node.TokenOf(t, state.TenantID(made.Metadata.ID), auth.RoleAdmin)
-		for _, call := range [][2]string{
+		notOperator := call.CheckOperator(b.cluster.View(), state.TenantID(made.Metadata.ID))
+		for _, request := range [][2]string{
 			{http.MethodGet, path},
 			{http.MethodPost, path},
 			{http.MethodPatch, path + "/acme"},
@@ -56,7 +58,7 @@ func TestManageTenants(t *testing.T) {
 			{http.MethodGet, "/api/v1/cluster"},
 			{http.MethodGet, "/debug/pprof/cmdline"},
 		} {
-			wantError(t, b.do(call[0], call[1], "{}"), withStatus(http.StatusForbidden))
+			wantError(t, b.do(request[0], request[1], "{}"), withStatus(http.StatusForbidden).naming(notOperator.Error()))
 		}
 		own := b.token
 		b.token = operator
