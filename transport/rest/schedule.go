@@ -67,34 +67,47 @@ func describeSchedule(view state.View, x *state.Schedule) scheduleItem {
 	return out
 }
 
-func (s *server) describeOneTimeSchedule(view state.View, x *state.Schedule) oneTimeScheduleItem {
-	out := oneTimeScheduleItem{scheduleItem: describeSchedule(view, x), TriggerAt: time.Unix(0, cmp.Or(x.Last, x.Due)).UTC()}
-	if x.Run != "" {
-		out.Run = string(x.Run)
-		if r, ok := view.Run(x.Run); ok {
-			d := describeRun(view, r).Run
-			created := time.Unix(0, r.CreatedWall).UTC()
-			out.RunName, out.RunStatus, out.RunCreated = d.DisplayName, d.Status, &created
-		}
-	} else if x.LastResult == cause.Dropped {
+func (s *server) describeOneTimeSchedule(ctx context.Context, view state.View, x *state.Schedule) (oneTimeScheduleItem, error) {
+	out := oneTimeScheduleItem{scheduleItem: describeSchedule(view, x), TriggerAt: time.Unix(0, cmp.Or(x.Last, x.Due)).UTC(), Run: string(x.Run)}
+	runView, run, err := s.runOfSchedule(ctx, view, x)
+	if run != nil {
+		d := describeRun(runView, run).Run
+		out.RunName, out.RunStatus, out.RunCreated = d.DisplayName, d.Status, new(time.Unix(0, run.CreatedWall).UTC())
+	} else if x.Run == "" && x.LastResult == cause.Dropped {
 		out.RunStatus = "CANCELLED" // it started no run, because its workflow was paused
 	}
-	return out
+	return out, err
 }
 
-// statusOfSchedule returns the status by which a list selects a one-time schedule. It is the status of the schedule's
-// run, or SCHEDULED if the schedule has none. It is empty if the run has moved to the history.
-func statusOfSchedule(view state.View, x *state.Schedule) string {
-	r, inMemory := view.Run(x.Run)
-	switch {
-	case inMemory:
-		return strings.Replace(sdkStatusName(r.Status), "COMPLETED", "SUCCEEDED", 1)
-	case x.Run != "":
-		return ""
-	case x.LastResult == cause.Dropped:
-		return "CANCELLED"
+// runOfSchedule returns the run that a one-time schedule has started, from the state or the history, and a view in which
+// it can be read. The run is nil if the schedule has started none, or if no node that answers still has it.
+func (s *server) runOfSchedule(ctx context.Context, view state.View, x *state.Schedule) (state.View, *state.Run, error) {
+	if run, ok := view.Run(x.Run); ok || x.Run == "" {
+		return view, run, nil
 	}
-	return "SCHEDULED"
+	pastView, past, err := transport.Past(ctx, s.Backend, x.Tenant, string(x.Run))
+	if past != nil {
+		return pastView, past.Run, nil
+	}
+	if no, ok := transport.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
+		err = nil // only a node that is down may have the run, and a list must not fail for that
+	}
+	return view, nil, err
+}
+
+// hasStatus reports whether a one-time schedule has one of the statuses. Its status is that of its run, or SCHEDULED while
+// it waits. It has no status after its run was deleted from the history.
+func (s *server) hasStatus(ctx context.Context, view state.View, x *state.Schedule, statuses []string) (bool, error) {
+	switch {
+	case x.Run == "" && x.LastResult == cause.Dropped:
+		return slices.Contains(statuses, "CANCELLED"), nil
+	case x.Run == "":
+		return slices.Contains(statuses, "SCHEDULED"), nil
+	case slices.Equal(statuses, []string{"SCHEDULED"}):
+		return false, nil // the usual filter needs no search in the history
+	}
+	_, run, err := s.runOfSchedule(ctx, view, x)
+	return run != nil && slices.Contains(statuses, strings.Replace(sdkStatusName(run.Status), "COMPLETED", "SUCCEEDED", 1)), err
 }
 
 type scheduleRequest struct {
@@ -142,7 +155,9 @@ func (s *server) createOneTimeSchedule(r *http.Request, tenant state.TenantID) (
 	if in.Cron != "" || in.CronName != "" {
 		s.warn(r, "cronExpression and cronName have no effect for a single run")
 	}
-	return s.putSchedule(r, tenant, spec, func(v state.View, x *state.Schedule) any { return s.describeOneTimeSchedule(v, x) })
+	return s.putSchedule(r, tenant, spec, func(v state.View, x *state.Schedule) (any, error) {
+		return s.describeOneTimeSchedule(r.Context(), v, x)
+	})
 }
 
 func parseDueTime(field, text string) (int64, error) {
@@ -153,7 +168,7 @@ func parseDueTime(field, text string) (int64, error) {
 	return input.Nanos(at), err
 }
 
-func (s *server) putSchedule(r *http.Request, tenant state.TenantID, spec *limpetv1.ScheduleSpec, describe func(state.View, *state.Schedule) any) (any, error) {
+func (s *server) putSchedule(r *http.Request, tenant state.TenantID, spec *limpetv1.ScheduleSpec, describe func(state.View, *state.Schedule) (any, error)) (any, error) {
 	made, err := s.calls.PutSchedules(r.Context(), tenant, operatorName(r), spec)
 	if err != nil {
 		if no, ok := transport.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
@@ -164,7 +179,7 @@ func (s *server) putSchedule(r *http.Request, tenant state.TenantID, spec *limpe
 		}
 		return nil, err
 	}
-	return describe(s.Backend.View(), made[0]), nil
+	return describe(s.Backend.View(), made[0])
 }
 
 // scheduleFilter selects and orders schedules for a list.
@@ -172,7 +187,7 @@ type scheduleFilter struct {
 	workflow      state.WorkflowID
 	name          string // of the workflow
 	cronName      string
-	statuses      []string // of one-time schedules; see statusOfSchedule
+	matchesStatus func(*state.Schedule) (bool, error) // nil selects every status
 	run           state.RunID
 	taskRun       state.TaskRunID
 	search        transport.Search
@@ -215,10 +230,15 @@ func (f *scheduleFilter) selectPage(
 			f.run != "" && x.ParentRun != f.run || f.taskRun != "" && x.ParentTaskRun != f.taskRun || !f.search.Matches(x.Metadata) {
 			continue
 		}
-		if f.cronName != "" && x.Name != f.cronName || len(f.statuses) > 0 && !slices.Contains(f.statuses, statusOfSchedule(v, x)) {
-			continue
+		matches := f.cronName == "" || x.Name == f.cronName
+		if matches && f.matchesStatus != nil {
+			if matches, err = f.matchesStatus(x); err != nil {
+				return nil, 0, err
+			}
 		}
-		rows = append(rows, x)
+		if matches {
+			rows = append(rows, x)
+		}
 	}
 	slices.SortStableFunc(rows, func(a, b *state.Schedule) int {
 		order := cmp.Or(cmp.Compare(key(a), key(b)), cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.ID, b.ID))
@@ -235,11 +255,14 @@ func (f *scheduleFilter) selectPage(
 func (s *server) listOneTimeSchedules(r *http.Request, tenant state.TenantID) (any, error) {
 	q := newQuery(r)
 	f := q.readScheduleFilter("triggerAt", "createdAt")
-	f.statuses = q.list("statuses")
+	statuses := q.list("statuses")
 	if q.err != nil {
 		return nil, q.err
 	}
 	view := s.Backend.View()
+	if len(statuses) > 0 {
+		f.matchesStatus = func(x *state.Schedule) (bool, error) { return s.hasStatus(r.Context(), view, x, statuses) }
+	}
 	rows, total, err := f.selectPage(r.Context(), view, tenant, false, func(x *state.Schedule) string {
 		if f.sortField == "createdAt" {
 			return ""
@@ -251,7 +274,11 @@ func (s *server) listOneTimeSchedules(r *http.Request, tenant state.TenantID) (a
 	}
 	out := oneTimeScheduleList{Rows: []oneTimeScheduleItem{}, Pagination: newPagination(f.limit, f.offset, total)}
 	for _, x := range rows {
-		out.Rows = append(out.Rows, s.describeOneTimeSchedule(view, x))
+		row, err := s.describeOneTimeSchedule(r.Context(), view, x)
+		if err != nil {
+			return nil, err
+		}
+		out.Rows = append(out.Rows, row)
 	}
 	return out, nil
 }
@@ -280,7 +307,7 @@ func (s *server) getOneTimeSchedule(r *http.Request, tenant state.TenantID) (any
 	if err != nil {
 		return nil, err
 	}
-	return s.describeOneTimeSchedule(s.Backend.View(), x), nil
+	return s.describeOneTimeSchedule(r.Context(), s.Backend.View(), x)
 }
 
 type schedulePatch struct {

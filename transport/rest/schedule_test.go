@@ -1,6 +1,7 @@
 package rest_test
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"slices"
@@ -14,8 +15,11 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/rest"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 type sdkSchedules struct {
@@ -209,26 +213,82 @@ func TestFiltersSearchMoreSchedulesThanFitOnAPage(t *testing.T) {
 	})
 }
 
-func TestScheduleDoesntWaitAgainWhenItsRunLeavesMemory(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		h := newClusterWithRuns(t)
-		path := "/api/v1/tenants/" + string(h.cluster.Tenant) + "/workflows/scheduled"
-		var started struct{ ExternalID string }
-		h.read(http.MethodPost, path+"/"+scheduleRun(t, h.client, "w"), "", &started)
-		stream := h.client.Listen(t, h.idleWorker)
-		for range 2 { // the waiting child run, and the run of the schedule
-			stream.Completed(t, stream.Next(t), "{}")
-		}
-		if got := h.listSchedules(path, "statuses=SUCCEEDED"); got != "0 of 1" {
-			t.Errorf("the schedules with a completed run are %q, want one", got)
-		}
+// newScheduleWithRunInHistory returns a cluster with a one-time schedule whose run has completed and left the memory, and
+// the path of the list of such schedules.
+func newScheduleWithRunInHistory(t *testing.T) (h *clusterWithRuns, path string) {
+	t.Helper()
+	h = newClusterWithRuns(t)
+	path = "/api/v1/tenants/" + string(h.cluster.Tenant) + "/workflows/scheduled"
+	var started struct{ ExternalID string }
+	h.read(http.MethodPost, path+"/"+scheduleRun(t, h.client, "w"), "", &started)
+	stream := h.client.Listen(t, h.idleWorker)
+	for range 2 { // the waiting child run, and the run of the schedule
+		stream.Completed(t, stream.Next(t), "{}")
+	}
+	if got := h.listSchedules(path, "statuses=SUCCEEDED"); got != "0 of 1" {
+		t.Errorf("the schedules with a completed run are %q, want one", got)
+	}
+	h.archiveRuns()
+	if _, ok := h.cluster.View().Run(state.RunID(started.ExternalID)); ok {
+		t.Fatal("the run is still in memory")
+	}
+	return h, path
+}
 
-		h.archiveRuns()
-		if _, ok := h.cluster.View().Run(state.RunID(started.ExternalID)); ok {
-			t.Fatal("the run is still in memory")
-		}
+func TestScheduleKeepsItsStatusWhenItsRunMovesToHistory(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		h, path := newScheduleWithRunInHistory(t)
 		if all, waiting := h.listSchedules(path, ""), h.listSchedules(path, "statuses=SCHEDULED"); all != "0 of 1" || waiting != " of 1" {
 			t.Errorf("got the schedules %q, of which %q wait; want one schedule that doesn't wait", all, waiting)
+		}
+		for query, want := range map[string]string{
+			"statuses=SUCCEEDED": "0 of 1", "statuses=SCHEDULED&statuses=SUCCEEDED": "0 of 1", "statuses=FAILED": " of 1",
+		} {
+			if got := h.listSchedules(path, query); got != want {
+				t.Errorf("%q lists %q, want %q", query, got, want)
+			}
+		}
+		var list sdkSchedules
+		var one struct{ WorkflowRunStatus string }
+		h.get(path, &list)
+		h.get(path+"/"+list.Rows[0].Metadata.ID, &one)
+		if list.Rows[0].WorkflowRunStatus != "COMPLETED" || one.WorkflowRunStatus != "COMPLETED" {
+			t.Errorf("the run is %q in the list and %q in the schedule, want COMPLETED", list.Rows[0].WorkflowRunStatus, one.WorkflowRunStatus)
+		}
+	})
+}
+
+// nodeWithoutHistory finds no run in the history, and returns err from each search.
+type nodeWithoutHistory struct {
+	*transporttest.Node
+
+	err error
+}
+
+func (n nodeWithoutHistory) Past(context.Context, state.TenantID, string) (*state.Archived, error) {
+	return nil, n.err
+}
+
+func TestListSchedulesWhoseRunsAreNotInHistory(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		h, path := newScheduleWithRunInHistory(t)
+		failSearches := func(err error) {
+			h.handler = rest.New(rest.Config{Backend: nodeWithoutHistory{h.node, err}, Verifier: h.node.Verifier, Metrics: h.node.Metrics, Budget: h.budget})
+		}
+		for _, err := range []error{nil, seam.ErrOnlyOnSilentNodes} {
+			failSearches(err)
+			if all, completed := h.listSchedules(path, ""), h.listSchedules(path, "statuses=SUCCEEDED"); all != "0 of 1" || completed != " of 1" {
+				t.Errorf("the search returned %v: got the schedules %q, of which %q have completed; want one without a status", err, all, completed)
+			}
+		}
+
+		failSearches(seam.ErrUnavailable)
+		for query, want := range map[string]int{
+			"": http.StatusServiceUnavailable, "statuses=SUCCEEDED": http.StatusServiceUnavailable, "statuses=SCHEDULED": http.StatusOK,
+		} {
+			if w := h.do(http.MethodGet, path+"?"+query, ""); w.Code != want {
+				t.Errorf("while the history can't be searched, %q gets %d, want %d", query, w.Code, want)
+			}
 		}
 	})
 }
