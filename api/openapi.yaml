@@ -114,7 +114,10 @@ paths:
     get:
       operationId: listWorkers
       tags: [workers]
-      summary: Lists the workers of the tenant, all on one page.
+      summary: Lists the workers of the tenant. Those with a live lease come first.
+      parameters:
+        - {name: limit, in: query, description: How many rows to give., schema: {type: integer, minimum: 1, maximum: 10000, default: 10000}}
+        - {$ref: "#/components/parameters/offset"}
       responses:
         "200":
           description: The workers.
@@ -569,7 +572,7 @@ paths:
         - {name: orderByDirection, in: query, description: ASC for the oldest first., schema: {type: string, enum: [ASC, DESC], default: DESC}}
         - {name: parentWorkflowRunId, in: query, description: Only those that a task of this run asked for., schema: {type: string, format: uuid}}
         - {name: parentStepRunId, in: query, description: Only those that this task run asked for., schema: {type: string, format: uuid}}
-        - {name: statuses, in: query, description: "Of their runs; SCHEDULED for those without.", schema: {type: array, items: {type: string}}}
+        - {name: statuses, in: query, description: "Of their runs, also in the history; SCHEDULED for those that wait.", schema: {type: array, items: {type: string}}}
         - {name: orderByField, in: query, description: By what they are ordered., schema: {type: string, enum: [triggerAt, createdAt], default: triggerAt}}
       responses:
         "200":
@@ -774,7 +777,7 @@ paths:
       operationId: listAudit
       tags: [cluster]
       summary: Tells what operators did, newest first; needs a token of role admin.
-      parameters: [{$ref: "#/components/parameters/limit"}]
+      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/offset"}]
       responses:
         "200":
           description: The acts; the last 1,000 are kept.
