@@ -33,6 +33,9 @@ endif
 # They would import html/template. Then the linker keeps every exported method, and limpet is 20 % larger.
 export GOFLAGS := $(GOFLAGS) -trimpath -tags=grpcnotrace
 
+# Without cgo, limpet is a static program. Linters and tests use the same setting, so that no library is compiled twice.
+export CGO_ENABLED := 0
+
 .PHONY: help
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / {printf "  %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -43,7 +46,7 @@ build: ## build bin/limpet, a static program
 	total=$$(go list -deps ./cmd/limpet | wc -l)
 	compiled=0
 	# -v prints the name of each compiled package. Count these lines, and print all other messages.
-	CGO_ENABLED=0 go build -v -ldflags "-s -w" -o bin/limpet ./cmd/limpet 2>&1 | while IFS= read -r line; do
+	go build -v -ldflags "-s -w" -o bin/limpet ./cmd/limpet 2>&1 | while IFS= read -r line; do
 		if [[ "$$line" =~ ^[a-z0-9][^\ :]*$$ ]]; then
 			compiled=$$((compiled + 1))
 			if [ $$((compiled % 50)) -eq 0 ]; then echo "  $$compiled of $$total packages"; fi
@@ -174,9 +177,9 @@ lab: ## run all scenarios of the fault lab that check invariants (root; about 15
 .PHONY: lab-bugs
 lab-bugs: ## run the fault lab with each deliberate bug until a checker finds it (root; about 20 min); ARGS="-bug no-dedup -from 7" for a part
 	@mkdir -p $(CACHE)
-	CGO_ENABLED=0 go build -o $(CACHE)/limpet ./cmd/limpet
+	go build -o $(CACHE)/limpet ./cmd/limpet
 	go run ./faults/bugs/overlay $(CACHE)/bugs
-	CGO_ENABLED=0 go build -overlay $(CACHE)/bugs/overlay.json -o $(CACHE)/limpet-bugs ./cmd/limpet
+	go build -overlay $(CACHE)/bugs/overlay.json -o $(CACHE)/limpet-bugs ./cmd/limpet
 	go test -c -o $(CACHE)/lab.test ./faults/lab
 	$(CACHE)/lab.test -test.run TestEveryBugIsCaught -test.timeout 3h -judge $(CACHE)/limpet -buggy $(CACHE)/limpet-bugs $(ARGS) -test.v
 
@@ -206,7 +209,7 @@ UPGRADE_FROM ?= 711d40b3
 upgrade: build ## upgrade a cluster of an older build node by node under load, with one node going back; UPGRADE_FROM=COMMIT for another build
 	rm -rf $(CACHE)/older && mkdir -p $(CACHE)/older
 	git archive $(UPGRADE_FROM) | tar -x -C $(CACHE)/older
-	(cd $(CACHE)/older && CGO_ENABLED=0 go build -trimpath -ldflags "-s -w" -o ../limpet-older ./cmd/limpet)
+	(cd $(CACHE)/older && go build -trimpath -ldflags "-s -w" -o ../limpet-older ./cmd/limpet)
 	rm -rf $(CACHE)/older
 	bin/limpet lab run --scenario upgrade --bin $(CACHE)/limpet-older --newer $(CURDIR)/bin/limpet --dir $(CACHE)/upgrade $(ARGS)
 
@@ -331,7 +334,7 @@ define install
 	@echo "installing $(@F)"
 	rm -f $(TOOLS)/$(firstword $(subst @, ,$(@F)))@*
 	mkdir -p $(BIN)
-	GOBIN=$(BIN) GOFLAGS= CGO_ENABLED=0 go install $(1)@$(lastword $(subst @, ,$(@F)))
+	GOBIN=$(BIN) GOFLAGS= go install $(1)@$(lastword $(subst @, ,$(@F)))
 	touch $@
 endef
 

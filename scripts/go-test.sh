@@ -40,6 +40,7 @@ case ${1:-} in
 # with one thread, because it looks for missing synchronization, and not for accesses at the same moment.
 --race) name=go-race flags+=(-race -short -cpu 1) CGO_ENABLED=1 && shift ;;
 esac
+export GORACE="atexit_sleep_ms=0 ${GORACE:-}" # by default, the race detector waits a second at the end of each package
 
 # Prints the packages that the option selects, one in each line.
 selected_packages() {
