@@ -1,0 +1,133 @@
+package recovery
+
+import (
+	"errors"
+	"io"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cluster/backup"
+	"github.com/limpet-dev/limpet/cluster/clustertest"
+	"github.com/limpet-dev/limpet/cluster/member"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/seam"
+)
+
+func newMachine(t *testing.T, cmds ...fsm.Command) *fsm.Machine {
+	t.Helper()
+	m := fsm.NewMachine()
+	mustApply(t, m, time.Millisecond, cmds...)
+	return m
+}
+
+// newBackup returns a backup that was taken at 03:04:05 UTC on 2 January 2030.
+func newBackup(t *testing.T, view state.View) *backup.File {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "backup")
+	_, err := backup.Create(path, func(w io.Writer) (seam.Snapshot, error) {
+		return backup.Write(w, view, time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC))
+	})
+	must(t, err)
+	b, err := backup.Open(path)
+	must(t, err)
+	t.Cleanup(func() { must(t, b.Close()) })
+	return b
+}
+
+func TestRestoreNeedsLevelsThatAllNodesSupport(t *testing.T) {
+	for name, c := range map[string]struct {
+		backup, cluster, known int
+		want                   error
+	}{
+		"a newer backup that all nodes support": {6, 5, 6, nil},
+		"a backup that is too new for a node":   {7, 5, 6, member.ErrRefused},
+		"the same level while a node is down":   {6, 6, 0, nil},
+		"a newer backup while a node is down":   {6, 5, 0, member.ErrRefused},
+		"a backup without eras":                 {4, 5, 5, nil},
+		"a cluster without eras":                {4, 4, 5, member.ErrRefused},
+	} {
+		b := &backup.File{Snapshot: seam.Snapshot{Level: c.backup}}
+		if err := CheckRestore(b, newMachine(t, bootstrap(firstID, int32(c.cluster))).View(), c.known, seam.Restore{}); !errors.Is(err, c.want) {
+			t.Errorf("%s: got %v, want %v", name, err, c.want)
+		}
+	}
+}
+
+func TestRestoreNeedsConsentOnlyToDeleteDataOfUsers(t *testing.T) {
+	token := func(creator string) fsm.Command {
+		return &limpetv1.Command{Kind: &limpetv1.Command_KeepToken{KeepToken: &limpetv1.KeepToken{TenantId: tenant, TokenId: someID, Role: "sdk", Ttl: int64(time.Hour), Actor: creator}}}
+	}
+	for name, c := range map[string]struct {
+		cmd         fsm.Command
+		isUsersData bool
+	}{
+		"the token of a node":      {token("node a"), false},
+		"the token of an operator": {token("nodes-admin"), true},
+		"a worker":                 {clustertest.RegisterWorker(1), true},
+		"a workflow":               {putWorkflow(t), true},
+		"a second tenant":          {&limpetv1.Command{Kind: &limpetv1.Command_PutTenant{PutTenant: &limpetv1.PutTenant{TenantId: someID, Name: "second", Create: true}}}, true},
+	} {
+		now := newMachine(t, bootstrap(firstID, state.NewestLevel), c.cmd).View()
+		for _, r := range []struct {
+			backupOf string
+			options  seam.Restore
+			consents bool
+		}{
+			{firstID, seam.Restore{}, false},
+			{firstID, seam.Restore{Replace: true}, true},
+			{"another cluster", seam.Restore{Replace: true}, false},
+			{"another cluster", seam.Restore{Foreign: true}, false},
+			{"another cluster", seam.Restore{Replace: true, Foreign: true}, true},
+		} {
+			var want error
+			if c.isUsersData && !r.consents {
+				want = member.ErrRefused
+			}
+			if err := CheckRestore(&backup.File{Snapshot: seam.Snapshot{ClusterID: r.backupOf}}, now, 0, r.options); !errors.Is(err, want) {
+				t.Errorf("%s, backup of %s, replace %t, foreign %t: got %v, want %v", name, r.backupOf, r.options.Replace, r.options.Foreign, err, want)
+			}
+		}
+	}
+}
+
+// The restored state continues the cluster. Its signing keys come from the backup only if another cluster has saved it,
+// because the tokens of that cluster must stay valid.
+func TestRestoredStateContinuesTheCluster(t *testing.T) {
+	m := newMachine(t, bootstrap(firstID, state.NewestLevel))
+	m.Resume(fsm.ResumeOptions{ClusterID: "recovered", Former: []string{firstID}, Era: 2})
+	mustApply(t, m, time.Hour, clustertest.RegisterWorker(1), clustertest.RegisterWorker(2))
+	now := m.View()
+	for backupOf, wantKey := range map[string]string{"recovered": "key-1", firstID: "key-1", "another cluster": "saved key"} {
+		first := bootstrap(backupOf, 5)
+		first.GetBootstrap().KeyId = "saved key"
+		got, err := NewRestoredState(newBackup(t, newMachine(t, first).View()), now, seam.Restore{Replace: true, Foreign: true, Actor: "ops"})
+		must(t, err)
+		if keys := got.Keys(); len(keys) != 1 || keys[0].ID != wantKey {
+			t.Errorf("backup of %s: got the keys %+v, want only %s", backupOf, keys, wantKey)
+		}
+		if got.ClusterID() != "recovered" || !slices.Equal(got.FormerIDs(), []string{firstID}) || got.Level() != state.NewestLevel {
+			t.Errorf("backup of %s: got cluster %q after %q at level %d, want the ids and the level of the cluster", backupOf, got.ClusterID(), got.FormerIDs(), got.Level())
+		}
+		if got.Era() <= 2 || got.Now() <= now.Now() || got.Seq() <= now.Seq() {
+			t.Errorf("backup of %s: got era %d, time %d and seq %d; want a new era, and more than %d and %d", backupOf, got.Era(), got.Now(), got.Seq(), now.Now(), now.Seq())
+		}
+		if audit := got.Audits(tenant, 1); len(audit) != 1 || audit[0].Actor != "ops" || audit[0].Action != "snapshot restore" ||
+			audit[0].Why.Code != cause.ClusterRestored || !slices.Equal(audit[0].Why.Args, []string{"2030-01-02T03:04:05Z"}) {
+			t.Errorf("backup of %s: got the audit records %+v, want a restore by ops with the time of the backup", backupOf, audit)
+		}
+	}
+}
+
+func TestDamagedBackupIsNotRestored(t *testing.T) {
+	now := newMachine(t, bootstrap(firstID, state.NewestLevel)).View()
+	b := newBackup(t, now)
+	b.Sum[0]++
+	if _, err := NewRestoredState(b, now, seam.Restore{}); !errors.Is(err, backup.ErrDamaged) {
+		t.Errorf("got %v, want ErrDamaged", err)
+	}
+}
