@@ -12,18 +12,20 @@ import (
 	"github.com/hashicorp/raft"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // The simulator tests whole clusters that lose disks. These tests cover the answers that its nodes never or rarely give.
 
 // fakeHost is node b of the cluster a, b and c. Only node a answers.
 type fakeHost struct {
-	mu       sync.Mutex
-	position Position
-	servers  []raft.Server
-	answer   *limpetv1.ProgressAnswer   // nil for a node of an earlier release
-	status   *limpetv1.NodeStatusAnswer // the status of such a node
-	barriers int
+	mu        sync.Mutex
+	position  Position
+	servers   []raft.Server
+	answer    *limpetv1.ProgressAnswer   // nil for a node of an earlier release
+	status    *limpetv1.NodeStatusAnswer // the status of such a node
+	barriers  int
+	campaigns bool // the latest value of AllowCandidacy
 }
 
 func threeServers() []raft.Server {
@@ -47,8 +49,19 @@ func (h *fakeHost) Servers() []raft.Server   { return h.servers }
 func (*fakeHost) Members() map[string]string { return map[string]string{"a": "a:1"} }
 func (*fakeHost) ClusterID() string          { return "ours" }
 func (*fakeHost) PeerAddr() string           { return "b:1" }
-func (*fakeHost) AllowCandidacy(bool)        {}
 func (*fakeHost) DataComplete()              {}
+
+func (h *fakeHost) AllowCandidacy(allow bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.campaigns = allow
+}
+
+func (h *fakeHost) mayCampaign() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.campaigns
+}
 
 func (h *fakeHost) CommitBarrier(context.Context) (term, index uint64, err error) {
 	h.barriers++
@@ -126,6 +139,52 @@ func TestRestartedNodeVotesOnlyForNodesThatItHasAsked(t *testing.T) {
 			t.Errorf("got %v for a and %v for c, want a refusal only of c's votes", a, c)
 		}
 	})
+}
+
+func TestEmptyNodeVotesAtOnceOnlyInItsOwnNewCluster(t *testing.T) {
+	for name, c := range map[string]struct {
+		answer *limpetv1.ProgressAnswer
+		last   uint64 // the newest entry of this node
+		votes  bool
+	}{
+		"a new cluster":               {&limpetv1.ProgressAnswer{Term: firstTerm, Voters: []string{"a", "b"}}, 0, true},
+		"a cluster after an election": {&limpetv1.ProgressAnswer{Term: firstTerm + 1, Voters: []string{"a", "b"}}, 0, false},
+		"a cluster of other nodes":    {&limpetv1.ProgressAnswer{Term: firstTerm, Voters: []string{"a", "c"}}, 0, false},
+		"the other node abstains":     {&limpetv1.ProgressAnswer{Term: firstTerm, Voters: []string{"a", "b"}, Abstains: true}, 0, false},
+		"this node has entries":       {&limpetv1.ProgressAnswer{Term: firstTerm, Voters: []string{"a", "b"}}, 1, false},
+	} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			h := &fakeHost{answer: c.answer, position: Position{Last: c.last}}
+			v := startVoter(t, h, 0)
+			synctest.Wait()
+			if err := v.CheckVote("a", true); (err == nil) != c.votes || h.mayCampaign() != c.votes {
+				t.Errorf("%s: got %v for a vote, and candidacy %t; want both to be allowed: %t", name, err, h.mayCampaign(), c.votes)
+			}
+		})
+	}
+}
+
+// The warning tells the operator that confirmed runs may be lost, which a pre-vote can't cause.
+func TestOldCopyAbstainsAndWarnsOnlyIfItHasVoted(t *testing.T) {
+	for _, isBinding := range []bool{false, true} {
+		testkit.Within(t, time.Minute, func(t *testing.T) {
+			h := &fakeHost{servers: threeServers(), campaigns: true}
+			v := startVoter(t, h, 5)
+			h.change(func() {})
+			if err := v.CheckVote("a", isBinding); err != nil {
+				t.Fatal(err)
+			}
+			h.change(func() { h.answer, h.position.Commit = &limpetv1.ProgressAnswer{Term: 5, RemembersMore: true}, 1 })
+			stored, err := WasAbstaining(v.cfg.Stable, 5)
+			if vote, leader := v.CheckVote("a", true), v.CheckLeader(5); !errors.Is(vote, ErrAbstains) || !errors.Is(leader, ErrAbstains) || h.mayCampaign() || !stored {
+				t.Errorf("got %v for a vote, %v for a leader, candidacy %t and a stored abstention %t, %v", vote, leader, h.mayCampaign(), stored, err)
+			}
+			h.change(func() { h.position.IsLeader = true }) // no node could confirm a leader
+			if v.Abstains() || !h.mayCampaign() || (v.Warning() != "") != isBinding {
+				t.Errorf("leader after a binding vote %t: got abstention %t, candidacy %t and the warning %q", isBinding, v.Abstains(), h.mayCampaign(), v.Warning())
+			}
+		})
+	}
 }
 
 func TestLeaderConfirmsOnlyItsOwnServers(t *testing.T) {

@@ -83,6 +83,9 @@ func get(t *testing.T, s *history.Store, id string) *state.Archived {
 	if ok != (a != nil) {
 		t.Fatalf("Get(%q) returned %v and the run %v", id, ok, a)
 	}
+	if ok && !s.Has(id) {
+		t.Fatalf("Get(%q) finds the run, but Has doesn't", id)
+	}
 	return a
 }
 
@@ -130,13 +133,30 @@ func TestRunIsReadBeforeAndAfterItIsWritten(t *testing.T) {
 		}
 		checkSameRun(t, get(t, s, string(want.Run.ID)), want)
 		checkSameRun(t, get(t, s, string(want.Tasks[1].ID)), want)
-		if a := get(t, s, string(newRun(2).Run.ID)); a != nil {
-			t.Fatalf("got run %v, which was never added", a.Run)
+		if a := get(t, s, string(newRun(2).Run.ID)); a != nil || s.Has(string(newRun(2).Run.ID)) {
+			t.Fatalf("Get or Has finds a run that was never added: %v", a)
 		}
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
 		checkSameRun(t, get(t, open(t, history.Config{Dir: dir}), string(want.Tasks[0].ID)), want)
+	})
+}
+
+func TestCrashLosesOnlyTheRunsOfTheLastSecond(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		cfg := history.Config{Dir: t.TempDir()}
+		s := open(t, cfg)
+		s.Add([]*state.Archived{newRun(1)})
+		time.Sleep(time.Second)
+		synctest.Wait()
+		s.Add([]*state.Archived{newRun(2)})
+		if err := s.Abandon(); err != nil {
+			t.Fatal(err)
+		}
+		if got := listRunNumbers(t, open(t, cfg)); !slices.Equal(got, []int{1}) {
+			t.Errorf("got the runs %v, want only run 1", got)
+		}
 	})
 }
 

@@ -54,6 +54,7 @@ func TestFindAsksAllNodes(t *testing.T) {
 		return say(has.Answer(&limpetv1.HistoryRequest{Id: id}, "b", most), nil)
 	}
 	none := say(has.Answer(&limpetv1.HistoryRequest{Id: "other"}, "a", 1<<20), nil)
+	invalid := say(&limpetv1.HistoryAnswer{Record: []byte{0xff}}, nil)
 	tooLarge := has.Answer(&limpetv1.HistoryRequest{Id: id}, "b", 10).GetError()
 	if !strings.Contains(tooLarge, `"b"`) {
 		t.Errorf("got the answer %q for a large run, want one that names the node that has it", tooLarge)
@@ -71,6 +72,9 @@ func TestFindAsksAllNodes(t *testing.T) {
 		"both are unavailable":                {fakeNodes{"a": say(nil, errors.New("away")), "b": say(nil, errors.New("away"))}, false, `"b"`},
 		"the only other node is unavailable":  {fakeNodes{"a": say(nil, errors.New("away"))}, false, `"a"`},
 		"one has an earlier version":          {fakeNodes{"a": say(nil, nil), "b": none}, false, history.ErrOldVersion.Error()},
+		"one is too old, one is unavailable":  {fakeNodes{"a": say(nil, nil), "b": say(nil, errors.New("away"))}, false, history.ErrOldVersion.Error()},
+		"one sends an invalid record":         {fakeNodes{"a": invalid, "b": none}, false, `"a"`},
+		"a valid record follows":              {fakeNodes{"a": invalid, "b": answer(1 << 20)}, true, ""},
 		"the run is too large":                {fakeNodes{"a": none, "b": answer(10)}, false, tooLarge},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -124,6 +128,45 @@ func TestSearchesAvoidAFrozenNodeForAWhile(t *testing.T) {
 		// A node that was silent is still asked if the majority depends on it.
 		nodes["a"], nodes["b"] = nodes["b"], nodes["a"]
 		search(1, 3)
+	})
+}
+
+func TestRunOfThisNodeIsFoundWithoutOtherNodes(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		here, want := open(t, history.Config{}), newRun(1)
+		here.Add([]*state.Archived{want})
+		got, err := history.NewSearch(here, fakeNodes{"a": neverAnswer}).Find(t.Context(), "t", string(want.Run.ID))
+		if err != nil {
+			t.Fatal(err)
+		}
+		checkSameRun(t, got, want)
+	})
+}
+
+func neverAnswer(ctx context.Context) (*limpetv1.HistoryAnswer, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+// If the caller gives up, the node may only be slower than the caller's deadline. The next search must ask it again.
+func TestOnlyTheTimeoutOfTheSearchMakesANodeSilent(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		s := history.NewSearch(open(t, history.Config{}), fakeNodes{
+			"a": func(context.Context) (*limpetv1.HistoryAnswer, error) { return &limpetv1.HistoryAnswer{}, nil },
+			"b": neverAnswer,
+		})
+		for _, c := range []struct {
+			deadline, takes time.Duration
+			isSilent        bool
+		}{{time.Second, time.Second, false}, {time.Hour, 30 * time.Second, true}, {time.Hour, 0, true}} {
+			ctx, cancel := context.WithTimeout(t.Context(), c.deadline)
+			testkit.Takes(t, c.takes, func() {
+				if _, err := s.Find(ctx, "t", "x"); !errors.Is(err, seam.ErrUnavailable) || errors.Is(err, seam.ErrOnlyOnSilentNodes) != c.isSilent {
+					t.Errorf("%+v: got %v", c, err)
+				}
+			})
+			cancel()
+		}
 	})
 }
 

@@ -3,6 +3,7 @@ package logstore
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,8 +16,10 @@ import (
 	"github.com/hashicorp/raft"
 	bbolterrors "go.etcd.io/bbolt/errors"
 
+	"github.com/limpet-dev/limpet/cluster/setting"
 	"github.com/limpet-dev/limpet/internal/boltfile"
 	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 func newConfig(dir, node string) Config {
@@ -215,4 +218,49 @@ func TestWhichErrorsAreDamage(t *testing.T) {
 			t.Errorf("got error %v for a damaged snapshot, want ErrDamaged", err)
 		}
 	}
+}
+
+// Each setting is valid at its limit, and invalid just beyond it.
+func TestDiskConfigValidate(t *testing.T) {
+	const shortest = 10 * time.Millisecond
+	for _, c := range []struct {
+		cfg   DiskConfig
+		wrong string // the invalid setting, or "" if all are valid
+	}{
+		{DefaultDisk(), ""},
+		{DiskConfig{WriteDeadline: shortest, Failures: 1}, ""},
+		{DiskConfig{WriteDeadline: shortest}, "Disk.Failures"},
+		{DiskConfig{WriteDeadline: shortest - 1, Failures: 1}, "Disk.WriteDeadline"},
+	} {
+		var wrong *setting.Error
+		if err := c.cfg.Validate(); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
+			t.Errorf("%+v: got %v, want an error for %q", c.cfg, err, c.wrong)
+		}
+	}
+}
+
+// The store learns the sizes of entries at its start, so the limit also applies to entries of an earlier process.
+func TestLogIsTrimmedAfterARestart(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cfg := newConfig(t.TempDir(), "node-1")
+		s, err := Open(cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(s.Logs.StoreLogs(entriesFrom(1, 100, 10)), s.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if s, err = Open(cfg); err != nil {
+			t.Fatal(err)
+		}
+		for _, c := range []struct{ limit, first uint64 }{{math.MaxUint64, 1}, {900, 11}, {0, 21}} {
+			err := s.Trim(t.Context(), 20, c.limit)
+			if first, err2 := s.Logs.FirstIndex(); first != c.first || errors.Join(err, err2) != nil {
+				t.Errorf("limit of %d bytes: got the first entry %d, %v, %v; want %d", c.limit, first, err, err2, c.first)
+			}
+		}
+		if err := s.Close(); err != nil {
+			t.Error(err)
+		}
+	})
 }

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -90,4 +91,21 @@ func TestTransferIsForwardedToLeader(t *testing.T) {
 			t.Errorf("without another voter: got %v, want ErrRefused", err)
 		}
 	})
+}
+
+// The caller's exit code, and whether it tries again, must not depend on which node it has asked.
+func TestErrorOfAChangeKeepsItsKindAtAnotherNode(t *testing.T) {
+	kinds := []error{seam.ErrNotLeader, ErrRefused, seam.ErrNoNode, seam.ErrUnavailable}
+	for _, kind := range append(kinds, errors.New("another error")) {
+		sent := fmt.Errorf("details: %w", kind)
+		got := decodeChangeResult(encodeChangeResult(sent))
+		if got == nil || got.Error() != sent.Error() {
+			t.Errorf("got %v, want %v", got, sent)
+		}
+		for _, other := range kinds {
+			if errors.Is(got, other) != errors.Is(sent, other) {
+				t.Errorf("%v matches %v: %t", got, other, errors.Is(got, other))
+			}
+		}
+	}
 }

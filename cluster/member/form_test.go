@@ -14,10 +14,54 @@ import (
 	"github.com/limpet-dev/limpet/cluster/setting"
 )
 
+// newFormation returns the formation of the empty node b, which expects three nodes and knows none yet.
+func newFormation() *formation {
+	return &formation{
+		name: "b", expectedNodes: 3, table: newTable("b", NewKeys(testKey, nil), nil), log: hclog.NewNullLogger(),
+		hasState: func() bool { return false }, obstacle: func() string { return "" },
+	}
+}
+
+// The nodes a, b, c and d are empty and expect three nodes, unless a case changes that.
+func TestWhichNodesFormTheCluster(t *testing.T) {
+	update := func(name string, meta *limpetv1.GossipMeta) func(*formation) {
+		return func(f *formation) { f.table.NotifyUpdate(gossipNode(name, meta)) }
+	}
+	for name, c := range map[string]struct {
+		change       func(*formation)
+		want         string // the names of the nodes, or "" if b must promise nothing
+		sizeConflict bool
+	}{
+		"more nodes than expected":          {func(*formation) {}, "a b c", false},
+		"a node leaves another cluster":     {update("a", &limpetv1.GossipMeta{BootstrapExpect: 5, HasState: true, Leaving: true}), "b c d", false},
+		"a node only joins clusters":        {update("a", &limpetv1.GossipMeta{}), "b c d", false},
+		"a node expects another size":       {update("d", &limpetv1.GossipMeta{BootstrapExpect: 1}), "", true},
+		"a node that only joins has data":   {update("d", &limpetv1.GossipMeta{HasState: true}), "", false},
+		"old gossip says that b has data":   {update("b", &limpetv1.GossipMeta{BootstrapExpect: 3, HasState: true}), "a b c", false},
+		"b has data that gossip lacks":      {func(f *formation) { f.hasState = func() bool { return true } }, "", false},
+		"b only joins clusters":             {func(f *formation) { f.expectedNodes = 0 }, "", false},
+		"a running cluster has contacted b": {func(f *formation) { f.obstacle = func() string { return "contacted" } }, "", false},
+	} {
+		f := newFormation()
+		for _, node := range []string{"d", "c", "b", "a"} {
+			f.table.NotifyJoin(gossipNode(node, &limpetv1.GossipMeta{BootstrapExpect: 3}))
+		}
+		c.change(f)
+		for _, asked := range []string{"a b c", "b c d"} {
+			names := strings.Fields(asked)
+			if a := f.answerFormRequest(names[0], &limpetv1.BootstrapRequest{Names: names}); a.GetPromised() != (asked == c.want) || a.GetPromised() != (a.GetReason() == "") {
+				t.Errorf("%s: got %v for %s, want a promise for %q and otherwise a reason", name, a, asked, c.want)
+			}
+		}
+		if got := f.hasSizeConflict(); got != c.sizeConflict {
+			t.Errorf("%s: got a conflict of sizes: %t", name, got)
+		}
+	}
+}
+
 func TestNodePromisesToFormOnlyOneCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &formation{name: "b", expectedNodes: 3, table: newTable("self", NewKeys(testKey, nil), nil), log: hclog.NewNullLogger(), hasState: func() bool { return false }}
-		f.obstacle = func() string { return "" }
+		f := newFormation()
 		ask := func(names ...string) *limpetv1.BootstrapAnswer {
 			return f.answerFormRequest(names[0], &limpetv1.BootstrapRequest{Names: names})
 		}
@@ -34,8 +78,10 @@ func TestNodePromisesToFormOnlyOneCluster(t *testing.T) {
 		if a := f.answerFormRequest("c", &limpetv1.BootstrapRequest{Names: []string{"a", "b", "c"}}); a.GetPromised() {
 			t.Errorf("promised to a node that isn't the first by name: %v", a)
 		}
-		if a := ask("a", "b", "c"); !a.GetPromised() {
-			t.Errorf("did not promise: %v", a)
+		for range 2 { // node a asks again if another node has refused
+			if a := ask("a", "b", "c"); !a.GetPromised() {
+				t.Errorf("did not promise: %v", a)
+			}
 		}
 		f.table.NotifyLeave(gossipNode("a", &limpetv1.GossipMeta{BootstrapExpect: 3}))
 		join("d", &limpetv1.GossipMeta{BootstrapExpect: 3})

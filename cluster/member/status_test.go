@@ -1,6 +1,7 @@
 package member
 
 import (
+	"reflect"
 	"strconv"
 	"strings"
 	"testing"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/seam"
 )
@@ -87,6 +89,39 @@ func TestNodeThatHashesSlowlyIsNotUnreachable(t *testing.T) {
 			t.Errorf("got %+v, want a node with a hash, a node without a hash or an error, and an unreachable node", list)
 		}
 	})
+}
+
+// Both nodes answer the leader and have its log, so only their own answers show the problem.
+func TestVoterWithIncompleteDataIsUnhealthy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		defer b.close()
+		nodes := b.startCluster(3, state.NewestLevel)
+		nodes[1].abstains.Store(true)
+		nodes[2].fixedStatus.Store(&limpetv1.NodeStatusAnswer{State: "follower", DataWarning: "an old copy"})
+		list := nodes[0].QuickStatus(t.Context(), nodes[0].status)
+		if !list[0].Healthy || list[1].Healthy || list[1].State != seam.StateAbstaining || list[2].Healthy || list[2].State != "follower" || list[2].Health != "an old copy" {
+			t.Errorf("got %+v, want a healthy node, an abstaining node, and a follower with its warning", list)
+		}
+	})
+}
+
+func TestStatusContainsTheAnswerOfTheNode(t *testing.T) {
+	got := seam.NodeStatus{Name: "a"}
+	fillStatus(&got, nodeAnswer{status: &limpetv1.NodeStatusAnswer{
+		State: "leader", Term: 1, Commit: 2, Applied: 3, Seq: 4, StateHash: "hash", Workers: 5, UptimeNanos: 6, Version: "v7",
+		PeerAddr: "a:1", GrpcAddr: "a:2", HttpAddr: "a:3", Insecure: true, CertificateEnds: 8, DiskFree: 9, DiskSize: 10, DiskFails: true,
+		Limits: []*limpetv1.NodeLimit{{Name: "first", Used: 11, Max: 12}, {Name: "second", Used: 13, Max: 14}},
+	}})
+	want := seam.NodeStatus{
+		Name: "a", State: "leader", Term: 1, Commit: 2, Applied: 3, Seq: 4, StateHash: "hash", Workers: 5, Since: 6, Version: "v7",
+		PeerAddr: "a:1", GRPCAddr: "a:2", HTTPAddr: "a:3", DiskFree: 9, DiskSize: 10, DiskFails: true,
+		Limits: []fsm.LimitUse{{Name: "first", Node: "a", Used: 11, Max: 12}, {Name: "second", Node: "a", Used: 13, Max: 14}},
+	}
+	want.Ports.Insecure, want.Ports.CertificateEnds = true, time.Unix(8, 0)
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
 }
 
 func TestDescribeHealth(t *testing.T) {

@@ -3,6 +3,7 @@ package propose
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -15,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // The table must contain every kind of command, so that nobody adds one without considering memory.
@@ -148,12 +150,16 @@ func TestNodeWithTheLeastFreeMemoryDecides(t *testing.T) {
 		refuses string // name of the node that is short of memory
 	}{
 		{name: "enough memory on all nodes", others: []seam.Memory{{Node: "b", Limit: 1000, Used: 600}}, more: 100, keep: reserveLarge},
+		{name: "exactly the limit for new work", more: 200, keep: reserveLarge},
+		{name: "exactly the limit for running work", more: 300, keep: reserveSmall},
 		{name: "the leader is full", more: 201, keep: reserveLarge, refuses: "a"},
 		{name: "running work may use more", more: 201, keep: reserveSmall},
 		{name: "running work may not use everything", more: 301, keep: reserveSmall, refuses: "a"},
 		{name: "commands that free memory are always accepted", more: 1e6, keep: reserveNone},
 		{name: "a small follower", others: []seam.Memory{{Node: "b", Limit: 5000, Used: 600}, {Node: "c", Limit: 100, Used: 60}}, more: 11, keep: reserveLarge, refuses: "c"},
 		{name: "a follower that has grown since", others: []seam.Memory{{Node: "b", Limit: 1000, Used: 600}}, grown: 101, keep: reserveLarge, refuses: "b"},
+		{name: "a follower whose state has shrunk since", others: []seam.Memory{{Node: "b", Limit: 1000, Used: 701}}, grown: -7, keep: reserveLarge, refuses: "b"},
+		{name: "the oldest report that counts", others: []seam.Memory{{Node: "b", Limit: 1000, Used: 900}}, age: maxMemoryReportAge, keep: reserveLarge, refuses: "b"},
 		{name: "a follower without a limit", others: []seam.Memory{{Node: "b", Used: 600}}, more: 100, keep: reserveLarge},
 		{name: "a follower that is silent", others: []seam.Memory{{Node: "b", Limit: 1000, Used: 900}}, age: maxMemoryReportAge + 1, keep: reserveLarge},
 	} {
@@ -230,6 +236,122 @@ func TestLeaderMakesEmptyEntriesWhileItRefusesWork(t *testing.T) {
 		cancel()
 		synctest.Wait()
 	})
+}
+
+// sizedOffer returns an offer whose encoded command has the given size. Its data can't be decoded.
+func sizedOffer(cmd fsm.Command, size int) forward.Offer {
+	return forward.Offer{Command: cmd, Data: make([]byte, size)}
+}
+
+// Commands that the leader has accepted but not proposed will need memory too, also those of the same message.
+func TestAcceptedCommandsCountAsUsedMemory(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		l := newFakeLog(time.Hour)
+		applied := newTrigger()
+		applied.Remember = true
+		l.machine.ApplyCommands([]fsm.Command{applied})
+		p := New(l.newConfig(nil))
+		follower := seam.Memory{Node: "b", Limit: 1000, Used: 400}
+		p.RecordMemory(follower)
+		queued := sizedOffer(newTrigger(), 100)
+		if got := p.Enqueue([]forward.Offer{queued}); len(got) != 0 {
+			t.Fatalf("got refusals %v with enough memory", got)
+		}
+		resent := sizedOffer(newTrigger(), 1000)
+		resent.Resent = true
+		offers := []forward.Offer{
+			sizedOffer(newTrigger(), 100),
+			sizedOffer(newTrigger(), 101), // refused
+			sizedOffer(newTrigger(), 100), // reaches the limit for new work
+			sizedOffer(newTrigger(), 1),   // refused
+			sizedOffer(newChildTrigger(), 100),
+			sizedOffer(newChildTrigger(), 1), // refused
+			sizedOffer(newReport(), 1000), resent, queued, sizedOffer(applied, 1000),
+		}
+		var want []string
+		for _, i := range []int{1, 3, 5} {
+			want = append(want, string(offers[i].Command.GetRequestId()))
+		}
+		got := p.Enqueue(offers)
+		if len(got) != 1 || !slices.Equal(got[0].IDs, want) {
+			t.Fatalf("got refusals %v, want one for %q", got, want)
+		}
+		if r := got[0]; r.Reason != limpetv1.PeerRefused_SATURATED || r.After != memoryRetryAfter || r.Memory == nil || r.Memory.Memory != follower {
+			t.Errorf("got refusal %+v, want one with the memory of node b and a retry time", r)
+		}
+	})
+}
+
+func TestOnlyLargeInputsOfNewRunsAreRefusedForTheLimitOnPayloads(t *testing.T) {
+	const limit = 1 << 20
+	withKey := newTrigger()
+	withKey.GetTriggerRuns().Runs = []*limpetv1.RunSpec{{}, {Verdict: &limpetv1.Verdict{Key: "order-1"}}}
+	for name, c := range map[string]struct {
+		queued  int // bytes in the queue
+		offer   forward.Offer
+		refused bool
+	}{
+		"exactly the limit":      {limit - largeCommandBytes, sizedOffer(newTrigger(), largeCommandBytes), false},
+		"one byte more":          {limit - largeCommandBytes + 1, sizedOffer(newTrigger(), largeCommandBytes), true},
+		"a small input":          {limit, sizedOffer(newTrigger(), largeCommandBytes-1), false},
+		"a run that may exist":   {limit, sizedOffer(withKey, largeCommandBytes), false},
+		"a child run":            {limit, sizedOffer(newChildTrigger(), largeCommandBytes), false},
+		"the output of a task":   {limit, sizedOffer(newReport(), largeCommandBytes), false},
+		"a command without runs": {limit, sizedOffer(&limpetv1.Command{Kind: &limpetv1.Command_PutFilter{}}, largeCommandBytes), false},
+	} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			l := newFakeLog(time.Hour)
+			l.machine.ApplyCommands([]fsm.Command{{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{Settings: &limpetv1.Settings{MaxLiveBytes: limit}}}}})
+			cfg := l.newConfig(nil)
+			cfg.Memory = func() seam.Memory { return seam.Memory{Node: "a", Limit: 1 << 40} }
+			p := New(cfg)
+			p.RecordMemory(seam.Memory{Node: "smallest", Limit: 1 << 30})
+			got := p.Enqueue([]forward.Offer{sizedOffer(newReport(), c.queued), c.offer})
+			if (len(got) > 0) != c.refused || c.refused && (got[0].Memory.MaxPayloads != limit || got[0].Memory.Node != "smallest") {
+				t.Errorf("%s: got refusals %+v, want a refusal with the limit and the smallest node: %t", name, got, c.refused)
+			}
+		})
+	}
+}
+
+// The garbage collector can end while the leader examines a command. The limit on payloads is then no reason to refuse it.
+func TestMemoryThatIsFreedDuringTheCheckCausesNoRefusalForPayloads(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cfg, used := newFakeLog(time.Hour).newConfig(nil), uint64(900)
+		cfg.Memory = func() seam.Memory {
+			defer func() { used = 0 }()
+			return seam.Memory{Node: "a", Limit: 1000, Used: used}
+		}
+		if got := New(cfg).Enqueue([]forward.Offer{{Command: newTrigger()}}); len(got) > 0 && got[0].Memory.MaxPayloads > 0 {
+			t.Errorf("got the refusal %v, although the state has no payloads", got[0].Memory)
+		}
+	})
+}
+
+// The leader derives the limit on payloads from the smallest node, and may raise it only if it knows all nodes.
+func TestSmallestMemory(t *testing.T) {
+	for name, c := range map[string]struct {
+		own     uint64
+		reports []seam.Memory
+		want    uint64
+		all     bool
+	}{
+		"the leader is the smallest":     {100, []seam.Memory{{Node: "b", Limit: 300}, {Node: "c", Limit: 200}}, 100, true},
+		"a follower is the smallest":     {400, []seam.Memory{{Node: "b", Limit: 300}, {Node: "c", Limit: 200}}, 200, true},
+		"nodes without a limit":          {0, []seam.Memory{{Node: "b", Limit: 300}, {Node: "c"}}, 300, true},
+		"a follower has not reported":    {400, []seam.Memory{{Node: "b", Limit: 300}}, 300, false},
+		"a follower has got more memory": {400, []seam.Memory{{Node: "b", Limit: 100}, {Node: "c"}, {Node: "b", Limit: 500}}, 400, true},
+	} {
+		cfg := newFakeLog(time.Hour).newConfig(nil)
+		cfg.Memory = func() seam.Memory { return seam.Memory{Node: "a", Limit: c.own} }
+		p := New(cfg)
+		for _, r := range c.reports {
+			p.RecordMemory(r)
+		}
+		if got, all := p.SmallestMemory([]string{"b", "c"}); got != c.want || all != c.all {
+			t.Errorf("%s: got %d and %t, want %d and %t", name, got, all, c.want, c.all)
+		}
+	}
 }
 
 // Two operators, or an operator and the leader, may change different settings at the same time. Neither change may be

@@ -71,3 +71,31 @@ func TestLateAnswerDoesNotReplaceNewerOne(t *testing.T) {
 		}
 	})
 }
+
+// A refusal shows that a server is reachable, but not that it follows this leader.
+func TestEveryAnswerProvesContact(t *testing.T) {
+	var a Acks
+	sent := time.Unix(100, 0)
+	answered, changed := a.HasAnsweredSince("b", time.Time{})
+	if answered {
+		t.Error("got contact before the first answer")
+	}
+	a.RecordOtherAnswer("b", sent)
+	select {
+	case <-changed:
+	default:
+		t.Error("a refusal didn't close the channel")
+	}
+	a.RecordOtherAnswer("b", sent.Add(-time.Second)) // a late answer to an older message
+	a.RecordConfirmation("c", sent, 7)
+	for _, id := range []raft.ServerID{"b", "c"} {
+		for after, want := range map[time.Duration]bool{0: true, 1: false} {
+			if got, _ := a.HasAnsweredSince(id, sent.Add(after)); got != want {
+				t.Errorf("server %s, %v after the message: got contact %t", id, after, got)
+			}
+		}
+	}
+	if got, _ := a.WasLeaderAt("a", []raft.Server{{ID: "a"}, {ID: "b"}, {ID: "c"}, {ID: "d"}}, 7, sent); got {
+		t.Error("half of the voters and a refusal confirmed the leader")
+	}
+}

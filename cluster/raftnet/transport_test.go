@@ -115,6 +115,21 @@ func TestNodeWithoutDiskAnswersNoHeartbeats(t *testing.T) {
 	})
 }
 
+// Raft's main goroutine hangs in a write when the disk fails, so it never takes the call.
+func TestWaitingCallEndsWhenTheDiskFails(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		dead, why := make(chan struct{}), errors.New("the disk is dead")
+		tr := &Transport{calls: make(chan raft.RPC), cfg: Config{Dead: dead, WhyDead: why}}
+		answer := make(chan raft.RPCResponse, 1)
+		go tr.forwardToRaft(raft.RPC{Command: requestWithEntry(5), RespChan: answer})
+		synctest.Wait()
+		close(dead)
+		if res := <-answer; !errors.Is(res.Error, why) {
+			t.Errorf("got answer %+v, want the error of the disk", res)
+		}
+	})
+}
+
 func TestCallToAClosedTransportReturnsAnError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tr := &Transport{calls: make(chan raft.RPC), closed: make(chan struct{})}
