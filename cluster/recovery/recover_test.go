@@ -3,6 +3,7 @@ package recovery
 import (
 	"errors"
 	"io"
+	"os"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -148,6 +149,7 @@ func TestRecoveryWithARemovedNodeChangesNothing(t *testing.T) {
 // If the newest snapshot is unusable, Raft falls back to an older one, even if the log lacks the entries between them.
 func TestRecoveryDoesNotFallBackToAnOlderState(t *testing.T) {
 	for name, saveUnusable := range map[string]func(*testDirectory){
+		"wrong checksum": saveDamagedSnapshot,
 		"invalid content": func(d *testDirectory) {
 			d.saveSnapshotWith(func(w io.Writer) error {
 				_, err := io.WriteString(w, "no state")
@@ -172,4 +174,23 @@ func TestRecoveryDoesNotFallBackToAnOlderState(t *testing.T) {
 			})
 		})
 	}
+}
+
+func saveDamagedSnapshot(d *testDirectory) {
+	d.t.Helper()
+	must(d.t, os.WriteFile(filepath.Join(d.path, "snapshots", d.saveSnapshot(), "state.bin"), []byte("damaged"), 0o600))
+}
+
+func TestRecoveryReplacesADamagedSnapshotWithTheLog(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		d := newDirectory(t, "a")
+		d.saveSnapshot()
+		d.appendCommands(clustertest.RegisterWorker(1))
+		saveDamagedSnapshot(d)
+		s := d.stop()
+		must(t, s.Recover("recovered"))
+		if got := newestSnapshot(t, s).Counts().Workers; got != 1 {
+			t.Errorf("got %d workers, want 1", got)
+		}
+	})
 }
