@@ -57,8 +57,7 @@ func TestRegistrationCompatibility(t *testing.T) {
 			runs    = "" // the workflow is registered and runs
 			refused = "refused: "
 		)
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
+		f := newFixture(t)
 		for name, c := range map[string]struct {
 			change func(flow)
 			// want is the constant runs, or a part of the reason why a run is refused. If the registration itself must be
@@ -141,7 +140,7 @@ func TestRegistrationCompatibility(t *testing.T) {
 		} {
 			r := oneTaskWorkflow(strings.ReplaceAll(name, " ", "-"))
 			c.change(r)
-			_, err := client.Admin.PutWorkflow(transporttest.Context(t), r)
+			_, err := f.client.Admin.PutWorkflow(transporttest.Context(t), r)
 			if part, ok := strings.CutPrefix(c.want, refused); ok {
 				if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), part) {
 					t.Errorf("%s: the registration returned %v, want a refusal with %q", name, err, part)
@@ -152,7 +151,7 @@ func TestRegistrationCompatibility(t *testing.T) {
 				t.Errorf("%s: the registration was refused: %v", name, err)
 				continue
 			}
-			_, err = client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest(r.GetName(), "{}"))
+			_, err = f.client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest(r.GetName(), "{}"))
 			if c.want == runs && err != nil || c.want != runs && (status.Code(err) != codes.Unimplemented || !strings.Contains(err.Error(), c.want)) {
 				t.Errorf("%s: starting a run returned %v, want %q", name, err, c.want)
 			}

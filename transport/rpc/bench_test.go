@@ -28,8 +28,7 @@ func BenchmarkStepAfterManySteps(b *testing.B) {
 	for _, earlier := range []int{90, 900, 9000} {
 		b.Run(fmt.Sprintf("steps=%d", earlier), func(b *testing.B) {
 			w := newDurableWorker(b, compat.SDKS_GO)
-			w.client.Trigger(b, triggerRequest("agent", `{}`))
-			a := w.tasks.Next(b)
+			a := w.startTask()
 			for range earlier {
 				w.cluster.Propose(b, &limpetv1.Command{Kind: &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{
 					TenantId: string(w.cluster.Tenant), TaskRunId: a.GetTaskRunExternalId(), Conditions: []*limpetv1.StepCondition{transporttest.Sleep(0, "g")},

@@ -40,8 +40,7 @@ func newBudgetEnv(t *testing.T) *budgetEnv {
 	t.Helper()
 	budget := cpubudget.New(cpubudget.Config{Processors: 2, MaxWait: time.Millisecond, MaxWaiting: 1})
 	w := newDurableWorkerIn(t, transporttest.New(t, transporttest.Config{Budget: budget, MaxWaitingBytes: 2 << 20}), compat.SDKS_GO)
-	w.client.Trigger(t, triggerRequest("agent", `{}`))
-	return &budgetEnv{w, budget, w.tasks.Next(t)}
+	return &budgetEnv{w, budget, w.startTask()}
 }
 
 // takePermit takes the only permit for another tenant, and returns the function that gives it back.
@@ -198,9 +197,7 @@ func TestLargeResultsWaitForBudget(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testkit.Within(t, 5*busyTime, func(t *testing.T) {
 				e := newBudgetEnv(t)
-				e.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
-					InvocationCount: 1, DurableTaskExternalId: e.task.GetTaskRunExternalId(), TriggerOpts: []*compatv1.TriggerWorkflowRequest{triggerRequest("child", "{}")},
-				}}})
+				e.send(childrenFrame(e.task, triggerRequest("child", "{}")))
 				child := e.next().GetTriggerRunsAck().GetRunEntries()[0].GetWorkflowRunExternalId()
 				e.tasks.Completed(t, e.tasks.Next(t), output)
 				step := e.next().GetEntryCompleted().GetRef()
@@ -355,8 +352,7 @@ func TestEventMeetsManyConditionsInLinearWork(t *testing.T) {
 		const conditions, maxBytes = 1000, 40 << 20
 		for _, eventFirst := range []bool{true, false} {
 			w := newDurableWorker(t, compat.SDKS_GO)
-			w.client.Trigger(t, triggerRequest("agent", `{}`))
-			frame := waitFrame(w.tasks.Next(t).GetTaskRunExternalId(), 1, "")
+			frame := waitFrame(w.startTask().GetTaskRunExternalId(), 1, "")
 			list := frame.GetWaitFor().GetWaitForConditions()
 			list.UserEventConditions = nil
 			for i := range conditions {

@@ -15,19 +15,18 @@ import (
 
 func TestPutWorkflowV0Twice(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
+		f := newFixture(t)
 		in := &compat.PutWorkflowRequest{Opts: &compat.CreateWorkflowVersionOpts{Name: "w", Version: "v7", Jobs: []*compat.CreateWorkflowJobOpts{
 			{Name: "j", Steps: []*compat.CreateWorkflowStepOpts{{ReadableId: "a", Action: "w:a"}}},
 		}}}
-		first, err := client.Workflows.PutWorkflow(transporttest.Context(t), in)
+		first, err := f.client.Workflows.PutWorkflow(transporttest.Context(t), in)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if first.GetOrder() != 1 || first.GetVersion() != "v7" || first.GetCreatedAt() == nil {
 			t.Errorf("got version %v", first)
 		}
-		again, err := client.Workflows.PutWorkflow(transporttest.Context(t), in)
+		again, err := f.client.Workflows.PutWorkflow(transporttest.Context(t), in)
 		if err != nil || again.GetId() != first.GetId() || again.GetWorkflowId() != first.GetWorkflowId() {
 			t.Errorf("repeating the registration returned %v, %v after %v", again, err, first)
 		}
@@ -36,20 +35,18 @@ func TestPutWorkflowV0Twice(t *testing.T) {
 
 func TestTriggerWorkflowRun(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		resp, err := client.Admin.TriggerWorkflowRun(transporttest.Context(t), &compatv1.TriggerWorkflowRunRequest{
+		f := newFixture(t, oneTaskWorkflow("w"))
+		resp, err := f.client.Admin.TriggerWorkflowRun(transporttest.Context(t), &compatv1.TriggerWorkflowRunRequest{
 			WorkflowName: "W", Input: []byte(`{"n":1}`), AdditionalMetadata: []byte(`{"a":"b"}`), Priority: proto.Int32(2),
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		run, ok := cluster.View().Run(state.RunID(resp.GetExternalId()))
+		run, ok := f.cluster.View().Run(state.RunID(resp.GetExternalId()))
 		if !ok || string(run.Input) != `{"n":1}` || string(run.Metadata) != `{"a":"b"}` || run.Priority != 2 {
 			t.Errorf("got run %+v", run)
 		}
-		details, err := client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: resp.GetExternalId()})
+		details, err := f.client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: resp.GetExternalId()})
 		if err != nil || details.GetDone() || details.GetStatus() != compatv1.RunStatus_QUEUED || details.GetTaskRuns()["w"].GetStatus() != compatv1.RunStatus_QUEUED {
 			t.Errorf("got details %v, %v", details, err)
 		}
@@ -58,18 +55,17 @@ func TestTriggerWorkflowRun(t *testing.T) {
 
 func TestUpsertWorkerLabels(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
+		f := newFixture(t)
 		r := workerRequest("w:w")
-		r.Labels = map[string]*compat.WorkerLabels{"model": {StrValue: textPointer("small")}, "zone": {StrValue: textPointer("a")}}
-		id := client.Register(t, r)
-		_, err := client.Dispatcher.UpsertWorkerLabels(transporttest.Context(t), &compat.UpsertWorkerLabelsRequest{
-			WorkerId: string(id), Labels: map[string]*compat.WorkerLabels{"model": {StrValue: textPointer("large")}, "memory": {IntValue: proto.Int32(64)}},
+		r.Labels = map[string]*compat.WorkerLabels{"model": {StrValue: new("small")}, "zone": {StrValue: new("a")}}
+		id := f.client.Register(t, r)
+		_, err := f.client.Dispatcher.UpsertWorkerLabels(transporttest.Context(t), &compat.UpsertWorkerLabelsRequest{
+			WorkerId: string(id), Labels: map[string]*compat.WorkerLabels{"model": {StrValue: new("large")}, "memory": {IntValue: proto.Int32(64)}},
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		w, _ := cluster.View().Worker(id)
+		w, _ := f.cluster.View().Worker(id)
 		var got []string
 		for i := range w.Labels {
 			got = append(got, w.Labels[i].Key+"="+w.Labels[i].Value())
@@ -82,24 +78,21 @@ func TestUpsertWorkerLabels(t *testing.T) {
 
 func TestWorkerCancelsItsAttempt(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		w := oneTaskWorkflow("w")
 		w.Tasks[0].Retries = 1
-		client.PutWorkflow(t, w)
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-		run := client.Trigger(t, triggerRequest("w", "{}"))
-		first := stream.Next(t)
-		stream.Failed(t, first, "again")
-		second := stream.Next(t)
+		f := newFixture(t, w).withWorker("w:w")
+		run := f.trigger("w")
+		first := f.stream.Next(t)
+		f.stream.Failed(t, first, "again")
+		second := f.stream.Next(t)
 		const cancelled = compat.StepActionEventType_STEP_EVENT_TYPE_CANCELLED
-		stream.Report(t, first, cancelled, "") // this report must have no effect, because the attempt has already failed
-		if r, _ := cluster.View().Run(run); r.Status.Final() {
+		f.stream.Report(t, first, cancelled, "") // this report must have no effect, because the attempt has already failed
+		if r, _ := f.cluster.View().Run(run); r.Status.Final() {
 			t.Fatalf("a report about an earlier attempt changed the run to %s", r.Status)
 		}
-		stream.Report(t, second, cancelled, "")
-		stream.Report(t, second, cancelled, "")
-		if got := resultsByTask(subscribe(t, client, run).next())["w"]; got != "!" {
+		f.stream.Report(t, second, cancelled, "")
+		f.stream.Report(t, second, cancelled, "")
+		if got := resultsByTask(subscribe(t, f.client, run).next())["w"]; got != "!" {
 			t.Errorf("the caller got %q", got)
 		}
 	})
@@ -107,17 +100,13 @@ func TestWorkerCancelsItsAttempt(t *testing.T) {
 
 func TestSessionsAreCounted(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		node := cluster.Nodes[0]
-		client := node.Client(t)
-		id := client.Register(t, workerRequest("w:w"))
-		client.Listen(t, id)
-		counted := transporttest.MetricValue(t, node.Metrics, "limpet_sessions")
-		if got := node.Hub.Sessions(); len(got) != 1 || got[0] != id || counted != 1 {
+		f := newFixture(t).withWorker("w:w")
+		counted := transporttest.MetricValue(t, f.node.Metrics, "limpet_sessions")
+		if got := f.node.Hub.Sessions(); len(got) != 1 || got[0] != f.worker || counted != 1 {
 			t.Errorf("got sessions %v, and the metric is %v", got, counted)
 		}
-		_, err := client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: "x"})
-		if n := transporttest.MetricValue(t, node.Metrics, `limpet_refusals_total{code="INVALID"}`); err == nil || n != 1 {
+		_, err := f.client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: "x"})
+		if n := transporttest.MetricValue(t, f.node.Metrics, `limpet_refusals_total{code="INVALID"}`); err == nil || n != 1 {
 			t.Errorf("got %v refusals in the metric after %v, want 1", n, err)
 		}
 	})

@@ -5,24 +5,17 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // In an earlier build, the event type depended on the error text. A task whose own error looked like the error of a
 // timeout was reported as timed out.
 func TestErrorTextIsNotTakenForTimeout(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
 		for _, text := range []string{"TIMED_OUT: Task exceeded timeout of 1m0s", "SCHEDULE_TIMEOUT: task \"w\" waited"} {
-			run := client.Trigger(t, triggerRequest("w", "{}"))
-			stream.Failed(t, stream.Next(t), text)
-			events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: textPointer(string(run))})
-			if err != nil {
-				t.Fatal(err)
-			}
+			run := f.trigger("w")
+			f.stream.Failed(t, f.stream.Next(t), text)
+			events := followRun(t, f.client, string(run))
 			for end := false; !end; {
 				e, err := events.Recv()
 				if err != nil {

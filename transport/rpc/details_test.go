@@ -16,28 +16,22 @@ import (
 
 func TestRunDetailsAndEvents(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		flow := workflowWithTasks("w", "a", "b<a", "c<b")
 		flow.Tasks[0].Retries = 4
-		client.PutWorkflow(t, flow)
-		stream := client.Listen(t, client.Register(t, workerRequest("w:a", "w:b", "w:c")))
+		f := newFixture(t, flow).withWorker("w:a", "w:b", "w:c")
 		in := triggerRequest("w", `{"in":1}`)
-		in.AdditionalMetadata = textPointer(`{"b":"c"}`)
-		run := string(client.Trigger(t, in))
-		events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: &run})
-		if err != nil {
-			t.Fatal(err)
-		}
-		first := stream.Next(t)
-		cluster.Advance(time.Second)
-		began := timestamppb.New(cluster.Wall())
-		stream.Started(t, first)
-		cluster.Advance(time.Second)
-		stream.Completed(t, first, `{"out":1}`)
-		second := stream.Next(t)
-		stream.Failed(t, second, "no paper")
-		got, err := client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: run})
+		in.AdditionalMetadata = new(`{"b":"c"}`)
+		run := string(f.client.Trigger(t, in))
+		events := followRun(t, f.client, run)
+		first := f.stream.Next(t)
+		f.cluster.Advance(time.Second)
+		began := timestamppb.New(f.cluster.Wall())
+		f.stream.Started(t, first)
+		f.cluster.Advance(time.Second)
+		f.stream.Completed(t, first, `{"out":1}`)
+		second := f.stream.Next(t)
+		f.stream.Failed(t, second, "no paper")
+		got, err := f.client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: run})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -45,8 +39,8 @@ func TestRunDetailsAndEvents(t *testing.T) {
 		if diff := cmp.Diff(&compatv1.GetRunDetailsResponse{
 			Input: []byte(`{"in":1}`), Status: compatv1.RunStatus_FAILED, Done: true, AdditionalMetadata: []byte(`{"b":"c"}`), TaskRuns: map[string]*compatv1.TaskRunDetail{
 				"a": {ExternalId: first.GetTaskRunExternalId(), ReadableId: "a", Status: compatv1.RunStatus_COMPLETED, Output: []byte(`{"out":1}`)},
-				"b": {ExternalId: second.GetTaskRunExternalId(), ReadableId: "b", Status: compatv1.RunStatus_FAILED, Error: textPointer("no paper")},
-				"c": {ExternalId: third.GetExternalId(), ReadableId: "c", Status: compatv1.RunStatus_CANCELLED, Error: textPointer(`the parent task "b" ended as FAILED`)},
+				"b": {ExternalId: second.GetTaskRunExternalId(), ReadableId: "b", Status: compatv1.RunStatus_FAILED, Error: new("no paper")},
+				"c": {ExternalId: third.GetExternalId(), ReadableId: "c", Status: compatv1.RunStatus_CANCELLED, Error: new(`the parent task "b" ended as FAILED`)},
 			},
 		}, got, protocmp.Transform()); diff != "" {
 			t.Error(diff)
@@ -76,7 +70,7 @@ func TestRunDetailsAndEvents(t *testing.T) {
 			}
 			if diff := cmp.Diff(&compat.WorkflowEvent{
 				WorkflowRunId: run, ResourceType: compat.ResourceType_RESOURCE_TYPE_WORKFLOW_RUN, ResourceId: run, EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_FAILED,
-				EventTimestamp: timestamppb.New(cluster.Wall()), Hangup: true,
+				EventTimestamp: timestamppb.New(f.cluster.Wall()), Hangup: true,
 			}, got, protocmp.Transform()); diff != "" {
 				t.Error(diff)
 			}

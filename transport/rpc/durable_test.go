@@ -88,6 +88,17 @@ func (w *durableWorker) connect() {
 	}
 }
 
+// disconnect closes the worker's side of the stream for steps. The node must end the stream without another frame.
+func (w *durableWorker) disconnect() {
+	w.t.Helper()
+	if err := w.steps.CloseSend(); err != nil {
+		w.t.Fatal(err)
+	}
+	if r, err := w.frames.Recv(); err == nil {
+		w.t.Fatalf("the closed stream still sends %v", r)
+	}
+}
+
 func (w *durableWorker) send(r *compatv1.DurableTaskRequest) {
 	w.t.Helper()
 	if err := w.steps.Send(r); err != nil {
@@ -118,8 +129,7 @@ func (w *durableWorker) sleep(a *compat.AssignedAction, length string) *compatv1
 func TestDurableTaskIsEvictedAndRestored(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) { // an evicted task returns to the same worker after a second
 		w := newDurableWorker(t, compat.SDKS_PYTHON)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		a := w.tasks.Next(t)
+		a := w.startTask()
 		if a.GetDurableTaskInvocationCount() != 1 || a.AdditionalMetadata != nil {
 			t.Errorf("the first invocation has the number %d and the metadata %q, want 1 and none", a.GetDurableTaskInvocationCount(), a.GetAdditionalMetadata())
 		}
@@ -169,8 +179,7 @@ func TestResultsOfStepsGoOnlyToTheirWorker(t *testing.T) {
 		t.Run(caller, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
 				w := newDurableWorker(t, compat.SDKS_GO)
-				w.client.Trigger(t, triggerRequest("agent", `{}`))
-				a := w.tasks.Next(t)
+				a := w.startTask()
 				ref := w.sleep(a, "1m")
 				node, tenant := w.cluster.Nodes[0], w.cluster.Tenant
 				if caller == "another tenant" {
@@ -201,8 +210,7 @@ func TestResultsOfStepsGoOnlyToTheirWorker(t *testing.T) {
 func TestLaggingNodeDoesNotStopNewerInvocation(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_PYTHON)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		ref := w.sleep(w.tasks.Next(t), "1h")
+		ref := w.sleep(w.startTask(), "1h")
 		w.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: &limpetv1.EvictTask{
 			TenantId: string(w.cluster.Tenant), TaskRunId: ref.GetDurableTaskExternalId(),
 		}}})
@@ -220,8 +228,7 @@ func TestLaggingNodeDoesNotStopNewerInvocation(t *testing.T) {
 func TestCancelledTaskStopsWaiting(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) { // the cancellation gets a second to arrive first
 		w := newDurableWorker(t, compat.SDKS_RUBY)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		ref := w.sleep(w.tasks.Next(t), "1h")
+		ref := w.sleep(w.startTask(), "1h")
 		w.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
 			TenantId: string(w.cluster.Tenant), Ids: []string{ref.GetDurableTaskExternalId()},
 		}}})
@@ -235,11 +242,8 @@ func TestCancelledTaskStopsWaiting(t *testing.T) {
 func TestChildThatIsNotAwaitedDelaysNoResult(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_PYTHON)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		a := w.tasks.Next(t)
-		w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
-			InvocationCount: 1, DurableTaskExternalId: a.GetTaskRunExternalId(), TriggerOpts: []*compatv1.TriggerWorkflowRequest{{Name: "child", Input: `{}`}},
-		}}})
+		a := w.startTask()
+		w.send(childrenFrame(a, triggerRequest("child", "{}")))
 		w.next()
 		w.tasks.Completed(t, w.tasks.Next(t), `{}`)
 		ref := w.sleep(a, "1m")
@@ -255,11 +259,8 @@ func TestChildThatIsNotAwaitedDelaysNoResult(t *testing.T) {
 func TestChildThatIsAwaitedLate(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_PYTHON)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		a := w.tasks.Next(t)
-		w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
-			InvocationCount: 1, DurableTaskExternalId: a.GetTaskRunExternalId(), TriggerOpts: []*compatv1.TriggerWorkflowRequest{{Name: "child", Input: `{}`}},
-		}}})
+		a := w.startTask()
+		w.send(childrenFrame(a, triggerRequest("child", "{}")))
 		w.next()
 		w.tasks.Completed(t, w.tasks.Next(t), `{}`)
 		ref := w.sleep(a, "1m")
@@ -278,8 +279,7 @@ func TestChildThatIsAwaitedLate(t *testing.T) {
 func TestResultIsRepeatedIfTaskDoesNotReact(t *testing.T) {
 	testkit.Within(t, 2*time.Second, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_GO)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		w.sleep(w.tasks.Next(t), "1m")
+		w.sleep(w.startTask(), "1m")
 		time.Sleep(time.Millisecond) // a frame at the same instant as the result would count as a reaction
 		w.cluster.Advance(time.Minute)
 		for _, which := range []string{"first", "second"} {
@@ -293,15 +293,9 @@ func TestResultIsRepeatedIfTaskDoesNotReact(t *testing.T) {
 func TestResultsAfterReconnect(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_GO)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		a := w.tasks.Next(t)
+		a := w.startTask()
 		w.sleep(a, "1m")
-		if err := w.steps.CloseSend(); err != nil {
-			t.Fatal(err)
-		}
-		if r, err := w.frames.Recv(); err == nil {
-			t.Fatalf("the closed stream still sends %v", r)
-		}
+		w.disconnect()
 		w.cluster.Advance(time.Minute)
 		w.connect()
 		if got := w.next().GetEntryCompleted().GetRef().GetNodeId(); got != 1 {
@@ -314,8 +308,7 @@ func TestResultsAfterReconnect(t *testing.T) {
 func TestResultOfStepThatNodeAppliesLate(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) { // the stream looks for such steps once a second
 		w := newDurableWorker(t, compat.SDKS_GO)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		a := w.tasks.Next(t)
+		a := w.startTask()
 		w.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{
 			TenantId: string(w.cluster.Tenant), TaskRunId: a.GetTaskRunExternalId(), Conditions: []*limpetv1.StepCondition{transporttest.Sleep(time.Minute, "g")},
 		}}})
@@ -332,8 +325,7 @@ func TestReceivedResultIsNotRepeatedAfterReconnect(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		const received = 30
 		w := newDurableWorker(t, compat.SDKS_PYTHON)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		a := w.tasks.Next(t)
+		a := w.startTask()
 		for step := int64(1); step <= received; step++ {
 			w.sleep(a, "0s")
 			if got := w.next().GetEntryCompleted().GetRef().GetNodeId(); got != step {
@@ -341,12 +333,7 @@ func TestReceivedResultIsNotRepeatedAfterReconnect(t *testing.T) {
 			}
 		}
 		last := w.sleep(a, "1h")
-		if err := w.steps.CloseSend(); err != nil {
-			t.Fatal(err)
-		}
-		if r, err := w.frames.Recv(); err == nil {
-			t.Fatalf("the closed stream still sends %v", r)
-		}
+		w.disconnect()
 		w.connect()
 		w.askForResult(last)
 		w.cluster.Advance(time.Hour)
@@ -361,8 +348,7 @@ func TestReceivedResultIsNotRepeatedAfterReconnect(t *testing.T) {
 func TestRepeatedStepIsAppliedOnce(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_GO)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		a := w.tasks.Next(t)
+		a := w.startTask()
 		child := func(requestID string, index int32) *compatv1.DurableTaskRunAckEntry {
 			w.send(&compatv1.DurableTaskRequest{RequestId: requestID, Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
 				InvocationCount: 1, DurableTaskExternalId: a.GetTaskRunExternalId(), TriggerOpts: []*compatv1.TriggerWorkflowRequest{{Name: "child", Input: `{}`, ChildIndex: &index}},
@@ -374,12 +360,7 @@ func TestRepeatedStepIsAppliedOnce(t *testing.T) {
 			return runs[0]
 		}
 		first := child("id-1", 0)
-		if err := w.steps.CloseSend(); err != nil {
-			t.Fatal(err)
-		}
-		if r, err := w.frames.Recv(); err == nil {
-			t.Fatalf("the closed stream still sends %v", r)
-		}
+		w.disconnect()
 		w.connect()
 		if again := child("id-1", 0); !proto.Equal(again, first) {
 			t.Errorf("the repeated step returns %v, want the same run as before: %v", again, first)
@@ -414,12 +395,9 @@ func TestChildIndexIsUsedOnce(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
 				w := newDurableWorker(t, compat.SDKS_GO)
 				w.client.PutWorkflow(t, oneTaskWorkflow("other"))
-				w.client.Trigger(t, triggerRequest("agent", `{}`))
-				task := w.tasks.Next(t).GetTaskRunExternalId()
+				a := w.startTask()
 				spawn := func(runs ...*compatv1.TriggerWorkflowRequest) *compatv1.DurableTaskResponse {
-					w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
-						InvocationCount: 1, DurableTaskExternalId: task, TriggerOpts: runs,
-					}}})
+					w.send(childrenFrame(a, runs...))
 					return w.next()
 				}
 				if got := spawn(child("child", `{}`, 0), child("other", `{}`, 1)); got.GetTriggerRunsAck() == nil {
@@ -440,12 +418,9 @@ func TestChildIndexIsUsedOnce(t *testing.T) {
 func TestLargeStep(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_GO)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		a := w.tasks.Next(t)
+		a := w.startTask()
 		input := `{"text":"` + strings.Repeat("x", 1<<20) + `"}`
-		w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
-			InvocationCount: 1, DurableTaskExternalId: a.GetTaskRunExternalId(), TriggerOpts: []*compatv1.TriggerWorkflowRequest{{Name: "child", Input: input, ChildIndex: new(int32(0))}},
-		}}})
+		w.send(childrenFrame(a, &compatv1.TriggerWorkflowRequest{Name: "child", Input: input, ChildIndex: new(int32(0))}))
 		if got := w.next(); len(got.GetTriggerRunsAck().GetRunEntries()) != 1 {
 			t.Errorf("a child run with an input of 1 MB is answered with %v, want a new run", got)
 		}
@@ -455,8 +430,7 @@ func TestLargeStep(t *testing.T) {
 func TestMemoAndChildRunOfDurableTask(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_GO)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		a := w.tasks.Next(t)
+		a := w.startTask()
 		task := a.GetTaskRunExternalId()
 		memo := &compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_Memo{Memo: &compatv1.DurableTaskMemoRequest{InvocationCount: 1, DurableTaskExternalId: task, Key: []byte("k")}}}
 		w.send(memo)
@@ -485,11 +459,10 @@ func TestMemoAndChildRunOfDurableTask(t *testing.T) {
 // Without an answer, SDKs wait for up to a minute, or forever.
 func TestEveryFrameOfDurableTaskIsAnswered(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
+		f := newFixture(t)
 		ctx, cancel := context.WithCancel(transporttest.Context(t))
 		defer cancel()
-		stream, err := client.Durable.DurableTask(ctx)
+		stream, err := f.client.Durable.DurableTask(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -528,7 +501,7 @@ func TestEveryFrameOfDurableTaskIsAnswered(t *testing.T) {
 			}
 		}
 
-		quiet, err := client.Durable.ListenForDurableEvent(ctx)
+		quiet, err := f.client.Durable.ListenForDurableEvent(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -548,8 +521,7 @@ func TestEveryFrameOfDurableTaskIsAnswered(t *testing.T) {
 func TestDurableStreamSurvivesShortIsolation(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) { // after an isolation, the stream checks its node once a second
 		w := newDurableWorker(t, compat.SDKS_GO)
-		w.client.Trigger(t, triggerRequest("agent", `{}`))
-		a := w.tasks.Next(t)
+		a := w.startTask()
 		hub := w.cluster.Nodes[0].Hub
 		hub.SetIsolated(true)
 		if ref := w.sleep(a, "1h"); ref.GetNodeId() != 1 {

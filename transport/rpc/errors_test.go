@@ -27,32 +27,27 @@ const (
 // The few sentences in this table are those of the published engine, on which programs can depend.
 func TestInvalidCalls(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{MaxMessage: maxTestMessage})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		sticky := oneTaskWorkflow("s")
-		sticky.Sticky = compatv1.StickyStrategy_HARD.Enum()
-		client.PutWorkflow(t, sticky)
+		f := newFixtureWith(t, transporttest.Config{MaxMessage: maxTestMessage}, oneTaskWorkflow("w"), hardWorkflow("s"))
 		put := func(r *compatv1.CreateWorkflowVersionRequest) func(context.Context) error {
-			return func(ctx context.Context) error { _, err := client.Admin.PutWorkflow(ctx, r); return err }
+			return func(ctx context.Context) error { _, err := f.client.Admin.PutWorkflow(ctx, r); return err }
 		}
 		start := func(change func(*compatv1.TriggerWorkflowRequest)) func(context.Context) error {
 			return func(ctx context.Context) error {
 				r := triggerRequest("w", "{}")
 				change(r)
-				_, err := client.Workflows.TriggerWorkflow(ctx, r)
+				_, err := f.client.Workflows.TriggerWorkflow(ctx, r)
 				return err
 			}
 		}
 		event := func(id string, kind compat.StepActionEventType) func(context.Context) error {
 			return func(ctx context.Context) error {
-				_, err := client.Dispatcher.SendStepActionEvent(ctx, &compat.StepActionEvent{TaskRunExternalId: id, EventType: kind, EventPayload: "{}"})
+				_, err := f.client.Dispatcher.SendStepActionEvent(ctx, &compat.StepActionEvent{TaskRunExternalId: id, EventType: kind, EventPayload: "{}"})
 				return err
 			}
 		}
 		listen := func(id string) func(context.Context) error {
 			return func(ctx context.Context) error {
-				stream, err := client.Dispatcher.ListenV2(ctx, &compat.WorkerListenRequest{WorkerId: id})
+				stream, err := f.client.Dispatcher.ListenV2(ctx, &compat.WorkerListenRequest{WorkerId: id})
 				if err == nil {
 					_, err = stream.Recv()
 				}
@@ -68,14 +63,14 @@ func TestInvalidCalls(t *testing.T) {
 			{"no workflow", start(func(r *compatv1.TriggerWorkflowRequest) { r.Name = "" }), transporttest.Invalid("name")},
 			{"bad priority", start(func(r *compatv1.TriggerWorkflowRequest) { r.Priority = proto.Int32(7) }), transporttest.Invalid("priority", "priority must be between 1 and 3, got 7")},
 			{"bad input", start(func(r *compatv1.TriggerWorkflowRequest) { r.Input = `{"a":` }), transporttest.Error{Code: codes.InvalidArgument, Field: "input", Got: `{"a":`}},
-			{"bad metadata", start(func(r *compatv1.TriggerWorkflowRequest) { r.AdditionalMetadata = textPointer("[1]") }), transporttest.Error{Code: codes.InvalidArgument, Field: "additional_metadata", Got: "[1]"}},
-			{"bad desired worker", start(func(r *compatv1.TriggerWorkflowRequest) { r.DesiredWorkerId = textPointer("x") }), transporttest.Error{Code: codes.InvalidArgument, Field: "desired_worker_id", Got: "x", Reason: fsm.CodeInvalid.String()}},
-			{"bad parent", start(func(r *compatv1.TriggerWorkflowRequest) { r.ParentTaskRunExternalId = textPointer("x") }), transporttest.Invalid("parent_task_run_external_id", `"x"`)},
-			{"unknown desired worker", start(func(r *compatv1.TriggerWorkflowRequest) { r.Name, r.DesiredWorkerId = "s", textPointer(noSuchID) }), transporttest.Error{Code: codes.InvalidArgument, Cause: cause.DesiredWorkerUnknown, Got: noSuchID}},
+			{"bad metadata", start(func(r *compatv1.TriggerWorkflowRequest) { r.AdditionalMetadata = new("[1]") }), transporttest.Error{Code: codes.InvalidArgument, Field: "additional_metadata", Got: "[1]"}},
+			{"bad desired worker", start(func(r *compatv1.TriggerWorkflowRequest) { r.DesiredWorkerId = new("x") }), transporttest.Error{Code: codes.InvalidArgument, Field: "desired_worker_id", Got: "x", Reason: fsm.CodeInvalid.String()}},
+			{"bad parent", start(func(r *compatv1.TriggerWorkflowRequest) { r.ParentTaskRunExternalId = new("x") }), transporttest.Invalid("parent_task_run_external_id", `"x"`)},
+			{"unknown desired worker", start(func(r *compatv1.TriggerWorkflowRequest) { r.Name, r.DesiredWorkerId = "s", new(noSuchID) }), transporttest.Error{Code: codes.InvalidArgument, Cause: cause.DesiredWorkerUnknown, Got: noSuchID}},
 			{"large input", start(func(r *compatv1.TriggerWorkflowRequest) { r.Input = `"` + strings.Repeat("x", maxTestMessage-1) + `"` }), transporttest.Invalid("request", "65536")},
 			{"very large input", start(func(r *compatv1.TriggerWorkflowRequest) { r.Input = `"` + strings.Repeat("x", 8*maxTestMessage) + `"` }), transporttest.Error{Code: codes.ResourceExhausted, Names: []string{"262144"}}},
 			{"bulk", func(ctx context.Context) error {
-				_, err := client.Workflows.BulkTriggerWorkflow(ctx, &compat.BulkTriggerWorkflowRequest{
+				_, err := f.client.Workflows.BulkTriggerWorkflow(ctx, &compat.BulkTriggerWorkflowRequest{
 					Workflows: []*compatv1.TriggerWorkflowRequest{triggerRequest("w", "{}"), triggerRequest("w", "x")},
 				})
 				return err
@@ -87,46 +82,46 @@ func TestInvalidCalls(t *testing.T) {
 			{"unknown worker listens", listen(noSuchID), transporttest.Error{Code: codes.NotFound, Field: "worker_id", Got: noSuchID}},
 			{"bad worker listens", listen("x"), transporttest.Invalid("worker_id", `"x"`)},
 			{"unknown worker's heartbeat", func(ctx context.Context) error {
-				_, err := client.Dispatcher.Heartbeat(ctx, &compat.HeartbeatRequest{WorkerId: noSuchID})
+				_, err := f.client.Dispatcher.Heartbeat(ctx, &compat.HeartbeatRequest{WorkerId: noSuchID})
 				return err
 			}, transporttest.Error{Code: codes.NotFound, Field: "worker_id", Got: noSuchID}},
 			{"unknown worker's labels", func(ctx context.Context) error {
-				_, err := client.Dispatcher.UpsertWorkerLabels(ctx, &compat.UpsertWorkerLabelsRequest{WorkerId: noSuchID})
+				_, err := f.client.Dispatcher.UpsertWorkerLabels(ctx, &compat.UpsertWorkerLabelsRequest{WorkerId: noSuchID})
 				return err
 			}, transporttest.Error{Code: codes.NotFound, Field: "worker_id", Got: noSuchID}},
 			{"bad task run", event("x", compat.StepActionEventType_STEP_EVENT_TYPE_STARTED), transporttest.Invalid("task_run_external_id", `"x"`)},
 			{"unknown task run", event(noSuchID, compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED), transporttest.Invalid("task_run_external_id", "invalid task external run id")},
 			{"no event type", event(noSuchID, compat.StepActionEventType_STEP_EVENT_TYPE_UNKNOWN), transporttest.Invalid("event_type")},
 			{"unknown run", func(ctx context.Context) error {
-				_, err := client.Admin.GetRunDetails(ctx, &compatv1.GetRunDetailsRequest{ExternalId: noSuchID})
+				_, err := f.client.Admin.GetRunDetails(ctx, &compatv1.GetRunDetailsRequest{ExternalId: noSuchID})
 				return err
 			}, transporttest.Error{Code: codes.NotFound, Cause: cause.RunNotHere, Names: []string{"workflow run not found"}}},
 			{"cancel nothing", func(ctx context.Context) error {
-				_, err := client.Admin.CancelTasks(ctx, &compatv1.CancelTasksRequest{})
+				_, err := f.client.Admin.CancelTasks(ctx, &compatv1.CancelTasksRequest{})
 				return err
 			}, transporttest.Invalid("external_ids", "filter")},
 			{"bad filter", func(ctx context.Context) error {
-				_, err := client.Admin.CancelTasks(ctx, &compatv1.CancelTasksRequest{Filter: &compatv1.TasksFilter{Statuses: []string{"LOST"}}})
+				_, err := f.client.Admin.CancelTasks(ctx, &compatv1.CancelTasksRequest{Filter: &compatv1.TasksFilter{Statuses: []string{"LOST"}}})
 				return err
 			}, transporttest.Invalid("filter.statuses[0]", "LOST")},
 			{"an input that is not an object", func(ctx context.Context) error {
-				_, err := client.Admin.TriggerWorkflowRun(ctx, &compatv1.TriggerWorkflowRunRequest{WorkflowName: "w", Input: []byte("[1,2]")})
+				_, err := f.client.Admin.TriggerWorkflowRun(ctx, &compatv1.TriggerWorkflowRunRequest{WorkflowName: "w", Input: []byte("[1,2]")})
 				return err
 			}, transporttest.Error{Code: codes.InvalidArgument, Field: "input", Got: "[1,2]"}},
 			{"a method that is not supported", func(ctx context.Context) error {
-				_, err := client.Dispatcher.SendGroupKeyActionEvent(ctx, &compat.GroupKeyActionEvent{})
+				_, err := f.client.Dispatcher.SendGroupKeyActionEvent(ctx, &compat.GroupKeyActionEvent{})
 				return err
 			}, transporttest.Error{Code: codes.Unimplemented, Names: []string{"/Dispatcher/SendGroupKeyActionEvent", "Limpet"}}},
 			{"a rate limit without a key", func(ctx context.Context) error {
-				_, err := client.Workflows.PutRateLimit(ctx, &compat.PutRateLimitRequest{Limit: 1})
+				_, err := f.client.Workflows.PutRateLimit(ctx, &compat.PutRateLimitRequest{Limit: 1})
 				return err
 			}, transporttest.Invalid("key")},
 			{"a call for a durable task", func(ctx context.Context) error {
-				_, err := client.Durable.RegisterDurableEvent(ctx, &compatv1.RegisterDurableEventRequest{})
+				_, err := f.client.Durable.RegisterDurableEvent(ctx, &compatv1.RegisterDurableEventRequest{})
 				return err
 			}, transporttest.Error{Code: codes.Unimplemented, Names: []string{"/v1.V1Dispatcher/RegisterDurableEvent"}}},
 			{"an unknown method", func(ctx context.Context) error {
-				return client.Conn.Invoke(ctx, "/Dispatcher/Dance", &compat.GetVersionRequest{}, &compat.GetVersionResponse{})
+				return f.client.Conn.Invoke(ctx, "/Dispatcher/Dance", &compat.GetVersionRequest{}, &compat.GetVersionResponse{})
 			}, transporttest.Error{Code: codes.Unimplemented, Names: []string{"/Dispatcher/Dance"}}},
 		} {
 			transporttest.Case(t, c.name, func() {
@@ -192,21 +187,18 @@ func TestTooLargeTaskFails(t *testing.T) {
 // timeout, and so did each retry.
 func TestTooLargeReportEndsAttempt(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{MaxMessage: maxTestMessage})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		f := newFixtureWith(t, transporttest.Config{MaxMessage: maxTestMessage}, oneTaskWorkflow("w")).withWorker("w:w")
 		for _, c := range []struct {
 			name, want string
 			report     func(a *compat.AssignedAction, text string)
 		}{
-			{"an output", "131074", func(a *compat.AssignedAction, text string) { stream.Completed(t, a, `"`+text+`"`) }},
-			{"an error", "xxxx", func(a *compat.AssignedAction, text string) { stream.Failed(t, a, text) }},
+			{"an output", "131074", func(a *compat.AssignedAction, text string) { f.stream.Completed(t, a, `"`+text+`"`) }},
+			{"an error", "xxxx", func(a *compat.AssignedAction, text string) { f.stream.Failed(t, a, text) }},
 		} {
-			run := client.Trigger(t, triggerRequest("w", "{}"))
-			c.report(stream.Next(t), strings.Repeat("x", 2*maxTestMessage))
-			r, _ := cluster.View().Run(run)
-			if task, _ := cluster.View().TaskRun(r.Tasks[0]); task.Status != state.Failed || !strings.Contains(task.Error, c.want) || len(task.Error) > maxTestMessage {
+			run := f.trigger("w")
+			c.report(f.stream.Next(t), strings.Repeat("x", 2*maxTestMessage))
+			r, _ := f.cluster.View().Run(run)
+			if task, _ := f.cluster.View().TaskRun(r.Tasks[0]); task.Status != state.Failed || !strings.Contains(task.Error, c.want) || len(task.Error) > maxTestMessage {
 				t.Errorf("%s: the task run is %s with %d bytes: %.100s", c.name, task.Status, len(task.Error), task.Error)
 			}
 		}

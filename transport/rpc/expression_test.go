@@ -54,18 +54,16 @@ func TestFailedExpressionError(t *testing.T) {
 			},
 			"long key": {limit(&compatv1.Concurrency{Expression: "input.long"}), []string{"concurrency expression", `"input.long"`, "1024"}},
 		} {
-			cluster := transporttest.New(t, transporttest.Config{})
-			client := cluster.Nodes[0].Client(t)
 			r := oneTaskWorkflow("w")
 			c.change(r)
-			client.PutWorkflow(t, r)
+			f := newFixture(t, r)
 			input := `{"there":"x","n":1,"long":"` + strings.Repeat("x", 2000) + `"}`
 			var got string
-			answer, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("w", input))
+			answer, err := f.client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("w", input))
 			if err != nil {
 				got = err.Error()
 			} else {
-				view := cluster.View()
+				view := f.cluster.View()
 				run, _ := view.Run(state.RunID(answer.GetWorkflowRunId()))
 				task, _ := view.TaskRun(run.Tasks[0])
 				got = say.End(task.Cause, task.Error, task.Why)
@@ -108,8 +106,7 @@ func TestFailedFilterError(t *testing.T) {
 // its other workflows didn't run either.
 func TestUnsupportedExpressionRefusesRuns(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
+		f := newFixture(t)
 		waits := func(name, expression string) *compatv1.CreateWorkflowVersionRequest {
 			flow := oneTaskWorkflow(name)
 			flow.Tasks[0].Conditions = &compatv1.TaskConditions{UserEventConditions: []*compatv1.UserEventMatchCondition{{
@@ -118,28 +115,28 @@ func TestUnsupportedExpressionRefusesRuns(t *testing.T) {
 			}}}
 			return flow
 		}
-		client.PutWorkflow(t, waits("bad", "input.x.frobnicate() == 'a'"))
-		client.PutWorkflow(t, waits("good", "input.x.trim().lowerAscii().split(',')[0] == 'a' && additional_metadata.from == 'web' && event_key == 'e'"))
+		f.client.PutWorkflow(t, waits("bad", "input.x.frobnicate() == 'a'"))
+		f.client.PutWorkflow(t, waits("good", "input.x.trim().lowerAscii().split(',')[0] == 'a' && additional_metadata.from == 'web' && event_key == 'e'"))
 
-		_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("bad", "{}"))
+		_, err := f.client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("bad", "{}"))
 		if status.Code(err) != codes.Unimplemented || !strings.Contains(err.Error(), "'frobnicate'") {
 			t.Errorf("starting the workflow with the unknown function returned %v", err)
 		}
 
-		run := client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "good", Input: "{}"})
+		run := f.client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "good", Input: "{}"})
 		for _, from := range []string{"mail", "web"} {
-			view := cluster.View()
+			view := f.cluster.View()
 			if task, ok := view.TaskRun(state.TaskRunID(run)); !ok || task.Status != state.Blocked {
 				t.Errorf("before the event from the %s, got task %+v, want it blocked", from, task)
 			}
-			_, err := client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{
+			_, err := f.client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{
 				Key: "e", Payload: `{"x":" A,b"}`, AdditionalMetadata: new(`{"from":"` + from + `"}`),
 			})
 			if err != nil {
 				t.Fatal(err)
 			}
 		}
-		view := cluster.View()
+		view := f.cluster.View()
 		if task, ok := view.TaskRun(state.TaskRunID(run)); !ok || task.Status != state.Queued {
 			t.Errorf("got task %+v after the event that it waits for, want it queued", task)
 		}

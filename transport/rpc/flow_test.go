@@ -48,7 +48,7 @@ func TestTriggerToResult(t *testing.T) {
 					t.Error("the heartbeat was not recorded")
 				}
 				in := triggerRequest("Greet", `{"n": 12345678901234567890}`)
-				in.AdditionalMetadata, in.Priority = textPointer(`{"who":"me"}`), proto.Int32(3)
+				in.AdditionalMetadata, in.Priority = new(`{"who":"me"}`), proto.Int32(3)
 				run := client.Trigger(t, in)
 				results1 := subscribe(t, client, run)
 
@@ -102,21 +102,18 @@ func wantStartMessage(t *testing.T, cluster *transporttest.Cluster, a *compat.As
 
 func TestTaskGetsParentOutputs(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, workflowWithTasks("sum", "a", "b", "c<a,b"))
-		stream := client.Listen(t, client.Register(t, workerRequest("sum:a", "sum:b", "sum:c")))
-		run := client.Trigger(t, triggerRequest("sum", ""))
-		s := subscribe(t, client, run)
+		f := newFixture(t, workflowWithTasks("sum", "a", "b", "c<a,b")).withWorker("sum:a", "sum:b", "sum:c")
+		run := f.client.Trigger(t, triggerRequest("sum", ""))
+		s := subscribe(t, f.client, run)
 		for range 2 {
-			a := stream.Next(t)
+			a := f.stream.Next(t)
 			if a.AdditionalMetadata != nil {
 				t.Errorf("got metadata %q in the order, want none", a.GetAdditionalMetadata())
 			}
-			stream.Started(t, a)
-			stream.Completed(t, a, `{"from":"`+a.GetTaskName()+`"}`)
+			f.stream.Started(t, a)
+			f.stream.Completed(t, a, `{"from":"`+a.GetTaskName()+`"}`)
 		}
-		c := stream.Next(t)
+		c := f.stream.Next(t)
 		var payload struct {
 			Input   json.RawMessage
 			Parents map[string]json.RawMessage
@@ -128,31 +125,23 @@ func TestTaskGetsParentOutputs(t *testing.T) {
 			string(payload.Parents["a"]) != `{"from":"a"}` || string(payload.Parents["b"]) != `{"from":"b"}` {
 			t.Errorf("task %s got payload %s", c.GetTaskName(), c.GetActionPayload())
 		}
-		stream.Completed(t, c, `{"sum":3}`)
-		want := map[string]string{"a": `{"from":"a"}`, "b": `{"from":"b"}`, "c": `{"sum":3}`}
-		if diff := cmp.Diff(want, resultsByTask(s.next())); diff != "" {
-			t.Error(diff)
-		}
+		f.stream.Completed(t, c, `{"sum":3}`)
+		s.wantNext(map[string]string{"a": `{"from":"a"}`, "b": `{"from":"b"}`, "c": `{"sum":3}`})
 	})
 }
 
 func TestRepeatedAndReorderedReports(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-		run := client.Trigger(t, triggerRequest("w", "{}"))
-		a := stream.Next(t)
-		stream.Report(t, a, compat.StepActionEventType_STEP_EVENT_TYPE_ACKNOWLEDGED, "")
-		stream.Completed(t, a, `{"n":1}`)
-		stream.Started(t, a)
-		stream.Completed(t, a, `{"n":1}`)
-		stream.Failed(t, a, "too late")
-		s := subscribe(t, client, run, run)
-		if diff := cmp.Diff(map[string]string{"w": `{"n":1}`}, resultsByTask(s.next())); diff != "" {
-			t.Error(diff)
-		}
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
+		run := f.trigger("w")
+		a := f.stream.Next(t)
+		f.stream.Report(t, a, compat.StepActionEventType_STEP_EVENT_TYPE_ACKNOWLEDGED, "")
+		f.stream.Completed(t, a, `{"n":1}`)
+		f.stream.Started(t, a)
+		f.stream.Completed(t, a, `{"n":1}`)
+		f.stream.Failed(t, a, "too late")
+		s := subscribe(t, f.client, run, run)
+		s.wantNext(map[string]string{"w": `{"n":1}`})
 		s.sendRunID(run) // the client already has the answer, so this request gets another one
 		if err := s.stream.CloseSend(); err != nil {
 			t.Fatal(err)
@@ -175,44 +164,35 @@ func TestRepeatedAndReorderedReports(t *testing.T) {
 
 func TestFencedReportIsCounted(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		node := cluster.Nodes[0]
-		client := node.Client(t)
 		w := oneTaskWorkflow("w")
 		w.Tasks[0].Retries = 1
-		client.PutWorkflow(t, w)
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-		run := client.Trigger(t, triggerRequest("w", "{}"))
-		first := stream.Next(t)
-		stream.Started(t, first)
-		stream.Failed(t, first, "again")
-		second := stream.Next(t)
+		f := newFixture(t, w).withWorker("w:w")
+		run := f.trigger("w")
+		first := f.stream.Next(t)
+		f.stream.Started(t, first)
+		f.stream.Failed(t, first, "again")
+		second := f.stream.Next(t)
 		if second.GetRetryCount() <= first.GetRetryCount() {
 			t.Errorf("the second attempt has number %d, want a higher one than the first", second.GetRetryCount())
 		}
-		stream.Completed(t, first, `{"zombie":true}`)
-		if n := transporttest.MetricValue(t, node.Metrics, "limpet_fenced_reports_total"); n != 1 {
+		f.stream.Completed(t, first, `{"zombie":true}`)
+		if n := transporttest.MetricValue(t, f.node.Metrics, "limpet_fenced_reports_total"); n != 1 {
 			t.Errorf("got %v fenced reports in the metric, want 1", n)
 		}
-		stream.Completed(t, second, `{"n":2}`)
-		if diff := cmp.Diff(map[string]string{"w": `{"n":2}`}, resultsByTask(subscribe(t, client, run).next())); diff != "" {
-			t.Error(diff)
-		}
+		f.stream.Completed(t, second, `{"n":2}`)
+		subscribe(t, f.client, run).wantNext(map[string]string{"w": `{"n":2}`})
 	})
 }
 
 func TestErrorReachesCallerAndOnFailureTask(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		w := oneTaskWorkflow("w")
 		w.OnFailureTask = &compatv1.CreateTaskOpts{ReadableId: "on_failure", Action: "w:on_failure"}
-		client.PutWorkflow(t, w)
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w", "w:on_failure")))
-		s := subscribe(t, client, client.Trigger(t, triggerRequest("w", "{}")))
+		f := newFixture(t, w).withWorker("w:w", "w:on_failure")
+		s := subscribe(t, f.client, f.trigger("w"))
 		const text = `{"message":"no \"luck\"","stack":""}`
-		stream.Failed(t, stream.Next(t), text)
-		a := stream.Next(t)
+		f.stream.Failed(t, f.stream.Next(t), text)
+		a := f.stream.Next(t)
 		var payload struct {
 			Errors map[string]string `json:"step_run_errors"`
 		}
@@ -222,61 +202,45 @@ func TestErrorReachesCallerAndOnFailureTask(t *testing.T) {
 		if a.GetTaskName() != "on_failure" || payload.Errors["w"] != text {
 			t.Errorf("task %s got payload %s", a.GetTaskName(), a.GetActionPayload())
 		}
-		stream.Completed(t, a, "{}")
-		if diff := cmp.Diff(map[string]string{"w": "!" + text, "on_failure": "{}"}, resultsByTask(s.next())); diff != "" {
-			t.Error(diff)
-		}
+		f.stream.Completed(t, a, "{}")
+		s.wantNext(map[string]string{"w": "!" + text, "on_failure": "{}"})
 	})
 }
 
 func TestSkippedOnFailureTaskHasNoResult(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		w := oneTaskWorkflow("w")
 		w.OnFailureTask = &compatv1.CreateTaskOpts{ReadableId: "on_failure", Action: "w:on_failure"}
-		client.PutWorkflow(t, w)
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w", "w:on_failure")))
-		s := subscribe(t, client, client.Trigger(t, triggerRequest("w", "{}")))
-		stream.Completed(t, stream.Next(t), "")
-		if diff := cmp.Diff(map[string]string{"w": "{}"}, resultsByTask(s.next())); diff != "" {
-			t.Error(diff)
-		}
+		f := newFixture(t, w).withWorker("w:w", "w:on_failure")
+		s := subscribe(t, f.client, f.trigger("w"))
+		f.stream.Completed(t, f.stream.Next(t), "")
+		s.wantNext(map[string]string{"w": "{}"})
 	})
 }
 
 func TestInvalidOutputFailsTask(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-		s := subscribe(t, client, client.Trigger(t, triggerRequest("w", "{}")))
-		stream.Completed(t, stream.Next(t), `{"n":`)
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
+		s := subscribe(t, f.client, f.trigger("w"))
+		f.stream.Completed(t, f.stream.Next(t), `{"n":`)
 		const want = `!the task completed, but its output cannot be used: output "{\"n\":": must be valid JSON: unexpected end of JSON input at byte 5`
-		if diff := cmp.Diff(map[string]string{"w": want}, resultsByTask(s.next())); diff != "" {
-			t.Error(diff)
-		}
+		s.wantNext(map[string]string{"w": want})
 	})
 }
 
 func TestBatchReport(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		id := client.Register(t, workerRequest("w:w"))
-		stream := client.Listen(t, id)
-		resp, err := client.Workflows.BulkTriggerWorkflow(transporttest.Context(t), &compat.BulkTriggerWorkflowRequest{
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
+		resp, err := f.client.Workflows.BulkTriggerWorkflow(transporttest.Context(t), &compat.BulkTriggerWorkflowRequest{
 			Workflows: []*compatv1.TriggerWorkflowRequest{triggerRequest("w", `{"n":0}`), triggerRequest("w", `{"n":1}`)},
 		})
 		if err != nil || len(resp.GetWorkflowRunIds()) != 2 {
 			t.Fatal(resp, err)
 		}
-		batch := &compat.BatchActionEvent{WorkerId: string(id)}
+		batch := &compat.BatchActionEvent{WorkerId: string(f.worker)}
 		var orders []string
 		for range 2 {
-			a := stream.Next(t)
+			a := f.stream.Next(t)
 			orders = append(orders, a.GetJobId())
 			batch.Items = append(batch.Items, &compat.BatchActionEventItem{
 				TaskRunExternalId: a.GetTaskRunExternalId(), EventPayload: `{"run":"` + a.GetWorkflowRunId() + `"}`,
@@ -287,28 +251,26 @@ func TestBatchReport(t *testing.T) {
 			compat.StepActionEventType_STEP_EVENT_TYPE_STARTED, compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED,
 		} {
 			batch.EventType = kind
-			if _, err := client.Dispatcher.SendBatchActionEvent(transporttest.Context(t), batch); err != nil {
+			if _, err := f.client.Dispatcher.SendBatchActionEvent(transporttest.Context(t), batch); err != nil {
 				t.Fatal(err)
 			}
 			want := map[bool]state.Status{true: state.Running, false: state.Completed}[kind == compat.StepActionEventType_STEP_EVENT_TYPE_STARTED]
 			for _, item := range batch.GetItems() {
-				if got, _ := cluster.View().TaskRun(state.TaskRunID(item.GetTaskRunExternalId())); got.Status != want {
+				if got, _ := f.cluster.View().TaskRun(state.TaskRunID(item.GetTaskRunExternalId())); got.Status != want {
 					t.Errorf("after %s, a task run is %s, want %s", kind, got.Status, want)
 				}
 			}
 		}
 		batch.Items[1].TaskRunExternalId = "00000000-0000-7000-8000-000000000000"
-		if _, err := client.Dispatcher.SendBatchActionEvent(transporttest.Context(t), batch); status.Code(err) != codes.InvalidArgument {
+		if _, err := f.client.Dispatcher.SendBatchActionEvent(transporttest.Context(t), batch); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("reporting on an unknown task run returned %v", err)
 		}
 		for i, run := range resp.GetWorkflowRunIds() {
-			r, _ := cluster.View().Run(state.RunID(run))
+			r, _ := f.cluster.View().Run(state.RunID(run))
 			if string(r.Input) != []string{`{"n":0}`, `{"n":1}`}[i] {
 				t.Errorf("run %d has input %s", i, r.Input)
 			}
-			if diff := cmp.Diff(map[string]string{"w": `{"run":"` + run + `"}`}, resultsByTask(subscribe(t, client, state.RunID(run)).next())); diff != "" {
-				t.Error(diff)
-			}
+			subscribe(t, f.client, state.RunID(run)).wantNext(map[string]string{"w": `{"run":"` + run + `"}`})
 		}
 	})
 }
@@ -325,36 +287,31 @@ func TestCancelReachesWorkerAndCaller(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
-				cluster := transporttest.New(t, transporttest.Config{})
-				client := cluster.Nodes[0].Client(t)
-				client.PutWorkflow(t, oneTaskWorkflow("w"))
-				stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+				f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
 				in := triggerRequest("w", "{}")
-				in.AdditionalMetadata = textPointer(`{"who":"me"}`)
-				run := client.Trigger(t, in)
-				a := stream.Next(t)
-				stream.Started(t, a)
-				other := client.Trigger(t, triggerRequest("w", "{}"))
-				b := stream.Next(t)
+				in.AdditionalMetadata = new(`{"who":"me"}`)
+				run := f.client.Trigger(t, in)
+				a := f.stream.Next(t)
+				f.stream.Started(t, a)
+				other := f.trigger("w")
+				b := f.stream.Next(t)
 				req := &compatv1.CancelTasksRequest{}
 				c.change(req, run)
-				resp, err := client.Admin.CancelTasks(transporttest.Context(t), req)
+				resp, err := f.client.Admin.CancelTasks(transporttest.Context(t), req)
 				if err != nil || len(resp.GetCancelledTasks()) != 1 {
 					t.Fatal(resp, err)
 				}
-				order := stream.Next(t)
+				order := f.stream.Next(t)
 				if order.GetActionType() != compat.ActionType_CANCEL_STEP_RUN || order.GetTaskRunExternalId() != a.GetTaskRunExternalId() ||
 					order.GetRetryCount() != a.GetRetryCount() {
 					t.Errorf("got order %v, want one to cancel the task", order)
 				}
-				text := resultsByTask(subscribe(t, client, run).next())["w"]
+				text := resultsByTask(subscribe(t, f.client, run).next())["w"]
 				if text != "!" {
 					t.Errorf("the caller got %q, want an empty error", text)
 				}
-				stream.Completed(t, b, "{}")
-				if diff := cmp.Diff(map[string]string{"w": "{}"}, resultsByTask(subscribe(t, client, other).next())); diff != "" {
-					t.Error(diff)
-				}
+				f.stream.Completed(t, b, "{}")
+				subscribe(t, f.client, other).wantNext(map[string]string{"w": "{}"})
 			})
 		})
 	}
@@ -367,16 +324,14 @@ func TestTimeoutCancelsTaskExceptOnRuby(t *testing.T) {
 	}{{compat.SDKS_GO, 1}, {compat.SDKS_RUBY, 0}} {
 		t.Run(c.language.String(), func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
-				cluster := transporttest.New(t, transporttest.Config{})
-				client := cluster.Nodes[0].Client(t)
-				client.PutWorkflow(t, oneTaskWorkflow("w"))
+				f := newFixture(t, oneTaskWorkflow("w"))
 				r := workerRequest("w:w")
 				r.RuntimeInfo = &compat.RuntimeInfo{Language: &c.language}
-				stream := client.Listen(t, client.Register(t, r))
-				s := subscribe(t, client, client.Trigger(t, triggerRequest("w", "{}")))
+				stream := f.client.Listen(t, f.client.Register(t, r))
+				s := subscribe(t, f.client, f.trigger("w"))
 				a := stream.Next(t)
 				stream.Started(t, a)
-				cluster.Advance(61 * time.Second)
+				f.cluster.Advance(61 * time.Second)
 				if text := resultsByTask(s.next())["w"]; len(text) < 2 || text[0] != '!' {
 					t.Errorf("the caller got %q, want an error", text)
 				}
@@ -385,7 +340,7 @@ func TestTimeoutCancelsTaskExceptOnRuby(t *testing.T) {
 						t.Errorf("got order %v, want one to cancel the task", order)
 					}
 				}
-				client.Trigger(t, triggerRequest("w", "{}"))
+				f.trigger("w")
 				for order := stream.Next(t); order.GetActionType() != compat.ActionType_START_STEP_RUN; order = stream.Next(t) {
 					if c.cancels == 0 {
 						t.Errorf("a Ruby worker got order %v", order)
@@ -402,18 +357,14 @@ func TestTimeoutIsSentToIdleStream(t *testing.T) {
 	for name, retries := range map[string]int32{"it fails": 0, "it is retried": 1} {
 		t.Run(name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
-				cluster := transporttest.New(t, transporttest.Config{})
-				client := cluster.Nodes[0].Client(t)
 				w := oneTaskWorkflow("w")
 				w.Tasks[0].Retries = retries
-				client.PutWorkflow(t, w)
-				stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-				client.Trigger(t, triggerRequest("w", "{}"))
-				a := stream.Next(t)
-				stream.Started(t, a)
-				cluster.Advance(61 * time.Second)
-				client.Trigger(t, triggerRequest("w", "{}")) // otherwise, the test would wait forever if the node sends no cancellation
-				if order := stream.Next(t); order.GetActionType() != compat.ActionType_CANCEL_STEP_RUN || order.GetTaskRunExternalId() != a.GetTaskRunExternalId() || order.GetRetryCount() != 0 {
+				f := newFixture(t, w).withWorker("w:w")
+				a := f.assignTask("w")
+				f.stream.Started(t, a)
+				f.cluster.Advance(61 * time.Second)
+				f.trigger("w") // otherwise, the test would wait forever if the node sends no cancellation
+				if order := f.stream.Next(t); order.GetActionType() != compat.ActionType_CANCEL_STEP_RUN || order.GetTaskRunExternalId() != a.GetTaskRunExternalId() || order.GetRetryCount() != 0 {
 					t.Errorf("got order %v after the timeout, want one to cancel the task", order)
 				}
 			})
@@ -423,9 +374,8 @@ func TestTimeoutIsSentToIdleStream(t *testing.T) {
 
 func TestSubscribeToUnknownRun(t *testing.T) {
 	testkit.Within(t, searchDelay, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		s := subscribe(t, client, "0190d3a4-0000-7000-8000-00000000000a", "nonsense")
+		f := newFixture(t)
+		s := subscribe(t, f.client, "0190d3a4-0000-7000-8000-00000000000a", "nonsense")
 		for range 2 {
 			e := s.next()
 			text := e.GetResults()[0].GetError()
@@ -442,28 +392,24 @@ func TestSubscribeToUnknownRun(t *testing.T) {
 
 func TestRetriedParentGetsSameChild(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("parent"))
-		client.PutWorkflow(t, oneTaskWorkflow("child"))
-		stream := client.Listen(t, client.Register(t, workerRequest("parent:parent", "child:child")))
-		parent := client.Trigger(t, triggerRequest("parent", "{}"))
-		p := stream.Next(t)
+		f := newFixture(t, oneTaskWorkflow("parent"), oneTaskWorkflow("child")).withWorker("parent:parent", "child:child")
+		parent := f.trigger("parent")
+		p := f.stream.Next(t)
 		spawn := triggerRequest("child", "{}")
-		spawn.ParentId, spawn.ParentTaskRunExternalId, spawn.ChildIndex = textPointer(string(parent)), textPointer(p.GetTaskRunExternalId()), proto.Int32(4)
-		child := client.Trigger(t, spawn)
-		if again := client.Trigger(t, spawn); again != child {
+		spawn.ParentId, spawn.ParentTaskRunExternalId, spawn.ChildIndex = new(string(parent)), new(p.GetTaskRunExternalId()), proto.Int32(4)
+		child := f.client.Trigger(t, spawn)
+		if again := f.client.Trigger(t, spawn); again != child {
 			t.Errorf("starting the same child twice created runs %s and %s", child, again)
 		}
-		a := stream.Next(t)
+		a := f.stream.Next(t)
 		if a.GetWorkflowRunId() != string(child) || a.GetParentWorkflowRunId() != string(parent) || a.GetChildWorkflowIndex() != 4 || a.ChildWorkflowKey != nil {
 			t.Errorf("got order %v", a)
 		}
-		spawn.ChildKey = textPointer("key")
-		if other := client.Trigger(t, spawn); other == child {
+		spawn.ChildKey = new("key")
+		if other := f.client.Trigger(t, spawn); other == child {
 			t.Error("a child with a key is the same run as one without")
 		}
-		if b := stream.Next(t); b.GetChildWorkflowKey() != "key" {
+		if b := f.stream.Next(t); b.GetChildWorkflowKey() != "key" {
 			t.Errorf("got order %v", b)
 		}
 	})
@@ -487,13 +433,11 @@ func TestParentOutputIsAdaptedToSDK(t *testing.T) {
 			{compat.SDKS_GO, `null`, `null`},
 			{compat.SDKS_GO, list, list},
 		} {
-			cluster := transporttest.New(t, transporttest.Config{})
-			client := cluster.Nodes[0].Client(t)
-			client.PutWorkflow(t, workflowWithTasks("w", "a", "b<a"))
+			f := newFixture(t, workflowWithTasks("w", "a", "b<a"))
 			r := workerRequest("w:a", "w:b")
 			r.RuntimeInfo = &compat.RuntimeInfo{Language: &c.sdk}
-			stream := client.Listen(t, client.Register(t, r))
-			client.Trigger(t, triggerRequest("w", `{"in":1}`))
+			stream := f.client.Listen(t, f.client.Register(t, r))
+			f.client.Trigger(t, triggerRequest("w", `{"in":1}`))
 			stream.Completed(t, stream.Next(t), c.output)
 			if got := stream.Next(t).GetActionPayload(); !strings.Contains(got, `"parents":{"a":`+c.want+`}`) || !strings.Contains(got, `"input":{"in":1}`) {
 				t.Errorf("an %s worker got for output %s: %s", c.sdk, c.output, got)

@@ -24,22 +24,19 @@ func newRunInHistory(t *testing.T) (*transporttest.Cluster, *transporttest.Clien
 
 func newRunInHistoryOf(t *testing.T, cfg transporttest.Config) (*transporttest.Cluster, *transporttest.Client, state.RunID) {
 	t.Helper()
-	cluster := transporttest.New(t, cfg)
-	client := cluster.Nodes[0].Client(t)
-	client.PutWorkflow(t, oneTaskWorkflow("w"))
-	stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-	run := client.Trigger(t, triggerRequest("w", `{}`))
-	a := stream.Next(t)
-	stream.Started(t, a)
-	stream.Completed(t, a, `{"text":"hello"}`)
-	cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
+	f := newFixtureWith(t, cfg, oneTaskWorkflow("w")).withWorker("w:w")
+	run := f.trigger("w")
+	a := f.stream.Next(t)
+	f.stream.Started(t, a)
+	f.stream.Completed(t, a, `{"text":"hello"}`)
+	f.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
 		Settings: &limpetv1.Settings{RetentionAge: int64(time.Second)},
 	}}})
-	cluster.Advance(2 * time.Minute)
-	if _, ok := cluster.View().Run(run); ok {
+	f.cluster.Advance(2 * time.Minute)
+	if _, ok := f.cluster.View().Run(run); ok {
 		t.Fatal("a finished run is still in the state")
 	}
-	return cluster, client, run
+	return f.cluster, f.client, run
 }
 
 func TestResultOfRunInHistory(t *testing.T) {

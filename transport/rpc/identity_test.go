@@ -40,12 +40,9 @@ func (p workerProcess) register(identity, generation string) (state.WorkerID, er
 	return state.WorkerID(res.GetWorkerId()), err
 }
 
-func (p workerProcess) listen(id state.WorkerID) (compat.Dispatcher_ListenV2Client, error) {
-	s, err := p.client.Dispatcher.ListenV2(p.ctx(), &compat.WorkerListenRequest{WorkerId: string(id)})
-	if err == nil {
-		_, err = s.Header()
-	}
-	return s, err
+func (p workerProcess) listen(id state.WorkerID) *transporttest.Stream {
+	p.t.Helper()
+	return p.client.ListenWithContext(p.ctx(), p.t, id)
 }
 
 func (p workerProcess) requireWorkerID(id state.WorkerID, err error) state.WorkerID {
@@ -73,20 +70,14 @@ func TestRestartedWorkerKeepsItsID(t *testing.T) {
 		two := workerProcess{t, cluster.Nodes[1].Client(t), "p2"}
 		one.client.PutWorkflow(t, oneTaskWorkflow("w"))
 		id := one.requireWorkerID(one.register("gpu-1", "g1"))
-		if _, err := one.listen(id); err != nil {
-			t.Fatal(err)
-		}
+		one.listen(id)
 		run := one.client.Trigger(t, triggerRequest("w", `{}`))
 		one.reportExit(id)
 		one.reportExit(id) // the same exit can be reported twice
 		if got := two.requireWorkerID(two.register("gpu-1", "g1")); got != id {
 			t.Fatalf("the second process got worker id %s, want %s", got, id)
 		}
-		stream, err := two.listen(id)
-		if err != nil {
-			t.Fatal(err)
-		}
-		a, err := stream.Recv()
+		a, err := two.listen(id).Recv()
 		if err != nil || a.GetWorkflowRunId() != string(run) || a.GetRetryCount() != 1 {
 			t.Fatalf("got order %v and error %v, want attempt 1 of run %s", a, err, run)
 		}
@@ -115,9 +106,7 @@ func TestRegistrationWaitsForIdentity(t *testing.T) {
 		cluster := transporttest.New(t, transporttest.Config{RegisterTimeout: transporttest.Timeout})
 		one := workerProcess{t, cluster.Nodes[0].Client(t), "p1"}
 		id := one.requireWorkerID(one.register("gpu-1", ""))
-		if _, err := one.listen(id); err != nil {
-			t.Fatal(err)
-		}
+		one.listen(id)
 		for _, next := range []workerProcess{{t, one.client, "p2"}, {t, one.client, "p3"}} {
 			registration := transporttest.Start(func() (state.WorkerID, error) { return next.register("gpu-1", "") })
 			time.Sleep(wait)
@@ -128,9 +117,7 @@ func TestRegistrationWaitsForIdentity(t *testing.T) {
 					t.Errorf("the process %s got worker id %s, want %s", next.incarnation, got, id)
 				}
 			})
-			if _, err := next.listen(id); err != nil {
-				t.Fatal(err)
-			}
+			next.listen(id)
 			one = next
 		}
 	})
@@ -141,9 +128,7 @@ func TestRegistrationTimesOut(t *testing.T) {
 		cluster := transporttest.New(t, transporttest.Config{RegisterTimeout: time.Nanosecond})
 		one := workerProcess{t, cluster.Nodes[0].Client(t), "p1"}
 		id := one.requireWorkerID(one.register("gpu-1", ""))
-		if _, err := one.listen(id); err != nil {
-			t.Fatal(err)
-		}
+		one.listen(id)
 		_, err := workerProcess{t, one.client, "p2"}.register("gpu-1", "")
 		transporttest.WantError(t, err, transporttest.Error{Code: codes.Unavailable, Cause: cause.IdentityTaken, Got: "gpu-1"})
 		_, err = workerProcess{t, one.client, "p3"}.register(" ", "")
@@ -247,11 +232,9 @@ func TestDrainWorker(t *testing.T) {
 
 func TestOnLostMetadata(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		f := newFixture(t, oneTaskWorkflow("w"))
 		start := func(metadata string) error {
-			_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), &compatv1.TriggerWorkflowRequest{
+			_, err := f.client.Workflows.TriggerWorkflow(transporttest.Context(t), &compatv1.TriggerWorkflowRequest{
 				Name: "w", Input: "{}", AdditionalMetadata: &metadata,
 			})
 			return err
@@ -259,7 +242,7 @@ func TestOnLostMetadata(t *testing.T) {
 		if err := start(`{"limpet.on_lost":"Repin"}`); err != nil {
 			t.Fatal(err)
 		}
-		for r := range cluster.View().Runs(true) {
+		for r := range f.cluster.View().Runs(true) {
 			if r.OnLost != definition.OnLostRepin {
 				t.Errorf("got on_lost %q", r.OnLost)
 			}

@@ -145,9 +145,7 @@ type lockedBuffer struct {
 func TestEveryWayToStartRunsWarnsAboutMetadata(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		var log lockedBuffer
-		cluster := transporttest.New(t, transporttest.Config{Logger: hclog.New(&hclog.LoggerOptions{Output: &log.Buffer, Mutex: &log.Mutex})})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, workflowV1("w", func(r *compatv1.CreateWorkflowVersionRequest) { r.Sticky = new(compatv1.StickyStrategy_HARD) }))
+		f := newFixtureWith(t, transporttest.Config{Logger: hclog.New(&hclog.LoggerOptions{Output: &log.Buffer, Mutex: &log.Mutex})}, hardWorkflow("w"))
 		for text, want := range map[string]string{
 			`{"limpet.onlost":"fail"}`:                    "limpet.on_lost?",
 			`{"Limpet.On_Lost":"fail"}`:                   "limpet.on_lost?",
@@ -165,15 +163,15 @@ func TestEveryWayToStartRunsWarnsAboutMetadata(t *testing.T) {
 				compat.EventsService_Push_FullMethodName:                  event,
 				compat.EventsService_BulkPush_FullMethodName:              &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{event, event}},
 				compat.WorkflowService_ScheduleWorkflow_FullMethodName: &compat.ScheduleWorkflowRequest{
-					Name: "w", AdditionalMetadata: &text, Schedules: []*timestamppb.Timestamp{timestamppb.New(cluster.Wall().Add(time.Hour))},
+					Name: "w", AdditionalMetadata: &text, Schedules: []*timestamppb.Timestamp{timestamppb.New(f.cluster.Wall().Add(time.Hour))},
 				},
 			} {
-				wantWarning(t, method+" "+text, warningsOf(t, client, method, request), want)
+				wantWarning(t, method+" "+text, warningsOf(t, f.client, method, request), want)
 			}
 		}
-		client.PutWorkflow(t, oneTaskWorkflow("loose"))
+		f.client.PutWorkflow(t, oneTaskWorkflow("loose"))
 		loose := &compatv1.TriggerWorkflowRequest{Name: "loose", AdditionalMetadata: new(`{"limpet.on_lost":"fail"}`)}
-		wantWarning(t, "not HARD", warningsOf(t, client, compat.WorkflowService_TriggerWorkflow_FullMethodName, loose), "HARD")
+		wantWarning(t, "not HARD", warningsOf(t, f.client, compat.WorkflowService_TriggerWorkflow_FullMethodName, loose), "HARD")
 		log.Lock()
 		defer log.Unlock()
 		if !strings.Contains(log.String(), "limpet.onlost") {
@@ -220,12 +218,10 @@ func TestUnknownFieldsOfOtherRequestsCauseWarnings(t *testing.T) {
 // If the unknown condition were ignored, the call would cancel all runs.
 func TestFilterWithUnknownConditionIsRefused(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		id := client.Trigger(t, triggerRequest("w", "{}"))
-		_, err := client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{Filter: withField(&compatv1.TasksFilter{}, 9)})
-		if r, _ := cluster.View().Run(id); status.Code(err) != codes.InvalidArgument || r.Status.Final() {
+		f := newFixture(t, oneTaskWorkflow("w"))
+		id := f.trigger("w")
+		_, err := f.client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{Filter: withField(&compatv1.TasksFilter{}, 9)})
+		if r, _ := f.cluster.View().Run(id); status.Code(err) != codes.InvalidArgument || r.Status.Final() {
 			t.Errorf("got %v and a run that is %s, want InvalidArgument and an unfinished run", err, r.Status)
 		}
 	})
@@ -255,29 +251,27 @@ func TestReplayedEventKeepsItsPriority(t *testing.T) {
 func TestCleanupWorkflowsApplyAfterTheUpgrade(t *testing.T) {
 	for _, election := range []time.Duration{0, 15 * time.Second} { // a command waits 10 s for a leader
 		testkit.Within(t, time.Minute+election+time.Second, func(t *testing.T) {
-			cluster := transporttest.New(t, transporttest.Config{Level: 5})
-			client := cluster.Nodes[0].Client(t)
-			hard := func(r *compatv1.CreateWorkflowVersionRequest) { r.Sticky = new(compatv1.StickyStrategy_HARD) }
+			f := newFixtureWith(t, transporttest.Config{Level: 5})
 			cleanups := map[string]string{"v": "free", "w": "drop", "x": "free"}
 			for name, cleanup := range cleanups {
-				client.PutWorkflow(t, workflowV1(cleanup, hard))
+				f.client.PutWorkflow(t, hardWorkflow(cleanup))
 				var header metadata.MD
 				ctx := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderCleanup, cleanup)
-				if _, err := client.Admin.PutWorkflow(ctx, workflowV1(name, hard), grpc.Header(&header)); err != nil {
+				if _, err := f.client.Admin.PutWorkflow(ctx, hardWorkflow(name), grpc.Header(&header)); err != nil {
 					t.Fatal(err)
 				}
 				wantWarning(t, "registration", strings.Join(header.Get(limpetv1.HeaderWarning), "\n"), strconv.Quote(cleanup))
 			}
 			time.Sleep(time.Minute)
 			synctest.Wait()
-			cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: state.NewestLevel}}})
-			cluster.SetLeader(false)
+			f.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: state.NewestLevel}}})
+			f.cluster.SetLeader(false)
 			time.Sleep(election)
-			cluster.SetLeader(true)
+			f.cluster.SetLeader(true)
 			time.Sleep(time.Second)
 			synctest.Wait()
 			for name, want := range cleanups {
-				if w, _ := cluster.View().Workflow(cluster.Tenant, name); w.Cleanup != want {
+				if w, _ := f.cluster.View().Workflow(f.cluster.Tenant, name); w.Cleanup != want {
 					t.Errorf("election of %v: the cleanup workflow of %s is %q, want %s", election, name, w.Cleanup, want)
 				}
 			}

@@ -46,7 +46,7 @@ func TestChangeDuringReadIsNotMissed(t *testing.T) {
 		}, completeTask},
 		{"the events of a run", func(s *remoteTaskCluster) func() {
 			s.countReads()
-			events, err := s.localClient.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(s.t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: textPointer(string(s.run))})
+			events, err := s.localClient.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(s.t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: new(string(s.run))})
 			if err != nil {
 				s.t.Fatal(err)
 			}

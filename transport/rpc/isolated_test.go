@@ -36,7 +36,7 @@ func TestIsolationEndsWaitingStreams(t *testing.T) {
 		}},
 		{"events of an unknown run", func(t *testing.T, c *transporttest.Client, _ state.WorkerID) func() error {
 			t.Helper()
-			s, err := c.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: textPointer(uuid.NewString())})
+			s, err := c.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: new(uuid.NewString())})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -45,16 +45,14 @@ func TestIsolationEndsWaitingStreams(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			testkit.Within(t, time.Second, func(t *testing.T) {
-				cluster := transporttest.New(t, transporttest.Config{})
-				node := cluster.Nodes[0]
-				client := node.Client(t)
-				worker := client.Register(t, workerRequest("w:w"))
-				cluster.SetLeader(false)
-				recv := c.open(t, client, worker)
+				f := newFixture(t)
+				worker := f.client.Register(t, workerRequest("w:w"))
+				f.cluster.SetLeader(false)
+				recv := c.open(t, f.client, worker)
 				time.Sleep(time.Second) // give the call time to begin its wait for the cluster
 				synctest.Wait()
 				began := time.Now()
-				node.Hub.SetIsolated(true)
+				f.node.Hub.SetIsolated(true)
 				transporttest.WantError(t, recv(), transporttest.Unavailable(session.ErrIsolated))
 				if took := time.Since(began); took != 0 {
 					t.Errorf("the stream ended after %v, want at once", took)

@@ -34,8 +34,7 @@ func unimplementedMethods() []string {
 
 func TestUnimplementedMethods(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
+		f := newFixture(t)
 		asked := 0
 		for _, svc := range []grpc.ServiceDesc{
 			compat.Dispatcher_ServiceDesc, compat.WorkflowService_ServiceDesc, compat.EventsService_ServiceDesc,
@@ -49,10 +48,10 @@ func TestUnimplementedMethods(t *testing.T) {
 				}
 			}
 			for _, m := range svc.Methods {
-				check(m.MethodName, client.Conn.Invoke(transporttest.Context(t), "/"+svc.ServiceName+"/"+m.MethodName, &emptypb.Empty{}, &emptypb.Empty{}))
+				check(m.MethodName, f.client.Conn.Invoke(transporttest.Context(t), "/"+svc.ServiceName+"/"+m.MethodName, &emptypb.Empty{}, &emptypb.Empty{}))
 			}
 			for i := range svc.Streams {
-				s, err := client.Conn.NewStream(transporttest.Context(t), &svc.Streams[i], "/"+svc.ServiceName+"/"+svc.Streams[i].StreamName)
+				s, err := f.client.Conn.NewStream(transporttest.Context(t), &svc.Streams[i], "/"+svc.ServiceName+"/"+svc.Streams[i].StreamName)
 				if err == nil {
 					_ = s.SendMsg(&emptypb.Empty{})
 					_ = s.CloseSend()
@@ -69,32 +68,19 @@ func TestUnimplementedMethods(t *testing.T) {
 
 func TestChunksArriveInOrder(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{Nodes: 2})
-		one, two := cluster.Nodes[0].Client(t), cluster.Nodes[1].Client(t)
-		one.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := one.Listen(t, one.Register(t, workerRequest("w:w")))
+		f := newFixtureWith(t, transporttest.Config{Nodes: 2}, oneTaskWorkflow("w")).withWorker("w:w")
+		two := f.cluster.Nodes[1].Client(t)
 		in := triggerRequest("w", "{}")
-		in.AdditionalMetadata = textPointer(`{"session":"s1"}`)
-		byMeta, err := two.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
-			AdditionalMetaKey: textPointer("session"), AdditionalMetaValue: textPointer("s1"),
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := byMeta.Header(); err != nil {
-			t.Fatal(err)
-		}
-		run := one.Trigger(t, in)
-		one.Trigger(t, triggerRequest("w", "{}")) // this run lacks the metadata, so the subscription by metadata must not report it
-		a := stream.Next(t)
+		in.AdditionalMetadata = new(`{"team":"red"}`)
+		byMeta := followTeam(t, two, "red")
+		run := f.client.Trigger(t, in)
+		f.trigger("w") // this run lacks the metadata, so the subscription by metadata must not report it
+		a := f.stream.Next(t)
 		for a.GetWorkflowRunId() != string(run) {
-			a = stream.Next(t)
+			a = f.stream.Next(t)
 		}
-		stream.Started(t, a)
-		byRun, err := two.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: textPointer(string(run))})
-		if err != nil {
-			t.Fatal(err)
-		}
+		f.stream.Started(t, a)
+		byRun := followRun(t, two, string(run))
 		for _, index := range []int64{1, 0, 3, 2, 2} {
 			_, err := two.Events.PutStreamEvent(transporttest.Context(t), &compat.PutStreamEventRequest{
 				TaskRunExternalId: a.GetTaskRunExternalId(), EventIndex: new(index), Message: []byte{byte('a' + index)},
@@ -103,9 +89,9 @@ func TestChunksArriveInOrder(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		stream.Completed(t, a, `{"n":1}`)
+		f.stream.Completed(t, a, `{"n":1}`)
 		want := []string{"STARTED ", "STREAM a", "STREAM b", "STREAM c", "STREAM d", `COMPLETED {"n":1}`, "COMPLETED  hangup"}
-		for name, s := range map[string]compat.Dispatcher_SubscribeToWorkflowEventsClient{"by run": byRun, "by metadata": byMeta} {
+		for name, s := range map[string]*transporttest.Inbox[*compat.WorkflowEvent]{"by run": byRun, "by metadata": byMeta} {
 			var got []string
 			for len(got) < len(want) {
 				e, err := s.Recv()
@@ -130,31 +116,25 @@ func TestChunksArriveInOrder(t *testing.T) {
 
 func TestRetryRestartsChunks(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		flow := oneTaskWorkflow("w")
 		flow.Tasks[0].Retries = 1
-		client.PutWorkflow(t, flow)
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-		run := client.Trigger(t, triggerRequest("w", "{}"))
+		f := newFixture(t, flow).withWorker("w:w")
+		run := f.trigger("w")
 		for _, text := range []string{"first", "second"} {
-			a := stream.Next(t)
-			_, err := client.Events.PutStreamEvent(transporttest.Context(t), &compat.PutStreamEventRequest{
+			a := f.stream.Next(t)
+			_, err := f.client.Events.PutStreamEvent(transporttest.Context(t), &compat.PutStreamEventRequest{
 				TaskRunExternalId: a.GetTaskRunExternalId(), EventIndex: new(int64(0)), Message: []byte(text),
 			})
 			if err != nil {
 				t.Fatal(err)
 			}
 			if text == "first" {
-				stream.Failed(t, a, "boom")
+				f.stream.Failed(t, a, "boom")
 			} else {
-				stream.Completed(t, a, "{}")
+				f.stream.Completed(t, a, "{}")
 			}
 		}
-		events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: textPointer(string(run))})
-		if err != nil {
-			t.Fatal(err)
-		}
+		events := followRun(t, f.client, string(run))
 		var got []string
 		for {
 			e, err := events.Recv()
@@ -174,8 +154,7 @@ func TestRetryRestartsChunks(t *testing.T) {
 // If an event wakes no task, the answer to the push must show users the reason.
 func TestPushReportsTheTasksThatWaitedForTheKey(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
+		f := newFixture(t)
 		event := func(key, expression string, scope *string) *compatv1.UserEventMatchCondition {
 			return &compatv1.UserEventMatchCondition{
 				Base:         &compatv1.BaseMatchCondition{ReadableDataKey: key, Action: compatv1.Action_QUEUE, OrGroupId: key, Expression: expression},
@@ -190,20 +169,20 @@ func TestPushReportsTheTasksThatWaitedForTheKey(t *testing.T) {
 			{"any", "WOKEN QUEUED", []*compatv1.UserEventMatchCondition{event("paid", "", nil)}},
 			{"large", "WOKEN QUEUED", []*compatv1.UserEventMatchCondition{event("paid", "input.sum > 5", nil)}},
 			{"huge", `NO_MATCH "input.sum > 50"`, []*compatv1.UserEventMatchCondition{event("paid", "input.sum > 50", nil)}},
-			{"scoped", `OTHER_SCOPE "eu"`, []*compatv1.UserEventMatchCondition{event("paid", "", textPointer("eu"))}},
+			{"scoped", `OTHER_SCOPE "eu"`, []*compatv1.UserEventMatchCondition{event("paid", "", new("eu"))}},
 			{"both", `MATCHED "sent"`, []*compatv1.UserEventMatchCondition{event("paid", "", nil), event("sent", "", nil)}},
 			{"other", "", []*compatv1.UserEventMatchCondition{event("sent", "", nil)}},
 		} {
 			flow := oneTaskWorkflow(c.name)
 			flow.Tasks[0].Conditions = &compatv1.TaskConditions{UserEventConditions: c.waits}
-			client.PutWorkflow(t, flow)
-			if run := client.Trigger(t, triggerRequest(c.name, "{}")); c.result != "" {
+			f.client.PutWorkflow(t, flow)
+			if run := f.trigger(c.name); c.result != "" {
 				want[string(run)] = c.result
 			}
 		}
 		ask := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderNoRun, limpetv1.NoRunAll)
 		var header metadata.MD
-		if _, err := client.Events.Push(ask, &compat.PushEventRequest{Key: "paid", Payload: `{"sum":9}`}, grpc.Header(&header)); err != nil {
+		if _, err := f.client.Events.Push(ask, &compat.PushEventRequest{Key: "paid", Payload: `{"sum":9}`}, grpc.Header(&header)); err != nil {
 			t.Fatal(err)
 		}
 		for _, raw := range header.Get(limpetv1.HeaderEventListener) {
@@ -224,26 +203,22 @@ func TestPushReportsTheTasksThatWaitedForTheKey(t *testing.T) {
 
 func TestAnEventMeetsAConditionAndStartsARun(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		flow := workflowWithTasks("w", "a")
 		flow.Tasks[0].Conditions = &compatv1.TaskConditions{UserEventConditions: []*compatv1.UserEventMatchCondition{{
 			Base:         &compatv1.BaseMatchCondition{ReadableDataKey: "paid", Action: compatv1.Action_QUEUE, OrGroupId: "g", Expression: "input.sum > 5"},
 			UserEventKey: "order:paid",
 		}}}
-		client.PutWorkflow(t, flow)
 		started := oneTaskWorkflow("byevent")
 		started.EventTriggers = []string{"order:paid"}
-		client.PutWorkflow(t, started)
-		stream := client.Listen(t, client.Register(t, workerRequest("w:a", "byevent:byevent")))
-		run := client.Trigger(t, triggerRequest("w", "{}"))
-		e, err := client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "order:paid", Payload: `{"sum":9}`})
+		f := newFixture(t, flow, started).withWorker("w:a", "byevent:byevent")
+		run := f.trigger("w")
+		e, err := f.client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "order:paid", Payload: `{"sum":9}`})
 		if err != nil {
 			t.Fatal(err)
 		}
 		seen := map[string]*compat.AssignedAction{}
 		for range 2 {
-			a := stream.Next(t)
+			a := f.stream.Next(t)
 			seen[a.GetActionId()] = a
 		}
 		if a := seen["w:a"]; a.GetWorkflowRunId() != string(run) || !strings.Contains(a.GetActionPayload(), `"triggers":{"filter_payload":null,"paid":{"sum":9}}`) {
@@ -253,43 +228,40 @@ func TestAnEventMeetsAConditionAndStartsARun(t *testing.T) {
 			!strings.Contains(a.GetActionPayload(), `"input":{"sum":9}`) {
 			t.Errorf("the task that the event started got order %v", a)
 		}
-		again, err := client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: e.GetEventId()})
+		again, err := f.client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: e.GetEventId()})
 		if err != nil || again.GetPayload() != `{"sum":9}` {
 			t.Error(again, err)
 		}
-		if a := stream.Next(t); a.GetActionId() != "byevent:byevent" {
+		if a := f.stream.Next(t); a.GetActionId() != "byevent:byevent" {
 			t.Errorf("pushing the event again started %v", a)
 		}
-		_, err = client.Events.BulkPush(transporttest.Context(t), &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{{Key: "x"}, {Key: "y", Payload: "nonsense"}}})
+		_, err = f.client.Events.BulkPush(transporttest.Context(t), &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{{Key: "x"}, {Key: "y", Payload: "nonsense"}}})
 		transporttest.WantError(t, err, transporttest.Invalid("events[1].payload"))
 	})
 }
 
 func TestReplayByIDAndFilter(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
 		in := triggerRequest("w", "{}")
-		in.AdditionalMetadata = textPointer(`{"k":"v"}`)
-		run := client.Trigger(t, in)
-		stream.Failed(t, stream.Next(t), "boom")
+		in.AdditionalMetadata = new(`{"k":"v"}`)
+		run := f.client.Trigger(t, in)
+		f.stream.Failed(t, f.stream.Next(t), "boom")
 		for attempt, r := range []*compatv1.ReplayTasksRequest{
 			{ExternalIds: []string{string(run)}},
 			{Filter: &compatv1.TasksFilter{Since: timestamppb.New(time.Unix(0, 0)), Statuses: []string{"FAILED"}, AdditionalMetadata: []string{"k:v"}}},
 		} {
-			got, err := client.Admin.ReplayTasks(transporttest.Context(t), r)
+			got, err := f.client.Admin.ReplayTasks(transporttest.Context(t), r)
 			if err != nil || !slices.Equal(got.GetReplayedTasks(), []string{string(run)}) {
 				t.Fatal(got, err)
 			}
-			a := stream.Next(t)
+			a := f.stream.Next(t)
 			if int(a.GetRetryCount()) != attempt+1 {
 				t.Errorf("replay %d has attempt number %d", attempt, a.GetRetryCount())
 			}
-			stream.Failed(t, a, "boom")
+			f.stream.Failed(t, a, "boom")
 		}
-		_, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{})
+		_, err := f.client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{})
 		transporttest.WantError(t, err, transporttest.Invalid("external_ids", "filter"))
 	})
 }
@@ -297,19 +269,16 @@ func TestReplayByIDAndFilter(t *testing.T) {
 // In an earlier build, a replay of all runs since yesterday also restarted the unfinished ones.
 func TestReplayByFilterSkipsUnfinishedRuns(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-		ended := client.Trigger(t, triggerRequest("w", "{}"))
-		stream.Completed(t, stream.Next(t), "{}")
-		works := client.Trigger(t, triggerRequest("w", "{}"))
-		stream.Started(t, stream.Next(t))
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
+		ended := f.trigger("w")
+		f.stream.Completed(t, f.stream.Next(t), "{}")
+		works := f.trigger("w")
+		f.stream.Started(t, f.stream.Next(t))
 		for _, c := range []struct {
 			states []string
 			want   state.RunID
 		}{{nil, ended}, {[]string{"RUNNING"}, works}} {
-			got, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{
+			got, err := f.client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{
 				Filter: &compatv1.TasksFilter{Since: timestamppb.New(time.Unix(0, 0)), Statuses: c.states},
 			})
 			if err != nil || !slices.Equal(got.GetReplayedTasks(), []string{string(c.want)}) {
@@ -321,37 +290,35 @@ func TestReplayByFilterSkipsUnfinishedRuns(t *testing.T) {
 
 func TestRefreshTimeoutReleaseSlotAndLogs(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
+		f := newFixture(t, oneTaskWorkflow("w"))
 		w := workerRequest("w:w")
 		w.SlotConfig = map[string]int32{"default": 1}
-		stream := client.Listen(t, client.Register(t, w))
-		client.Trigger(t, triggerRequest("w", "{}"))
+		stream := f.client.Listen(t, f.client.Register(t, w))
+		f.trigger("w")
 		a := stream.Next(t)
 		stream.Started(t, a)
 		id := a.GetTaskRunExternalId()
-		got, err := client.Dispatcher.RefreshTimeout(transporttest.Context(t), &compat.RefreshTimeoutRequest{TaskRunExternalId: id, IncrementTimeoutBy: "1h"})
-		if left := got.GetTimeoutAt().AsTime().Sub(time.Unix(0, cluster.View().Wall())); err != nil || left < time.Hour || left > 2*time.Hour {
+		got, err := f.client.Dispatcher.RefreshTimeout(transporttest.Context(t), &compat.RefreshTimeoutRequest{TaskRunExternalId: id, IncrementTimeoutBy: "1h"})
+		if left := got.GetTimeoutAt().AsTime().Sub(time.Unix(0, f.cluster.View().Wall())); err != nil || left < time.Hour || left > 2*time.Hour {
 			t.Error(left, err)
 		}
-		_, err = client.Dispatcher.RefreshTimeout(transporttest.Context(t), &compat.RefreshTimeoutRequest{TaskRunExternalId: id, IncrementTimeoutBy: "soon"})
+		_, err = f.client.Dispatcher.RefreshTimeout(transporttest.Context(t), &compat.RefreshTimeoutRequest{TaskRunExternalId: id, IncrementTimeoutBy: "soon"})
 		transporttest.WantError(t, err, transporttest.Invalid("increment_timeout_by"))
-		other := client.Trigger(t, triggerRequest("w", "{}"))
-		if _, err := client.Dispatcher.ReleaseSlot(transporttest.Context(t), &compat.ReleaseSlotRequest{TaskRunExternalId: id}); err != nil {
+		other := f.trigger("w")
+		if _, err := f.client.Dispatcher.ReleaseSlot(transporttest.Context(t), &compat.ReleaseSlotRequest{TaskRunExternalId: id}); err != nil {
 			t.Fatal(err)
 		}
 		if b := stream.Next(t); b.GetWorkflowRunId() != string(other) {
 			t.Errorf("got order %v for the free slot", b)
 		}
 		for _, text := range []string{"one", "two"} {
-			_, err := client.Events.PutLog(transporttest.Context(t), &compat.PutLogRequest{TaskRunExternalId: id, Message: text, Level: textPointer("INFO"), TaskRetryCount: new(int32(0))})
+			_, err := f.client.Events.PutLog(transporttest.Context(t), &compat.PutLogRequest{TaskRunExternalId: id, Message: text, Level: new("INFO"), TaskRetryCount: new(int32(0))})
 			if err != nil {
 				t.Fatal(err)
 			}
 		}
 		var lines []string
-		for l := range cluster.View().Logs(state.TaskRunID(id)) {
+		for l := range f.cluster.View().Logs(state.TaskRunID(id)) {
 			lines = append(lines, l.Level+" "+l.Message)
 		}
 		if diff := cmp.Diff([]string{"INFO one", "INFO two"}, lines); diff != "" {
@@ -362,21 +329,17 @@ func TestRefreshTimeoutReleaseSlotAndLogs(t *testing.T) {
 
 func TestChildInheritsMetadata(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("p"))
-		client.PutWorkflow(t, oneTaskWorkflow("c"))
-		stream := client.Listen(t, client.Register(t, workerRequest("p:p", "c:c")))
+		f := newFixture(t, oneTaskWorkflow("p"), oneTaskWorkflow("c")).withWorker("p:p", "c:c")
 		in := triggerRequest("p", "{}")
-		in.AdditionalMetadata = textPointer(`{"tenant":"x","own":"parent","hatchet__secret":"1"}`)
-		client.Trigger(t, in)
-		a := stream.Next(t)
+		in.AdditionalMetadata = new(`{"tenant":"x","own":"parent","hatchet__secret":"1"}`)
+		f.client.Trigger(t, in)
+		a := f.stream.Next(t)
 		child := triggerRequest("c", "{}")
-		child.ParentId, child.ParentTaskRunExternalId = textPointer(a.GetWorkflowRunId()), textPointer(a.GetTaskRunExternalId())
-		child.ChildIndex, child.AdditionalMetadata = new(int32(0)), textPointer(`{"own":"child"}`)
-		client.Trigger(t, child)
+		child.ParentId, child.ParentTaskRunExternalId = new(a.GetWorkflowRunId()), new(a.GetTaskRunExternalId())
+		child.ChildIndex, child.AdditionalMetadata = new(int32(0)), new(`{"own":"child"}`)
+		f.client.Trigger(t, child)
 		got := map[string]string{}
-		if err := json.Unmarshal([]byte(stream.Next(t).GetAdditionalMetadata()), &got); err != nil {
+		if err := json.Unmarshal([]byte(f.stream.Next(t).GetAdditionalMetadata()), &got); err != nil {
 			t.Fatal(err)
 		}
 		want := map[string]string{
@@ -392,20 +355,17 @@ func TestChildInheritsMetadata(t *testing.T) {
 func TestTypeScriptFetchesLargeResultsOverHTTP(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		const limit = 2000
-		cluster := transporttest.New(t, transporttest.Config{MaxMessage: limit})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, workflowWithTasks("w", "a", "b"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:a", "w:b")))
-		run := client.Trigger(t, triggerRequest("w", "{}"))
+		f := newFixtureWith(t, transporttest.Config{MaxMessage: limit}, workflowWithTasks("w", "a", "b")).withWorker("w:a", "w:b")
+		run := f.trigger("w")
 		for range 2 {
-			stream.Completed(t, stream.Next(t), `{"text":"`+strings.Repeat("x", 1500)+`"}`)
+			f.stream.Completed(t, f.stream.Next(t), `{"text":"`+strings.Repeat("x", 1500)+`"}`)
 		}
-		sub := subscribe(t, cluster.Nodes[0].Client(t, grpc.WithUserAgent("grpc-node-js/1.14.0")), run)
+		sub := subscribe(t, f.node.Client(t, grpc.WithUserAgent("grpc-node-js/1.14.0")), run)
 		if e, err := sub.stream.Recv(); err != nil || len(e.GetResults()) != 0 || e.GetWorkflowRunId() != string(run) {
 			t.Errorf("the TypeScript SDK got %v, %v, want no results", e, err)
 		}
 		errs := 0
-		for _, r := range subscribe(t, client, run).next().GetResults() {
+		for _, r := range subscribe(t, f.client, run).next().GetResults() {
 			if r.Output == nil && strings.Contains(r.GetError(), "1511") {
 				errs++
 			}

@@ -18,29 +18,25 @@ import (
 // If the sender of a log line gives no attempt or time, the line gets the current attempt and the current time.
 func TestLogLineAttemptAndTime(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		flow := oneTaskWorkflow("w")
 		flow.Tasks[0].Retries = 1
-		client.PutWorkflow(t, flow)
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-		client.Trigger(t, triggerRequest("w", "{}"))
-		first := stream.Next(t)
-		stream.Started(t, first)
-		stream.Failed(t, first, "again")
-		stream.Started(t, stream.Next(t))
+		f := newFixture(t, flow).withWorker("w:w")
+		first := f.assignTask("w")
+		f.stream.Started(t, first)
+		f.stream.Failed(t, first, "again")
+		f.stream.Started(t, f.stream.Next(t))
 		at, before := time.Unix(1_000_000_000, 7), time.Now()
 		for _, r := range []*compat.PutLogRequest{
 			{Message: "late", TaskRetryCount: new(int32(0)), CreatedAt: timestamppb.New(at)},
 			{Message: "now", Metadata: `{"n":1}`},
 		} {
 			r.TaskRunExternalId = first.GetTaskRunExternalId()
-			if _, err := client.Events.PutLog(transporttest.Context(t), r); err != nil {
+			if _, err := f.client.Events.PutLog(transporttest.Context(t), r); err != nil {
 				t.Fatal(err)
 			}
 		}
 		var got []string
-		for line := range cluster.View().Logs(state.TaskRunID(first.GetTaskRunExternalId())) {
+		for line := range f.cluster.View().Logs(state.TaskRunID(first.GetTaskRunExternalId())) {
 			when := "at another time"
 			if line.Wall == at.UnixNano() {
 				when = "then"

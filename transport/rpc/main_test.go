@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"go.uber.org/goleak"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -26,6 +27,13 @@ func oneTaskWorkflow(name string) *compatv1.CreateWorkflowVersionRequest {
 	return &compatv1.CreateWorkflowVersionRequest{
 		Name: name, Tasks: []*compatv1.CreateTaskOpts{{ReadableId: name, Action: name + ":" + name, Timeout: "60s"}},
 	}
+}
+
+// hardWorkflow is like oneTaskWorkflow, with the sticky strategy HARD.
+func hardWorkflow(name string) *compatv1.CreateWorkflowVersionRequest {
+	r := oneTaskWorkflow(name)
+	r.Sticky = new(compatv1.StickyStrategy_HARD)
+	return r
 }
 
 // workflowWithTasks returns a workflow with the given tasks. The task "c<a,b" has the name c and the parents a and b.
@@ -101,6 +109,14 @@ func (s *resultSubscription) next() *compat.WorkflowRunEvent {
 	return e
 }
 
+// wantNext waits for the results of the next run, and compares them with want, which has the form of resultsByTask.
+func (s *resultSubscription) wantNext(want map[string]string) {
+	s.t.Helper()
+	if diff := cmp.Diff(want, resultsByTask(s.next())); diff != "" {
+		s.t.Error(diff)
+	}
+}
+
 // wantResults stops the test unless exactly the results of these runs have arrived, in any order. No time passes.
 func (s *resultSubscription) wantResults(runs ...string) {
 	s.t.Helper()
@@ -129,5 +145,3 @@ func resultsByTask(e *compat.WorkflowRunEvent) map[string]string {
 func triggerRequest(name, input string) *compatv1.TriggerWorkflowRequest {
 	return &compatv1.TriggerWorkflowRequest{Name: name, Input: input}
 }
-
-func textPointer(text string) *string { return new(text) }

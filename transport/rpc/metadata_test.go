@@ -32,15 +32,12 @@ func metadataOf(t *testing.T, text string) map[string]string {
 // keys themselves.
 func TestMetadataContainsTriggeringEvent(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		flow := oneTaskWorkflow("w")
 		flow.EventTriggers = []string{`paid "now"`}
-		client.PutWorkflow(t, flow)
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		f := newFixture(t, flow).withWorker("w:w")
 		sent := `{"own":"1","hatchet__event_id":"mine","hatchet__cron_name":"x","hatchet\u005f_event_key":"y",` +
 			`"hatchet__source_workflow_run_id":"run","hatchet__source_step_run_id":"task"}`
-		event, err := client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: `paid "now"`, Payload: "{}", AdditionalMetadata: &sent})
+		event, err := f.client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: `paid "now"`, Payload: "{}", AdditionalMetadata: &sent})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -50,14 +47,14 @@ func TestMetadataContainsTriggeringEvent(t *testing.T) {
 		}
 		check := func(event *compat.Event) {
 			t.Helper()
-			order := stream.Next(t)
+			order := f.stream.Next(t)
 			kept["hatchet__event_id"], kept["hatchet__event_key"] = event.GetEventId(), `paid "now"`
 			if diff := cmp.Diff(kept, metadataOf(t, order.GetAdditionalMetadata())); diff != "" {
 				t.Errorf("order for the task: %s", diff)
 			}
 		}
 		check(event)
-		again, err := client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: event.GetEventId()})
+		again, err := f.client.Events.ReplaySingleEvent(transporttest.Context(t), &compat.ReplayEventRequest{EventId: event.GetEventId()})
 		if err != nil || again.GetEventId() == event.GetEventId() {
 			t.Fatal(again, err)
 		}
@@ -67,25 +64,22 @@ func TestMetadataContainsTriggeringEvent(t *testing.T) {
 
 func TestReservedMetadataKeysAreRemoved(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
 		doors := map[string]func(text string) error{
 			"TriggerWorkflow": func(text string) error {
 				in := triggerRequest("w", "{}")
 				in.AdditionalMetadata = &text
-				_, err := client.Workflows.TriggerWorkflow(transporttest.Context(t), in)
+				_, err := f.client.Workflows.TriggerWorkflow(transporttest.Context(t), in)
 				return err
 			},
 			"BulkTriggerWorkflow": func(text string) error {
 				in := triggerRequest("w", "{}")
 				in.AdditionalMetadata = &text
-				_, err := client.Workflows.BulkTriggerWorkflow(transporttest.Context(t), &compat.BulkTriggerWorkflowRequest{Workflows: []*compatv1.TriggerWorkflowRequest{in}})
+				_, err := f.client.Workflows.BulkTriggerWorkflow(transporttest.Context(t), &compat.BulkTriggerWorkflowRequest{Workflows: []*compatv1.TriggerWorkflowRequest{in}})
 				return err
 			},
 			"TriggerWorkflowRun": func(text string) error {
-				_, err := client.Admin.TriggerWorkflowRun(transporttest.Context(t), &compatv1.TriggerWorkflowRunRequest{
+				_, err := f.client.Admin.TriggerWorkflowRun(transporttest.Context(t), &compatv1.TriggerWorkflowRunRequest{
 					WorkflowName: "w", Input: []byte("{}"), AdditionalMetadata: []byte(text),
 				})
 				return err
@@ -96,14 +90,14 @@ func TestReservedMetadataKeysAreRemoved(t *testing.T) {
 				if err := trigger(`{"a":"b","hatchet__event_id":"x","hatchet__parent_step_run_id":"y"}`); err != nil {
 					t.Fatal(err)
 				}
-				if got := stream.Next(t).GetAdditionalMetadata(); got != `{"a":"b"}` {
+				if got := f.stream.Next(t).GetAdditionalMetadata(); got != `{"a":"b"}` {
 					t.Errorf("the task got metadata %s", got)
 				}
 				// Release 236f2ee accepted unknown keys that begin with "limpet.".
 				if err := trigger(`{"limpet.team":"a"}`); err != nil {
 					t.Fatal(err)
 				}
-				if got := stream.Next(t).GetAdditionalMetadata(); got != `{"limpet.team":"a"}` {
+				if got := f.stream.Next(t).GetAdditionalMetadata(); got != `{"limpet.team":"a"}` {
 					t.Errorf("the task got metadata %s", got)
 				}
 			})
@@ -115,27 +109,24 @@ func TestReservedMetadataKeysAreRemoved(t *testing.T) {
 // started.
 func TestEventReportsUnsupportedWorkflow(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		flow := oneTaskWorkflow("limited")
 		flow.EventTriggers = []string{"paid"}
 		flow.OnFailureTask = &compatv1.CreateTaskOpts{ReadableId: "f", Action: "limited:f", Batch: &compatv1.TaskBatchConfig{BatchMaxSize: 2}}
-		client.PutWorkflow(t, flow)
 		good := oneTaskWorkflow("good")
 		good.EventTriggers = []string{"paid"}
-		client.PutWorkflow(t, good)
+		f := newFixture(t, flow, good)
 		var header metadata.MD
-		event, err := client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "paid", Payload: "{}"}, grpc.Header(&header))
+		event, err := f.client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "paid", Payload: "{}"}, grpc.Header(&header))
 		if err != nil {
 			t.Fatal(err)
 		}
-		w, _ := cluster.View().Workflow(cluster.Tenant, "limited")
+		w, _ := f.cluster.View().Workflow(f.cluster.Tenant, "limited")
 		said := header.Get(limpetv1.HeaderNoRun)
 		if want := event.GetEventId() + " " + string(w.ID) + " UNSERVED"; len(said) != 1 || said[0] != want {
 			t.Errorf("got headers %q, want one with %q", said, want)
 		}
 		for outcome, want := range map[string]float64{"STARTED": 1, "UNSERVED": 1, "FILTERED": 0} {
-			if n := transporttest.MetricValue(t, cluster.Nodes[0].Metrics, `limpet_event_starts_total{outcome="`+outcome+`"}`); n != want {
+			if n := transporttest.MetricValue(t, f.node.Metrics, `limpet_event_starts_total{outcome="`+outcome+`"}`); n != want {
 				t.Errorf("got %v workflows with outcome %s in the metric, want %v", n, outcome, want)
 			}
 		}
@@ -146,17 +137,15 @@ func TestEventReportsUnsupportedWorkflow(t *testing.T) {
 // is probably a mistake.
 func TestEventReportsOnlyUnexpectedOutcomes(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		flow := oneTaskWorkflow("sifted")
 		flow.EventTriggers, flow.DefaultFilters = []string{"paid"}, []*compatv1.DefaultFilter{{Scope: "eu", Expression: "input.n > 1"}}
-		client.PutWorkflow(t, flow)
+		f := newFixture(t, flow)
 		for _, c := range []struct {
 			scope         *string
 			payload, want string
 		}{{new("eu"), `{"n":2}`, ""}, {new("eu"), `{"n":1}`, ""}, {new("us"), `{"n":2}`, ""}, {nil, `{"n":2}`, "NO_SCOPE"}, {new("eu"), `{}`, "FILTER_BROKEN"}} {
 			var header metadata.MD
-			if _, err := client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "paid", Payload: c.payload, Scope: c.scope}, grpc.Header(&header)); err != nil {
+			if _, err := f.client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "paid", Payload: c.payload, Scope: c.scope}, grpc.Header(&header)); err != nil {
 				t.Fatal(err)
 			}
 			if said := strings.Join(header.Get(limpetv1.HeaderNoRun), "; "); !strings.HasSuffix(said, c.want) || c.want == "" && said != "" {
@@ -165,7 +154,7 @@ func TestEventReportsOnlyUnexpectedOutcomes(t *testing.T) {
 		}
 		var header metadata.MD
 		ask := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderNoRun, limpetv1.NoRunAll)
-		if _, err := client.Events.Push(ask, &compat.PushEventRequest{Key: "paid", Payload: `{"n":1}`, Scope: new("eu")}, grpc.Header(&header)); err != nil {
+		if _, err := f.client.Events.Push(ask, &compat.PushEventRequest{Key: "paid", Payload: `{"n":1}`, Scope: new("eu")}, grpc.Header(&header)); err != nil {
 			t.Fatal(err)
 		}
 		if said := header.Get(limpetv1.HeaderNoRun); len(said) != 1 || !strings.HasSuffix(said[0], " NO_MATCH") {

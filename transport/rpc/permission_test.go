@@ -128,7 +128,7 @@ func workerCalls() []workerCall {
 		{name: "TriggerWorkflow as a child", tokenSuffices: true, call: func(ctx context.Context, s testCaller, v testWorker) error {
 			name, _, _ := strings.Cut(v.startMessage.GetActionId(), ":")
 			spawn := triggerRequest(name, `{}`)
-			spawn.ParentId, spawn.ParentTaskRunExternalId, spawn.ChildIndex = textPointer(v.startMessage.GetWorkflowRunId()), textPointer(v.startMessage.GetTaskRunExternalId()), new(int32)
+			spawn.ParentId, spawn.ParentTaskRunExternalId, spawn.ChildIndex = new(v.startMessage.GetWorkflowRunId()), new(v.startMessage.GetTaskRunExternalId()), new(int32)
 			_, err := s.Workflows.TriggerWorkflow(ctx, spawn)
 			return err
 		}},

@@ -8,43 +8,36 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // A report counts as a heartbeat, in case the heartbeats themselves are late. If the attempt has moved to another
 // worker, the report counts for neither of the two workers.
 func TestReportCountsAsHeartbeat(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		node := cluster.Nodes[0]
-		client := node.Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		first := client.Register(t, workerRequest("w:w"))
-		old := client.Listen(t, first)
-		client.Trigger(t, triggerRequest("w", "{}"))
-		a := old.Next(t)
-		before := node.HeartbeatCount(first)
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
+		first, old, a := f.worker, f.stream, f.assignTask("w")
+		before := f.node.HeartbeatCount(first)
 		old.Started(t, a)
-		if got := node.HeartbeatCount(first); got != before+1 {
+		if got := f.node.HeartbeatCount(first); got != before+1 {
 			t.Errorf("a report counted as %d heartbeats, want 1", got-before)
 		}
-		second := client.Register(t, workerRequest("w:w"))
-		now := client.Listen(t, second)
-		cluster.LoseLease(t, first, "not heard of")
+		second := f.client.Register(t, workerRequest("w:w"))
+		now := f.client.Listen(t, second)
+		f.cluster.LoseLease(t, first, "not heard of")
 		b := now.Next(t)
 		if b.GetTaskRunExternalId() != a.GetTaskRunExternalId() {
 			t.Fatalf("the other worker got order %v", b)
 		}
-		before = node.HeartbeatCount(first) + node.HeartbeatCount(second)
+		before = f.node.HeartbeatCount(first) + f.node.HeartbeatCount(second)
 		old.Completed(t, a, "{}")
-		if got := node.HeartbeatCount(first) + node.HeartbeatCount(second); got != before || cluster.FencedReports() != 1 {
-			t.Errorf("%d reports were fenced, want 1, and they counted as %d heartbeats, want 0", cluster.FencedReports(), got-before)
+		if got := f.node.HeartbeatCount(first) + f.node.HeartbeatCount(second); got != before || f.cluster.FencedReports() != 1 {
+			t.Errorf("%d reports were fenced, want 1, and they counted as %d heartbeats, want 0", f.cluster.FencedReports(), got-before)
 		}
 		now.Completed(t, b, "{}")
-		if got := node.HeartbeatCount(second); got == 0 {
+		if got := f.node.HeartbeatCount(second); got == 0 {
 			t.Error("the other worker's report didn't count as a heartbeat")
 		}
-		if run, _ := cluster.View().Run(state.RunID(b.GetWorkflowRunId())); run.Status != state.Completed {
+		if run, _ := f.cluster.View().Run(state.RunID(b.GetWorkflowRunId())); run.Status != state.Completed {
 			t.Errorf("got run in state %s", run.Status)
 		}
 	})
@@ -55,35 +48,31 @@ func TestReportCountsAsHeartbeat(t *testing.T) {
 // lost attempt must not end the new one.
 func TestAttemptNumberRepeatsAfterRestore(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-		client.Trigger(t, triggerRequest("w", "{}"))
-		first := stream.Next(t)
-		stream.Completed(t, first, "{}")
-		saved := cluster.View()
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
+		first := f.assignTask("w")
+		f.stream.Completed(t, first, "{}")
+		saved := f.cluster.View()
 		again := func() *compat.AssignedAction {
-			cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{
-				TenantId: string(cluster.Tenant), Ids: []string{first.GetWorkflowRunId()},
+			f.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{
+				TenantId: string(f.cluster.Tenant), Ids: []string{first.GetWorkflowRunId()},
 			}}})
-			return stream.Next(t)
+			return f.stream.Next(t)
 		}
 		lost := again()
-		cluster.Restore(saved, 7)
+		f.cluster.Restore(saved, 7)
 		now := again()
 		if lost.GetRetryCount() != 1 || now.GetRetryCount() != 1 || lost.GetJobRunId() == now.GetJobRunId() {
 			t.Errorf("got order %v before the restore and %v after it", lost, now)
 		}
 		status := func() state.Status {
-			run, _ := cluster.View().Run(state.RunID(first.GetWorkflowRunId()))
+			run, _ := f.cluster.View().Run(state.RunID(first.GetWorkflowRunId()))
 			return run.Status
 		}
-		stream.Completed(t, lost, "{}")
-		if status() == state.Completed || cluster.FencedReports() != 1 {
-			t.Errorf("after a report about the lost attempt, the run is %s, and %d reports were fenced", status(), cluster.FencedReports())
+		f.stream.Completed(t, lost, "{}")
+		if status() == state.Completed || f.cluster.FencedReports() != 1 {
+			t.Errorf("after a report about the lost attempt, the run is %s, and %d reports were fenced", status(), f.cluster.FencedReports())
 		}
-		if stream.Completed(t, now, "{}"); status() != state.Completed {
+		if f.stream.Completed(t, now, "{}"); status() != state.Completed {
 			t.Errorf("got run in state %s", status())
 		}
 	})
@@ -92,23 +81,20 @@ func TestAttemptNumberRepeatsAfterRestore(t *testing.T) {
 // Child runs inherit the on-lost setting of their parent, unless they have their own.
 func TestChildInheritsOnLost(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
 		in := triggerRequest("w", "{}")
-		in.AdditionalMetadata = textPointer(`{"limpet.on_lost":"fail"}`)
-		client.Trigger(t, in)
-		parent := stream.Next(t)
+		in.AdditionalMetadata = new(`{"limpet.on_lost":"fail"}`)
+		f.client.Trigger(t, in)
+		parent := f.stream.Next(t)
 		for index, c := range []struct {
 			metadata string
 			want     definition.OnLost
 		}{{`{}`, definition.OnLostFail}, {`{"limpet.on_lost":"repin"}`, definition.OnLostRepin}} {
 			child := triggerRequest("w", "{}")
-			child.ParentId, child.ParentTaskRunExternalId = textPointer(parent.GetWorkflowRunId()), textPointer(parent.GetTaskRunExternalId())
-			child.ChildIndex, child.AdditionalMetadata = new(int32(index)), textPointer(c.metadata)
-			id := client.Trigger(t, child)
-			if run, _ := cluster.View().Run(id); run.OnLost != c.want {
+			child.ParentId, child.ParentTaskRunExternalId = new(parent.GetWorkflowRunId()), new(parent.GetTaskRunExternalId())
+			child.ChildIndex, child.AdditionalMetadata = new(int32(index)), new(c.metadata)
+			id := f.client.Trigger(t, child)
+			if run, _ := f.cluster.View().Run(id); run.OnLost != c.want {
 				t.Errorf("a child with metadata %s has on_lost %s, want %s", c.metadata, run.OnLost, c.want)
 			}
 		}

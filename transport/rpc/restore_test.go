@@ -15,13 +15,12 @@ import (
 
 func TestRestoreEvictedTask(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) { // an evicted task returns to the same worker after a second
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		task := cluster.StartDurableTask(t, client)
+		f := newFixture(t)
+		task := f.cluster.StartDurableTask(t, f.client)
 		task.Wait(t, "", transporttest.Sleep(time.Hour, "a"))
 		wantEvicted := func(want bool) {
 			t.Helper()
-			got, err := client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: string(task.Run)})
+			got, err := f.client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: string(task.Run)})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -34,7 +33,7 @@ func TestRestoreEvictedTask(t *testing.T) {
 		task.Evict(t)
 		wantEvicted(true)
 		for _, want := range []bool{true, false} {
-			got, err := client.Dispatcher.RestoreEvictedTask(transporttest.Context(t), &compat.RestoreEvictedTaskRequest{TaskRunExternalId: string(task.ID)})
+			got, err := f.client.Dispatcher.RestoreEvictedTask(transporttest.Context(t), &compat.RestoreEvictedTaskRequest{TaskRunExternalId: string(task.ID)})
 			if err != nil || got.GetRequeued() != want {
 				t.Errorf("the answer is %v, %v, want requeued = %v", got, err, want)
 			}
@@ -48,13 +47,12 @@ func TestRestoreEvictedTask(t *testing.T) {
 
 func TestBranchDurableTask(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		task := cluster.StartDurableTask(t, client)
+		f := newFixture(t)
+		task := f.cluster.StartDurableTask(t, f.client)
 		for range 2 {
 			task.Wait(t, "", transporttest.Sleep(0, "a"))
 		}
-		got, err := client.Admin.BranchDurableTask(transporttest.Context(t), &compatv1.BranchDurableTaskRequest{TaskExternalId: string(task.ID), NodeId: 2})
+		got, err := f.client.Admin.BranchDurableTask(transporttest.Context(t), &compatv1.BranchDurableTaskRequest{TaskExternalId: string(task.ID), NodeId: 2})
 		if err != nil || got.GetTaskExternalId() != string(task.ID) || got.GetNodeId() != 2 || got.GetBranchId() != 2 {
 			t.Fatalf("the answer is %v, %v, want step 2 on branch 2", got, err)
 		}
@@ -69,7 +67,7 @@ func TestBranchDurableTask(t *testing.T) {
 			{&compatv1.BranchDurableTaskRequest{TaskExternalId: string(task.ID), NodeId: 1, BranchId: -1}, `branch_id "-1"`},
 			{&compatv1.BranchDurableTaskRequest{TaskExternalId: string(task.ID), NodeId: 1, BranchId: 3}, `branch_id "3"`},
 		} {
-			if _, err := client.Admin.BranchDurableTask(transporttest.Context(t), c.r); err == nil || !strings.Contains(err.Error(), c.want) {
+			if _, err := f.client.Admin.BranchDurableTask(transporttest.Context(t), c.r); err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("%v returns %v, want an error with %s", c.r, err, c.want)
 			}
 		}

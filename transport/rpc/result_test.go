@@ -5,8 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
-
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -20,32 +18,25 @@ import (
 // of the other tasks were lost.
 func TestCancelledTaskIsNoErrorByDefault(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, workflowWithTasks("w", "a", "b", "c<b"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:a", "w:b", "w:c")))
-		run := client.Trigger(t, triggerRequest("w", `{}`))
-		first, second := stream.Next(t), stream.Next(t)
+		f := newFixture(t, workflowWithTasks("w", "a", "b", "c<b")).withWorker("w:a", "w:b", "w:c")
+		run := f.trigger("w")
+		first, second := f.stream.Next(t), f.stream.Next(t)
 		if first.GetTaskName() != "a" {
 			first, second = second, first
 		}
-		stream.Started(t, first)
-		stream.Started(t, second)
-		stream.Completed(t, first, `{"n":1}`)
-		if _, err := client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{ExternalIds: []string{second.GetTaskRunExternalId()}}); err != nil {
-			t.Fatal(err)
-		}
-		if diff := cmp.Diff(map[string]string{"a": `{"n":1}`, "b": "!", "c": "!"}, resultsByTask(subscribe(t, client, run).next())); diff != "" {
-			t.Error(diff)
-		}
-		details, err := client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: string(run)})
+		f.stream.Started(t, first)
+		f.stream.Started(t, second)
+		f.stream.Completed(t, first, `{"n":1}`)
+		f.cancel(second.GetTaskRunExternalId())
+		subscribe(t, f.client, run).wantNext(map[string]string{"a": `{"n":1}`, "b": "!", "c": "!"})
+		details, err := f.client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: string(run)})
 		if b := details.GetTaskRuns()["b"]; err != nil || b.GetStatus() != compatv1.RunStatus_CANCELLED || b.Error != nil {
 			t.Errorf("got details %v, %v", details, err)
 		}
-		cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{
-			TenantId: string(cluster.Tenant), Workflow: "w", Cancelled: limpetv1.Cancelled_CANCELLED_ERROR,
+		f.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{
+			TenantId: string(f.cluster.Tenant), Workflow: "w", Cancelled: limpetv1.Cancelled_CANCELLED_ERROR,
 		}}})
-		if got := resultsByTask(subscribe(t, client, run).next()); !strings.Contains(got["b"], "cancelled") || !strings.Contains(got["c"], `"b"`) {
+		if got := resultsByTask(subscribe(t, f.client, run).next()); !strings.Contains(got["b"], "cancelled") || !strings.Contains(got["c"], `"b"`) {
 			t.Errorf("with cancelled=error, the caller got %q", got)
 		}
 	})
@@ -55,8 +46,6 @@ func TestCancelledTaskIsNoErrorByDefault(t *testing.T) {
 // A skipped task has an output.
 func TestTaskAfterFailedParentHasError(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		flow := workflowWithTasks("w", "a", "b", "c<a,b", "d<a", "e")
 		flow.Tasks[4].Parents = nil
 		flow.Tasks[4].Conditions = &compatv1.TaskConditions{UserEventConditions: []*compatv1.UserEventMatchCondition{{
@@ -64,23 +53,20 @@ func TestTaskAfterFailedParentHasError(t *testing.T) {
 		}, {
 			Base: &compatv1.BaseMatchCondition{ReadableDataKey: "l", Action: compatv1.Action_QUEUE, OrGroupId: "h"}, UserEventKey: "opened",
 		}}}
-		client.PutWorkflow(t, flow)
-		stream := client.Listen(t, client.Register(t, workerRequest("w:a", "w:b", "w:c", "w:d", "w:e")))
-		run := client.Trigger(t, triggerRequest("w", `{}`))
+		f := newFixture(t, flow).withWorker("w:a", "w:b", "w:c", "w:d", "w:e")
+		run := f.trigger("w")
 		tasks := map[string]*compat.AssignedAction{}
 		for range 2 {
-			a := stream.Next(t)
-			stream.Started(t, a)
+			a := f.stream.Next(t)
+			f.stream.Started(t, a)
 			tasks[a.GetTaskName()] = a
 		}
-		if _, err := client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "closed", Payload: "{}"}); err != nil {
+		if _, err := f.client.Events.Push(transporttest.Context(t), &compat.PushEventRequest{Key: "closed", Payload: "{}"}); err != nil {
 			t.Fatal(err)
 		}
-		stream.Failed(t, tasks["b"], "no box")
-		if _, err := client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{ExternalIds: []string{tasks["a"].GetTaskRunExternalId()}}); err != nil {
-			t.Fatal(err)
-		}
-		got := resultsByTask(subscribe(t, client, run).next())
+		f.stream.Failed(t, tasks["b"], "no box")
+		f.cancel(tasks["a"].GetTaskRunExternalId())
+		got := resultsByTask(subscribe(t, f.client, run).next())
 		if got["a"] != "!" || got["b"] != "!no box" || len(got["c"]) < 2 || got["c"][0] != '!' || got["d"] != "!" || got["e"] != `{"skipped":true}` {
 			t.Errorf("got results %q", got)
 		}
@@ -89,12 +75,10 @@ func TestTaskAfterFailedParentHasError(t *testing.T) {
 
 func TestTimeoutHasErrorText(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, workflowWithTasks("w", "a", "b<a"))
-		run := client.Trigger(t, triggerRequest("w", `{}`))
-		cluster.Advance(6 * time.Minute) // longer than a task waits for a worker
-		got := resultsByTask(subscribe(t, client, run).next())
+		f := newFixture(t, workflowWithTasks("w", "a", "b<a"))
+		run := f.trigger("w")
+		f.cluster.Advance(6 * time.Minute) // longer than a task waits for a worker
+		got := resultsByTask(subscribe(t, f.client, run).next())
 		for _, task := range []string{"a", "b"} {
 			if len(got[task]) < 2 || got[task][0] != '!' {
 				t.Errorf("task %s: the caller got %q, want an error with a text", task, got[task])
@@ -106,16 +90,13 @@ func TestTimeoutHasErrorText(t *testing.T) {
 // A caller that knows the id of another tenant's run gets the same answer as for a run that doesn't exist.
 func TestRunOfOtherTenantLooksUnknown(t *testing.T) {
 	testkit.Within(t, 2*searchDelay, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		node := cluster.Nodes[0]
-		own, other := node.Client(t), node.ClientWith(t, node.TokenOf(t, cluster.AddTenant(t, "other"), auth.RoleSDK))
-		own.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := own.Listen(t, own.Register(t, workerRequest("w:w")))
-		run := own.Trigger(t, triggerRequest("w", `{}`))
-		task := stream.Next(t)
-		stream.Started(t, task)
-		stream.Completed(t, task, `{"secret":1}`)
-		if got := resultsByTask(subscribe(t, own, run).next()); got["w"] != `{"secret":1}` {
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
+		other := f.node.ClientWith(t, f.node.TokenOf(t, f.cluster.AddTenant(t, "other"), auth.RoleSDK))
+		run := f.trigger("w")
+		task := f.stream.Next(t)
+		f.stream.Started(t, task)
+		f.stream.Completed(t, task, `{"secret":1}`)
+		if got := resultsByTask(subscribe(t, f.client, run).next()); got["w"] != `{"secret":1}` {
 			t.Fatalf("the run's own tenant got %q", got)
 		}
 		const none = state.RunID("00000000-0000-7000-8000-00000000ffff")

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/api/compat"
-	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -22,19 +21,10 @@ import (
 // the changes in it. They waited for runs that had already ended.
 func TestFollowerIsToldOfMissedChanges(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
-			AdditionalMetaKey: textPointer("team"), AdditionalMetaValue: textPointer("red"),
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := events.Header(); err != nil { // the headers arrive when the subscription is active
-			t.Fatal(err)
-		}
-		cluster.Nodes[0].Hub.Reset()
-		_, err = events.Recv()
+		f := newFixture(t)
+		events := followTeam(t, f.client, "red")
+		f.node.Hub.Reset()
+		_, err := events.Recv()
 		transporttest.WantError(t, err, transporttest.Unavailable(rpc.ErrMissedChanges))
 	})
 }
@@ -43,20 +33,16 @@ func TestFollowerIsToldOfMissedChanges(t *testing.T) {
 // sent no index.
 func TestRepeatedCommandStoresChunkOnce(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{RepeatCommands: true})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-		client.Trigger(t, triggerRequest("w", "{}"))
-		id := stream.Next(t).GetTaskRunExternalId()
+		f := newFixtureWith(t, transporttest.Config{RepeatCommands: true}, oneTaskWorkflow("w")).withWorker("w:w")
+		id := f.assignTask("w").GetTaskRunExternalId()
 		for _, r := range []*compat.PutStreamEventRequest{{Message: []byte("a")}, {Message: []byte("a")}, {Message: []byte("b"), EventIndex: new(int64(2))}} {
 			r.TaskRunExternalId = id
-			if _, err := client.Events.PutStreamEvent(transporttest.Context(t), r); err != nil {
+			if _, err := f.client.Events.PutStreamEvent(transporttest.Context(t), r); err != nil {
 				t.Fatal(err)
 			}
 		}
 		var got []string
-		for c := range cluster.View().Chunks(state.TaskRunID(id), 0, 0) {
+		for c := range f.cluster.View().Chunks(state.TaskRunID(id), 0, 0) {
 			got = append(got, string(c.Message))
 		}
 		if want := []string{"a", "a", "b"}; !slices.Equal(got, want) {
@@ -70,10 +56,7 @@ func TestMissingChunkDelaysLaterOnes(t *testing.T) {
 	const patience, look = 5 * time.Second, 500 * time.Millisecond
 	testkit.Within(t, patience+look, func(t *testing.T) {
 		s := newRemoteTaskCluster(t, transporttest.New(t, transporttest.Config{Nodes: 2}))
-		events, err := s.localClient.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: textPointer(string(s.run))})
-		if err != nil {
-			t.Fatal(err)
-		}
+		events := followRun(t, s.localClient, string(s.run))
 		told := make(chan string, 100)
 		go func() {
 			for e, err := events.Recv(); err == nil; e, err = events.Recv() {
@@ -126,21 +109,10 @@ func TestMissingChunkDelaysLaterOnes(t *testing.T) {
 // A subscriber gets the events of each attempt. If a run is replayed, it ends a second time.
 func TestFollowerGetsEventsOfEachAttempt(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
 		flow := oneTaskWorkflow("w")
 		flow.Tasks[0].Retries = 1
-		client.PutWorkflow(t, flow)
-		stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
-		events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
-			AdditionalMetaKey: textPointer("team"), AdditionalMetaValue: textPointer("red"),
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := events.Header(); err != nil { // the headers arrive when the subscription is active
-			t.Fatal(err)
-		}
+		f := newFixture(t, flow).withWorker("w:w")
+		events := followTeam(t, f.client, "red")
 		tells := func(want ...string) {
 			t.Helper()
 			for _, line := range want {
@@ -158,22 +130,20 @@ func TestFollowerGetsEventsOfEachAttempt(t *testing.T) {
 			}
 		}
 		r := triggerRequest("w", "{}")
-		r.AdditionalMetadata = textPointer(`{"team":"red"}`)
-		run := client.Trigger(t, r)
+		r.AdditionalMetadata = new(`{"team":"red"}`)
+		run := f.client.Trigger(t, r)
 		attempt := func() *compat.AssignedAction {
 			t.Helper()
-			a := stream.Next(t)
-			stream.Started(t, a)
+			a := f.stream.Next(t)
+			f.stream.Started(t, a)
 			tells("STARTED")
 			return a
 		}
-		stream.Failed(t, attempt(), "no paper")
-		stream.Completed(t, attempt(), "{}")
+		f.stream.Failed(t, attempt(), "no paper")
+		f.stream.Completed(t, attempt(), "{}")
 		tells("COMPLETED", "the end")
-		if _, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{ExternalIds: []string{string(run)}}); err != nil {
-			t.Fatal(err)
-		}
-		stream.Completed(t, attempt(), "{}")
+		f.replay(string(run))
+		f.stream.Completed(t, attempt(), "{}")
 		tells("COMPLETED", "the end")
 	})
 }
@@ -182,27 +152,17 @@ func TestFollowerGetsEventsOfEachAttempt(t *testing.T) {
 func TestFollowerGetsEndOfShortReplay(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		var run state.RunID // the scheduler cancels this run as soon as it is queued, before the node notifies subscribers
-		cluster := transporttest.New(t, transporttest.Config{Decide: func(v state.View, now state.Instant) []fsm.Command {
+		f := newFixtureWith(t, transporttest.Config{Decide: func(v state.View, now state.Instant) []fsm.Command {
 			if r, ok := v.Run(run); ok && !r.Status.Final() {
 				return []fsm.Command{{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: string(r.Tenant), Ids: []string{string(run)}}}}}
 			}
 			return transporttest.FirstFit(v, now)
-		}})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		events, err := client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
-			AdditionalMetaKey: textPointer("team"), AdditionalMetaValue: textPointer("red"),
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := events.Header(); err != nil { // the headers arrive when the subscription is active
-			t.Fatal(err)
-		}
+		}}, oneTaskWorkflow("w"))
+		events := followTeam(t, f.client, "red")
 		r := triggerRequest("w", "{}")
-		r.AdditionalMetadata = textPointer(`{"team":"red"}`)
-		run = client.Trigger(t, r)
-		cluster.Advance(time.Second) // lets the scheduler run, which cancels the run
+		r.AdditionalMetadata = new(`{"team":"red"}`)
+		run = f.client.Trigger(t, r)
+		f.cluster.Advance(time.Second) // lets the scheduler run, which cancels the run
 		for _, when := range []string{"first", "second"} {
 			for {
 				e, err := events.Recv()
@@ -216,9 +176,7 @@ func TestFollowerGetsEndOfShortReplay(t *testing.T) {
 			if when == "second" {
 				break
 			}
-			if _, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{ExternalIds: []string{string(run)}}); err != nil {
-				t.Fatal(err)
-			}
+			f.replay(string(run))
 		}
 	})
 }
@@ -229,21 +187,13 @@ func TestFollowerGetsOnlyItsTenantsRuns(t *testing.T) {
 		cluster := transporttest.New(t, transporttest.Config{})
 		node := cluster.Nodes[0]
 		own, other := node.Client(t), node.ClientWith(t, node.TokenOf(t, cluster.AddTenant(t, "other"), auth.RoleSDK))
-		events, err := own.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), &compat.SubscribeToWorkflowEventsRequest{
-			AdditionalMetaKey: textPointer("team"), AdditionalMetaValue: textPointer("red"),
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := events.Header(); err != nil { // the headers arrive when the subscription is active
-			t.Fatal(err)
-		}
+		events := followTeam(t, own, "red")
 		runs := map[state.RunID]string{}
 		for i, client := range []*transporttest.Client{other, own} {
 			client.PutWorkflow(t, oneTaskWorkflow("w"))
 			stream := client.Listen(t, client.Register(t, workerRequest("w:w")))
 			r := triggerRequest("w", "{}")
-			r.AdditionalMetadata = textPointer(`{"team":"red"}`)
+			r.AdditionalMetadata = new(`{"team":"red"}`)
 			runs[client.Trigger(t, r)] = []string{"other", "own"}[i]
 			task := stream.Next(t)
 			stream.Started(t, task)

@@ -17,25 +17,21 @@ import (
 
 func TestScheduleWorkflow(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client := cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("p"))
-		client.PutWorkflow(t, oneTaskWorkflow("w"))
-		stream := client.Listen(t, client.Register(t, workerRequest("p:p")))
+		f := newFixture(t, oneTaskWorkflow("p"), oneTaskWorkflow("w")).withWorker("p:p")
 		in := triggerRequest("p", "{}")
-		in.AdditionalMetadata = textPointer(`{"team":"red"}`)
-		parent := client.Trigger(t, in)
-		task := stream.Next(t).GetTaskRunExternalId()
-		times := []*timestamppb.Timestamp{timestamppb.New(cluster.Wall().Add(time.Hour)), timestamppb.New(cluster.Wall().Add(2 * time.Hour))}
+		in.AdditionalMetadata = new(`{"team":"red"}`)
+		parent := f.client.Trigger(t, in)
+		task := f.stream.Next(t).GetTaskRunExternalId()
+		times := []*timestamppb.Timestamp{timestamppb.New(f.cluster.Wall().Add(time.Hour)), timestamppb.New(f.cluster.Wall().Add(2 * time.Hour))}
 		r := &compat.ScheduleWorkflowRequest{
-			Name: "w", Schedules: times, Input: `{"a":1}`, AdditionalMetadata: textPointer(`{"b":"c"}`), Priority: new(int32(2)), ParentId: textPointer(string(parent)), ParentTaskRunExternalId: &task,
+			Name: "w", Schedules: times, Input: `{"a":1}`, AdditionalMetadata: new(`{"b":"c"}`), Priority: new(int32(2)), ParentId: new(string(parent)), ParentTaskRunExternalId: &task,
 		}
-		got, err := client.Workflows.ScheduleWorkflow(transporttest.Context(t), r)
+		got, err := f.client.Workflows.ScheduleWorkflow(transporttest.Context(t), r)
 		if err != nil || len(got.GetScheduledWorkflows()) != 2 {
 			t.Fatal(got, err)
 		}
-		view := cluster.View()
-		flow, _ := view.Workflow(cluster.Tenant, "w")
+		view := f.cluster.View()
+		flow, _ := view.Workflow(f.cluster.Tenant, "w")
 		version, _ := view.Version(flow.Latest)
 		made := timestamppb.New(time.Unix(0, version.CreatedWall))
 		want := &compat.WorkflowVersion{Id: string(version.ID), WorkflowId: string(flow.ID), Order: 1, CreatedAt: made, UpdatedAt: made}
@@ -54,7 +50,7 @@ func TestScheduleWorkflow(t *testing.T) {
 			t.Error(diff)
 		}
 		r.Schedules = nil
-		_, err = client.Workflows.ScheduleWorkflow(transporttest.Context(t), r)
+		_, err = f.client.Workflows.ScheduleWorkflow(transporttest.Context(t), r)
 		transporttest.WantError(t, err, transporttest.Invalid("schedules"))
 	})
 }

@@ -6,27 +6,23 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // A worker and a subscriber don't read their streams, and get more than the connections can buffer. Other clients of
 // the same node must not be delayed.
 func TestSlowReaderDelaysNoOtherClient(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cluster := transporttest.New(t, transporttest.Config{})
-		client, slow := cluster.Nodes[0].Client(t), cluster.Nodes[0].Client(t)
-		client.PutWorkflow(t, oneTaskWorkflow("slow"))
-		client.PutWorkflow(t, oneTaskWorkflow("fast"))
+		f := newFixture(t, oneTaskWorkflow("slow"), oneTaskWorkflow("fast")).withWorker("fast:fast")
+		slow := f.node.Client(t)
 		large := `"` + strings.Repeat("x", 1<<20) + `"`
 
-		stream := client.Listen(t, client.Register(t, workerRequest("fast:fast")))
 		var early []state.RunID
 		for range 4 { // results for the subscriber that doesn't read
-			run := client.Trigger(t, triggerRequest("fast", `{}`))
+			run := f.trigger("fast")
 			early = append(early, run)
-			a := stream.Next(t)
-			stream.Started(t, a)
-			stream.Completed(t, a, large)
+			a := f.stream.Next(t)
+			f.stream.Started(t, a)
+			f.stream.Completed(t, a, large)
 		}
 		unread := subscribe(t, slow, early...)
 		slow.Listen(t, slow.Register(t, workerRequest("slow:slow")))
@@ -34,11 +30,11 @@ func TestSlowReaderDelaysNoOtherClient(t *testing.T) {
 			slow.Trigger(t, triggerRequest("slow", `{"x":`+large+`}`))
 		}
 		for range 50 {
-			run := client.Trigger(t, triggerRequest("fast", `{}`))
-			results1 := subscribe(t, client, run)
-			a := stream.Next(t)
-			stream.Started(t, a)
-			stream.Completed(t, a, `{}`)
+			run := f.trigger("fast")
+			results1 := subscribe(t, f.client, run)
+			a := f.stream.Next(t)
+			f.stream.Started(t, a)
+			f.stream.Completed(t, a, `{}`)
 			if got := resultsByTask(results1.next()); got["fast"] != `{}` {
 				t.Fatalf("got result %v", got)
 			}

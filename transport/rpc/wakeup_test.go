@@ -222,10 +222,10 @@ func TestWorkerIsToldAtOnce(t *testing.T) {
 	}
 }
 
-// subscribeToEvents opens a stream of events, and returns when the node serves it.
-func subscribeToEvents(tb testing.TB, c *transporttest.Client, r *compat.SubscribeToWorkflowEventsRequest) *transporttest.Inbox[*compat.WorkflowEvent] {
+// followRun subscribes to the events of a run, and returns when the node serves the stream.
+func followRun(tb testing.TB, c *transporttest.Client, run string) *transporttest.Inbox[*compat.WorkflowEvent] {
 	tb.Helper()
-	stream, err := c.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(tb), r)
+	stream, err := c.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(tb), &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: &run})
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -233,10 +233,21 @@ func subscribeToEvents(tb testing.TB, c *transporttest.Client, r *compat.Subscri
 	return transporttest.NewInbox(stream.Recv)
 }
 
-// followTeam subscribes to the events of all runs whose metadata names the team.
+// followTeam subscribes to the events of all runs whose metadata names the team. It waits for the headers, which the
+// node sends when the subscription is active.
 func followTeam(tb testing.TB, c *transporttest.Client, team string) *transporttest.Inbox[*compat.WorkflowEvent] {
 	tb.Helper()
-	return subscribeToEvents(tb, c, &compat.SubscribeToWorkflowEventsRequest{AdditionalMetaKey: new("team"), AdditionalMetaValue: &team})
+	stream, err := c.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(tb), &compat.SubscribeToWorkflowEventsRequest{
+		AdditionalMetaKey: new("team"), AdditionalMetaValue: &team,
+	})
+	if err == nil {
+		_, err = stream.Header()
+	}
+	if err != nil {
+		tb.Fatal(err)
+	}
+	synctest.Wait()
+	return transporttest.NewInbox(stream.Recv)
 }
 
 // eventTypes returns the types of events. The type of an event that ends a run begins with "run".
@@ -302,7 +313,7 @@ func TestSubscribersAreToldAtOnce(t *testing.T) {
 					ends := strings.HasPrefix(c.want[len(c.want)-1], "run ")
 					for round := range rounds {
 						run, change := c.prepare(e)
-						events := subscribeToEvents(t, e.local, &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: &run})
+						events := followRun(t, e.local, run)
 						events.Arrived(t)
 						for _, s := range streams {
 							s.sendRunID(state.RunID(run))
@@ -388,7 +399,7 @@ func TestLaggingNodeServesCallsAtOnce(t *testing.T) {
 			e.must(e.local.Admin.GetRunDetails(e.t.Context(), &compatv1.GetRunDetailsRequest{ExternalId: a.GetWorkflowRunId()}))
 		},
 		"the events of a run": func(e *twoNodes, a *compat.AssignedAction) {
-			subscribeToEvents(e.t, e.local, &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: new(a.GetWorkflowRunId())}).Next(e.t)
+			followRun(e.t, e.local, a.GetWorkflowRunId()).Next(e.t)
 		},
 		"a report": func(e *twoNodes, a *compat.AssignedAction) {
 			e.tasks.ReportingTo(e.local).Completed(e.t, a, "{}")

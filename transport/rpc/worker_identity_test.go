@@ -29,9 +29,7 @@ func TestGetPlace(t *testing.T) {
 		if got := ask(&limpetv1.GetPlaceRequest{Identity: "gpu-1"}); got.GetHeld() {
 			t.Errorf("got %v for a worker that never opened a stream", got)
 		}
-		if _, err := p.listen(id); err != nil {
-			t.Fatal(err)
-		}
+		p.listen(id)
 		both := []*limpetv1.GetPlaceRequest{{Identity: "gpu-1"}, {WorkerId: string(id)}}
 		for _, r := range both {
 			got := ask(r)
