@@ -509,7 +509,7 @@ func (s *durableStream) completionFrame(r *compatv1.DurableTaskEventLogEntryComp
 func completionOf(i *invocation, x *state.DurableStep, w *state.Worker) *compatv1.DurableTaskEventLogEntryCompletedResponse {
 	r := &compatv1.DurableTaskEventLogEntryCompletedResponse{Ref: i.ref(x.Branch, x.Node)}
 	fail := func(text string) *compatv1.DurableTaskEventLogEntryCompletedResponse {
-		r.IsFailure, r.ErrorMessage = true, &text
+		r.Payload, r.IsFailure, r.ErrorMessage = nil, true, &text
 		return r
 	}
 	switch {
