@@ -1,17 +1,23 @@
 package rpc_test
 
 import (
+	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -50,6 +56,9 @@ func TestRegistrationCompatibility(t *testing.T) {
 			return onTask(func(t task) {
 				t.Conditions = &compatv1.TaskConditions{SleepConditions: []*compatv1.SleepMatchCondition{{Base: base, SleepFor: length}}}
 			})
+		}
+		backoff := func(factor float32, seconds int32) func(flow) {
+			return onTask(func(t task) { t.BackoffFactor, t.BackoffMaxSeconds = &factor, &seconds })
 		}
 		base := &compatv1.BaseMatchCondition{ReadableDataKey: "k", Action: compatv1.Action_QUEUE}
 		long := strings.Repeat("x", 2000)
@@ -90,6 +99,15 @@ func TestRegistrationCompatibility(t *testing.T) {
 			"negative retries":                    {onTask(func(t task) { t.Retries = -1 }), refused + "retries"},
 			"a maximum delay without a factor":    {onTask(func(t task) { t.BackoffMaxSeconds = proto.Int32(0) }), runs},
 			"a factor below 1":                    {onTask(func(t task) { t.BackoffFactor = proto.Float32(0.5) }), refused + "backoff_factor"},
+			"the smallest factor and delay":       {backoff(1, 1), runs},
+			"the largest factor and delay":        {backoff(1000, 86400), runs},
+			"a factor above 1000":                 {backoff(1001, 1), refused + "backoff_factor"},
+			"a factor that is not a number":       {backoff(float32(math.NaN()), 1), refused + "backoff_factor"},
+			"a maximum delay of 0 s":              {backoff(2, 0), refused + "backoff_max_seconds"},
+			"a maximum delay above a day":         {backoff(2, 86401), refused + "backoff_max_seconds"},
+			"a long action":                       {onTask(func(t task) { t.Action = long }), "action"},
+			"a parent with a long name":           {onTask(func(t task) { t.Parents = []string{long} }), "parents"},
+			"a slot type without a name":          {onTask(func(t task) { t.SlotRequests = map[string]int32{"": 1} }), refused + "slot_requests"},
 			"negative slots":                      {onTask(func(t task) { t.SlotRequests = map[string]int32{"gpu": -1} }), refused + "slot_requests"},
 			"a parent that does not exist":        {onTask(func(t task) { t.Parents = []string{"nobody"} }), refused + "parents"},
 			"65 labels":                           {onTask(func(t task) { t.WorkerLabels = distinctLabels(65) }), refused + "worker_labels"},
@@ -108,6 +126,7 @@ func TestRegistrationCompatibility(t *testing.T) {
 			"a limit with a long expression":      {limit(&compatv1.Concurrency{Expression: "'" + strings.Repeat("x", 5000) + "'"}), refused + "4096"},
 			"a limit with an old strategy":        {limit(&compatv1.Concurrency{Expression: "'a'", LimitStrategy: compatv1.ConcurrencyLimitStrategy_DROP_NEWEST.Enum()}), refused + "limit_strategy"},
 			"a shared limit without a name":       {limit(&compatv1.Concurrency{Expression: "'a'", IsTenantScoped: new(true)}), "concurrency[0].name"},
+			"10 limits":                           {onFlow(func(r flow) { r.ConcurrencyArr = distinctLimits(10) }), runs},
 			"11 limits":                           {onFlow(func(r flow) { r.ConcurrencyArr = distinctLimits(11) }), `concurrency "11"`},
 			"11 limits of a task":                 {onTask(func(t task) { t.Concurrency = distinctLimits(11) }), `concurrency "11"`},
 			"a rate limit of -1 units":            {rate(&compatv1.CreateTaskRateLimit{Key: "k", Units: proto.Int32(-1)}), `units "-1"`},
@@ -123,6 +142,10 @@ func TestRegistrationCompatibility(t *testing.T) {
 			"a filter without an expression":   {filter(&compatv1.DefaultFilter{Scope: "s"}), "default_filters[0].expression"},
 			"a filter whose payload is a list": {filter(&compatv1.DefaultFilter{Expression: "true", Scope: "s", Payload: []byte("[]")}), refused + "payload"},
 			"a batch of 0 runs":                {batch(&compatv1.TaskBatchConfig{}), refused + "batch_max_size"},
+			"the largest batch":                {batch(&compatv1.TaskBatchConfig{BatchMaxSize: 100_000, BatchMaxIntervalMs: new(int32(86_400_000)), BatchGroupMaxRuns: new(int32(10_000))}), runs},
+			"a batch that is too large":        {batch(&compatv1.TaskBatchConfig{BatchMaxSize: 100_001}), refused + "batch_max_size"},
+			"a batch that waits too long":      {batch(&compatv1.TaskBatchConfig{BatchMaxSize: 1, BatchMaxIntervalMs: new(int32(86_400_001))}), refused + "batch_max_interval_ms"},
+			"a key with a negative time":       {key(&compatv1.IdempotencyConfig{Expression: "'a'", TtlMs: -1}), refused + "ttl_ms"},
 			"a batch key with a syntax error":  {batch(&compatv1.TaskBatchConfig{BatchMaxSize: 1, BatchGroupKey: new("input.")}), "batch_group_key"},
 
 			"earlier events":               {event(&compatv1.UserEventMatchCondition{Base: base, UserEventKey: "e", ConsiderEventsSince: timestamppb.New(time.Unix(1, 0))}), "consider_events_since"},
@@ -198,6 +221,33 @@ func TestConflictingRegistrationIsAccepted(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The workflow keeps its triggers, so that users see why an event or a cron starts no run.
+func TestWorkflowThatCannotRunKeepsItsTriggers(t *testing.T) {
+	events, crons := []string{"", "e"}, []string{"@daily", "often", "@daily", "@hourly"}
+	for _, request := range []proto.Message{
+		workflowV0(func(o *compat.CreateWorkflowVersionOpts) {
+			o.EventTriggers, o.CronTriggers, o.Jobs[0].Steps[0].Timeout = events, crons, "-5s"
+		}),
+		workflowV1("w", func(r *compatv1.CreateWorkflowVersionRequest) {
+			r.EventTriggers, r.CronTriggers, r.Tasks[0].Timeout = events, crons, "-5s"
+		}),
+	} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			f := newFixture(t)
+			wantWarning(t, "registration", warningsOf(t, f.client, registerMethod(request), request), `timeout "-5s"`)
+			var header metadata.MD
+			f.must(f.client.Events.Push(t.Context(), &compat.PushEventRequest{Key: "e"}, grpc.Header(&header)))
+			if got := header.Get(limpetv1.HeaderNoRun); len(got) != 1 || !strings.HasSuffix(got[0], " UNSERVED") {
+				t.Errorf("%T: the event reports %q, want one workflow that is UNSERVED", request, got)
+			}
+			w, _ := f.cluster.View().Workflow(f.cluster.Tenant, "w")
+			if v, _ := f.cluster.View().Version(w.Latest); !slices.Equal(v.Crons, []string{"@daily", "@hourly"}) {
+				t.Errorf("%T: got the crons %q, want each valid one once", request, v.Crons)
+			}
+		})
+	}
 }
 
 func distinctCrons(n int) (out []string) {

@@ -33,6 +33,9 @@ func TestEachRunIsAnsweredOnce(t *testing.T) {
 		if want := []string{string(old), string(never), string(run)}; !slices.Equal(got, want) {
 			t.Errorf("got answers for %q, want %q", got, want)
 		}
+		if n := transporttest.MetricValue(t, cluster.Nodes[0].Metrics, "limpet_results_total"); n != 2 {
+			t.Errorf("got %v results in the metric, want 2, because an unknown run has none", n)
+		}
 	})
 }
 

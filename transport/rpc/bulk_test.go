@@ -272,3 +272,16 @@ func TestEachEventReportsTheRunsThatItDidNotStart(t *testing.T) {
 		}
 	})
 }
+
+// Programs pass lists that they have computed, which can be empty.
+func TestCallsWithoutElementsSucceed(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t)
+		before := f.cluster.View().Seq()
+		f.must(f.client.Events.BulkPush(t.Context(), &compat.BulkPushEventRequest{}))
+		f.must(f.client.Workflows.BulkTriggerWorkflow(t.Context(), &compat.BulkTriggerWorkflowRequest{}))
+		if f.cluster.View().Seq() != before {
+			t.Error("a call without elements has added a log entry")
+		}
+	})
+}

@@ -3,6 +3,7 @@ package rpc_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -38,12 +39,13 @@ func TestTriggerWorkflowRun(t *testing.T) {
 		f := newFixture(t, oneTaskWorkflow("w"))
 		resp, err := f.client.Admin.TriggerWorkflowRun(transporttest.Context(t), &compatv1.TriggerWorkflowRunRequest{
 			WorkflowName: "W", Input: []byte(`{"n":1}`), AdditionalMetadata: []byte(`{"a":"b"}`), Priority: proto.Int32(2),
+			DesiredWorkerLabels: map[string]*compatv1.DesiredWorkerLabels{"gpu": {StrValue: new("a100")}},
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 		run, ok := f.cluster.View().Run(state.RunID(resp.GetExternalId()))
-		if !ok || string(run.Input) != `{"n":1}` || string(run.Metadata) != `{"a":"b"}` || run.Priority != 2 {
+		if !ok || string(run.Input) != `{"n":1}` || string(run.Metadata) != `{"a":"b"}` || run.Priority != 2 || len(run.Labels) != 1 {
 			t.Errorf("got run %+v", run)
 		}
 		details, err := f.client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: resp.GetExternalId()})
@@ -108,6 +110,47 @@ func TestSessionsAreCounted(t *testing.T) {
 		_, err := f.client.Admin.GetRunDetails(transporttest.Context(t), &compatv1.GetRunDetailsRequest{ExternalId: "x"})
 		if n := transporttest.MetricValue(t, f.node.Metrics, `limpet_refusals_total{code="INVALID"}`); err == nil || n != 1 {
 			t.Errorf("got %v refusals in the metric after %v, want 1", n, err)
+		}
+	})
+}
+
+func TestAnswersNameTenantAndWorker(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
+		a, id, d := f.assignTask("w"), string(f.worker), f.client.Dispatcher
+		want := func(got interface {
+			GetTenantId() string
+			GetWorkerId() string
+		}, err error,
+		) {
+			t.Helper()
+			if err != nil || got.GetTenantId() != string(f.cluster.Tenant) || got.GetWorkerId() != id {
+				t.Errorf("got %v, %v, want the tenant %s and the worker %s", got, err, f.cluster.Tenant, id)
+			}
+		}
+		const started = compat.StepActionEventType_STEP_EVENT_TYPE_STARTED
+		want(d.SendStepActionEvent(t.Context(), &compat.StepActionEvent{WorkerId: id, TaskRunExternalId: a.GetTaskRunExternalId(), JobRunId: a.GetJobRunId(), EventType: started}))
+		want(d.SendBatchActionEvent(t.Context(), &compat.BatchActionEvent{WorkerId: id, EventType: started}))
+		want(d.UpsertWorkerLabels(t.Context(), &compat.UpsertWorkerLabelsRequest{WorkerId: id}))
+		want(d.Unsubscribe(t.Context(), &compat.WorkerUnsubscribeRequest{WorkerId: id}))
+		if got, err := d.Register(t.Context(), workerRequest("w:w")); err != nil || got.GetTenantId() != string(f.cluster.Tenant) || got.GetWorkerName() != "worker" {
+			t.Errorf("the registration returned %v, %v, want the tenant and the name of the worker", got, err)
+		}
+	})
+}
+
+func TestPutRateLimitStoresLimitAndWindow(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t)
+		for _, c := range []struct {
+			limit    int32
+			duration compat.RateLimitDuration
+			window   time.Duration
+		}{{5, compat.RateLimitDuration_SECOND, time.Second}, {0, compat.RateLimitDuration_HOUR, time.Hour}} {
+			f.must(f.client.Workflows.PutRateLimit(t.Context(), &compat.PutRateLimitRequest{Key: "api", Limit: c.limit, Duration: c.duration}))
+			if got, ok := f.cluster.View().RateLimit(f.cluster.Tenant, "api"); !ok || got.Limit != int64(c.limit) || got.Window != c.window {
+				t.Errorf("got the rate limit %+v, want %d in %v", got, c.limit, c.window)
+			}
 		}
 	})
 }

@@ -1,15 +1,12 @@
 package rpc_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
-	"github.com/google/uuid"
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
-	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -54,19 +51,15 @@ func TestChildIsIdentifiedByKeyOrIndex(t *testing.T) {
 	})
 }
 
-// The number of runs in one command is limited, so the call needs several commands.
-func TestCancelManyRunsByFilter(t *testing.T) {
+// Each child gets a copy of the parent's metadata, so a small request could become a huge command.
+func TestInheritedMetadataOfOneCallIsLimited(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		f := newFixture(t, oneTaskWorkflow("w"))
-		const number = 2001
-		runs := make([]*limpetv1.RunSpec, number)
-		for i := range runs {
-			runs[i] = &limpetv1.RunSpec{RunId: uuid.NewString(), Workflow: "w", Input: []byte("{}")}
-		}
-		f.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: string(f.cluster.Tenant), Runs: runs}}})
-		got, err := f.client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{Filter: &compatv1.TasksFilter{Since: timestamppb.New(f.cluster.Wall().AddDate(-1, 0, 0))}})
-		if left := f.cluster.View().Counts().LiveRuns; err != nil || len(got.GetCancelledTasks()) != number || left != 0 {
-			t.Errorf("%d runs were cancelled and %d continue, %v", len(got.GetCancelledTasks()), left, err)
+		f := newFixtureWith(t, transporttest.Config{MaxMessage: 10_000}, oneTaskWorkflow("parent"), oneTaskWorkflow("child")).withWorker("parent:parent")
+		f.client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "parent", AdditionalMetadata: new(largeObject(4500))})
+		child := &compatv1.TriggerWorkflowRequest{Name: "child", ParentTaskRunExternalId: new(f.stream.Next(t).GetTaskRunExternalId())}
+		for n, want := range map[int]transporttest.Error{4: {}, 5: transporttest.Invalid("additional_metadata")} {
+			r := &compat.BulkTriggerWorkflowRequest{Workflows: slices.Repeat([]*compatv1.TriggerWorkflowRequest{child}, n)}
+			transporttest.WantError(t, secondError(f.client.Workflows.BulkTriggerWorkflow(t.Context(), r)), want)
 		}
 	})
 }

@@ -78,3 +78,13 @@ func TestRunDetailsAndEvents(t *testing.T) {
 		}
 	})
 }
+
+func TestDetailsLeaveOutTasksThatWaitForParents(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t, workflowWithTasks("w", "a", "b<a"))
+		got, err := f.client.Admin.GetRunDetails(t.Context(), &compatv1.GetRunDetailsRequest{ExternalId: string(f.trigger("w"))})
+		if a := got.GetTaskRuns()["a"]; err != nil || len(got.GetTaskRuns()) != 1 || a == nil || a.Output != nil {
+			t.Errorf("got %v, %v, want only the task a, without an output", got, err)
+		}
+	})
+}

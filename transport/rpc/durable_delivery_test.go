@@ -532,9 +532,7 @@ func TestLaterAttemptsGetStoredResultsAtOnceAndInTheSameOrder(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_GO)
 		a, children := w.startTask(), []*compatv1.TriggerWorkflowRequest{newChild(), newChild()}
 		w.send(memoFrame(a, "k"))
-		w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_CompleteMemo{
-			CompleteMemo: &compatv1.DurableTaskCompleteMemoRequest{Ref: stepRef(a, 1), Payload: []byte("7")},
-		}})
+		w.send(memoValueFrame(stepRef(a, 1), []byte("7")))
 		w.wantFrames("memo 1", "result 1")
 		w.send(childrenFrame(a, children...))
 		for _, child := range w.wantFrames("children 2 3")[0].GetTriggerRunsAck().GetRunEntries() {
@@ -615,12 +613,7 @@ func TestWrongSecondConditionRefusesWait(t *testing.T) {
 			"user_event_conditions[1].user_event_key":  {UserEventConditions: []*compatv1.UserEventMatchCondition{event("e", ""), event("", "")}},
 			"user_event_conditions[1].base.expression": {SleepConditions: sleeps[:1], UserEventConditions: []*compatv1.UserEventMatchCondition{event("e", ""), event("e", "input.")}},
 		} {
-			frame := waitFrame(a.GetTaskRunExternalId(), 1, "")
-			frame.GetWaitFor().WaitForConditions = conditions
-			w.send(frame)
-			if text := w.wantFrames("error")[0].GetError().GetErrorMessage(); !strings.HasPrefix(text, "wait_for_conditions."+field+" ") {
-				t.Errorf("got the error %q, want one for the field %s", text, field)
-			}
+			w.wantStepError(conditionsFrame(a, conditions), ordinaryError, "wait_for_conditions."+field)
 		}
 	})
 }

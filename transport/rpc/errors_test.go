@@ -9,9 +9,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -131,6 +133,116 @@ func TestInvalidCalls(t *testing.T) {
 	})
 }
 
+// Each request has one invalid field, and names objects that don't exist. So the error must be about the form.
+func TestInvalidFieldIsNamed(t *testing.T) {
+	type requests = map[string]proto.Message // by the name of the invalid field
+	long, times := strings.Repeat("x", 1025), []*timestamppb.Timestamp{{Seconds: 1}}
+	twoValues := map[string]*compat.WorkerLabels{"k": {StrValue: new("a"), IntValue: new(int32(1))}}
+	type v0 = *compat.CreateWorkflowVersionOpts
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t)
+		for method, cases := range map[string]requests{
+			compatv1.AdminService_TriggerWorkflowRun_FullMethodName: {
+				"workflow_name":       &compatv1.TriggerWorkflowRunRequest{},
+				"priority":            &compatv1.TriggerWorkflowRunRequest{WorkflowName: "w", Priority: new(int32(0))},
+				"additional_metadata": &compatv1.TriggerWorkflowRunRequest{WorkflowName: "w", AdditionalMetadata: []byte("[]")},
+				`desired_worker_labels["k"]`: &compatv1.TriggerWorkflowRunRequest{
+					WorkflowName: "w", DesiredWorkerLabels: map[string]*compatv1.DesiredWorkerLabels{"k": {Required: new(true)}},
+				},
+			},
+			compatv1.AdminService_GetRunDetails_FullMethodName: {"external_id": &compatv1.GetRunDetailsRequest{ExternalId: "x"}},
+			compatv1.AdminService_ReplayTasks_FullMethodName: {
+				"external_ids[0]":               &compatv1.ReplayTasksRequest{ExternalIds: []string{"x"}, Filter: &compatv1.TasksFilter{}},
+				"filter.workflow_ids[1]":        &compatv1.ReplayTasksRequest{Filter: &compatv1.TasksFilter{WorkflowIds: []string{noSuchID, "x"}}},
+				"filter.additional_metadata[1]": &compatv1.ReplayTasksRequest{Filter: &compatv1.TasksFilter{AdditionalMetadata: []string{"k:v", "k"}}},
+			},
+			compat.WorkflowService_TriggerWorkflow_FullMethodName: {
+				"child_key": &compatv1.TriggerWorkflowRequest{Name: "w", ChildKey: &long},
+				`desired_worker_labels["k"]`: &compatv1.TriggerWorkflowRequest{
+					Name: "w", DesiredWorkerLabels: map[string]*compatv1.DesiredWorkerLabels{"k": {Required: new(true)}},
+				},
+			},
+			compat.WorkflowService_PutWorkflow_FullMethodName: {
+				"opts.name":                     workflowV0(func(o v0) { o.Name = "" }),
+				"opts.jobs":                     workflowV0(func(o v0) { o.Jobs = nil }),
+				"opts.default_priority":         workflowV0(func(o v0) { o.DefaultPriority = new(int32(4)) }),
+				"opts.schedule_timeout":         workflowV0(func(o v0) { o.ScheduleTimeout = new("soon") }),
+				"opts.on_failure_job.steps":     workflowV0(func(o v0) { o.OnFailureJob = &compat.CreateWorkflowJobOpts{} }),
+				"opts.jobs[0].steps[0].timeout": workflowV0(func(o v0) { o.Jobs[0].Steps[0].Timeout = "60" }),
+				"opts.jobs[0].steps[0].retries": workflowV0(func(o v0) { o.Jobs[0].Steps[0].Retries = -1 }),
+				"sticky":                        workflowV0(func(o v0) { o.Sticky = new(compat.StickyStrategy(9)) }),
+			},
+			compat.WorkflowService_ScheduleWorkflow_FullMethodName: {
+				"name":                        &compat.ScheduleWorkflowRequest{Schedules: times},
+				"input":                       &compat.ScheduleWorkflowRequest{Name: "w", Schedules: times, Input: "[]"},
+				"priority":                    &compat.ScheduleWorkflowRequest{Name: "w", Schedules: times, Priority: new(int32(4))},
+				"parent_id":                   &compat.ScheduleWorkflowRequest{Name: "w", Schedules: times, ParentId: new("x")},
+				"parent_task_run_external_id": &compat.ScheduleWorkflowRequest{Name: "w", Schedules: times, ParentTaskRunExternalId: new("x")},
+			},
+			compat.WorkflowService_PutRateLimit_FullMethodName: {
+				"limit":    &compat.PutRateLimitRequest{Key: "k", Limit: -1},
+				"duration": &compat.PutRateLimitRequest{Key: "k", Duration: 7},
+			},
+			compat.WorkflowService_PauseRateLimit_FullMethodName: {
+				"paused_until": &compat.PauseRateLimitRequest{Key: "k", PausedUntil: &timestamppb.Timestamp{Seconds: -1}},
+			},
+			compat.EventsService_ReplaySingleEvent_FullMethodName: {"event_id": &compat.ReplayEventRequest{EventId: "x"}},
+			compat.EventsService_PutLog_FullMethodName: {
+				"task_run_external_id": &compat.PutLogRequest{TaskRunExternalId: "x"},
+				"metadata":             &compat.PutLogRequest{TaskRunExternalId: noSuchID, Metadata: "{"},
+			},
+			compat.EventsService_PutStreamEvent_FullMethodName: {
+				"task_run_external_id": &compat.PutStreamEventRequest{TaskRunExternalId: "x"},
+				"event_index":          &compat.PutStreamEventRequest{TaskRunExternalId: noSuchID, EventIndex: new(int64(-1))},
+			},
+			compat.Dispatcher_Register_FullMethodName: {
+				"worker_name":                   &compat.WorkerRegisterRequest{},
+				"actions[1]":                    workerRequest("w:w", ""),
+				"slots":                         &compat.WorkerRegisterRequest{WorkerName: "w", Slots: new(int32(0))},
+				`slot_config["gpu"]`:            &compat.WorkerRegisterRequest{WorkerName: "w", SlotConfig: map[string]int32{"gpu": -1}},
+				`labels["k"]`:                   &compat.WorkerRegisterRequest{WorkerName: "w", Labels: twoValues},
+				"runtime_info.os":               &compat.WorkerRegisterRequest{WorkerName: "w", RuntimeInfo: &compat.RuntimeInfo{Os: &long}},
+				"runtime_info.sdk_version":      &compat.WorkerRegisterRequest{WorkerName: "w", RuntimeInfo: &compat.RuntimeInfo{SdkVersion: &long}},
+				"runtime_info.language_version": &compat.WorkerRegisterRequest{WorkerName: "w", RuntimeInfo: &compat.RuntimeInfo{LanguageVersion: &long}},
+				"labels[limpet.generation]": &compat.WorkerRegisterRequest{
+					WorkerName: "w", Labels: map[string]*compat.WorkerLabels{limpetv1.LabelGeneration: {StrValue: new(long[:257])}},
+				},
+			},
+			compat.Dispatcher_UpsertWorkerLabels_FullMethodName: {
+				"worker_id":   &compat.UpsertWorkerLabelsRequest{WorkerId: "x"},
+				`labels["k"]`: &compat.UpsertWorkerLabelsRequest{WorkerId: noSuchID, Labels: twoValues},
+			},
+			compat.Dispatcher_SendStepActionEvent_FullMethodName: {"event_type": &compat.StepActionEvent{TaskRunExternalId: noSuchID, EventType: 99}},
+			compat.Dispatcher_Heartbeat_FullMethodName:           {"worker_id": &compat.HeartbeatRequest{WorkerId: "x"}},
+			compat.Dispatcher_Unsubscribe_FullMethodName:         {"worker_id": &compat.WorkerUnsubscribeRequest{WorkerId: "x"}},
+			compat.Dispatcher_RefreshTimeout_FullMethodName:      {"task_run_external_id": &compat.RefreshTimeoutRequest{TaskRunExternalId: "x"}},
+			compat.Dispatcher_ReleaseSlot_FullMethodName:         {"task_run_external_id": &compat.ReleaseSlotRequest{TaskRunExternalId: "x"}},
+			compat.Dispatcher_RestoreEvictedTask_FullMethodName:  {"task_run_external_id": &compat.RestoreEvictedTaskRequest{TaskRunExternalId: "x"}},
+			limpetv1.Member_GetPlace_FullMethodName:              {"worker_id": &limpetv1.GetPlaceRequest{WorkerId: "x"}},
+			limpetv1.Member_ReportExit_FullMethodName:            {"worker_id": &limpetv1.ReportExitRequest{WorkerId: "x", Incarnation: "p1"}},
+			limpetv1.Member_DrainWorker_FullMethodName:           {"deadline_ms": &limpetv1.DrainWorkerRequest{WorkerId: noSuchID, DeadlineMs: -1}},
+		} {
+			for field, r := range cases {
+				if err := f.client.Conn.Invoke(t.Context(), method, r, &compat.HeartbeatResponse{}); !transporttest.Invalid(field).Matches(err) {
+					t.Errorf("%s returned %v, want InvalidArgument for %s", method, err, field)
+				}
+			}
+		}
+	})
+}
+
+func TestInvalidSubscriptionToEventsIsRefused(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t)
+		for _, r := range []*compat.SubscribeToWorkflowEventsRequest{{}, {WorkflowRunId: new("x")}, {AdditionalMetaKey: new("team")}, {AdditionalMetaValue: new("red")}} {
+			stream, err := f.client.Dispatcher.SubscribeToWorkflowEvents(transporttest.Context(t), r)
+			f.must(stream, err)
+			transporttest.WantError(t, secondError(stream.Recv()), transporttest.Invalid("workflow_run_id"))
+		}
+		transporttest.WantError(t, followRun(t, f.client, noSuchID).WaitForEnd(), transporttest.Error{Code: codes.NotFound, Got: noSuchID})
+	})
+}
+
 // tokenError describes the error with which the node's verifier refuses an authorization header.
 func tokenError(node *transporttest.Node, header string) transporttest.Error {
 	_, err := node.Verifier.VerifyCall(metadata.NewIncomingContext(context.Background(), metadata.Pairs("authorization", header)))
@@ -201,6 +313,12 @@ func TestTooLargeReportEndsAttempt(t *testing.T) {
 			if task, _ := f.cluster.View().TaskRun(r.Tasks[0]); task.Status != state.Failed || !strings.Contains(task.Error, c.want) || len(task.Error) > maxTestMessage {
 				t.Errorf("%s: the task run is %s with %d bytes: %.100s", c.name, task.Status, len(task.Error), task.Error)
 			}
+		}
+		a := f.assignTask("w")
+		f.stream.Completed(t, a, `"`+strings.Repeat("x", maxTestMessage-2)+`"`)
+		wantTaskStatus(t, f.cluster, a, state.Completed)
+		if n := transporttest.MetricValue(t, f.node.Metrics, "limpet_oversized_total"); n != 1 {
+			t.Errorf("got %v oversized payloads in the metric, want 1", n)
 		}
 	})
 }

@@ -2,10 +2,14 @@ package rpc_test
 
 import (
 	"testing"
+	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/testing/protocmp"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -41,5 +45,27 @@ func TestEventWithEmptyKey(t *testing.T) {
 		}
 		_, err := client.Events.BulkPush(transporttest.Context(t), &compat.BulkPushEventRequest{Events: []*compat.PushEventRequest{request}})
 		transporttest.WantError(t, err, transporttest.Invalid("events[0].key"))
+	})
+}
+
+func TestAnswerToPushRepeatsEvent(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t)
+		tenant, then := string(f.cluster.Tenant), timestamppb.New(time.Unix(1_000_000_000, 7))
+		for request, want := range map[*compat.PushEventRequest]*compat.Event{
+			{Key: "e"}: {TenantId: tenant, Key: "e", Payload: "{}", EventTimestamp: timestamppb.Now()},
+			{Key: "e", Payload: `{"n":1}`, Scope: new("eu"), AdditionalMetadata: new(""), EventTimestamp: then}: {
+				TenantId: tenant, Key: "e", Payload: `{"n":1}`, Scope: new("eu"), AdditionalMetadata: new("{}"), EventTimestamp: then,
+			},
+			{Payload: `{"n":1}`, Scope: new("eu"), AdditionalMetadata: new(`{"a":"b"}`)}: { // the node drops an event without a key
+				TenantId: tenant, Payload: `{"n":1}`, Scope: new("eu"), AdditionalMetadata: new(`{"a":"b"}`), EventTimestamp: timestamppb.Now(),
+			},
+		} {
+			got, err := f.client.Events.Push(t.Context(), request)
+			want.EventId = got.GetEventId()
+			if diff := cmp.Diff(want, got, protocmp.Transform()); err != nil || diff != "" {
+				t.Errorf("%v: %v %s", request, err, diff)
+			}
+		}
 	})
 }

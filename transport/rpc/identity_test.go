@@ -100,6 +100,29 @@ func TestRestartedWorkerKeepsItsID(t *testing.T) {
 	})
 }
 
+func TestExitReportsItsRequeuedTasks(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t, oneTaskWorkflow("w"))
+		p := workerProcess{t, f.client, "p1"}
+		id := p.requireWorkerID(p.register("gpu-1", ""))
+		p.listen(id)
+		f.trigger("w")
+		f.trigger("w")
+		for _, c := range []struct {
+			incarnation string
+			want        int32
+		}{{"p0", 0}, {"p1", 2}, {"p1", 0}} {
+			r := &limpetv1.ReportExitRequest{WorkerId: string(id), Incarnation: c.incarnation, Reason: "exit status 3"}
+			if got, err := limpetv1.NewMemberClient(f.client.Conn).ReportExit(t.Context(), r); err != nil || got.GetRequeued() != c.want {
+				t.Errorf("the exit of %s returned %v, %v, want %d requeued tasks", c.incarnation, got, err, c.want)
+			}
+		}
+		if w, _ := f.cluster.View().Worker(id); w.Lease.Reason != "exit status 3" {
+			t.Errorf("the lease has ended with the reason %q, want the reason in the report", w.Lease.Reason)
+		}
+	})
+}
+
 func TestRegistrationWaitsForIdentity(t *testing.T) {
 	const wait, interval = 5 * time.Second, 50 * time.Millisecond // the node checks the identity once in each interval
 	testkit.Within(t, 2*(wait+interval), func(t *testing.T) {

@@ -128,6 +128,14 @@ func TestWorkflowWithIneffectiveOptionRunsWithWarning(t *testing.T) {
 			{"limpet.identity", workflowV1("w", func(r v1) {
 				r.Tasks[0].WorkerLabels = map[string]*compatv1.DesiredWorkerLabels{"limpet.identity": {StrValue: new("a")}}
 			})},
+			{`"f"`, workflowV1("w", func(r v1) {
+				r.OnFailureTask = &compatv1.CreateTaskOpts{ReadableId: "f", Action: "w:f", Inputs: `{"a":1}`}
+			})},
+			{"", workflowV1("w", func(r v1) {
+				r.EventTriggers, r.Tasks[0].BackoffFactor, r.Tasks[0].BackoffMaxSeconds = []string{""}, new(float32(2)), new(int32(5))
+			})},
+			{"inputs", workflowV0(func(o v0) { o.Jobs[0].Steps[0].Inputs = `{"a":1}` })},
+			{"event_triggers[0]", workflowV0(func(o v0) { o.EventTriggers = []string{strings.Repeat("x", 2000)} })},
 			{"scheduled_triggers", workflowV0(func(o v0) { o.ScheduledTriggers = []*timestamppb.Timestamp{{Seconds: 1}} })},
 		} {
 			wantWarning(t, c.want, warningsOf(t, client, registerMethod(c.request), c.request), c.want)
@@ -243,6 +251,28 @@ func TestReplayedEventKeepsItsPriority(t *testing.T) {
 			}
 			if slices.Sort(got); err != nil || !slices.Equal(got, want) {
 				t.Errorf("level %d: got the priorities %v and %v, want %v", level, got, err, want)
+			}
+		}
+	})
+}
+
+// A registration without the header must not remove a cleanup workflow, because an operator may have set it.
+func TestHeaderOfRegistrationSetsCleanupWorkflow(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t, hardWorkflow("free"), hardWorkflow("drop"))
+		for _, c := range []struct {
+			header, want string
+			err          transporttest.Error
+		}{
+			{header: "free", want: "free"},
+			{header: "", want: "free"},
+			{header: "drop", want: "drop"},
+			{strings.Repeat("x", 1025), "drop", transporttest.Invalid("header " + limpetv1.HeaderCleanup)},
+		} {
+			ctx := metadata.AppendToOutgoingContext(t.Context(), limpetv1.HeaderCleanup, c.header)
+			transporttest.WantError(t, secondError(f.client.Admin.PutWorkflow(ctx, hardWorkflow("w"))), c.err)
+			if w, _ := f.cluster.View().Workflow(f.cluster.Tenant, "w"); w.Cleanup != c.want {
+				t.Errorf("after the header %.10q, the cleanup workflow is %q, want %q", c.header, w.Cleanup, c.want)
 			}
 		}
 	})

@@ -6,8 +6,10 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"google.golang.org/grpc"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/session"
@@ -60,6 +62,29 @@ func TestIsolationEndsWaitingStreams(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A client must learn at once that it needs another node, whichever stream it opens.
+func TestIsolatedNodeRefusesNewStreams(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t)
+		open := func(method string) grpc.ClientStream {
+			stream := openCall(transporttest.Context(t), t, f.client.Conn, method)
+			_ = stream.SendMsg(&compat.GetVersionRequest{}) // RecvMsg returns the error
+			return stream
+		}
+		earlier := open(compatv1.V1Dispatcher_ListenForDurableEvent_FullMethodName)
+		synctest.Wait()
+		f.node.Hub.SetIsolated(true)
+		events := open(compat.Dispatcher_SubscribeToWorkflowEvents_FullMethodName)
+		_ = events.CloseSend()
+		for _, stream := range []grpc.ClientStream{
+			earlier, events, open(compat.Dispatcher_SubscribeToWorkflowRuns_FullMethodName),
+			open(compatv1.V1Dispatcher_DurableTask_FullMethodName), open(compatv1.V1Dispatcher_ListenForDurableEvent_FullMethodName),
+		} {
+			transporttest.WantError(t, stream.RecvMsg(&compat.HeartbeatResponse{}), transporttest.Unavailable(session.ErrIsolated))
+		}
+	})
 }
 
 func openAssignmentStream(tb testing.TB, c *transporttest.Client, worker string) (recv func() error) {

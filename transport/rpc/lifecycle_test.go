@@ -364,6 +364,10 @@ func TestTypeScriptFetchesLargeResultsOverHTTP(t *testing.T) {
 		if e, err := sub.stream.Recv(); err != nil || len(e.GetResults()) != 0 || e.GetWorkflowRunId() != string(run) {
 			t.Errorf("the TypeScript SDK got %v, %v, want no results", e, err)
 		}
+		throughAgent := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderUserAgent, "grpc-node-js/1.14.0")
+		if e := subscribeWithContext(throughAgent, t, f.client, run).Next(t); len(e.GetResults()) != 0 {
+			t.Errorf("through an agent, the TypeScript SDK got %v, want no results", e)
+		}
 		errs := 0
 		for _, r := range subscribe(t, f.client, run).next().GetResults() {
 			if r.Output == nil && strings.Contains(r.GetError(), "1511") {

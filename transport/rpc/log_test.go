@@ -3,6 +3,7 @@ package rpc_test
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -47,6 +48,18 @@ func TestLogLineAttemptAndTime(t *testing.T) {
 		}
 		if want := []string{"late 0 then {}", `now 1 just now {"n":1}`}; !slices.Equal(got, want) {
 			t.Errorf("got lines %q, want %q", got, want)
+		}
+	})
+}
+
+func TestLongLogLineIsCut(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
+		id, text := f.assignTask("w").GetTaskRunExternalId(), strings.Repeat("x", 20_000)
+		f.must(f.client.Events.PutLog(t.Context(), &compat.PutLogRequest{TaskRunExternalId: id, Message: "\x00" + text, Level: new("\x00" + text)}))
+		lines := slices.Collect(f.cluster.View().Logs(state.TaskRunID(id)))
+		if want := "?" + text; len(lines) != 1 || lines[0].Message != want[:16<<10] || lines[0].Level != want[:32] {
+			t.Errorf("got %.50v, want one line of 16 KiB with a level of 32 bytes, both without the byte 0", lines)
 		}
 	})
 }

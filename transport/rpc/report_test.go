@@ -78,6 +78,34 @@ func TestAttemptNumberRepeatsAfterRestore(t *testing.T) {
 	})
 }
 
+// SDKs take a result without an error text for a cancellation.
+func TestFailureWithoutRetryAndTextEndsRunWithError(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		flow := oneTaskWorkflow("w")
+		flow.Tasks[0].Retries = 1
+		f := newFixture(t, flow).withWorker("w:w")
+		a := f.assignTask("w")
+		f.must(f.client.Dispatcher.SendStepActionEvent(t.Context(), &compat.StepActionEvent{
+			TaskRunExternalId: a.GetTaskRunExternalId(), JobRunId: a.GetJobRunId(), EventType: compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, ShouldNotRetry: new(true),
+		}))
+		wantTaskStatus(t, f.cluster, a, state.Failed)
+		if got := subscribe(t, f.client, state.RunID(a.GetWorkflowRunId())).next().GetResults()[0]; got.GetError() == "" {
+			t.Errorf("the caller got %v, want an error with a text", got)
+		}
+	})
+}
+
+func TestInvalidOutputIsNotRetried(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		flow := oneTaskWorkflow("w")
+		flow.Tasks[0].Retries = 1
+		f := newFixture(t, flow).withWorker("w:w")
+		a := f.assignTask("w")
+		f.stream.Completed(t, a, "{")
+		wantTaskStatus(t, f.cluster, a, state.Failed)
+	})
+}
+
 // Child runs inherit the on-lost setting of their parent, unless they have their own.
 func TestChildInheritsOnLost(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {

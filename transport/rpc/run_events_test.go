@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -264,6 +266,21 @@ func TestReportedRunDelaysNoOtherRuns(t *testing.T) {
 				t.Fatalf("got %v, want the ends of the task and the run %s", got, run)
 			}
 			reported = append(reported, fsm.Effect{Kind: fsm.RunChanged, ID: string(run)})
+		}
+	})
+}
+
+// Subscribers receive a chunk as a string, so invalid UTF-8 would end their streams.
+func TestChunkArrivesAsValidTextWithItsTime(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
+		a, then := f.assignTask("w"), time.Unix(1_000_000_000, 7)
+		events := followRun(t, f.client, a.GetWorkflowRunId())
+		f.must(f.client.Events.PutStreamEvent(t.Context(), &compat.PutStreamEventRequest{
+			TaskRunExternalId: a.GetTaskRunExternalId(), Message: []byte("a\xffb"), CreatedAt: timestamppb.New(then),
+		}))
+		if got := events.Next(t); got.GetEventPayload() != "a?b" || !got.GetEventTimestamp().AsTime().Equal(then) {
+			t.Errorf("got %v, want the chunk a?b of the time %v", got, then)
 		}
 	})
 }

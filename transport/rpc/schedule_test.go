@@ -49,6 +49,10 @@ func TestScheduleWorkflow(t *testing.T) {
 		if diff := cmp.Diff(want, got, protocmp.Transform()); diff != "" {
 			t.Error(diff)
 		}
+		for key, warning := range map[string]string{"": "", "k": "child_key"} {
+			r.ChildKey = &key
+			wantWarning(t, "child key "+key, warningsOf(t, f.client, compat.WorkflowService_ScheduleWorkflow_FullMethodName, r), warning)
+		}
 		r.Schedules = nil
 		_, err = f.client.Workflows.ScheduleWorkflow(transporttest.Context(t), r)
 		transporttest.WantError(t, err, transporttest.Invalid("schedules"))

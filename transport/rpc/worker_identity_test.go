@@ -2,6 +2,7 @@ package rpc_test
 
 import (
 	"testing"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testkit"
@@ -30,10 +31,12 @@ func TestGetPlace(t *testing.T) {
 			t.Errorf("got %v for a worker that never opened a stream", got)
 		}
 		p.listen(id)
+		cluster.Advance(3 * time.Second)
 		both := []*limpetv1.GetPlaceRequest{{Identity: "gpu-1"}, {WorkerId: string(id)}}
 		for _, r := range both {
 			got := ask(r)
-			if !got.GetHeld() || got.GetWorkerId() != string(id) || got.GetIdentity() != "gpu-1" || got.GetLease() != "live" || got.GetNode() != string(cluster.Nodes[0].Name()) {
+			if !got.GetHeld() || got.GetWorkerId() != string(id) || got.GetIdentity() != "gpu-1" || got.GetLease() != "live" || got.GetNode() != string(cluster.Nodes[0].Name()) ||
+				got.GetWorkerName() != "worker" || int(got.GetLeaseSeconds()) != 3 {
 				t.Errorf("%v returned %v", r, got)
 			}
 		}
