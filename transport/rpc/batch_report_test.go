@@ -16,9 +16,7 @@ import (
 // A failed task can choose the delay before its retry. This also works in the report for a batch.
 func TestTaskChoosesRetryDelay(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		flow := oneTaskWorkflow("w")
-		flow.Tasks[0].Retries = 5
-		f := newFixture(t, flow).withWorker("w:w")
+		f := newFixture(t, retriedWorkflow("w", 5)).withWorker("w:w")
 		run := f.trigger("w")
 		const failed = compat.StepActionEventType_STEP_EVENT_TYPE_FAILED
 		for i, c := range []struct {

@@ -80,9 +80,7 @@ func TestUpsertWorkerLabels(t *testing.T) {
 
 func TestWorkerCancelsItsAttempt(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		w := oneTaskWorkflow("w")
-		w.Tasks[0].Retries = 1
-		f := newFixture(t, w).withWorker("w:w")
+		f := newFixture(t, retriedWorkflow("w", 1)).withWorker("w:w")
 		run := f.trigger("w")
 		first := f.stream.Next(t)
 		f.stream.Failed(t, first, "again")
@@ -117,7 +115,7 @@ func TestSessionsAreCounted(t *testing.T) {
 func TestAnswersNameTenantAndWorker(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
-		a, id, d := f.assignTask("w"), string(f.worker), f.client.Dispatcher
+		a, id, d := f.assignTask(), string(f.worker), f.client.Dispatcher
 		want := func(got interface {
 			GetTenantId() string
 			GetWorkerId() string

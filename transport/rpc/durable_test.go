@@ -238,17 +238,25 @@ func TestCancelledTaskStopsWaiting(t *testing.T) {
 	})
 }
 
+// sleepAfterChild returns a worker whose task has started a child and has slept, and the step of the sleep. Both steps have
+// ended, but the worker has asked only for the result of the sleep.
+func sleepAfterChild(t *testing.T) (*durableWorker, *compatv1.DurableEventLogEntryRef) {
+	t.Helper()
+	w := newDurableWorker(t, compat.SDKS_PYTHON)
+	a := w.startTask()
+	w.send(childrenFrame(a, triggerRequest("child", "{}")))
+	w.next()
+	w.tasks.Completed(t, w.tasks.Next(t), `{}`)
+	ref := w.sleep(a, "1m")
+	w.askForResult(ref)
+	w.cluster.Advance(time.Minute)
+	return w, ref
+}
+
 // Otherwise, each such child run would delay a replay by a second.
 func TestChildThatIsNotAwaitedDelaysNoResult(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		w := newDurableWorker(t, compat.SDKS_PYTHON)
-		a := w.startTask()
-		w.send(childrenFrame(a, triggerRequest("child", "{}")))
-		w.next()
-		w.tasks.Completed(t, w.tasks.Next(t), `{}`)
-		ref := w.sleep(a, "1m")
-		w.askForResult(ref)
-		w.cluster.Advance(time.Minute)
+		w, _ := sleepAfterChild(t)
 		if got := w.frames.Arrived(t); len(got) != 1 || got[0].GetEntryCompleted().GetRef().GetNodeId() != 2 {
 			t.Errorf("the worker receives %v, want only the result of the sleep", got)
 		}
@@ -258,14 +266,7 @@ func TestChildThatIsNotAwaitedDelaysNoResult(t *testing.T) {
 // A task can await a child run long after it has ended, and after the results of later steps.
 func TestChildThatIsAwaitedLate(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		w := newDurableWorker(t, compat.SDKS_PYTHON)
-		a := w.startTask()
-		w.send(childrenFrame(a, triggerRequest("child", "{}")))
-		w.next()
-		w.tasks.Completed(t, w.tasks.Next(t), `{}`)
-		ref := w.sleep(a, "1m")
-		w.askForResult(ref)
-		w.cluster.Advance(time.Minute)
+		w, ref := sleepAfterChild(t)
 		w.next() // the result of the sleep
 		ref.NodeId = 1
 		w.askForResult(ref)

@@ -314,7 +314,7 @@ func TestTooLargeReportEndsAttempt(t *testing.T) {
 				t.Errorf("%s: the task run is %s with %d bytes: %.100s", c.name, task.Status, len(task.Error), task.Error)
 			}
 		}
-		a := f.assignTask("w")
+		a := f.assignTask()
 		f.stream.Completed(t, a, `"`+strings.Repeat("x", maxTestMessage-2)+`"`)
 		wantTaskStatus(t, f.cluster, a, state.Completed)
 		if n := transporttest.MetricValue(t, f.node.Metrics, "limpet_oversized_total"); n != 1 {

@@ -51,10 +51,10 @@ func (f *fixture) trigger(workflow string) state.RunID {
 	return f.client.Trigger(f.t, triggerRequest(workflow, "{}"))
 }
 
-// assignTask starts a run, and returns the next message to the worker.
-func (f *fixture) assignTask(workflow string) *compat.AssignedAction {
+// assignTask starts a run of the workflow "w", and returns the next message to the worker.
+func (f *fixture) assignTask() *compat.AssignedAction {
 	f.t.Helper()
-	f.trigger(workflow)
+	f.trigger("w")
 	return f.stream.Next(f.t)
 }
 

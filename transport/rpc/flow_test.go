@@ -164,9 +164,7 @@ func TestRepeatedAndReorderedReports(t *testing.T) {
 
 func TestFencedReportIsCounted(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		w := oneTaskWorkflow("w")
-		w.Tasks[0].Retries = 1
-		f := newFixture(t, w).withWorker("w:w")
+		f := newFixture(t, retriedWorkflow("w", 1)).withWorker("w:w")
 		run := f.trigger("w")
 		first := f.stream.Next(t)
 		f.stream.Started(t, first)
@@ -357,10 +355,8 @@ func TestTimeoutIsSentToIdleStream(t *testing.T) {
 	for name, retries := range map[string]int32{"it fails": 0, "it is retried": 1} {
 		t.Run(name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
-				w := oneTaskWorkflow("w")
-				w.Tasks[0].Retries = retries
-				f := newFixture(t, w).withWorker("w:w")
-				a := f.assignTask("w")
+				f := newFixture(t, retriedWorkflow("w", retries)).withWorker("w:w")
+				a := f.assignTask()
 				f.stream.Started(t, a)
 				f.cluster.Advance(61 * time.Second)
 				f.trigger("w") // otherwise, the test would wait forever if the node sends no cancellation

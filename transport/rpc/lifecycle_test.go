@@ -116,9 +116,7 @@ func TestChunksArriveInOrder(t *testing.T) {
 
 func TestRetryRestartsChunks(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		flow := oneTaskWorkflow("w")
-		flow.Tasks[0].Retries = 1
-		f := newFixture(t, flow).withWorker("w:w")
+		f := newFixture(t, retriedWorkflow("w", 1)).withWorker("w:w")
 		run := f.trigger("w")
 		for _, text := range []string{"first", "second"} {
 			a := f.stream.Next(t)

@@ -19,10 +19,8 @@ import (
 // If the sender of a log line gives no attempt or time, the line gets the current attempt and the current time.
 func TestLogLineAttemptAndTime(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		flow := oneTaskWorkflow("w")
-		flow.Tasks[0].Retries = 1
-		f := newFixture(t, flow).withWorker("w:w")
-		first := f.assignTask("w")
+		f := newFixture(t, retriedWorkflow("w", 1)).withWorker("w:w")
+		first := f.assignTask()
 		f.stream.Started(t, first)
 		f.stream.Failed(t, first, "again")
 		f.stream.Started(t, f.stream.Next(t))
@@ -55,7 +53,7 @@ func TestLogLineAttemptAndTime(t *testing.T) {
 func TestLongLogLineIsCut(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
-		id, text := f.assignTask("w").GetTaskRunExternalId(), strings.Repeat("x", 20_000)
+		id, text := f.assignTask().GetTaskRunExternalId(), strings.Repeat("x", 20_000)
 		f.must(f.client.Events.PutLog(t.Context(), &compat.PutLogRequest{TaskRunExternalId: id, Message: "\x00" + text, Level: new("\x00" + text)}))
 		lines := slices.Collect(f.cluster.View().Logs(state.TaskRunID(id)))
 		if want := "?" + text; len(lines) != 1 || lines[0].Message != want[:16<<10] || lines[0].Level != want[:32] {

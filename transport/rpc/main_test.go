@@ -29,6 +29,13 @@ func oneTaskWorkflow(name string) *compatv1.CreateWorkflowVersionRequest {
 	}
 }
 
+// retriedWorkflow is like oneTaskWorkflow, with a number of retries.
+func retriedWorkflow(name string, retries int32) *compatv1.CreateWorkflowVersionRequest {
+	r := oneTaskWorkflow(name)
+	r.Tasks[0].Retries = retries
+	return r
+}
+
 // hardWorkflow is like oneTaskWorkflow, with the sticky strategy HARD.
 func hardWorkflow(name string) *compatv1.CreateWorkflowVersionRequest {
 	r := oneTaskWorkflow(name)

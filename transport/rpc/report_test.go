@@ -15,7 +15,7 @@ import (
 func TestReportCountsAsHeartbeat(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
-		first, old, a := f.worker, f.stream, f.assignTask("w")
+		first, old, a := f.worker, f.stream, f.assignTask()
 		before := f.node.HeartbeatCount(first)
 		old.Started(t, a)
 		if got := f.node.HeartbeatCount(first); got != before+1 {
@@ -49,7 +49,7 @@ func TestReportCountsAsHeartbeat(t *testing.T) {
 func TestAttemptNumberRepeatsAfterRestore(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
-		first := f.assignTask("w")
+		first := f.assignTask()
 		f.stream.Completed(t, first, "{}")
 		saved := f.cluster.View()
 		again := func() *compat.AssignedAction {
@@ -81,10 +81,8 @@ func TestAttemptNumberRepeatsAfterRestore(t *testing.T) {
 // SDKs take a result without an error text for a cancellation.
 func TestFailureWithoutRetryAndTextEndsRunWithError(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		flow := oneTaskWorkflow("w")
-		flow.Tasks[0].Retries = 1
-		f := newFixture(t, flow).withWorker("w:w")
-		a := f.assignTask("w")
+		f := newFixture(t, retriedWorkflow("w", 1)).withWorker("w:w")
+		a := f.assignTask()
 		f.must(f.client.Dispatcher.SendStepActionEvent(t.Context(), &compat.StepActionEvent{
 			TaskRunExternalId: a.GetTaskRunExternalId(), JobRunId: a.GetJobRunId(), EventType: compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, ShouldNotRetry: new(true),
 		}))
@@ -97,10 +95,8 @@ func TestFailureWithoutRetryAndTextEndsRunWithError(t *testing.T) {
 
 func TestInvalidOutputIsNotRetried(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		flow := oneTaskWorkflow("w")
-		flow.Tasks[0].Retries = 1
-		f := newFixture(t, flow).withWorker("w:w")
-		a := f.assignTask("w")
+		f := newFixture(t, retriedWorkflow("w", 1)).withWorker("w:w")
+		a := f.assignTask()
 		f.stream.Completed(t, a, "{")
 		wantTaskStatus(t, f.cluster, a, state.Failed)
 	})

@@ -36,7 +36,7 @@ func TestFollowerIsToldOfMissedChanges(t *testing.T) {
 func TestRepeatedCommandStoresChunkOnce(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newFixtureWith(t, transporttest.Config{RepeatCommands: true}, oneTaskWorkflow("w")).withWorker("w:w")
-		id := f.assignTask("w").GetTaskRunExternalId()
+		id := f.assignTask().GetTaskRunExternalId()
 		for _, r := range []*compat.PutStreamEventRequest{{Message: []byte("a")}, {Message: []byte("a")}, {Message: []byte("b"), EventIndex: new(int64(2))}} {
 			r.TaskRunExternalId = id
 			if _, err := f.client.Events.PutStreamEvent(transporttest.Context(t), r); err != nil {
@@ -111,9 +111,7 @@ func TestMissingChunkDelaysLaterOnes(t *testing.T) {
 // A subscriber gets the events of each attempt. If a run is replayed, it ends a second time.
 func TestFollowerGetsEventsOfEachAttempt(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		flow := oneTaskWorkflow("w")
-		flow.Tasks[0].Retries = 1
-		f := newFixture(t, flow).withWorker("w:w")
+		f := newFixture(t, retriedWorkflow("w", 1)).withWorker("w:w")
 		events := followTeam(t, f.client, "red")
 		tells := func(want ...string) {
 			t.Helper()
@@ -274,7 +272,7 @@ func TestReportedRunDelaysNoOtherRuns(t *testing.T) {
 func TestChunkArrivesAsValidTextWithItsTime(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
-		a, then := f.assignTask("w"), time.Unix(1_000_000_000, 7)
+		a, then := f.assignTask(), time.Unix(1_000_000_000, 7)
 		events := followRun(t, f.client, a.GetWorkflowRunId())
 		f.must(f.client.Events.PutStreamEvent(t.Context(), &compat.PutStreamEventRequest{
 			TaskRunExternalId: a.GetTaskRunExternalId(), Message: []byte("a\xffb"), CreatedAt: timestamppb.New(then),

@@ -192,7 +192,7 @@ func TestDrainingWorkerKeepsStreamOfSuspectedNode(t *testing.T) {
 func TestDrainedWorkerGetsLastCancel(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
-		a := f.assignTask("w")
+		a := f.assignTask()
 		f.stream.Started(t, a)
 		w, _ := f.cluster.View().Worker(f.worker)
 		f.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
@@ -235,7 +235,7 @@ func TestLostLeaseEndsStream(t *testing.T) {
 func TestUnsubscribedWorkerStaysGone(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
-		a := f.assignTask("w")
+		a := f.assignTask()
 		if _, err := f.client.Dispatcher.Unsubscribe(transporttest.Context(t), &compat.WorkerUnsubscribeRequest{WorkerId: string(f.worker)}); err != nil {
 			t.Fatal(err)
 		}
@@ -255,7 +255,7 @@ func TestUnsubscribedWorkerStaysGone(t *testing.T) {
 func TestCallsWaitForLeader(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newFixture(t, oneTaskWorkflow("w")).withWorker("w:w")
-		a := f.assignTask("w")
+		a := f.assignTask()
 
 		f.cluster.SetLeader(false)
 		if _, err := f.client.Dispatcher.Heartbeat(transporttest.Context(t), &compat.HeartbeatRequest{WorkerId: string(f.worker)}); err != nil {

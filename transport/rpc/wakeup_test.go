@@ -54,7 +54,7 @@ func newTwoNodes(t *testing.T) *twoNodes {
 	type flow = *compatv1.CreateWorkflowVersionRequest
 	for _, r := range []flow{
 		workflowV1("w", func(r flow) { r.EventTriggers = []string{"go"} }),
-		workflowV1("retried", func(r flow) { r.Tasks[0].Retries = 1 }),
+		retriedWorkflow("retried", 1),
 		workflowV1("paused", func(r flow) { r.Tasks[0].Retries, r.Tasks[0].BackoffFactor = 1, new(float32(2)) }),
 		workflowV1("awaits", func(r flow) {
 			r.Tasks[0].Conditions = &compatv1.TaskConditions{UserEventConditions: []*compatv1.UserEventMatchCondition{{
