@@ -5,11 +5,13 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -51,4 +53,20 @@ func TestInvalidUTF8EndsOnlyItsOwnTask(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestInvalidUTF8IsReplacedAtEveryDepth(t *testing.T) {
+	request := func(text string) proto.Message {
+		return &compat.WorkerRegisterRequest{
+			WorkerName: text, Actions: []string{"good", text}, SlotConfig: map[string]int32{text: 2},
+			Labels: map[string]*compat.WorkerLabels{"a": {StrValue: &text}, "b": {StrValue: &text}},
+		}
+	}
+	original := request("J\xfcrg")
+	if got, want := transport.ReplaceInvalidUTF8(original), request("J?rg"); !proto.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+	if !proto.Equal(original, request("J\xfcrg")) {
+		t.Errorf("the original has changed to %v", original)
+	}
 }

@@ -8,12 +8,17 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/testing/protocmp"
 
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -97,5 +102,56 @@ func TestStatusDetailsDescribeRefusal(t *testing.T) {
 	got = info(input.Invalid("limit", "-1", strings.Repeat("é", 1000), ""))
 	if m := got.GetMetadata(); got.GetReason() != "INVALID" || m["field"] != "limit" || m["got"] != "-1" || len(m["want"]) != 512 || len(m) != 4 {
 		t.Errorf("refusal of a node: got %v", got)
+	}
+}
+
+// Scripts rely on the exit codes, and SDKs repeat a request depending on its HTTP status.
+func TestHTTPStatusAndExitCode(t *testing.T) {
+	for _, c := range []struct {
+		err        error
+		http, exit int
+	}{
+		{nil, 200, 0},
+		{&fsm.Refusal{Code: fsm.CodeInvalid}, 400, 2},
+		{&fsm.Refusal{Code: fsm.CodeUnsupported}, 422, 2},
+		{&fsm.Refusal{Code: fsm.CodeNotFound}, 404, 3},
+		{&auth.Error{Kind: auth.Unauthenticated}, 401, 4},
+		{&auth.Error{Kind: auth.Forbidden}, 403, 4},
+		{&fsm.Refusal{Code: fsm.CodeDenied}, 403, 4},
+		{&fsm.Refusal{Code: fsm.CodeConflict}, 409, 5},
+		{&fsm.Refusal{Code: fsm.CodeFenced}, 409, 5},
+		{status.Error(codes.AlreadyExists, ""), 409, 5},
+		{&fsm.Refusal{Code: fsm.CodeStale}, 409, 6},
+		{&fsm.Refusal{Code: fsm.CodeBusy}, 409, 6},
+		{io.ErrUnexpectedEOF, 503, 6},
+		{status.Error(codes.DeadlineExceeded, ""), 503, 6},
+		{context.Canceled, 503, 1},
+		{&fsm.Refusal{Code: fsm.CodeExhausted}, 429, 1},
+		{&cpubudget.BusyError{}, 429, 1},
+		{status.Error(codes.Internal, ""), 500, 1},
+	} {
+		if http, exit := transport.HTTPStatus(c.err), transport.ExitCode(c.err); http != c.http || exit != c.exit {
+			t.Errorf("%#v: got the HTTP status %d and the exit code %d, want %d and %d", c.err, http, exit, c.http, c.exit)
+		}
+	}
+}
+
+// SDKs build their exceptions from these details.
+func TestStatusDetailsDescribeCollisions(t *testing.T) {
+	collisions := []transport.Collision{{RefusedRunID: "a", HolderRunID: "x"}, {RefusedRunID: "b", HolderRunID: "y"}}
+	for isBulk, want := range map[bool]proto.Message{
+		false: &compatv1.IdempotencyCollisionError{ExistingRunExternalId: "x"},
+		true: &compatv1.BulkTriggerIdempotencyCollisionError{SuccessfulWorkflowRunExternalIds: []string{"c"}, Collisions: []*compatv1.IdempotencyCollisionError{
+			{ExistingRunExternalId: "x", CollidingRunExternalId: "a"}, {ExistingRunExternalId: "y", CollidingRunExternalId: "b"},
+		}},
+	} {
+		err := fmt.Errorf("trigger: %w", &transport.CollisionError{Workflow: "w", IsBulkCall: isBulk, Started: []string{"c"}, Collisions: collisions})
+		got := status.Convert(transport.Status(err))
+		if diff := cmp.Diff([]any{want}, got.Details(), protocmp.Transform()); diff != "" || got.Code() != codes.AlreadyExists {
+			t.Errorf("bulk call %t: got %s; the details differ (-want +got):\n%s", isBulk, got.Code(), diff)
+		}
+		if no, ok := transport.RefusalOf(err); !ok || no.Why.Code != cause.KeyHeld || no.Got != "w" {
+			t.Errorf("bulk call %t: got the refusal %+v, want one because the key is held", isBulk, no)
+		}
 	}
 }

@@ -5,10 +5,12 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/transport"
 )
 
@@ -29,5 +31,43 @@ func TestUnknownFieldsAreLimited(t *testing.T) {
 	}
 	if got := transport.UnknownFields(bulk); len(got) != 10 || !slices.Contains(got, "workflows[9].(field 77)") {
 		t.Errorf("got %q, want the first ten fields", got)
+	}
+}
+
+// withUnknownFields adds fields with the given numbers to m, and returns m.
+func withUnknownFields[M proto.Message](m M, numbers ...protowire.Number) M {
+	var wire []byte
+	for _, number := range numbers {
+		wire = protowire.AppendVarint(protowire.AppendTag(wire, number, protowire.VarintType), 1)
+	}
+	m.ProtoReflect().SetUnknown(wire)
+	return m
+}
+
+func TestPathsOfUnknownFieldsAndValues(t *testing.T) {
+	for _, c := range []struct {
+		request        proto.Message
+		fields, values []string
+	}{
+		{request: withUnknownFields(&compat.StepActionEvent{}, 78, 77, 78), fields: []string{"(field 77)", "(field 78)"}},
+		{request: &compat.StepActionEvent{EventTimestamp: withUnknownFields(timestamppb.Now(), 77)}, fields: []string{"event_timestamp.(field 77)"}},
+		{
+			request: &compat.WorkerRegisterRequest{SlotConfig: map[string]int32{"default": 1}, Labels: map[string]*compat.WorkerLabels{
+				"a": withUnknownFields(&compat.WorkerLabels{}, 77), "b": {}, "c": withUnknownFields(&compat.WorkerLabels{}, 78),
+			}},
+			fields: []string{`labels["a"].(field 77)`, `labels["c"].(field 78)`},
+		},
+		{
+			request: withUnknownFields(&compatv1.CreateWorkflowVersionRequest{Tasks: []*compatv1.CreateTaskOpts{{}, withUnknownFields(&compatv1.CreateTaskOpts{}, 17)}}, 16),
+			fields:  []string{"requires_auth", "tasks[1].max_reassignments_allowed"},
+		},
+		{request: withUnknownFields(&compatv1.DurableTaskWorkerStatusRequest{}, 3)},
+		{request: withUnknownFields(&limpetv1.TaskDefinition{}, 15)}, // a reserved number
+		{request: &compatv1.CreateWorkflowVersionRequest{Name: "w", Sticky: compatv1.StickyStrategy_HARD.Enum()}},
+		{request: &compatv1.CreateWorkflowVersionRequest{Name: "w", Sticky: compatv1.StickyStrategy(9).Enum()}, values: []string{"sticky = 9"}},
+	} {
+		if fields, values := transport.UnknownFields(c.request), transport.UnknownValues(c.request); !slices.Equal(fields, c.fields) || !slices.Equal(values, c.values) {
+			t.Errorf("%v: got the fields %q and the values %q, want %q and %q", c.request, fields, values, c.fields, c.values)
+		}
 	}
 }

@@ -3,10 +3,15 @@ package transport_test
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/hashicorp/go-hclog"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport"
 )
 
@@ -20,4 +25,59 @@ func TestWarningsOfHTTPAnswerAreLimited(t *testing.T) {
 	if all := strings.Join(got, ""); len(got) != 8 || len(all) > 8*400 || strings.Count(all, "repeated") != 1 {
 		t.Errorf("got %q, want 8 different warnings of up to 400 bytes", got)
 	}
+}
+
+// wantWarnings checks that there is one warning for each name, in the same order.
+func wantWarnings(t *testing.T, what string, got []string, names ...string) {
+	t.Helper()
+	if !slices.EqualFunc(got, names, strings.Contains) {
+		t.Errorf("%s: got the warnings %q, want warnings about %q", what, got, names)
+	}
+}
+
+func TestWarningsGoToTheAnswerAndTheLog(t *testing.T) {
+	for _, c := range []struct{ texts, want []string }{
+		{[]string{"#1", "#2", "#3", "#4"}, []string{"#1", "#2", "#3", "#4"}},
+		{[]string{"#1", "#2", "#3", "#4", "#5"}, []string{"#1", "#2", "#3", "2 "}},
+		{[]string{"a ~\nä"}, []string{`a ~\n\u00e4`}},
+	} {
+		header, log := http.Header{}, &strings.Builder{}
+		transport.Warn(transport.WithHTTPWarnings(t.Context(), header), hclog.New(&hclog.LoggerOptions{Output: log}), c.texts...)
+		wantWarnings(t, "the answer", header.Values(limpetv1.HeaderWarning), c.want...)
+		if got := strings.Count(log.String(), "[WARN]"); got != len(c.want) {
+			t.Errorf("%q: got %d lines in the log, want %d", c.texts, got, len(c.want))
+		}
+	}
+}
+
+func TestMetadataKeysWithoutEffect(t *testing.T) {
+	const onLost, missed = "limpet.on_lost", "limpet.missed"
+	version := func(sticky definition.Strategy) transport.MetadataUse {
+		return transport.MetadataUse{Version: &state.Version{Spec: definition.Spec{Sticky: sticky}}}
+	}
+	soft, unknown := version(definition.StrategySoft), transport.MetadataUse{}
+	for _, c := range []struct {
+		metadata string
+		use      transport.MetadataUse
+		want     []string
+	}{
+		{`{"limpet.on_lost":"fail"}`, version(definition.StrategyHard), nil},
+		{`{"limpet.on_lost":"fail"}`, unknown, nil},
+		{`{"limpet.on_lost":"fail","limpet.missed":"all"}`, soft, []string{missed, onLost}},
+		{`{"limpet.on_lost":"fail","limpet.missed":"all","hatchet__source_step_run_id":"x"}`, soft, nil},
+		{`{"limpet.on_lost":"fail","limpet.missed":"all","hatchet__event_id":"x","hatchet__event_key":"k"}`, soft, []string{missed}},
+		{`{"limpet.missed":"all"}`, transport.MetadataUse{IsCron: true}, nil},
+		{`{"limpet.resumed":true,"limpets":1,"owner":"limpet"}`, unknown, nil},
+		{`{"LIMPET_ON_LOST":"fail"}`, unknown, []string{onLost + "?"}},
+		{`{"limpet.colour":"red","limpet.mised":"all"}`, unknown, []string{"limpet.colour", missed + "?"}},
+	} {
+		wantWarnings(t, c.metadata, transport.MetadataWarnings([]byte(c.metadata), c.use), c.want...)
+	}
+}
+
+func TestLabelsWithoutEffect(t *testing.T) {
+	labels := []*limpetv1.Label{{Key: "gpu"}, {Key: limpetv1.LabelIdentity}, {Key: "limpet.identiy"}, {Key: limpetv1.LabelGeneration}, {Key: "limpet.zone"}}
+	wantWarnings(t, "a worker", transport.WorkerLabelWarnings(labels), limpetv1.LabelIdentity+"?", "limpet.zone")
+	wishes := []*limpetv1.LabelWish{{Label: labels[0]}, {Label: labels[1], Required: true}, {Label: labels[3]}}
+	wantWarnings(t, "a run", transport.DesiredLabelWarnings(wishes), limpetv1.LabelGeneration)
 }
