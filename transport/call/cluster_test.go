@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -18,6 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 const tenant = "11111111-1111-4111-8111-111111111111"
@@ -189,5 +191,29 @@ func TestTenantNeedsToken(t *testing.T) {
 	got, err := call.Tenant(auth.WithClaims(context.Background(), &auth.Claims{Tenant: tenant}))
 	if err != nil || got != tenant {
 		t.Errorf("got tenant %q: %v", got, err)
+	}
+}
+
+func TestRunInTheHistoryCanBeReadButNotChanged(t *testing.T) {
+	const run, task = "00000000-0000-7000-8000-000000000011", "00000000-0000-7000-8000-000000000012"
+	n, _, _ := newLaggingNode(t)
+	n.archived = &state.Archived{Run: &state.Run{ID: run, Tenant: tenant}, Tasks: []*state.TaskRun{{ID: task, Run: run, Tenant: tenant}}}
+	d, ctx := &call.Cluster{Backend: n}, t.Context()
+	view, r, err := d.Run(ctx, tenant, "id", run)
+	if _, ok := view.TaskRun(task); err != nil || r != n.archived.Run || !ok {
+		t.Errorf("got the run %v, its task in the view: %t, and the error %v", r, ok, err)
+	}
+	if _, x, err := d.TaskRun(ctx, tenant, "id", task); err != nil || x != n.archived.Tasks[0] {
+		t.Errorf("got the task run %v and the error %v", x, err)
+	}
+	_, _, err = d.Run(ctx, tenant, "id", task)
+	transporttest.WantError(t, err, transporttest.Error{Code: codes.NotFound, Cause: cause.RunNotHere})
+
+	n.result.Refusal = &fsm.Refusal{Code: fsm.CodeNotFound, Field: "id", Got: task}
+	_, restore := d.RestoreTask(ctx, tenant, "", task)
+	_, branch := d.BranchTask(ctx, tenant, "", call.StepPosition{Task: task, Node: 1})
+	_, replay := d.ReplayTasks(ctx, tenant, "", []string{task}, nil)
+	for _, err := range []error{restore, branch, replay} {
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.FailedPrecondition, Got: task, Names: []string{run}})
 	}
 }

@@ -55,6 +55,25 @@ func TestChangesProposeRightCommand(t *testing.T) {
 			func(d *call.Cluster) error { _, err := d.PauseRateLimit(ctx, tenant, actor, "k", 7); return err },
 			&limpetv1.Command{Kind: &limpetv1.Command_PauseRateLimit{PauseRateLimit: &limpetv1.PauseRateLimit{TenantId: tenant, Actor: actor, Key: "k", Until: 7}}},
 		},
+		"the end of a pause": {
+			func(d *call.Cluster) error { return d.ResumeRateLimit(ctx, tenant, actor, "k") },
+			&limpetv1.Command{Kind: &limpetv1.Command_ResumeRateLimit{ResumeRateLimit: &limpetv1.ResumeRateLimit{TenantId: tenant, Actor: actor, Key: "k"}}},
+		},
+		"a released key": {
+			func(d *call.Cluster) error { _, err := d.ReleaseKey(ctx, tenant, actor, "k", id); return err },
+			&limpetv1.Command{Kind: &limpetv1.Command_ReleaseKey{ReleaseKey: &limpetv1.ReleaseKey{TenantId: tenant, Actor: actor, Key: "k", RunId: id}}},
+		},
+		"a restored task": {
+			func(d *call.Cluster) error { _, err := d.RestoreTask(ctx, tenant, actor, id); return err },
+			&limpetv1.Command{Kind: &limpetv1.Command_RestoreTask{RestoreTask: &limpetv1.RestoreTask{TenantId: tenant, Actor: actor, TaskRunId: id}}},
+		},
+		"a paused workflow": {
+			func(d *call.Cluster) error {
+				_, err := d.PauseWorkflow(ctx, tenant, &limpetv1.PauseWorkflow{Workflow: "w", Paused: true})
+				return err
+			},
+			&limpetv1.Command{Kind: &limpetv1.Command_PauseWorkflow{PauseWorkflow: &limpetv1.PauseWorkflow{TenantId: tenant, Workflow: "w", Paused: true}}},
+		},
 		"no rate limit": {
 			func(d *call.Cluster) error { return d.DeleteRateLimit(ctx, tenant, actor, "k") },
 			&limpetv1.Command{Kind: &limpetv1.Command_DeleteRateLimit{DeleteRateLimit: &limpetv1.DeleteRateLimit{TenantId: tenant, Actor: actor, Key: "k"}}},

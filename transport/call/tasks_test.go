@@ -2,6 +2,7 @@ package call_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -68,5 +70,21 @@ func TestManyRunsAreChangedInSeveralCommands(t *testing.T) {
 				t.Errorf("got %d IDs from %d commands with %d request IDs, want %d from 3 with 3", len(got), len(node.proposed), len(requests), len(ids))
 			}
 		}
+	}
+}
+
+// The caller may have started the run through another node a moment ago.
+func TestFilterSelectsRunsThatTheNodeHasNotApplied(t *testing.T) {
+	n, _, run := newLaggingNode(t)
+	d, filter := &call.Cluster{Backend: echoingNode{laggingNode: n}}, &runfilter.Filter{Tenant: tenant}
+	n.barrierErr = errors.New("no leader")
+	_, err := d.CancelTasks(t.Context(), tenant, "", []string{"named"}, filter)
+	transporttest.WantError(t, err, transporttest.Unavailable(call.ErrNotUpToDate))
+	n.barrierErr = nil
+	if got, err := d.CancelTasks(t.Context(), tenant, "", []string{"named"}, filter); err != nil || !slices.Equal(got, []string{"named", run}) {
+		t.Errorf("cancelled %q with the error %v, want the named ID and %s", got, err, run)
+	}
+	if got, err := d.ReplayTasks(t.Context(), tenant, "", nil, filter); err != nil || len(got) != 0 {
+		t.Errorf("replayed %q with the error %v, want nothing, because the run has not ended", got, err)
 	}
 }
