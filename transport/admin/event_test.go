@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -103,6 +104,31 @@ func TestEventsAreSorted(t *testing.T) {
 		}
 		if got, want := strings.Join(codes, " "), "PIN_RELEASED LEASE_LIVE PIN_MOVED LEASE_LOST"; got != want {
 			t.Errorf("got events %s, want %s", got, want)
+		}
+	})
+}
+
+func TestPushedEventShowsWhyItStartedNoRun(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "bill", EventTriggers: []string{"paid"}, Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
+		made, err := b.admin.CreateFilter(b.ctx, &limpetv1.CreateFilterRequest{Workflow: "BILL", Scope: "eu", Expression: "input.sum > 9", Payload: `{"a":1}`})
+		must(t)(made, err)
+		filter := made.GetFilter()
+		wantMessage(t, "the filter", filter, &limpetv1.FilterInfo{Id: filter.GetId(), Workflow: "bill", Scope: "eu", Expression: "input.sum > 9", Payload: `{"a":1}`})
+
+		payload := `{"ab":"` + strings.Repeat("ä", 300) + `"}` // the limit of 400 bytes is within a letter
+		must(t)(client.Events.Push(t.Context(), &compat.PushEventRequest{Key: "paid", Scope: new("eu"), Payload: payload}))
+		got, err := b.admin.ListEvents(b.ctx, &limpetv1.ListEventsRequest{Types: []string{"push"}})
+		if err != nil || len(got.GetEvents()) != 1 || len(got.GetEvents()[0].GetEffects()) != 1 {
+			t.Fatal(got, err)
+		}
+		event := got.GetEvents()[0]
+		effect := event.GetEffects()[0]
+		wantMessage(t, "the effect", effect, &limpetv1.EventEffect{Outcome: "FILTER_BROKEN", Workflow: "bill", Text: effect.GetText()})
+		if !strings.Contains(effect.GetText(), filter.GetId()) || event.GetPayload() != payload[:399] {
+			t.Errorf("got the event %v, want the ID of the filter and 399 bytes of the payload", event)
 		}
 	})
 }

@@ -48,5 +48,8 @@ func TestLogLinesOfAllTasksAreSorted(t *testing.T) {
 			}
 			wantMessage(t, "the log", got, c)
 		}
+		got, err := b.admin.ListLogs(b.ctx, &limpetv1.ListLogsRequest{Run: tasks["b"]})
+		must(t)(got, err)
+		wantMessage(t, "the log of one task run", got, &limpetv1.ListLogsResponse{Lines: []*limpetv1.LoggedLine{want[1], want[3]}})
 	})
 }

@@ -1,7 +1,9 @@
 package admin_test
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -11,7 +13,9 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -139,5 +143,137 @@ func TestOverviewCountsRunsOverTime(t *testing.T) {
 		if running != 1 || waiting < 7 || waiting > 9 || cancelled != 1 || last.GetWaiting() != 1 || last.GetRunning() != 0 {
 			t.Errorf("got %d running, %d waiting and %d cancelled runs in %v", running, waiting, cancelled, got.GetRunSeries())
 		}
+	})
+}
+
+// nodeWithHistory is a node with a given history. Reading a run from it takes readTime.
+type nodeWithHistory struct {
+	*transporttest.Node
+
+	runs     []*state.Archived // latest first
+	readTime time.Duration
+}
+
+func (n *nodeWithHistory) PastRuns(visit func(*state.Archived) bool) error {
+	for _, a := range n.runs {
+		if time.Sleep(n.readTime); !visit(a) {
+			break
+		}
+	}
+	return nil
+}
+
+// seriesOfHistory returns the series of the overview for a history with the given runs, latest first.
+func (b *testCluster) seriesOfHistory(t *testing.T, readTime time.Duration, runs []*state.Run) []*limpetv1.RunPoint {
+	t.Helper()
+	n := &nodeWithHistory{Node: b.node, readTime: readTime}
+	for i, r := range runs {
+		r.ID, r.Tenant = state.RunID(fmt.Sprint("run-", i)), b.cluster.Tenant
+		n.runs = append(n.runs, &state.Archived{Run: r})
+	}
+	got, err := admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: n.Wall}).GetOverview(b.ctx, &limpetv1.GetOverviewRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return got.GetRunSeries()
+}
+
+// The duration of a run begins with its first task. Cancelled runs have no duration.
+func TestOverviewShowsDurationsOfRuns(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		end := b.cluster.Wall().Truncate(time.Minute).Add(-time.Minute)
+		ended := func(status state.Status, seconds int) *state.Run {
+			started := end.Add(-time.Duration(seconds) * time.Second)
+			return &state.Run{Status: status, CreatedWall: end.Add(-50 * time.Second).UnixNano(), StartedWall: started.UnixNano(), FinishedWall: end.UnixNano()}
+		}
+		runs := []*state.Run{ended(state.Cancelled, 40), ended(state.Failed, 20), ended(state.Failed, 19)}
+		for seconds := 18; seconds > 0; seconds-- {
+			runs = append(runs, ended(state.Completed, seconds))
+		}
+		series := b.seriesOfHistory(t, 0, runs)
+		for i, got := range series {
+			want := &limpetv1.RunPoint{AtMs: got.GetAtMs()}
+			if i == len(series)-3 { // the last two points are the present and the latest full minute
+				want = &limpetv1.RunPoint{AtMs: end.UnixMilli(), Completed: 18, Failed: 2, Cancelled: 1, MedianMs: 10_000, P95Ms: 19_000}
+			}
+			wantMessage(t, fmt.Sprint("point ", i), got, want)
+		}
+	})
+}
+
+// The node can read five runs in the time that it has. The series must not show a time for which it lacks runs.
+func TestSlowHistoryShortensTheSeries(t *testing.T) {
+	for _, c := range []struct{ betweenRuns, span, step time.Duration }{
+		{30 * time.Second, 150 * time.Second, 5 * time.Second},
+		{2 * time.Minute, 10 * time.Minute, time.Minute},
+		{5 * time.Minute, 25 * time.Minute, time.Minute},
+		{20 * time.Minute, 58 * time.Minute, time.Minute}, // the third run is older than the series
+	} {
+		testkit.Within(t, 600*time.Millisecond, func(t *testing.T) {
+			b := newTestCluster(t)
+			now := b.cluster.Wall().Truncate(time.Minute).Add(time.Minute)
+			b.cluster.Advance(now.Sub(b.cluster.Wall()))
+			var runs []*state.Run
+			for i := range 100 {
+				end := now.Add(-time.Duration(i+1) * c.betweenRuns).UnixNano()
+				runs = append(runs, &state.Run{Status: state.Completed, CreatedWall: end, FinishedWall: end})
+			}
+			series := b.seriesOfHistory(t, 100*time.Millisecond, runs)
+			first, second := time.UnixMilli(series[0].GetAtMs()), time.UnixMilli(series[1].GetAtMs())
+			if now.Sub(first) != c.span || second.Sub(first) != c.step {
+				t.Errorf("%+v: the series begins %v ago, with steps of %v", c, now.Sub(first), second.Sub(first))
+			}
+		})
+	}
+}
+
+// The count has used up its time slice, and another tenant waits for the only permit.
+func TestCountOfManyRunsLetsOtherWorkGoFirst(t *testing.T) {
+	const runs, timeSlice = 600, 10 * time.Millisecond
+	testkit.Within(t, timeSlice, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.node.Client(t).PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "x", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "x", Action: "x:x"}}})
+		b.startRuns(t, "x", runs, "")
+		budget := cpubudget.New(cpubudget.Config{Processors: 2})
+		own, endOwn := budget.Begin(b.ctx, cpubudget.Caller{Tenant: "own"})
+		defer endOwn()
+		must(t)(nil, cpubudget.Acquire(own))
+		other, endOther := budget.Begin(t.Context(), cpubudget.Caller{Tenant: "other"})
+		transporttest.Start(func() (any, error) { return nil, cpubudget.Acquire(other) })
+		time.Sleep(timeSlice)
+
+		overview := transporttest.Start(func() (*limpetv1.GetOverviewResponse, error) {
+			return b.admin.GetOverview(own, &limpetv1.GetOverviewRequest{})
+		})
+		if cached, err := b.admin.GetOverview(b.ctx, &limpetv1.GetOverviewRequest{}); err != nil || len(cached.GetRunSeries()) != 0 {
+			t.Errorf("got %d points and the error %v, want no points while the count waits", len(cached.GetRunSeries()), err)
+		}
+		endOther()
+		if got, err := overview.Now(t); err != nil || got.GetRunSeries()[59].GetWaiting() != runs {
+			t.Errorf("got the series %v and the error %v, want %d waiting runs", got.GetRunSeries(), err, runs)
+		}
+	})
+}
+
+func TestOverviewShowsTheFailedTaskOfARun(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "print", Tasks: []*compatv1.CreateTaskOpts{
+			{ReadableId: "a", Action: "w:w"}, {ReadableId: "b", Action: "w:w", Parents: []string{"a"}},
+		}})
+		stream := client.Listen(t, b.registerWorker(t, "gpu-1"))
+		run := client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "print"})
+		stream.Completed(t, stream.Next(t), "{}")
+		b.cluster.Advance(time.Second)
+		stream.Failed(t, stream.Next(t), "x"+strings.Repeat("ä", 100)) // the limit of 200 bytes is within the last letter
+		got, err := b.admin.GetOverview(b.ctx, &limpetv1.GetOverviewRequest{})
+		if err != nil || len(got.GetFailures()) != 1 {
+			t.Fatal(got.GetFailures(), err)
+		}
+		wantMessage(t, "the failure", got.GetFailures()[0], &limpetv1.FailedRun{
+			Id: string(run), Workflow: "print", FinishedMs: b.cluster.Wall().UnixMilli(), Task: "b", Error: "x" + strings.Repeat("ä", 99),
+		})
 	})
 }
