@@ -2,7 +2,9 @@ package dashboard_test
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
+	"maps"
 	"net/http"
 	"strconv"
 	"strings"
@@ -11,6 +13,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/dashboard"
@@ -300,5 +303,72 @@ func TestFailedLoginsAreLimitedInEachMinute(t *testing.T) {
 			}
 			b.cluster.Advance(48 * time.Second)
 		}
+	})
+}
+
+// The page chooses its menus and the kinds of login from these fields.
+func TestSessionDescribesTheCallerAndTheNode(t *testing.T) {
+	for _, isDev := range []bool{false, true} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b := newTestClusterWith(t, func(c *dashboard.Config) {
+				if isDev {
+					c.Lab = &fakeLab{}
+				} else {
+					c.OIDC = &dashboard.OIDC{}
+				}
+			})
+			if got := b.wantJSON(b.do(0, b.request(http.MethodGet, "/ui/session", "", nil)), http.StatusUnauthorized); got["dev"] != isDev || got["oidc"] != !isDev || got["refused"] != nil {
+				t.Errorf("without a session: got %v", got)
+			}
+			for name, tenant := range map[string]state.TenantID{"default": b.cluster.Tenant, "shop": b.cluster.AddTenant(t, "shop")} {
+				token := b.cluster.Nodes[0].TokenOf(t, tenant, auth.RoleRead)
+				claims, err := b.cluster.Nodes[0].Verifier.Verify(token)
+				if err != nil {
+					t.Fatal(err)
+				}
+				want := map[string]any{
+					"role": "read", "name": claims.TokenID, "tenant": string(tenant), "tenantName": name, "operates": name == "default",
+					"node": "n2", "cluster": b.cluster.View().ClusterID(), "dev": isDev, "oidc": !isDev, "version": "v1",
+				}
+				pasted := `{"token":" ` + token + `\n"}`
+				if got := b.wantJSON(b.do(1, b.request(http.MethodPost, "/ui/login", pasted, nil)), http.StatusOK); !maps.Equal(got, want) {
+					t.Errorf("got the session %v, want %v", got, want)
+				}
+			}
+		})
+	}
+}
+
+func TestCookiesAreSecureOnlyWithTLS(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestClusterWith(t, newProvider(t).configure)
+		for _, connection := range []*tls.ConnectionState{nil, {}} {
+			for _, r := range []*http.Request{
+				b.request(http.MethodPost, "/ui/login", `{"token":"`+b.cluster.Nodes[0].Token(t, auth.RoleRead)+`"}`, nil),
+				b.request(http.MethodGet, "/ui/oidc/login", "", nil),
+				b.request(http.MethodGet, "/ui/login?code=wrong", "", nil),
+			} {
+				r.TLS = connection
+				if c := b.do(0, r).Result().Cookies(); len(c) != 1 || c[0].Secure != (connection != nil) || !c[0].HttpOnly {
+					t.Errorf("%s with TLS %t: got the cookies %v", r.URL, connection != nil, c)
+				}
+			}
+		}
+	})
+}
+
+func TestMalformedLoginsAndRemoteLinksAreRefused(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		for range 11 { // these requests contain no token, so they don't count as failed logins
+			if got := b.wantJSON(b.do(0, b.request(http.MethodPost, "/ui/login", "hush", nil)), http.StatusBadRequest); got["field"] != "body" || strings.Contains(fmt.Sprint(got), "hush") {
+				t.Fatalf("got %v, want a refusal of the body that doesn't repeat it", got)
+			}
+		}
+		b.wantJSON(b.do(0, b.request(http.MethodPost, "/ui/login", strings.Repeat(" ", 16<<10+1), nil)), http.StatusRequestEntityTooLarge)
+		r := b.request(http.MethodPost, "/ui/link", "", b.session(auth.RoleAdmin))
+		r.RemoteAddr = "192.0.2.1:5"
+		b.wantJSON(b.do(0, r), http.StatusForbidden)
+		b.wantJSON(b.do(0, b.request(http.MethodPost, "/ui/link", "", nil)), http.StatusUnauthorized)
 	})
 }

@@ -283,3 +283,77 @@ func TestFailedProviderLoginsAreLimitedForAMinute(t *testing.T) {
 		}
 	})
 }
+
+func TestNodeWithoutProviderRefusesItsLogin(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		for _, path := range []string{"/ui/oidc/login", "/ui/oidc/callback?code=good"} {
+			if ends, session := b.loginResult(b.do(0, b.request(http.MethodGet, path, "", nil))); session != nil || !strings.HasPrefix(ends, "/ui/#/login: ") {
+				t.Errorf("%s: got a redirect to %s and the session %v, want a refusal with its reason", path, ends, session)
+			}
+		}
+	})
+}
+
+func TestRedirectToProviderDescribesTheLogin(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		p := newProvider(t)
+		b := newTestClusterWith(t, func(c *dashboard.Config) { p.configure(c); c.OIDC.Scopes = []string{"email", "groups"} })
+		secrets := map[string]bool{}
+		for range 2 {
+			w := b.do(0, b.request(http.MethodGet, "/ui/oidc/login", "", nil))
+			to, err := url.Parse(w.Header().Get("Location"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			for name, want := range map[string]string{"client_id": "limpet", "scope": "openid email groups", "redirect_uri": "http://example.com/ui/oidc/callback"} {
+				if got := to.Query().Get(name); got != want {
+					t.Errorf("%s is %q, want %q", name, got, want)
+				}
+			}
+			for _, name := range []string{"state", "nonce", "code_challenge"} {
+				secrets[to.Query().Get(name)] = true
+			}
+			if c := w.Result().Cookies(); len(c) != 1 || c[0].Path != "/ui/oidc/" || c[0].MaxAge != 600 || !c[0].HttpOnly || c[0].SameSite != http.SameSiteLaxMode {
+				t.Errorf("got the cookies %v, want one that the browser sends to the callback for 10 minutes", c)
+			}
+		}
+		if len(secrets) != 6 {
+			t.Errorf("got the values %v, want three new ones for each login", secrets)
+		}
+	})
+}
+
+func TestProviderLoginFollowsTheSettings(t *testing.T) {
+	type settings = dashboard.OIDC
+	everyoneReads := func(o *settings, _ *fakeProvider) { o.Roles["*"] = auth.RoleRead }
+	for name, c := range map[string]struct {
+		change func(*settings, *fakeProvider)
+		groups any
+		role   string // empty if the login is refused
+	}{
+		"everybody has a role":     {everyoneReads, nil, "read"},
+		"a group has a higher one": {everyoneReads, []any{7, "ops"}, "operate"},
+		"a claim with dots in its name": {func(o *settings, p *fakeProvider) {
+			o.Groups, p.userInfo = "https://example.org/groups", map[string]any{"sub": "42", "https://example.org/groups": "dev"}
+		}, "ops", "read"},
+		"a token for another client": {func(o *settings, _ *fakeProvider) { o.ClientID = "other" }, "ops", ""},
+		"an expired token":           {func(_ *settings, p *fakeProvider) { p.now = func() time.Time { return time.Unix(1, 0) } }, "ops", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				p := newProvider(t)
+				p.groups = c.groups
+				b := newTestClusterWith(t, func(cfg *dashboard.Config) { p.configure(cfg); c.change(cfg.OIDC, p) })
+				ends, session := b.loginByProvider(p, func(url.Values) {})
+				var role string
+				if session != nil {
+					role, _ = b.wantJSON(b.do(0, b.request(http.MethodGet, "/ui/session", "", session)), http.StatusOK)["role"].(string)
+				}
+				if role != c.role {
+					t.Errorf("got a redirect to %s and the role %q, want %q", ends, role, c.role)
+				}
+			})
+		})
+	}
+}

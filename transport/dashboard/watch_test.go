@@ -67,7 +67,7 @@ func TestStreamRefusesOtherCalls(t *testing.T) {
 		s := b.session(auth.RoleAdmin)
 		for _, q := range []string{
 			`[{"id":"a","call":"CancelRun","request":{"id":"x"}}]`, `[{"id":"a","call":"ListRuns"},{"id":"a","call":"ListRuns"}]`, `[null]`, `{`, `[{"call":"ListRuns"}]`,
-			"[" + strings.Repeat(`{"id":"a","call":"ListRuns"},`, 16) + `{"id":"b","call":"ListRuns"}]`,
+			differentCalls(17),
 		} {
 			got := b.wantJSON(b.do(0, b.request(http.MethodGet, "/ui/watch?q="+url.QueryEscape(q), "", s)), http.StatusBadRequest)
 			if got["field"] != "q" {
@@ -172,5 +172,26 @@ func TestSlowCallsDontDelayTheOthers(t *testing.T) {
 		b.cluster.SetLeader(true)
 		time.Sleep(time.Second)
 		wantData(t, "with a leader", page(), `"id":"a","error":{"code":"NotFound"`, `"id":"c","error":{"code":"NotFound"`)
+	})
+}
+
+// differentCalls returns a list of calls for a stream. Their IDs are the numbers from 0.
+func differentCalls(number int) string {
+	calls := make([]string, number)
+	for i := range calls {
+		calls[i] = fmt.Sprintf(`{"id":"%d","call":%q}`, i, []string{"GetCaller", "ListRuns", "Explain", "PlanRun"}[i%4])
+	}
+	return "[" + strings.Join(calls, ",") + "]"
+}
+
+func TestStreamAnswersSixteenCallsAtOnce(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		e := b.openEventStream(0, b.session(auth.RoleAdmin), url.QueryEscape(differentCalls(16)))
+		for i := range 16 {
+			if got := e.next("data"); !strings.HasPrefix(got, fmt.Sprintf(`{"id":"%d",`, i)) {
+				t.Fatalf("got the event %s, want the answer to call %d", got, i)
+			}
+		}
 	})
 }
