@@ -148,3 +148,86 @@ func TestSearchesAreIndependent(t *testing.T) {
 		}
 	}
 }
+
+func TestEveryAnswerHasItsTypeAndTheContentPolicy(t *testing.T) {
+	h := handbook.New(fstest.MapFS{
+		"index.md": {Data: []byte("# Index\n")}, "ref/cli.md": {Data: []byte("# Commands\n")}, "ref/a.svg": {Data: []byte("<svg/>")}, "b.png": {Data: []byte("picture")},
+		"notes.txt": {Data: []byte("# Notes\n")},
+	})
+	for _, c := range []struct {
+		path              string
+		code              int
+		contentType, text string
+	}{
+		{"", http.StatusOK, "text/html", "<title>Index "},
+		{"ref/cli", http.StatusOK, "text/html", "<title>Commands "},
+		{"ref/cli.md?q=+", http.StatusOK, "text/html", "<title>Commands "},
+		{"?q=comm", http.StatusOK, "text/html", `value="comm"`},
+		{"style.css", http.StatusOK, "text/css", "body"},
+		{"ref/a.svg", http.StatusOK, "image/svg+xml", "<svg/>"},
+		{"b.png", http.StatusOK, "image/png", "picture"},
+		{"missing", http.StatusNotFound, "text/html", "<h1>"},
+		{"notes.txt", http.StatusNotFound, "text/html", "<h1>"},
+	} {
+		w := httptest.NewRecorder()
+		h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, handbook.Prefix+c.path, http.NoBody))
+		if kind, body := w.Header().Get("Content-Type"), w.Body.String(); w.Code != c.code || !strings.HasPrefix(kind, c.contentType) || !strings.Contains(body, c.text) ||
+			strings.HasSuffix(body, "</html>\n") != (c.contentType == "text/html") {
+			t.Errorf("%+v: got the status %d, the type %s and\n%s", c, w.Code, kind, body)
+		}
+		if policy := w.Header().Get("Content-Security-Policy"); !strings.HasPrefix(policy, "default-src 'none'") || strings.Contains(policy, "script-src") {
+			t.Errorf("%q: got the content policy %q, want one that allows no scripts", c.path, policy)
+		}
+	}
+}
+
+func TestLinksAreRewrittenForTheHandbook(t *testing.T) {
+	for markdown, want := range map[string]string{
+		"[a](cli.md#flags)":              `<a href="/docs/ref/cli#flags">a</a>`,
+		"[a](../index.md)":               `<a href="/docs/index">a</a>`,
+		"[a](#flags)":                    `<a href="#flags">a</a>`,
+		"[a](/ui/)":                      `<a href="/ui/">a</a>`,
+		"[a](https://example.org/a.md)":  `<a href="https://example.org/a.md">a</a>`,
+		"![a](../img/a.svg)":             `<img src="/docs/img/a.svg" alt="a">`,
+		"[a *b* c](../../fsm/DESIGN.md)": `a <em>b</em> c`,
+		"[a](../img) and [b](api.html)":  `a and b`,
+	} {
+		if _, body := get(t, handbook.New(fstest.MapFS{"ref/page.md": {Data: []byte(markdown)}}), "/docs/ref/page"); !strings.Contains(body, "<p>"+want+"</p>") {
+			t.Errorf("%s: want %s in\n%s", markdown, want, body)
+		}
+	}
+}
+
+func TestMenuHasTheGroupsOfTheIndexAndMarksTheCurrentPage(t *testing.T) {
+	index := "# Index\n\n* [Early](a.md)\n\n## Use\n\n* [A](a.md): text\n\nSee [B](b.md).\n\n## Operate\n\n| page |\n|---|\n| [B](b.md) |\n"
+	_, body := get(t, handbook.New(fstest.MapFS{"index.md": {Data: []byte(index)}, "b.md": {Data: []byte("# B\n")}}), "/docs/b")
+	want := `<h2>Use</h2><ul><li><a href="/docs/a">A</a></li></ul><h2>Operate</h2><ul><li><a href="/docs/b" aria-current="page">B</a></li></ul></nav>`
+	if !strings.Contains(strings.ReplaceAll(body, "\n", ""), want) {
+		t.Errorf("want the menu %s in\n%s", want, body)
+	}
+}
+
+// A heading counts more than the text, and a whole word more than the beginning of a word.
+func TestBestSearchHitsComeFirst(t *testing.T) {
+	page := "# Page\n\n## A\n\nleases\n\n## B\n\nlease\n\n## C\n\nlease, lease\n\n## D\n\nrelease\n\n## Leases\n\ntext\n\n## E\n\n```\nlease lease lease\n```\n"
+	_, body := get(t, handbook.New(fstest.MapFS{"p.md": {Data: []byte(page)}}), "/docs/?q=lease")
+	if got, want := linkPattern.FindAllString(body[strings.Index(body, "<main"):], -1), []string{"#leases", "#e", "#c", "#b", "#a"}; !slices.EqualFunc(got, want, strings.Contains) {
+		t.Errorf("got the links %q, want %q", got, want)
+	}
+}
+
+func TestSearchHitShowsTheWordsAroundTheFirstMatch(t *testing.T) {
+	filler := func(words int) string { return strings.Repeat("nine-long ", words) }
+	for _, c := range []struct{ text, query, want string }{
+		{"A Pin\nand a lease.\n\nMore.", "lease+pin", "A <mark>Pin</mark> and a lease. More."},
+		{"Only the heading matches.", "rules", "<mark></mark>Only the heading matches."},
+		{"İİİİ pin", "pin", "İİİİ <mark>pin</mark>"},
+		{"a b c d e f g h", "a+b+c+d+e+f+g+h+ignored", "<mark>a</mark> b c d e f g h"},
+		{filler(20) + "a pin. " + filler(20), "pin", "… " + filler(11) + "a <mark>pin</mark>. " + filler(11) + "…"},
+	} {
+		_, body := get(t, handbook.New(fstest.MapFS{"p.md": {Data: []byte("# Rules\n\n" + c.text)}}), "/docs/?q="+c.query)
+		if !strings.Contains(body, "<p>"+c.want+"</p>") {
+			t.Errorf("%s: want %s in\n%s", c.query, c.want, body)
+		}
+	}
+}
