@@ -3,6 +3,7 @@ package tracing
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strconv"
 	"sync"
@@ -34,12 +35,22 @@ type runningExporter struct {
 	refusals int  // the number of further messages with spans that the collector refuses
 	received int  // spans; a run without tasks has one
 	messages int
+	latest   []*tracepb.Span // of the latest message
 }
 
 func startExporter(t *testing.T) *runningExporter {
 	t.Helper()
+	return startExporterWith(t, nil)
+}
+
+// startExporterWith starts an exporter with the given environment variables.
+func startExporterWith(t *testing.T, variables map[string]string) *runningExporter {
+	t.Helper()
 	x := &runningExporter{node: node{view: fsm.NewMachine().View(), traced: &state.RunEnd{At: 1}}, t: t, isLeader: true}
-	e := &Exporter{client: x, sampler: sampler{ratio: 1}, limits: readSpanLimits(func(string) string { return "" }), log: hclog.NewNullLogger()}
+	all := map[string]string{"OTEL_TRACES_EXPORTER": "otlp"}
+	maps.Copy(all, variables)
+	e := New("node", "v1", false, func(name string) string { return all[name] }, hclog.NewNullLogger())
+	e.client = x
 	go e.Run(t.Context(), x)
 	synctest.Wait()
 	return x
@@ -66,7 +77,8 @@ func (x *runningExporter) UploadTraces(_ context.Context, spans []*tracepb.Resou
 		return errors.New("413 Request Entity Too Large")
 	default:
 		x.messages++
-		x.received += len(spans[0].GetScopeSpans()[0].GetSpans())
+		x.latest = spans[0].GetScopeSpans()[0].GetSpans()
+		x.received += len(x.latest)
 	}
 	return nil
 }
@@ -140,6 +152,36 @@ func TestRunsAfterAFullMessageAreSent(t *testing.T) {
 		}
 		if x.wantReceived(pollInterval, runs*spansPerRun); x.messages != 3 {
 			t.Errorf("got %d messages, want 3", x.messages)
+		}
+	})
+}
+
+// After a long outage, the exporter gives up the oldest runs. Otherwise it would read the whole history for each batch.
+func TestOnlyTheLatestRunsOfTheHistoryAreSent(t *testing.T) {
+	for _, tooOld := range []int{0, 3} {
+		x := &runningExporter{node: node{view: fsm.NewMachine().View()}}
+		x.endRuns(tooOld + maxPastRuns)
+		if got := (&Exporter{node: x}).nextRuns(x.view, state.RunEnd{At: 1}); !slices.Equal(got, x.past[tooOld:tooOld+maxBatchRuns]) {
+			t.Errorf("got %d runs, beginning with run %s; want %d, beginning with run %d", len(got), got[0].Run.ID, maxBatchRuns, tooOld)
+		}
+	}
+}
+
+// A whole batch without a sampled run must not hold up the runs after it.
+func TestSamplerAndLimitsApplyToSentRuns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := startExporterWith(t, map[string]string{"OTEL_TRACES_SAMPLER": "parentbased_always_off", "OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT": "1"})
+		x.endRuns(maxBatchRuns + 3)
+		parent, child := x.past[maxBatchRuns+2].Run, x.past[maxBatchRuns+1].Run
+		parent.Metadata = []byte(`{"traceparent":"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}`)
+		child.ParentRun, child.ParentTaskRun = parent.ID, "t"
+		if x.wantReceived(pollInterval, 2); x.messages != 1 || !hasParentOf(x.latest[1:], x.latest[0]) {
+			t.Errorf("got %d messages, and the spans %v; want one with the child and its parent in one trace", x.messages, x.latest)
+		}
+		for _, s := range x.latest {
+			if len(s.GetAttributes()) != 1 || s.GetDroppedAttributesCount() != 2 {
+				t.Errorf("got the span %v, want one attribute and two dropped ones", s)
+			}
 		}
 	})
 }

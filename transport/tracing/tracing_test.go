@@ -315,6 +315,13 @@ func TestTraceParentOfCaller(t *testing.T) {
 		{"half of one", `{"traceparent":"00-` + trace + `-01"}`, false, false},
 		{"zeros", `{"traceparent":"00-00000000000000000000000000000000-` + parent + `-01"}`, false, false},
 		{"no digits", `{"traceparent":"00-` + trace[1:] + `x-` + parent + `-01"}`, false, false},
+		{"a parent of zeros", `{"traceparent":"00-` + trace + `-0000000000000000-01"}`, false, false},
+		{"the forbidden version", `{"traceparent":"ff-` + trace + `-` + parent + `-01"}`, false, false},
+		{"a long version", `{"traceparent":"000-` + trace + `-` + parent + `-01"}`, false, false},
+		{"a short trace", `{"traceparent":"00-` + trace[2:] + `-` + parent + `-01"}`, false, false},
+		{"a short parent", `{"traceparent":"00-` + trace + `-` + parent[2:] + `-01"}`, false, false},
+		{"no flags", `{"traceparent":"00-` + trace + `-` + parent + `-"}`, false, false},
+		{"only other flags", `{"traceparent":"00-` + trace + `-` + parent + `-02"}`, true, true},
 		{"no JSON", `traceparent`, false, false},
 		{"nothing", ``, false, false},
 	} {

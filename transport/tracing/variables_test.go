@@ -34,6 +34,13 @@ func TestStandardVariablesOfOpenTelemetry(t *testing.T) {
 		{[]string{endpoint, "OTEL_EXPORTER_OTLP_PROTOCOL=http/json"}, true, "OTEL_EXPORTER_OTLP_PROTOCOL", ""},
 		{[]string{endpoint, "OTEL_TRACES_SAMPLER=xray"}, true, "xray", ""},
 		{[]string{endpoint, "OTEL_TRACES_SAMPLER=traceidratio", "OTEL_TRACES_SAMPLER_ARG=2"}, true, "OTEL_TRACES_SAMPLER_ARG", ""},
+		{[]string{endpoint, "OTEL_TRACES_SAMPLER=traceidratio", "OTEL_TRACES_SAMPLER_ARG=-0.1"}, true, "OTEL_TRACES_SAMPLER_ARG", ""},
+		{[]string{endpoint, "OTEL_TRACES_SAMPLER=traceidratio", "OTEL_TRACES_SAMPLER_ARG=NaN"}, true, "OTEL_TRACES_SAMPLER_ARG", ""},
+		{[]string{endpoint, "OTEL_TRACES_SAMPLER=traceidratio", "OTEL_TRACES_SAMPLER_ARG=half"}, true, "OTEL_TRACES_SAMPLER_ARG", ""},
+		{[]string{endpoint, "OTEL_EXPORTER_OTLP_TRACES_PROTOCOL=http/protobuf", "OTEL_EXPORTER_OTLP_PROTOCOL=http/json"}, true, "", ""},
+		{[]string{endpoint, "OTEL_RESOURCE_ATTRIBUTES= a%20b = c ,,d="}, true, "", "service.version=v1,a b=c,d="},
+		{[]string{endpoint, "OTEL_RESOURCE_ATTRIBUTES==b"}, true, "OTEL_RESOURCE_ATTRIBUTES", ""},
+		{[]string{endpoint, "OTEL_RESOURCE_ATTRIBUTES=a=%zz"}, true, "OTEL_RESOURCE_ATTRIBUTES", ""},
 		{[]string{endpoint, "OTEL_SERVICE_NAME=queue"}, true, "", "service.name=queue"},
 		{[]string{endpoint, "OTEL_RESOURCE_ATTRIBUTES=service.name=a,deployment.environment.name=prod%2Ceu"}, true, "", "service.name=a,deployment.environment.name=prod,eu"},
 		{[]string{endpoint, "OTEL_SERVICE_NAME=queue", "OTEL_RESOURCE_ATTRIBUTES=service.name=a,service.instance.id=b"}, true, "", "service.instance.id=b,service.name=queue"},
@@ -85,6 +92,7 @@ func TestSamplersOfOpenTelemetry(t *testing.T) {
 		{"always_off", "", false, false, false, false},
 		{"traceidratio", "0.5", true, false, false, true},
 		{"traceidratio", "0", false, false, false, false},
+		{"traceidratio", "1", true, true, true, true},
 		{"traceidratio", "", true, true, true, true},
 	} {
 		s, warning := samplerFor(c.name, c.arg)
