@@ -348,6 +348,17 @@ func (n *busyNode) DiskSpace() (free, size uint64) {
 	return 14 * uint64(n.factor), 15 * uint64(n.factor)
 }
 
+func (n *busyNode) HistoryStats() seam.HistoryStats {
+	f := int(n.factor)
+	return seam.HistoryStats{Files: 16 * f, Bytes: 17 * n.factor, Waiting: 18 * f, Dropped: 19 * f, Failed: 20 * f}
+}
+
+func (n *busyNode) Ports() seam.Ports { return seam.Ports{CertificateEnds: time.Unix(21*n.factor, 0)} }
+
+func (n *busyNode) Limits() []fsm.LimitUse {
+	return []fsm.LimitUse{{Name: "calls", Node: "n1", Used: 22 * int(n.factor), Max: 23 * int(n.factor)}}
+}
+
 func TestEachCollectionReadsTheNodeAgain(t *testing.T) {
 	m, node := New("v"), &busyNode{}
 	m.AddNodeMetrics(node, netlimit.New(netlimit.Config{}))
@@ -357,10 +368,39 @@ func TestEachCollectionReadsTheNodeAgain(t *testing.T) {
 			"elections_total", "saturation_refusals_total", "repeated_commands_total", "gossip_workers alive", "gossip_workers dead", "gossip_workers left",
 			"gossip_worker_deaths_total", "probes_total alive", "probes_total gone", "probes_total unsure",
 			"disk_writes_total", "disk_write_failures_total", "disk_write_stalls_total", "disk_free_bytes", "disk_size_bytes",
+			"history_files", "history_bytes", "history_waiting", "history_dropped_total", "history_write_failures_total",
+			"tls_certificate_expiry_seconds", "limit_used calls node", "limit_max calls node",
 		} {
 			name, label, _ := strings.Cut(series, " ")
 			if got, want := own["limpet_"+name].series[label], float64(int64(i+1)*node.factor); got != want {
 				t.Errorf("collection %d: %s is %v, want %v", node.factor, series, got, want)
+			}
+		}
+	}
+}
+
+// switchedNode is a node with a single one of the states that metrics show as 0 or 1.
+type switchedNode struct {
+	idleNode
+
+	on string
+}
+
+func (n *switchedNode) Ready() (bool, string) { return n.on == "limpet_ready", "" }
+
+func (n *switchedNode) Load() seam.Load {
+	return seam.Load{Leads: n.on == "limpet_leader", Saturated: n.on == "limpet_saturated"}
+}
+
+func TestStatesOfTheNodeAreZeroOrOne(t *testing.T) {
+	m, node := New("v"), &switchedNode{}
+	m.AddNodeMetrics(node, netlimit.New(netlimit.Config{}))
+	names := []string{"limpet_ready", "limpet_leader", "limpet_saturated"}
+	for _, node.on = range names {
+		own, _ := gather(t, m)
+		for _, name := range names {
+			if got, want := own[name].series[""], map[string]float64{node.on: 1}[name]; got != want {
+				t.Errorf("only %s applies: %s is %v, want %v", node.on, name, got, want)
 			}
 		}
 	}
