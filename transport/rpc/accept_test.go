@@ -126,6 +126,7 @@ func TestRegistrationCompatibility(t *testing.T) {
 			"a limit with a long expression":      {limit(&compatv1.Concurrency{Expression: "'" + strings.Repeat("x", 5000) + "'"}), refused + "4096"},
 			"a limit with an old strategy":        {limit(&compatv1.Concurrency{Expression: "'a'", LimitStrategy: compatv1.ConcurrencyLimitStrategy_DROP_NEWEST.Enum()}), refused + "limit_strategy"},
 			"a shared limit without a name":       {limit(&compatv1.Concurrency{Expression: "'a'", IsTenantScoped: new(true)}), "concurrency[0].name"},
+			"a limit in the older field":          {onFlow(func(r flow) { r.Concurrency = &compatv1.Concurrency{Expression: "input."} }), refused + "concurrency[0].expression"},
 			"10 limits":                           {onFlow(func(r flow) { r.ConcurrencyArr = distinctLimits(10) }), runs},
 			"11 limits":                           {onFlow(func(r flow) { r.ConcurrencyArr = distinctLimits(11) }), `concurrency "11"`},
 			"11 limits of a task":                 {onTask(func(t task) { t.Concurrency = distinctLimits(11) }), `concurrency "11"`},
@@ -155,6 +156,8 @@ func TestRegistrationCompatibility(t *testing.T) {
 			"an event with a syntax error": {event(&compatv1.UserEventMatchCondition{Base: &compatv1.BaseMatchCondition{ReadableDataKey: "k", Action: compatv1.Action_QUEUE, Expression: "input."}, UserEventKey: "e"}), "base.expression"},
 			"an unknown action":            {event(&compatv1.UserEventMatchCondition{Base: &compatv1.BaseMatchCondition{Action: 9}, UserEventKey: "e"}), refused + "base.action"},
 			"a sleep of 0 s":               {sleep("0s", base), runs},
+			"a sleep without a duration":   {sleep("", base), refused + "sleep_for"},
+			"a sleep with a long group":    {sleep("1s", &compatv1.BaseMatchCondition{OrGroupId: long}), "or_group_id"},
 			"a negative sleep":             {sleep("-1s", base), runs},
 			"a sleep without a unit":       {sleep("5", base), refused + "sleep_for"},
 			"a condition on a task that is not a parent": {onTask(func(t task) {

@@ -421,6 +421,46 @@ func TestTaskThatMayLackResultIsResumedAfterEviction(t *testing.T) {
 	}
 }
 
+// Otherwise, a task that never awaits its child would return to its worker after each eviction.
+func TestChildThatIsNotAwaitedDoesNotResumeEvictedTask(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newDurableWorker(t, compat.SDKS_PYTHON)
+		a := w.startTask()
+		w.send(childrenFrame(a, newChild()))
+		w.wantFrames("children 1")
+		w.tasks.Completed(t, w.tasks.Next(t), "{}")
+		w.askForResult(w.sleep(a, "1h"))
+		w.send(evictFrame(a))
+		w.wantFrames("evicted 1")
+		wantTaskStatus(t, w.cluster, a, state.Evicted)
+	})
+}
+
+func TestNewBranchGetsOnlyResultsOfItsOwnSteps(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newDurableWorker(t, compat.SDKS_GO)
+		a := w.startTask()
+		for _, result := range []string{"result 1", "result 2"} {
+			w.sleep(a, "0s")
+			w.wantFrames(result)
+		}
+		w.tasks.Completed(t, a, "{}")
+		if _, err := w.client.Admin.BranchDurableTask(t.Context(), &compatv1.BranchDurableTaskRequest{TaskExternalId: a.GetTaskRunExternalId(), NodeId: 2}); err != nil {
+			t.Fatal(err)
+		}
+		w.frames.Arrived(t)
+		a = w.tasks.Next(t)
+		w.sleep(a, "0s")
+		w.wantFrames("result 1")
+		w.sleep(a, "1m")
+		w.wantFrames()
+		w.cluster.Advance(time.Minute)
+		if got := w.wantFrames("result 2")[0].GetEntryCompleted().GetRef(); got.GetBranchId() != 2 {
+			t.Errorf("got the result of %v, want step 2 of branch 2", got)
+		}
+	})
+}
+
 func TestResultsArriveAfterFailedEviction(t *testing.T) {
 	const patience = 50 * time.Second
 	testkit.Within(t, patience, func(t *testing.T) {

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -105,6 +107,21 @@ func TestRunOfOtherTenantLooksUnknown(t *testing.T) {
 		got.EventTimestamp, want.EventTimestamp = nil, nil
 		if text := strings.ReplaceAll(got.String(), string(run), string(none)); text != want.String() || len(resultsByTask(got)) != 1 {
 			t.Errorf("got %s for another tenant's run, but %s for an unknown run", text, want)
+		}
+	})
+}
+
+// Each error is short enough, but together they exceed the size of a message.
+func TestManyLongErrorsFitIntoOneResult(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		const limit = 4000
+		f := newFixtureWith(t, transporttest.Config{MaxMessage: limit}, workflowWithTasks("w", "a", "b", "c", "d")).withWorker("w:a", "w:b", "w:c", "w:d")
+		run := f.trigger("w")
+		for _, a := range f.stream.Arrived(t) {
+			f.stream.Failed(t, a, strings.Repeat("x", limit/4))
+		}
+		if e := subscribe(t, f.client, run).next(); proto.Size(e) > limit || len(e.GetResults()) != 4 {
+			t.Errorf("got %d results in %d bytes, want 4 in at most %d", len(e.GetResults()), proto.Size(e), limit)
 		}
 	})
 }
