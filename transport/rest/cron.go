@@ -55,13 +55,13 @@ func (s *server) createCron(r *http.Request, tenant state.TenantID) (any, error)
 		s.warn(r, "triggerAt has no effect for a cron")
 	}
 	spec.Name, spec.Cron = in.CronName, in.Cron
-	return s.putSchedule(r, tenant, spec, func(v state.View, x *state.Schedule) (any, error) {
+	return s.putSchedule(r, tenant, spec, func(v state.View, x *state.Schedule) any {
 		out := describeCron(v, x)
 		if other, ok := v.OtherCronWithName(x.Workflow, x.Name, x.Cron); ok { // like Hatchet, Limpet accepts such crons
 			out.Warning = fmt.Sprintf("the workflow now has several crons with the name %q: each of them starts runs. If the new cron replaces the one with the expression %q, delete cron %s",
 				x.Name, other.Cron, other.ID)
 		}
-		return out, nil
+		return out
 	})
 }
 

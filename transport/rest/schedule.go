@@ -67,47 +67,57 @@ func describeSchedule(view state.View, x *state.Schedule) scheduleItem {
 	return out
 }
 
-func (s *server) describeOneTimeSchedule(ctx context.Context, view state.View, x *state.Schedule) (oneTimeScheduleItem, error) {
+// describeOneTimeSchedule describes a schedule and its run. If the history can't be searched, the description has only
+// the ID of the run, so that one run can't make a whole list fail.
+func (s *server) describeOneTimeSchedule(ctx context.Context, search *transport.Search, view state.View, x *state.Schedule) oneTimeScheduleItem {
 	out := oneTimeScheduleItem{scheduleItem: describeSchedule(view, x), TriggerAt: time.Unix(0, cmp.Or(x.Last, x.Due)).UTC(), Run: string(x.Run)}
-	runView, run, err := s.runOfSchedule(ctx, view, x)
-	if run != nil {
+	switch runView, run, _ := s.runOfSchedule(ctx, search, view, x); {
+	case run != nil:
 		d := describeRun(runView, run).Run
 		out.RunName, out.RunStatus, out.RunCreated = d.DisplayName, d.Status, new(time.Unix(0, run.CreatedWall).UTC())
-	} else if x.Run == "" && x.LastResult == cause.Dropped {
+	case x.Run == "" && x.LastResult == cause.Dropped:
 		out.RunStatus = "CANCELLED" // it started no run, because its workflow was paused
 	}
-	return out, err
+	return out
 }
 
 // runOfSchedule returns the run that a one-time schedule has started, from the state or the history, and a view in which
-// it can be read. The run is nil if the schedule has started none, or if no node that answers still has it.
-func (s *server) runOfSchedule(ctx context.Context, view state.View, x *state.Schedule) (state.View, *state.Run, error) {
+// it can be read. The run is nil if the schedule has started none, or if no node that answers still has it. Runs from the
+// history count against the limits of search.
+func (s *server) runOfSchedule(ctx context.Context, search *transport.Search, view state.View, x *state.Schedule) (state.View, *state.Run, error) {
 	if run, ok := view.Run(x.Run); ok || x.Run == "" {
 		return view, run, nil
 	}
+	if err := search.CheckLimits(ctx); err != nil {
+		return view, nil, err
+	}
 	pastView, past, err := transport.Past(ctx, s.Backend, x.Tenant, string(x.Run))
 	if past != nil {
+		search.AddCost(past.Size())
 		return pastView, past.Run, nil
 	}
 	if no, ok := transport.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
-		err = nil // only a node that is down may have the run, and a list must not fail for that
+		err = nil // only a node that is down may have the run, and a filter must not fail for that
 	}
 	return view, nil, err
 }
 
-// hasStatus reports whether a one-time schedule has one of the statuses. Its status is that of its run, or SCHEDULED while
-// it waits. It has no status after its run was deleted from the history.
-func (s *server) hasStatus(ctx context.Context, view state.View, x *state.Schedule, statuses []string) (bool, error) {
-	switch {
-	case x.Run == "" && x.LastResult == cause.Dropped:
-		return slices.Contains(statuses, "CANCELLED"), nil
-	case x.Run == "":
-		return slices.Contains(statuses, "SCHEDULED"), nil
-	case slices.Equal(statuses, []string{"SCHEDULED"}):
-		return false, nil // the usual filter needs no search in the history
+// statusFilter returns a function that reports whether a one-time schedule has one of the statuses. Its status is that of
+// its run, or SCHEDULED while it waits. It has no status after its run was deleted from the history.
+func (s *server) statusFilter(ctx context.Context, search *transport.Search, view state.View, statuses []string) func(*state.Schedule) (bool, error) {
+	needsHistory := slices.ContainsFunc(statuses, func(name string) bool { return name == "SUCCEEDED" || name == "FAILED" || name == "CANCELLED" })
+	return func(x *state.Schedule) (bool, error) {
+		switch _, inMemory := view.Run(x.Run); {
+		case x.Run == "" && x.LastResult == cause.Dropped:
+			return slices.Contains(statuses, "CANCELLED"), nil
+		case x.Run == "":
+			return slices.Contains(statuses, "SCHEDULED"), nil
+		case !inMemory && !needsHistory:
+			return false, nil
+		}
+		_, run, err := s.runOfSchedule(ctx, search, view, x)
+		return run != nil && slices.Contains(statuses, strings.Replace(sdkStatusName(run.Status), "COMPLETED", "SUCCEEDED", 1)), err
 	}
-	_, run, err := s.runOfSchedule(ctx, view, x)
-	return run != nil && slices.Contains(statuses, strings.Replace(sdkStatusName(run.Status), "COMPLETED", "SUCCEEDED", 1)), err
 }
 
 type scheduleRequest struct {
@@ -155,8 +165,8 @@ func (s *server) createOneTimeSchedule(r *http.Request, tenant state.TenantID) (
 	if in.Cron != "" || in.CronName != "" {
 		s.warn(r, "cronExpression and cronName have no effect for a single run")
 	}
-	return s.putSchedule(r, tenant, spec, func(v state.View, x *state.Schedule) (any, error) {
-		return s.describeOneTimeSchedule(r.Context(), v, x)
+	return s.putSchedule(r, tenant, spec, func(v state.View, x *state.Schedule) any {
+		return s.describeOneTimeSchedule(r.Context(), &transport.Search{}, v, x)
 	})
 }
 
@@ -168,7 +178,7 @@ func parseDueTime(field, text string) (int64, error) {
 	return input.Nanos(at), err
 }
 
-func (s *server) putSchedule(r *http.Request, tenant state.TenantID, spec *limpetv1.ScheduleSpec, describe func(state.View, *state.Schedule) (any, error)) (any, error) {
+func (s *server) putSchedule(r *http.Request, tenant state.TenantID, spec *limpetv1.ScheduleSpec, describe func(state.View, *state.Schedule) any) (any, error) {
 	made, err := s.calls.PutSchedules(r.Context(), tenant, operatorName(r), spec)
 	if err != nil {
 		if no, ok := transport.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
@@ -179,7 +189,7 @@ func (s *server) putSchedule(r *http.Request, tenant state.TenantID, spec *limpe
 		}
 		return nil, err
 	}
-	return describe(s.Backend.View(), made[0])
+	return describe(s.Backend.View(), made[0]), nil
 }
 
 // scheduleFilter selects and orders schedules for a list.
@@ -261,7 +271,7 @@ func (s *server) listOneTimeSchedules(r *http.Request, tenant state.TenantID) (a
 	}
 	view := s.Backend.View()
 	if len(statuses) > 0 {
-		f.matchesStatus = func(x *state.Schedule) (bool, error) { return s.hasStatus(r.Context(), view, x, statuses) }
+		f.matchesStatus = s.statusFilter(r.Context(), &f.search, view, statuses)
 	}
 	rows, total, err := f.selectPage(r.Context(), view, tenant, false, func(x *state.Schedule) string {
 		if f.sortField == "createdAt" {
@@ -274,11 +284,7 @@ func (s *server) listOneTimeSchedules(r *http.Request, tenant state.TenantID) (a
 	}
 	out := oneTimeScheduleList{Rows: []oneTimeScheduleItem{}, Pagination: newPagination(f.limit, f.offset, total)}
 	for _, x := range rows {
-		row, err := s.describeOneTimeSchedule(r.Context(), view, x)
-		if err != nil {
-			return nil, err
-		}
-		out.Rows = append(out.Rows, row)
+		out.Rows = append(out.Rows, s.describeOneTimeSchedule(r.Context(), &f.search, view, x))
 	}
 	return out, nil
 }
@@ -307,7 +313,7 @@ func (s *server) getOneTimeSchedule(r *http.Request, tenant state.TenantID) (any
 	if err != nil {
 		return nil, err
 	}
-	return s.describeOneTimeSchedule(r.Context(), s.Backend.View(), x)
+	return s.describeOneTimeSchedule(r.Context(), &transport.Search{}, s.Backend.View(), x), nil
 }
 
 type schedulePatch struct {

@@ -284,7 +284,7 @@ func TestListSchedulesWhoseRunsAreNotInHistory(t *testing.T) {
 
 		failSearches(seam.ErrUnavailable)
 		for query, want := range map[string]int{
-			"": http.StatusServiceUnavailable, "statuses=SUCCEEDED": http.StatusServiceUnavailable, "statuses=SCHEDULED": http.StatusOK,
+			"": http.StatusOK, "statuses=SCHEDULED&statuses=RUNNING": http.StatusOK, "statuses=SUCCEEDED": http.StatusServiceUnavailable,
 		} {
 			if w := h.do(http.MethodGet, path+"?"+query, ""); w.Code != want {
 				t.Errorf("while the history can't be searched, %q gets %d, want %d", query, w.Code, want)
