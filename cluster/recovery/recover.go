@@ -41,8 +41,8 @@ func (s *StoppedNode) Recover(clusterID string, others ...*StoppedNode) error {
 		}
 		servers = append(servers, raft.Server{ID: s.Servers[i].ID, Address: s.Servers[i].Address})
 	}
-	if err := s.checkNewestSnapshot(); err != nil {
-		return fmt.Errorf("recover the cluster from %q: %w", s.Dir, err)
+	if s.snapshotDamage != nil {
+		return s.snapshotDamage
 	}
 	past, err := s.openHistory()
 	if err != nil {
@@ -65,21 +65,6 @@ func (s *StoppedNode) Recover(clusterID string, others ...*StoppedNode) error {
 		}
 	}
 	return nil
-}
-
-// checkNewestSnapshot returns an error if the newest snapshot can't be read, and the log lacks its entries.
-// raft.RecoverCluster would use an older snapshot, and report no error.
-func (s *StoppedNode) checkNewestSnapshot() error {
-	kept, err := s.store.Snapshots.List()
-	last, err2 := s.store.Logs.LastIndex()
-	if err = errors.Join(err, err2); err != nil || len(kept) == 0 || kept[0].Index <= last {
-		return err
-	}
-	_, content, err := s.store.Snapshots.Open(kept[0].ID) // also verifies the checksum
-	if err != nil {
-		return fmt.Errorf("snapshot %s cannot be read, and the log lacks its entries: recover from another node, or restore a backup: %w", kept[0].ID, err)
-	}
-	return content.Close()
 }
 
 // saveClusterID saves the id of the recovered cluster in the node's directory. If an earlier recovery had left this

@@ -181,6 +181,18 @@ func saveDamagedSnapshot(d *testDirectory) {
 	must(d.t, os.WriteFile(filepath.Join(d.path, "snapshots", d.saveSnapshot(), "state.bin"), []byte("damaged"), 0o600))
 }
 
+func TestCheckFindsADamagedSnapshotBeforeTheRecovery(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		d := newDirectory(t, "a")
+		d.appendCommands(clustertest.RegisterWorker(1))
+		saveDamagedSnapshot(d)
+		d.deleteLog()
+		if err := d.stop().CheckRecovery(t.Context()); !errors.Is(err, ErrDamagedSnapshot) {
+			t.Errorf("got %v, want %v", err, ErrDamagedSnapshot)
+		}
+	})
+}
+
 func TestRecoveryReplacesADamagedSnapshotWithTheLog(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) {
 		d := newDirectory(t, "a")

@@ -24,10 +24,11 @@ import (
 
 // Reasons why CheckRecovery refuses a recovery. Its errors also match [member.ErrRefused].
 const (
-	ErrNewerLog     = seam.SentinelError("another directory has a newer log")
-	ErrOtherCluster = seam.SentinelError("the data belongs to another cluster")
-	ErrSameNode     = seam.SentinelError("two directories belong to the same node")
-	ErrNodeAnswers  = seam.SentinelError("a node of the cluster seems to be running")
+	ErrNewerLog        = seam.SentinelError("another directory has a newer log")
+	ErrOtherCluster    = seam.SentinelError("the data belongs to another cluster")
+	ErrSameNode        = seam.SentinelError("two directories belong to the same node")
+	ErrNodeAnswers     = seam.SentinelError("a node of the cluster seems to be running")
+	ErrDamagedSnapshot = seam.SentinelError("the newest snapshot is damaged")
 )
 
 // refuse returns an error that matches [member.ErrRefused] and reason. Its text explains the refusal to the operator.
@@ -52,6 +53,9 @@ type StoppedNode struct {
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 
 	store *logstore.Store
+	// snapshotDamage is set if the newest snapshot can't be read, and the log lacks its entries. raft.RecoverCluster
+	// would then use an older snapshot, and report no error. The node can still get the state of another node.
+	snapshotDamage error
 }
 
 // Open opens a data directory, and prevents a node from starting on it until Close. It changes the directory only as
@@ -102,6 +106,9 @@ func (s *StoppedNode) readLog() error {
 	if err != nil {
 		return fmt.Errorf("read the log: %w", err)
 	}
+	if s.Index > last {
+		s.snapshotDamage = s.checkSnapshot(kept[0].ID)
+	}
 	var packer pack.Packer
 	for i := s.Index + 1; i <= last; i++ {
 		var entry raft.Log
@@ -130,6 +137,15 @@ func (s *StoppedNode) readLog() error {
 	return nil
 }
 
+// checkSnapshot returns a refusal if a snapshot can't be opened, or if its checksum is wrong.
+func (s *StoppedNode) checkSnapshot(id string) error {
+	_, content, err := s.store.Snapshots.Open(id)
+	if err != nil {
+		return refuse(ErrDamagedSnapshot, "snapshot %s in %s cannot be read (%v), and the log lacks its entries: leave this directory out, or restore a backup", id, s.Dir, err)
+	}
+	return content.Close()
+}
+
 // isBehind reports whether the other node has a newer log than this one, by the rule that Raft uses for elections.
 func (s *StoppedNode) isBehind(other *StoppedNode) bool {
 	return cmp.Or(cmp.Compare(s.Term, other.Term), cmp.Compare(s.Index, other.Index)) < 0
@@ -145,6 +161,9 @@ func SortByLog(all []*StoppedNode) []*StoppedNode {
 // CheckRecovery returns an error if the cluster shouldn't be recovered from this node together with the others, for
 // example because another node has a newer log or a node of the cluster is still running.
 func (s *StoppedNode) CheckRecovery(ctx context.Context, others ...*StoppedNode) error {
+	if s.snapshotDamage != nil {
+		return s.snapshotDamage
+	}
 	for _, o := range others {
 		if s.isBehind(o) {
 			return refuse(ErrNewerLog, "%s, of node %q, has a newer log (term %d, entry %d) than %s (term %d, entry %d): recover from the newer one",
