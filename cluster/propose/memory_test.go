@@ -317,12 +317,18 @@ func TestOnlyLargeInputsOfNewRunsAreRefusedForTheLimitOnPayloads(t *testing.T) {
 // The garbage collector can end while the leader examines a command. The limit on payloads is then no reason to refuse it.
 func TestMemoryThatIsFreedDuringTheCheckCausesNoRefusalForPayloads(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		cfg, used := newFakeLog(time.Hour).newConfig(nil), uint64(900)
+		cfg, used, reads := newFakeLog(time.Hour).newConfig(nil), uint64(0), 0
 		cfg.Memory = func() seam.Memory {
-			defer func() { used = 0 }()
+			defer func() { used, reads = 0, reads+1 }()
 			return seam.Memory{Node: "a", Limit: 1000, Used: used}
 		}
-		if got := New(cfg).Enqueue([]forward.Offer{{Command: newTrigger()}}); len(got) > 0 && got[0].Memory.MaxPayloads > 0 {
+		p := New(cfg)
+		used, reads = 900, 0
+		got := p.Enqueue([]forward.Offer{{Command: newTrigger()}})
+		if reads < 2 {
+			t.Fatalf("the memory was read %d times, so it wasn't freed during the check", reads)
+		}
+		if len(got) > 0 {
 			t.Errorf("got the refusal %v, although the state has no payloads", got[0].Memory)
 		}
 	})

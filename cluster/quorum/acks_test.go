@@ -52,6 +52,17 @@ func TestEarlierAnswersDoNotConfirmLeader(t *testing.T) {
 	})
 }
 
+func TestOnlyAnswersOfItsTermConfirmLeader(t *testing.T) {
+	servers, sent := []raft.Server{{ID: "a"}, {ID: "b"}, {ID: "c"}}, time.Unix(100, 0)
+	for term, want := range map[uint64]bool{6: false, 7: true, 8: false} {
+		var a Acks
+		a.RecordConfirmation("b", sent, term)
+		if got, _ := a.WasLeaderAt("a", servers, 7, sent); got != want {
+			t.Errorf("an answer of term %d confirms the leader of term 7: %t, want %t", term, got, want)
+		}
+	}
+}
+
 // Heartbeats and entries use several connections, so a late answer to an older message must not replace a newer one.
 func TestLateAnswerDoesNotReplaceNewerOne(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
