@@ -329,10 +329,8 @@ func (n *node) evaluateSlowly(during time.Duration) cpubudget.Stats {
 	budget := cpubudget.New(cpubudget.Config{Processors: 1})
 	ctx, end := budget.BeginPatient(ctx, cpubudget.Caller{})
 	defer end()
-	go conditions.Run(slowContext{ctx, 100 * time.Millisecond}, n)
-	time.Sleep(during)
-	cancel()
-	time.Sleep(time.Second)
+	time.AfterFunc(during, cancel)
+	conditions.Run(slowContext{ctx, 100 * time.Millisecond}, n)
 	return budget.Stats()
 }
 
