@@ -63,21 +63,22 @@ run: build ## start a cluster of three nodes on this machine
 demo: build ## kill the leader and a worker while sample runs use them, and check that no state was lost (half a minute)
 	bin/limpet dev --nodes 3 --demo --check
 
-# The shell function `part ARGUMENT...` calls make, and goes on if that fails. `results` prints how each part has ended,
-# and fails if one of them has failed.
+# The shell function `part ARGUMENT...` calls make, and goes on if that fails. `results` prints how each part has ended
+# and which Go tests have failed. It fails if a part has failed.
 define PARTS
 export LIMPET_BIN=$(CURDIR)/bin/limpet
 lines=() status=0
+rm -rf $(CACHE)/failed
 part() {
 	local began=$$SECONDS result=passed
 	$(MAKE) --no-print-directory "$$@" || { result=FAILED status=1; }
 	lines+=("$$(printf '%s %5d s  make %s' $$result $$((SECONDS - began)) "$$*")")
 }
-results() { printf '%s\n' "" "$${lines[@]}"; return $$status; }
+results() { printf '%s\n' "" "$${lines[@]}"; cat $(CACHE)/failed/* 2>/dev/null || true; return $$status; }
 endef
 
 .PHONY: test
-test: build ## run the Go tests, a short simulation, and sticky runs with the Python and TypeScript SDKs while the leader is killed (some minutes)
+test: build ## run the Go tests, a short simulation, and sticky runs with the Python and TypeScript SDKs while the leader is killed
 	@$(PARTS)
 	part go-test ARGS=--short
 	part sdk-test ARGS=--short

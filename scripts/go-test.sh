@@ -7,7 +7,8 @@
 #	scripts/go-test.sh --race            the short tests of the packages that start goroutines, with the race detector
 #	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; an option above can come first
 #
-# gotestsum prints the failed tests. The numbers of passed, failed and skipped tests are written to .cache/counts.
+# gotestsum prints the failed tests. The numbers of passed, failed and skipped tests are written to .cache/counts,
+# and the commands that repeat the failed tests to .cache/failed.
 # `make lint` runs vet.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -59,17 +60,25 @@ selected_packages() {
 	esac
 }
 
-# run_tests PART ARGUMENT...: runs go test, and writes the counts to a file for this part.
+# run_tests PART ARGUMENT...: runs go test, and writes the counts and the failed tests to files for this part.
 run_tests() {
-	.tools/bin/gotestsum --format pkgname-and-test-fails --format-hide-empty-pkg --hide-summary=skipped \
+	local events=.cache/$name-$1.json target=go-test
+	if [ "$name" = go-race ]; then target=race-test; fi
+	echo "running the Go tests ($1); each package is listed when it has finished"
+	.tools/bin/gotestsum --format pkgname-and-test-fails --format-hide-empty-pkg --hide-summary=skipped --jsonfile-timing-events "$events" \
 		--post-run-command "bash -c 'echo \$((TESTS_TOTAL - TESTS_FAILED - TESTS_SKIPPED)) \$((TESTS_FAILED + TESTS_ERRORS)) \$TESTS_SKIPPED >.cache/counts/$name-$1'" \
 		-- "${flags[@]}" "${@:2}" || status=1
+	sed -nE 's|.*"Action":"fail","Package":"'"$(go list -m)"'([^"]*)","Test":"([^"/]+)".*|failed: make '$target' ARGS="-run \2 .\1"|p' "$events" >".cache/failed/$name-$1"
 }
 
-mkdir -p .cache/counts
+mkdir -p .cache/counts .cache/failed
 status=0
 if [ $# -gt 0 ]; then
 	run_tests selected "$@"
+	if [ "$(cat ".cache/counts/$name-selected")" = "0 0 0" ]; then
+		echo "no test matches \"$*\"; -run takes a part of a test's name" >&2
+		exit 1
+	fi
 	exit "$status"
 fi
 
