@@ -16,7 +16,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # The tests of these packages start processes or use real time. They run after the other tests, which fill all cores.
 real_time='/(cmd/limpet|tests/.*|faults/lab|client/agent|client/internal/member|bench/ceiling|internal/(devcluster|gossipnet|tlsfiles))$'
 
-# These packages of that kind fill all cores themselves, with floods of calls or with builds. They run alone.
+# These packages use real time too, but their floods of calls or their builds fill all cores. They run alone.
 alone='/tests/(attack|packages)$'
 
 # These packages run the commands of all pages, and build the published packages. They need more tools.

@@ -66,7 +66,7 @@ func TestPanicEndsOnlyItsCall(t *testing.T) {
 	})
 }
 
-// The limits are the same for calls over the network, and for calls within the process such as those of the dashboard.
+// The dashboard makes its calls within the process. They have the same limits as calls over the network.
 func TestLimitsOfRequestsAndAnswers(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		const overhead = 3 // the tag and the length of a field

@@ -243,7 +243,7 @@ func sizedOffer(cmd fsm.Command, size int) forward.Offer {
 	return forward.Offer{Command: cmd, Data: make([]byte, size)}
 }
 
-// Commands that the leader has accepted but not proposed will need memory too, also those of the same message.
+// A command counts as used memory as soon as the leader accepts it. This includes earlier commands of the same message.
 func TestAcceptedCommandsCountAsUsedMemory(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		l := newFakeLog(time.Hour)

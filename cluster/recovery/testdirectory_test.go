@@ -131,7 +131,7 @@ func (d *testDirectory) appendCommands(cmds ...fsm.Command) {
 	d.appendCommandsAfter(time.Millisecond, cmds...)
 }
 
-// appendCommandsAfter appends an entry whose cluster time is pause after that of the previous entry.
+// appendCommandsAfter advances the cluster time by pause, and appends an entry with the commands.
 func (d *testDirectory) appendCommandsAfter(pause time.Duration, cmds ...fsm.Command) {
 	d.t.Helper()
 	data, err := new(pack.Packer).Encode(mustApply(d.t, d.machine, pause, cmds...))

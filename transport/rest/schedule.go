@@ -102,8 +102,8 @@ func (s *server) runOfSchedule(ctx context.Context, search *transport.Search, vi
 	return view, nil, err
 }
 
-// statusFilter returns a function that reports whether a one-time schedule has one of the statuses. Its status is that of
-// its run, or SCHEDULED while it waits. It has no status after its run was deleted from the history.
+// statusFilter returns a filter for one-time schedules with one of the statuses. A schedule is SCHEDULED while it waits,
+// and then has the status of its run. If the history no longer has the run, the schedule matches no status.
 func (s *server) statusFilter(ctx context.Context, search *transport.Search, view state.View, statuses []string) func(*state.Schedule) (bool, error) {
 	needsHistory := slices.ContainsFunc(statuses, func(name string) bool { return name == "SUCCEEDED" || name == "FAILED" || name == "CANCELLED" })
 	return func(x *state.Schedule) (bool, error) {
