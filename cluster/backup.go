@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/levels"
 	"github.com/limpet-dev/limpet/cluster/recovery"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // saveTimeout limits how long SaveSnapshot waits until the node has applied all committed entries.
@@ -21,20 +21,20 @@ const restoreTimeout = 10 * time.Minute
 
 // SaveSnapshot writes the whole state to w, including everything that was committed before the call. It works on every
 // node, and the node continues to apply entries meanwhile.
-func (n *Node) SaveSnapshot(ctx context.Context, w io.Writer) (seam.Snapshot, error) {
+func (n *Node) SaveSnapshot(ctx context.Context, w io.Writer) (clusterapi.Snapshot, error) {
 	current, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
 	if err := n.Barrier(current); err != nil {
-		return seam.Snapshot{}, err
+		return clusterapi.Snapshot{}, err
 	}
 	return backup.Write(w, n.View(), n.Wall())
 }
 
 // ReceiveSnapshot stores a backup for RestoreSnapshot. The node keeps only the latest backup.
-func (n *Node) ReceiveSnapshot(from io.Reader) (seam.Snapshot, error) {
+func (n *Node) ReceiveSnapshot(from io.Reader) (clusterapi.Snapshot, error) {
 	b, err := backup.Receive(n.cfg.DataDir, from)
 	if err != nil {
-		return seam.Snapshot{}, err
+		return clusterapi.Snapshot{}, err
 	}
 	n.setReceivedBackup(b)
 	return b.Snapshot, nil
@@ -51,14 +51,14 @@ func (n *Node) setReceivedBackup(b *backup.File) {
 // the leader. If the restore is refused and nothing has changed, the error wraps [ErrRefused] and gives the reason. The
 // node deletes the backup even if the restore fails, because clients upload it again before each attempt, and it can
 // need much disk space.
-func (n *Node) RestoreSnapshot(ctx context.Context, r seam.Restore) error {
+func (n *Node) RestoreSnapshot(ctx context.Context, r clusterapi.Restore) error {
 	b := n.receivedBackup.Swap(nil) // from now on, no other goroutine can use or close the backup
 	if b == nil {
 		return fmt.Errorf("%w: no backup was uploaded to this node", ErrRefused)
 	}
 	defer func() { _ = b.Close() }()
 	if !n.Leading() {
-		return seam.ErrNotLeader
+		return clusterapi.ErrNotLeader
 	}
 	if err := recovery.CheckRestore(b, n.View(), levels.CommonLevel(n.nodes.Levels()), r); err != nil {
 		return err

@@ -21,18 +21,18 @@ import (
 	"github.com/limpet-dev/limpet/cluster/recovery"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // createBackup creates a backup of the cluster through node n, and returns the bytes of the file.
 func (b *testCluster) createBackup(n *Node) []byte {
 	b.t.Helper()
-	return b.writeBackup(func(w io.Writer) (seam.Snapshot, error) { return n.SaveSnapshot(b.t.Context(), w) })
+	return b.writeBackup(func(w io.Writer) (clusterapi.Snapshot, error) { return n.SaveSnapshot(b.t.Context(), w) })
 }
 
 // writeBackup creates a backup file whose content save writes, and returns the bytes of the file.
-func (b *testCluster) writeBackup(save func(io.Writer) (seam.Snapshot, error)) []byte {
+func (b *testCluster) writeBackup(save func(io.Writer) (clusterapi.Snapshot, error)) []byte {
 	b.t.Helper()
 	path := filepath.Join(b.t.TempDir(), "backup")
 	_, err := backup.Create(path, save)
@@ -47,7 +47,7 @@ func (b *testCluster) writeBackup(save func(io.Writer) (seam.Snapshot, error)) [
 }
 
 // restore uploads a backup to the leader and restores it.
-func (b *testCluster) restore(raw []byte, r seam.Restore) error {
+func (b *testCluster) restore(raw []byte, r clusterapi.Restore) error {
 	b.t.Helper()
 	leader := b.leader()
 	info, err := leader.ReceiveSnapshot(bytes.NewReader(raw))
@@ -102,10 +102,10 @@ func TestRestoreReplacesStateOfAllNodes(t *testing.T) {
 		}
 		b.awaitEqualStates(3)
 		seq := b.leader().View().Seq()
-		if err := b.restore(saved, seam.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "24 workers") {
+		if err := b.restore(saved, clusterapi.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "24 workers") {
 			t.Fatalf("without the option to replace data: got %v, want ErrRefused", err)
 		}
-		if err := b.restore(saved, seam.Restore{Replace: true, Actor: "ops"}); err != nil {
+		if err := b.restore(saved, clusterapi.Restore{Replace: true, Actor: "ops"}); err != nil {
 			t.Fatal(err)
 		}
 		b.awaitEqualStates(3)
@@ -151,17 +151,17 @@ func TestRestoreBackupOfAnotherCluster(t *testing.T) {
 			}
 		}
 		b := startTestCluster(t, 3, other)
-		if err := b.restore(saved, seam.Restore{}); err != nil {
+		if err := b.restore(saved, clusterapi.Restore{}); err != nil {
 			t.Fatal(err)
 		}
 		b.awaitEqualStates(3)
 		if view := b.follower().View(); countWorkers(b.follower()) != 3 || view.ClusterID() != "the next cluster" {
 			t.Errorf("got %d workers in cluster %q, want 3 workers in the next cluster", countWorkers(b.follower()), view.ClusterID())
 		}
-		if err := b.restore(saved, seam.Restore{Replace: true}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "cluster-under-test") {
+		if err := b.restore(saved, clusterapi.Restore{Replace: true}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "cluster-under-test") {
 			t.Errorf("restore from another cluster: got %v, want ErrRefused", err)
 		}
-		if err := b.restore(saved, seam.Restore{Replace: true, Foreign: true}); err != nil {
+		if err := b.restore(saved, clusterapi.Restore{Replace: true, Foreign: true}); err != nil {
 			t.Error(err)
 		}
 	})
@@ -178,7 +178,7 @@ func TestStoppedNodeGetsRestoredState(t *testing.T) {
 			mustPropose(t, b.leader(), clustertest.RegisterWorker(2+i))
 		}
 		b.kill(away)
-		if err := b.restore(saved, seam.Restore{Replace: true}); err != nil {
+		if err := b.restore(saved, clusterapi.Restore{Replace: true}); err != nil {
 			t.Fatal(err)
 		}
 		mustPropose(t, b.leader(), clustertest.RegisterWorker(9))
@@ -202,17 +202,17 @@ func TestRestoreRefusesToDeleteNewData(t *testing.T) {
 			t.Fatal(err)
 		}
 		saved := n.receivedBackup.Load()
-		if _, err := recovery.NewRestoredState(saved, n.View(), seam.Restore{}); err != nil {
+		if _, err := recovery.NewRestoredState(saved, n.View(), clusterapi.Restore{}); err != nil {
 			t.Fatalf("empty cluster: %v", err)
 		}
 		mustPropose(t, n, &limpetv1.Command{Kind: &limpetv1.Command_KeepToken{KeepToken: &limpetv1.KeepToken{
 			TenantId: "707d0855-80ab-4e1f-a156-f1c4546cbf52", TokenId: "22222222-2222-4222-8222-222222222222", Role: "sdk", Ttl: int64(time.Hour), Actor: "ops",
 		}}})
-		if _, err := recovery.NewRestoredState(saved, n.View(), seam.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "1 tokens") {
+		if _, err := recovery.NewRestoredState(saved, n.View(), clusterapi.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "1 tokens") {
 			t.Errorf("cluster with a token: got %v, want ErrRefused", err)
 		}
 		mustPropose(t, n, clustertest.RegisterWorker(1))
-		if _, err := recovery.NewRestoredState(saved, n.View(), seam.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "1 workers") {
+		if _, err := recovery.NewRestoredState(saved, n.View(), clusterapi.Restore{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "1 workers") {
 			t.Errorf("cluster with a worker: got %v, want ErrRefused", err)
 		}
 	})
@@ -242,7 +242,7 @@ func TestRestoreConfirmsNoCommandWithoutMajority(t *testing.T) {
 		}
 		broken, breakOff := context.WithCancel(t.Context())
 		restored := make(chan error, 1)
-		go func() { restored <- leader.RestoreSnapshot(broken, seam.Restore{Sum: info.Sum, Replace: true}) }()
+		go func() { restored <- leader.RestoreSnapshot(broken, clusterapi.Restore{Sum: info.Sum, Replace: true}) }()
 		for leader.Leading() && len(restored) == 0 {
 			time.Sleep(delay)
 		}
@@ -284,7 +284,7 @@ func TestBackupIsUnaffectedByCommandsAndCompaction(t *testing.T) {
 		n := b.follower()
 		mustApply(t, b.leader(), clustertest.RegisterWorker(0)) // n may not have applied this command yet
 		last := b.leader().group.Raft().LastIndex()
-		saved := b.writeBackup(func(w io.Writer) (seam.Snapshot, error) {
+		saved := b.writeBackup(func(w io.Writer) (clusterapi.Snapshot, error) {
 			return n.SaveSnapshot(t.Context(), &hookWriter{w, func() {
 				for i := range 2 * minTrailingLogs {
 					testkit.TakesBetween(t, 0, callTime, func() { mustApply(t, n, clustertest.RegisterWorker(1+i)) })
@@ -297,7 +297,7 @@ func TestBackupIsUnaffectedByCommandsAndCompaction(t *testing.T) {
 				})
 			}})
 		})
-		if err := b.restore(saved, seam.Restore{Replace: true}); err != nil {
+		if err := b.restore(saved, clusterapi.Restore{Replace: true}); err != nil {
 			t.Fatal(err)
 		}
 		b.awaitEqualStates(3)
@@ -317,20 +317,20 @@ func TestOnlyTheLatestUploadIsRestoredAndOnlyOnce(t *testing.T) {
 			backups[i] = b.createBackup(leader)
 		}
 		mustApply(t, leader, clustertest.RegisterWorker(2))
-		upload := func(n *Node, raw []byte) seam.Restore {
+		upload := func(n *Node, raw []byte) clusterapi.Restore {
 			info, err := n.ReceiveSnapshot(bytes.NewReader(raw))
 			if err != nil {
 				t.Fatal(err)
 			}
-			return seam.Restore{Sum: info.Sum, Replace: true}
+			return clusterapi.Restore{Sum: info.Sum, Replace: true}
 		}
-		expect := func(step string, n *Node, r seam.Restore, want error, workers int) {
+		expect := func(step string, n *Node, r clusterapi.Restore, want error, workers int) {
 			t.Helper()
 			if err := n.RestoreSnapshot(t.Context(), r); !errors.Is(err, want) || countWorkers(leader) != workers {
 				t.Fatalf("%s: got %v and %d workers, want %v and %d", step, err, countWorkers(leader), want, workers)
 			}
 		}
-		expect("at a follower", follower, upload(follower, backups[0]), seam.ErrNotLeader, 3)
+		expect("at a follower", follower, upload(follower, backups[0]), clusterapi.ErrNotLeader, 3)
 		first, second := upload(leader, backups[0]), upload(leader, backups[1])
 		expect("the earlier upload", leader, first, ErrRefused, 3)
 		expect("the later upload after a failed restore", leader, second, ErrRefused, 3)
@@ -352,7 +352,7 @@ func TestBackupFromBeforeARecoveryCanBeRestored(t *testing.T) {
 			c.checkHealth()
 		}
 		mustApply(t, c.leader(), &limpetv1.Command{Kind: &limpetv1.Command_PutKey{PutKey: &limpetv1.PutKey{Id: "key-2", Private: []byte("private"), Public: []byte("public")}}})
-		if err := c.restore(saved, seam.Restore{Replace: true, Foreign: true}); err != nil {
+		if err := c.restore(saved, clusterapi.Restore{Replace: true, Foreign: true}); err != nil {
 			t.Fatal(err)
 		}
 		c.workers = workers

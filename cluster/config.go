@@ -14,8 +14,8 @@ import (
 	"github.com/limpet-dev/limpet/cluster/setting"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // Sink receives notifications about changes of the node's state, see [group.Sink].
@@ -40,7 +40,7 @@ type Config struct {
 	// GRPCAddr and HTTPAddr are published to clients and dashboards. The node itself doesn't listen on them.
 	GRPCAddr, HTTPAddr string
 	// Ports returns how the ports of GRPCAddr and HTTPAddr are secured, for the status of the cluster. It may be nil.
-	Ports func() seam.Ports
+	Ports func() clusterapi.Ports
 	// Connections returns the number of connections to those ports that have a valid token, and its limit. It may be nil.
 	Connections func() (used, limit int)
 
@@ -120,7 +120,7 @@ type Config struct {
 	Level int
 	// CommitTime receives how long each entry of this leader waits for its commit. ApplyTime receives how long each
 	// entry takes to apply. Both may be nil.
-	CommitTime, ApplyTime seam.Observer
+	CommitTime, ApplyTime clusterapi.Observer
 	// Logger receives the log of the node. If it is nil, nothing is logged.
 	Logger hclog.Logger
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -151,7 +151,7 @@ func TestEachLeaderKnowsTheMemoryOfAllNodes(t *testing.T) {
 			time.Sleep(report)
 			for _, n := range b.nodes {
 				_, err := n.Propose(t.Context(), newStartRunsCommand(1))
-				if short, ok := errors.AsType[*seam.MemoryError](err); !ok || short.Node != name || short.Limit != size {
+				if short, ok := errors.AsType[*clusterapi.MemoryError](err); !ok || short.Node != name || short.Limit != size {
 					t.Errorf("new run at %s: got %v, want a MemoryError for %s with its limit", n.Name(), err, name)
 				}
 			}

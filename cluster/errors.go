@@ -3,18 +3,18 @@ package cluster
 import (
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
-	// ErrUnavailable means that a call got no answer in time, so its outcome is unknown. See [seam.ErrUnavailable].
-	ErrUnavailable = seam.ErrUnavailable
-	// ErrOverloaded means that too many commands are waiting. The call had no effect. See [seam.ErrOverloaded].
-	ErrOverloaded = seam.ErrOverloaded
-	// ErrNoNode means that the cluster has no node with the given name. See [seam.ErrNoNode].
-	ErrNoNode = seam.ErrNoNode
-	// ErrClosed means that the node is stopping. The call had no effect. See [seam.ErrClosed].
-	ErrClosed = seam.ErrClosed
+	// ErrUnavailable means that a call got no answer in time, so its outcome is unknown. See [clusterapi.ErrUnavailable].
+	ErrUnavailable = clusterapi.ErrUnavailable
+	// ErrOverloaded means that too many commands are waiting. The call had no effect. See [clusterapi.ErrOverloaded].
+	ErrOverloaded = clusterapi.ErrOverloaded
+	// ErrNoNode means that the cluster has no node with the given name. See [clusterapi.ErrNoNode].
+	ErrNoNode = clusterapi.ErrNoNode
+	// ErrClosed means that the node is stopping. The call had no effect. See [clusterapi.ErrClosed].
+	ErrClosed = clusterapi.ErrClosed
 	// ErrDisk means that the node stopped because it could not write its log. See [logstore.ErrDisk].
 	ErrDisk = logstore.ErrDisk
 	// ErrDamaged means that the node has lost entries of its log and must not start again. See [logstore.ErrDamaged].

@@ -17,7 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/peer"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -132,4 +132,4 @@ func TestRepeatedCallsGiveTheirPlacesBack(t *testing.T) {
 	})
 }
 
-func hasError(s seam.NodeStatus) bool { return s.Error != "" }
+func hasError(s clusterapi.NodeStatus) bool { return s.Error != "" }

@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // groupID identifies this node's only Raft group in messages between nodes.
@@ -103,7 +103,7 @@ func (n *Node) CaughtUp(ctx context.Context) { n.group.CaughtUp(ctx) }
 func (n *Node) askReadIndex(ctx context.Context) (state.Instant, error) {
 	conn := n.leaderConn(ctx)
 	if conn == nil {
-		return 0, seam.ErrNotLeader
+		return 0, clusterapi.ErrNotLeader
 	}
 	return group.AskReadIndex(ctx, groupID, conn.Call)
 }
@@ -116,9 +116,9 @@ func (n *Node) View() state.View { return n.group.View() }
 func (n *Node) Wall() time.Time { return n.group.Wall() }
 
 // Load returns the load of the cluster, as this node sees it.
-func (n *Node) Load() seam.Load {
+func (n *Node) Load() clusterapi.Load {
 	node := n.forwarder.Load()
-	i := seam.Load{Saturated: node.Saturated, Refused: node.Refused + n.refusedRuns.Load(), Repeats: node.Repeats}
+	i := clusterapi.Load{Saturated: node.Saturated, Refused: node.Refused + n.refusedRuns.Load(), Repeats: node.Repeats}
 	if l := n.leader.Load(); l != nil {
 		own := l.Load()
 		own.Refused, own.Repeats = i.Refused, i.Repeats

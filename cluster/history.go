@@ -7,7 +7,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // HistoryConfig limits the history of finished runs on disk.
@@ -51,4 +51,4 @@ func (n *Node) PastRuns(visit func(*state.Archived) bool) error {
 }
 
 // HistoryStats returns statistics about this node's history.
-func (n *Node) HistoryStats() seam.HistoryStats { return n.history.Stats() }
+func (n *Node) HistoryStats() clusterapi.HistoryStats { return n.history.Stats() }

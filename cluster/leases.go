@@ -7,7 +7,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/lease"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // newLeaseWatch creates the object with which a new leader checks the leases of all workers.
@@ -41,7 +41,7 @@ func (n *Node) suspectOldSessions(ctx context.Context) {
 }
 
 // WorkerGossip returns counts of the worker processes in this node's gossip.
-func (n *Node) WorkerGossip() seam.WorkerGossip { return n.nodeRequests.WorkerGossip() }
+func (n *Node) WorkerGossip() clusterapi.WorkerGossip { return n.nodeRequests.WorkerGossip() }
 
 // Settles returns how long silent workers will still keep their leases because this leader is new. It returns 0 if this
 // node isn't the leader.

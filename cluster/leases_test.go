@@ -19,9 +19,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
 	"github.com/limpet-dev/limpet/internal/nettest"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -51,7 +51,7 @@ func (*fakeWorker) LocalState(bool) []byte { return nil }
 // MergeRemoteState implements memberlist.Delegate.
 func (*fakeWorker) MergeRemoteState([]byte, bool) {}
 
-func startFakeWorker(tb testing.TB, network *nettest.Network, info seam.Membership) *fakeWorker {
+func startFakeWorker(tb testing.TB, network *nettest.Network, info clusterapi.Membership) *fakeWorker {
 	tb.Helper()
 	must := func(err error) {
 		tb.Helper()

@@ -8,12 +8,12 @@ import (
 	"github.com/limpet-dev/limpet/cluster/awake"
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/fsm/settings"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // memoryUse returns how much memory this node may use, and how much it uses.
-func (n *Node) memoryUse() seam.Memory {
-	m := seam.Memory{Node: n.cfg.Name}
+func (n *Node) memoryUse() clusterapi.Memory {
+	m := clusterapi.Memory{Node: n.cfg.Name}
 	if n.cfg.Memory != nil {
 		m.Limit, m.Used = n.cfg.Memory(propose.StateBytes(n.View()))
 	}

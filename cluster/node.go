@@ -29,8 +29,8 @@ import (
 	"github.com/limpet-dev/limpet/cluster/raftnet"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
-	"github.com/limpet-dev/limpet/internal/verdict"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/triggerexpr"
 )
 
 // Node is a coordinator node. Its methods are safe for concurrent use.
@@ -57,7 +57,7 @@ type Node struct {
 	transport      *raftnet.Transport
 	history        *history.Store
 	historySearch  *history.Search
-	evaluator      verdict.Evaluator
+	evaluator      triggerexpr.Evaluator
 
 	leader         atomic.Pointer[leader] // set while this node runs the leader's duties
 	refusedRuns    atomic.Int64           // number of runs that this node has refused as the leader
@@ -300,4 +300,4 @@ func (n *Node) fatal(err error) {
 }
 
 // DiskHealth returns statistics about writes to the log.
-func (n *Node) DiskHealth() seam.DiskHealth { return n.storage.Health() }
+func (n *Node) DiskHealth() clusterapi.DiskHealth { return n.storage.Health() }

@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/lease"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // memberList provides access to the nodes of the cluster. [member.Nodes] implements it.
@@ -95,9 +95,9 @@ func (n *nodeRequests) ProbeLocally(ctx context.Context, process string) *limpet
 }
 
 // WorkerGossip returns counts of the worker processes in this node's gossip, and of the probes.
-func (n *nodeRequests) WorkerGossip() seam.WorkerGossip {
+func (n *nodeRequests) WorkerGossip() clusterapi.WorkerGossip {
 	state, deaths := n.Processes.Count()
-	return seam.WorkerGossip{
+	return clusterapi.WorkerGossip{
 		Alive: state[0], Dead: state[1], Left: state[2], Deaths: deaths,
 		ProbedAlive: n.Probes[lease.Alive].Load(), ProbedGone: n.Probes[lease.Gone].Load(), ProbedUnsure: n.Probes[lease.Unsure].Load(),
 	}

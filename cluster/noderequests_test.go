@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/lease"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -101,7 +101,7 @@ func TestGossipForLeases(t *testing.T) {
 	n.Probes[lease.Alive].Store(5)
 	n.Probes[lease.Gone].Store(6)
 	n.Probes[lease.Unsure].Store(7)
-	if got, want := n.WorkerGossip(), (seam.WorkerGossip{Alive: 1, Dead: 2, Left: 3, Deaths: 4, ProbedAlive: 5, ProbedGone: 6, ProbedUnsure: 7}); got != want {
+	if got, want := n.WorkerGossip(), (clusterapi.WorkerGossip{Alive: 1, Dead: 2, Left: 3, Deaths: 4, ProbedAlive: 5, ProbedGone: 6, ProbedUnsure: 7}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

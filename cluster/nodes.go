@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // openMembership starts the gossip with other nodes.
@@ -118,7 +118,7 @@ func (n *Node) KeyMismatch() (by string, isNew bool) { return n.nodes.KeyMismatc
 
 // Membership returns the nodes that haven't left the cluster, even if they are down, and the settings for the gossip
 // with workers.
-func (n *Node) Membership() seam.Membership {
+func (n *Node) Membership() clusterapi.Membership {
 	info := n.nodes.Membership()
 	info.LeaseTTL = n.cfg.Lease.TTL
 	return info

@@ -11,7 +11,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/member"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -128,7 +128,7 @@ func (c *operatedCluster) checkHealth() {
 func (c *operatedCluster) restoreBackup() {
 	saved, era := c.createBackup(c.follower()), c.leader().View().Era()
 	mustApply(c.t, c.follower(), clustertest.RegisterWorker(1000)) // the restore removes this worker
-	if err := c.restore(saved, seam.Restore{Replace: true}); err != nil {
+	if err := c.restore(saved, clusterapi.Restore{Replace: true}); err != nil {
 		c.t.Fatal(err)
 	}
 	if c.leader().View().Era() == era {

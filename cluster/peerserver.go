@@ -8,7 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/lease"
 	"github.com/limpet-dev/limpet/cluster/peer"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // peerHandler handles messages from other nodes.
@@ -28,7 +28,7 @@ func (h peerHandler) Receive(c *peer.Frames, from string, f *limpetv1.PeerFrame)
 		if l != nil {
 			l.leaseWatch.RecordBatch(state.NodeID(from), lease.ReadBatch(body.Vouchers))
 			if m := body.Vouchers.GetMemory(); m != nil {
-				l.RecordMemory(seam.Memory{Node: from, Limit: m.GetLimit(), Used: m.GetUsed()})
+				l.RecordMemory(clusterapi.Memory{Node: from, Limit: m.GetLimit(), Used: m.GetUsed()})
 			}
 		}
 		return false, nil
@@ -73,7 +73,7 @@ func (h peerHandler) Answer(ctx context.Context, from string, f *limpetv1.PeerFr
 	n := h.node
 	if f.GetGroup() != groupID {
 		if f.GetReadIndexRequest() != nil {
-			return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ReadIndexAnswer{ReadIndexAnswer: &limpetv1.ReadIndexAnswer{Error: seam.ErrNotLeader.Error()}}}
+			return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ReadIndexAnswer{ReadIndexAnswer: &limpetv1.ReadIndexAnswer{Error: clusterapi.ErrNotLeader.Error()}}}
 		}
 		return &limpetv1.PeerFrame{}
 	}

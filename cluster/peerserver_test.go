@@ -6,7 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/peer"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -32,7 +32,7 @@ func TestMessagesForAnotherGroupAreRefused(t *testing.T) {
 		if _, err := h.Receive(nil, "node-2", &limpetv1.PeerFrame{Group: 7, Body: &limpetv1.PeerFrame_Vouchers{Vouchers: &limpetv1.PeerVouchers{}}}); err != nil {
 			t.Error(err)
 		}
-		if a := h.Answer(t.Context(), "node-2", &limpetv1.PeerFrame{Group: 7, Body: &limpetv1.PeerFrame_ReadIndexRequest{ReadIndexRequest: &limpetv1.ReadIndexRequest{}}}); a.GetReadIndexAnswer().GetError() != seam.ErrNotLeader.Error() {
+		if a := h.Answer(t.Context(), "node-2", &limpetv1.PeerFrame{Group: 7, Body: &limpetv1.PeerFrame_ReadIndexRequest{ReadIndexRequest: &limpetv1.ReadIndexRequest{}}}); a.GetReadIndexAnswer().GetError() != clusterapi.ErrNotLeader.Error() {
 			t.Errorf("request for another group: got %v", a)
 		}
 	})

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // savedCluster lists the runs and logs of a cluster, as an earlier release returned them before it stopped.
@@ -99,7 +99,7 @@ func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
 // from the snapshot that the restore has written.
 func checkRestoreAndRestart(t *testing.T, b *testCluster, want savedCluster) {
 	t.Helper()
-	if err := b.restore(b.createBackup(b.follower()), seam.Restore{Replace: true}); err != nil {
+	if err := b.restore(b.createBackup(b.follower()), clusterapi.Restore{Replace: true}); err != nil {
 		t.Fatal(err)
 	}
 	b.awaitEqualStates(3)

@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -52,7 +52,7 @@ func TestFollowerReturnsRefusalOfSaturatedLeader(t *testing.T) {
 		restore := saturate(t, leader)
 		testkit.Takes(t, 2*delay, func() {
 			_, err := follower.Propose(t.Context(), newStartRunsCommand(1))
-			if full, ok := errors.AsType[*seam.SaturatedError](err); !ok || full.After < time.Second {
+			if full, ok := errors.AsType[*clusterapi.SaturatedError](err); !ok || full.After < time.Second {
 				t.Errorf("got %v, want a SaturatedError", err)
 			}
 		})

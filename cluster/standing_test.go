@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -20,10 +20,10 @@ func TestStandingNeedsNoOtherNode(t *testing.T) {
 		})
 		b.start(b.names[:3]...)
 		b.awaitReady()
-		says := func(n *Node, want seam.Standing, states ...string) {
+		says := func(n *Node, want clusterapi.Standing, states ...string) {
 			t.Helper()
 			for i, state := range states {
-				want.Members = append(want.Members, seam.Member{Name: b.names[i], State: state})
+				want.Members = append(want.Members, clusterapi.Member{Name: b.names[i], State: state})
 			}
 			b.await(maxWait, func() error {
 				got := n.Standing()
@@ -43,7 +43,7 @@ func TestStandingNeedsNoOtherNode(t *testing.T) {
 			})
 		}
 		leader, other := b.leader(), b.follower()
-		all := seam.Standing{Leader: leader.Name(), Voters: 3, Alive: 3, Quorum: true}
+		all := clusterapi.Standing{Leader: leader.Name(), Voters: 3, Alive: 3, Quorum: true}
 		says(leader, all, "alive", "alive", "alive")
 		says(other, all, "alive", "alive", "alive")
 		b.start("node-4")
@@ -56,6 +56,6 @@ func TestStandingNeedsNoOtherNode(t *testing.T) {
 				b.kill(name)
 			}
 		}
-		says(other, seam.Standing{Voters: 3, Alive: 1}, states...)
+		says(other, clusterapi.Standing{Voters: 3, Alive: 1}, states...)
 	})
 }

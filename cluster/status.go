@@ -14,33 +14,33 @@ import (
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // statusApplyWait is how long a node waits until it has applied the log entry that a status request names. Then it
 // answers in any case.
 const statusApplyWait = 150 * time.Millisecond
 
-// ClusterStatus requests the status of every node. With [seam.WithHashes], it retries for a short time to get the hashes
+// ClusterStatus requests the status of every node. With [clusterapi.WithHashes], it retries for a short time to get the hashes
 // of all nodes at the same log position.
-func (n *Node) ClusterStatus(ctx context.Context, detail seam.StatusDetail) (seam.ClusterStatus, error) {
+func (n *Node) ClusterStatus(ctx context.Context, detail clusterapi.StatusDetail) (clusterapi.ClusterStatus, error) {
 	if n.ctx.Err() != nil {
-		return seam.ClusterStatus{}, fmt.Errorf("get the status: %w", seam.ErrClosed)
+		return clusterapi.ClusterStatus{}, fmt.Errorf("get the status: %w", clusterapi.ErrClosed)
 	}
 	ask := n.nodes.QuickStatus
-	if detail == seam.WithHashes {
+	if detail == clusterapi.WithHashes {
 		ask = n.nodes.Status
 	}
 	nodes := ask(ctx, n.NodeStatus) // this takes a while, so it comes before the values that should be current
 	view := n.group.View()
-	status := seam.ClusterStatus{ClusterID: view.ClusterID(), Saturated: n.Load().Saturated, Level: view.Level(), Nodes: nodes}
+	status := clusterapi.ClusterStatus{ClusterID: view.ClusterID(), Saturated: n.Load().Saturated, Level: view.Level(), Nodes: nodes}
 	_, id := n.group.Raft().LeaderWithID()
 	status.Leader = state.NodeID(id)
 	return status, nil
 }
 
 // QuickStatus requests the status of every node without the state hashes.
-func (n *Node) QuickStatus(ctx context.Context) []seam.NodeStatus {
+func (n *Node) QuickStatus(ctx context.Context) []clusterapi.NodeStatus {
 	return n.nodes.QuickStatus(ctx, n.NodeStatus)
 }
 
@@ -89,19 +89,19 @@ func (n *Node) NodeStatus(ctx context.Context, asked *limpetv1.NodeStatusRequest
 }
 
 // Ports returns how the ports for clients are secured.
-func (n *Node) Ports() seam.Ports {
+func (n *Node) Ports() clusterapi.Ports {
 	if n.cfg.Ports == nil {
-		return seam.Ports{}
+		return clusterapi.Ports{}
 	}
 	return n.cfg.Ports()
 }
 
 // Standing returns this node's view of the cluster. It doesn't contact other nodes, so it returns immediately even if
 // they are down.
-func (n *Node) Standing() seam.Standing {
+func (n *Node) Standing() clusterapi.Standing {
 	node := n.group.Raft()
 	_, leader := node.LeaderWithID()
-	out := seam.Standing{Leader: state.NodeID(leader), Term: node.CurrentTerm(), Saturated: n.Load().Saturated}
+	out := clusterapi.Standing{Leader: state.NodeID(leader), Term: node.CurrentTerm(), Saturated: n.Load().Saturated}
 	for _, s := range n.nodes.Servers() {
 		if s.Suffrage != raft.Voter {
 			continue
@@ -112,7 +112,7 @@ func (n *Node) Standing() seam.Standing {
 		}
 	}
 	for _, m := range n.nodes.Members() {
-		out.Members = append(out.Members, seam.Member{Name: m.Name, State: m.State.String()})
+		out.Members = append(out.Members, clusterapi.Member{Name: m.Name, State: m.State.String()})
 	}
 	out.Quorum = 2*out.Alive > out.Voters && !n.leaderContact.HasNoLeader()
 	if node.State() != raft.Leader {
@@ -122,7 +122,7 @@ func (n *Node) Standing() seam.Standing {
 }
 
 // Checks returns all conditions for serving calls, in the order in which a starting node reaches them.
-func (n *Node) Checks() []seam.Check {
+func (n *Node) Checks() []clusterapi.Check {
 	lost := ""
 	start := "start the missing nodes, and check that all nodes have the same `join` and cluster key"
 	wait := "wait 2 s for an election; if there is still no leader, run `limpet cluster status` on the other nodes"
@@ -153,7 +153,7 @@ func (n *Node) Checks() []seam.Check {
 	}
 	closing := ""
 	if n.ctx.Err() != nil {
-		closing = seam.ErrClosed.Error()
+		closing = clusterapi.ErrClosed.Error()
 	}
 	disk := ""
 	if n.storage.IsAbandoned() {
@@ -163,7 +163,7 @@ func (n *Node) Checks() []seam.Check {
 	if incomplete != "" { // the other checks fail for the same reason
 		start, wait = repair, repair
 	}
-	return []seam.Check{
+	return []clusterapi.Check{
 		{Name: "process", Wrong: closing, Next: "use another node until this node is started again"},
 		{Name: "disk", Wrong: disk, Next: "free space on the disk or repair it, then start this node again"},
 		{Name: "data", Wrong: incomplete, Next: repair},

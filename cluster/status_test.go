@@ -6,14 +6,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
 // openLoneNode starts a node that expects a cluster of expect nodes.
 func openLoneNode(t *testing.T, expect int) *Node {
 	t.Helper()
-	b := newTestCluster(t, expect, func(c *Config) { c.Ports = func() seam.Ports { return seam.Ports{Insecure: true} } })
+	b := newTestCluster(t, expect, func(c *Config) { c.Ports = func() clusterapi.Ports { return clusterapi.Ports{Insecure: true} } })
 	b.start("node-1")
 	return b.nodes["node-1"]
 }
@@ -63,7 +63,7 @@ func TestNodeIsReadyWhenAllChecksPass(t *testing.T) {
 		if ready, why := n.Ready(); !ready || why != "" {
 			t.Errorf("got ready %t, reason %q, want a ready node", ready, why)
 		}
-		status, err := n.ClusterStatus(t.Context(), seam.WithHashes)
+		status, err := n.ClusterStatus(t.Context(), clusterapi.WithHashes)
 		if err != nil || status.Leader != "node-1" || status.ClusterID != "cluster-under-test" || len(status.Nodes) != 1 || len(status.Nodes[0].StateHash) != 16 || !status.Nodes[0].Ports.Insecure {
 			t.Errorf("got cluster status %+v, %v", status, err)
 		}
@@ -79,7 +79,7 @@ func TestNodeIsReadyWhenAllChecksPass(t *testing.T) {
 		if got := failedChecks(n); !strings.HasPrefix(got, "process") {
 			t.Errorf("closed node: got failed checks %q, want the check of the process first", got)
 		}
-		if _, err := n.ClusterStatus(t.Context(), seam.WithHashes); !errors.Is(err, seam.ErrClosed) {
+		if _, err := n.ClusterStatus(t.Context(), clusterapi.WithHashes); !errors.Is(err, clusterapi.ErrClosed) {
 			t.Errorf("status of a closed node: got %v, want ErrClosed", err)
 		}
 	})

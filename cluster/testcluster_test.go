@@ -18,8 +18,8 @@ import (
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/nettest"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -248,17 +248,17 @@ func (b *testCluster) follower() *Node {
 	return nil
 }
 
-func (b *testCluster) status() seam.ClusterStatus {
+func (b *testCluster) status() clusterapi.ClusterStatus {
 	b.t.Helper()
 	for _, n := range b.nodes {
-		s, err := n.ClusterStatus(b.t.Context(), seam.WithHashes)
+		s, err := n.ClusterStatus(b.t.Context(), clusterapi.WithHashes)
 		if err != nil {
 			b.t.Fatal(err)
 		}
 		return s
 	}
 	b.t.Fatal("no node")
-	return seam.ClusterStatus{}
+	return clusterapi.ClusterStatus{}
 }
 
 // awaitEqualStates waits until size nodes have the same state.

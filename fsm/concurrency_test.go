@@ -12,9 +12,9 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
@@ -410,7 +410,7 @@ func TestConcurrencyLimitInvariants(t *testing.T) {
 				if i > 200 {
 					for x := range b.m.Peek().TaskRuns() {
 						if !x.Status.Final() {
-							c, _ := b.m.Peek().Claim(admission.RunClaim(x.Run))
+							c, _ := b.m.Peek().Claim(limitstate.RunClaim(x.Run))
 							r.Errorf("task run %s is %s, held back by its limit: %t, and waits because of %+v; its run claims %+v; want it to end", x.ID, x.Status, x.HeldByLimit, fsm.WaitReason(b.m.Peek(), x), c)
 						}
 					}

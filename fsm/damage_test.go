@@ -7,8 +7,8 @@ import (
 	"unsafe"
 
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/table"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
@@ -219,10 +219,10 @@ func damages() []damage {
 			fsm.TableOf[table.Map[state.TenantID, *state.Tenant]](v, "tenants").Set("gone", &state.Tenant{ID: "gone", SweepAt: 1})
 		}},
 		{"a claim of a run that has ended", "which has ended", func(v state.View) {
-			fsm.TableOf[table.Map[admission.ClaimID, *admission.Claim]](v, "claims").Set("x", &admission.Claim{Run: "x"})
+			fsm.TableOf[table.Map[limitstate.ClaimID, *limitstate.Claim]](v, "claims").Set("x", &limitstate.Claim{Run: "x"})
 		}},
 		{"counted keys without a claim", "#keys of limits", func(v state.View) {
-			fsm.TableOf[table.Map[string, admission.Counts]](v, "claimCounts").Set("x", admission.Counts{Holding: 1})
+			fsm.TableOf[table.Map[string, limitstate.Counts]](v, "claimCounts").Set("x", limitstate.Counts{Holding: 1})
 		}},
 		{"a changed key that was not processed", "were not looked at", func(v state.View) {
 			*fsm.TableOf[[]string](v, "pendingChanges") = []string{"x"}

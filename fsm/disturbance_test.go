@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -296,7 +296,7 @@ func (p *scenarioPlayer) expectNothingReserved() {
 			p.t.Fatalf("the table %s still has %d entries", name, n)
 		}
 	}
-	if u := v.UsageOf(testTenant); u.Live != 0 || u.Bytes != 0 || !(*fsm.TableOf[*admission.Batches](v, "batches")).Equal(nil) {
+	if u := v.UsageOf(testTenant); u.Live != 0 || u.Bytes != 0 || !(*fsm.TableOf[*limitstate.Batches](v, "batches")).Equal(nil) {
 		p.t.Fatalf("the tenant still uses %+v, or a batch is left", u)
 	}
 }

@@ -509,7 +509,7 @@ func TestRateLimitUnitsOfEvictedTasks(t *testing.T) {
 
 // Workers may still run attempts that began after the backup. Their steps have no era, so the new attempts need other
 // numbers.
-func TestDurableTasksAfterResume(t *testing.T) {
+func TestDurableTasksAfterRestore(t *testing.T) {
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
 	p.playText(durableFlow + `
 		trigger s w

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -148,8 +148,8 @@ func (c *stepCheck) checkSteps(t *state.TaskRun) {
 
 // checkAdmittedRunWantsWorker checks that a run which can't start doesn't keep others from a free place at a limit.
 func (c *stepCheck) checkAdmittedRunWantsWorker(r *state.Run) {
-	claim, ok := c.after.Claim(admission.RunClaim(r.ID))
-	if ok && claim.Stage == admission.Admitted && !slices.ContainsFunc(r.Tasks, func(id state.TaskRunID) bool {
+	claim, ok := c.after.Claim(limitstate.RunClaim(r.ID))
+	if ok && claim.Stage == limitstate.Admitted && !slices.ContainsFunc(r.Tasks, func(id state.TaskRunID) bool {
 		t, _ := c.after.TaskRun(id)
 		return t.WantsWorker()
 	}) {

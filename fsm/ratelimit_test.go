@@ -10,9 +10,9 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
@@ -498,7 +498,7 @@ func TestRateLimitInvariants(t *testing.T) {
 			if i > 400 { // each of the 30 runs may need its own window
 				for x := range b.m.Peek().TaskRuns() {
 					if !x.Status.Final() {
-						c, _ := b.m.Peek().Claim(admission.TaskRunClaim(x.ID))
+						c, _ := b.m.Peek().Claim(limitstate.TaskRunClaim(x.ID))
 						r.Errorf("task run %s is %s, held back by its limit: %t, and waits because of %+v; it claims %+v; want it to end", x.ID, x.Status, x.HeldByLimit, fsm.WaitReason(b.m.Peek(), x), c)
 					}
 				}

@@ -246,7 +246,7 @@ func (p *scenarioPlayer) playOther(verb string, args []string) {
 	case "restore-backup":
 		p.m = restoreFromSnapshot(p.t, p.m)
 		p.checkStep(func() fsm.Outcome {
-			p.m.Resume(fsm.ResumeOptions{ClusterID: p.nextID(), Era: p.m.Peek().Era() + 1})
+			p.m.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: p.nextID(), Era: p.m.Peek().Era() + 1})
 			return fsm.Outcome{}
 		})
 		p.apply()

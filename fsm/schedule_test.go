@@ -238,7 +238,7 @@ func TestCronsStartWhenLevelIsRaised(t *testing.T) {
 func TestCronsStartWhenOldBackupIsRestored(t *testing.T) {
 	b := newTestClusterAt(t, state.FirstLevel)
 	b.registerWorkflowWithCrons("@daily")
-	b.m.Resume(fsm.ResumeOptions{ClusterID: "c2", Era: 2, Level: state.NewestLevel})
+	b.m.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: "c2", Era: 2, Level: state.NewestLevel})
 	if got := cronsOf(b.m.Peek()); len(got) != 1 {
 		t.Errorf("after the restore there are the crons %q, want one", got)
 	}

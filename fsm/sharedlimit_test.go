@@ -10,8 +10,8 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
@@ -320,7 +320,7 @@ func TestSharedLimitInvariants(t *testing.T) {
 			}
 			lent := 0
 			for _, x := range held {
-				for _, id := range []admission.ClaimID{admission.RunClaim(x.Run), admission.TaskRunClaim(x.ID)} {
+				for _, id := range []limitstate.ClaimID{limitstate.RunClaim(x.Run), limitstate.TaskRunClaim(x.ID)} {
 					if c, ok := b.m.Peek().Claim(id); ok && len(c.BorrowedKeys()) > 0 {
 						lent++
 					}

@@ -269,9 +269,9 @@ func TestEachMethodSeesEntriesOfFormat1(t *testing.T) {
 			}
 			return v
 		},
-		"Resume": func(m *fsm.Machine) state.View {
-			if m.Resume(fsm.ResumeOptions{ClusterID: "c2", Era: 2}); m.View().Era() != 2 {
-				t.Error("the conversion has undone Resume")
+		"ContinueAfterRestore": func(m *fsm.Machine) state.View {
+			if m.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: "c2", Era: 2}); m.View().Era() != 2 {
+				t.Error("the conversion has undone ContinueAfterRestore")
 			}
 			return m.View()
 		},

@@ -6,7 +6,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Backend is the node that transport serves. Package cluster implements it.
@@ -26,7 +26,7 @@ type Backend interface {
 	// ProposeWithin waits until ctx ends, but not longer than timeout, even if there is no leader. If several calls
 	// have the same request id, they wait for the same command, and the longest timeout applies to all of them.
 	//
-	// If the state machine refuses the command, the Result contains the refusal. An error that wraps seam.ErrOverloaded
+	// If the state machine refuses the command, the Result contains the refusal. An error that wraps clusterapi.ErrOverloaded
 	// means that the command had no effect. After any other error, the outcome is unknown.
 	ProposeWithin(ctx context.Context, timeout time.Duration, cmd fsm.Command) (fsm.Result, error)
 
@@ -50,10 +50,10 @@ type Backend interface {
 	PastRuns(visit func(*state.Archived) bool) error
 
 	// ClusterStatus collects the status of every node.
-	ClusterStatus(ctx context.Context, detail seam.StatusDetail) (seam.ClusterStatus, error)
+	ClusterStatus(ctx context.Context, detail clusterapi.StatusDetail) (clusterapi.ClusterStatus, error)
 	// RemoveNode removes a node from the Raft configuration. It refuses if the remaining nodes would have no live
 	// quorum, and if the node is alive, unless force is true. If there is no node with this name, the error wraps
-	// seam.ErrNoNode.
+	// clusterapi.ErrNoNode.
 	RemoveNode(ctx context.Context, name state.NodeID, force bool) error
 	// TransferLeadership makes another node the leader.
 	TransferLeadership(ctx context.Context) error

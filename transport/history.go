@@ -8,8 +8,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 const (
@@ -35,7 +35,7 @@ func Past(ctx context.Context, b Backend, tenant state.TenantID, id string) (sta
 	if _, busy := errors.AsType[*cpubudget.BusyError](err); busy {
 		return view, nil, err
 	}
-	if errors.Is(err, seam.ErrOnlyOnSilentNodes) {
+	if errors.Is(err, clusterapi.ErrOnlyOnSilentNodes) {
 		return view, nil, NotFound("id", id, "the nodes that answer have no such run, but a node that is down may have it in its history",
 			"check the ID, or try again when all nodes run")
 	}

@@ -11,8 +11,8 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -55,7 +55,7 @@ func TestOnlyOwnRunsAreFoundInTheHistory(t *testing.T) {
 	}{
 		"the owner":           {"own", nil, true, codes.OK},
 		"another tenant":      {"other", nil, false, codes.OK},
-		"a node that is down": {"own", seam.ErrOnlyOnSilentNodes, false, codes.NotFound},
+		"a node that is down": {"own", clusterapi.ErrOnlyOnSilentNodes, false, codes.NotFound},
 		"a busy node":         {"own", &cpubudget.BusyError{}, false, codes.ResourceExhausted},
 		"a broken disk":       {"own", io.ErrUnexpectedEOF, false, codes.Unavailable},
 	} {

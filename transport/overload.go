@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // ErrUnknownOutcome means that a command was sent, but its result has not arrived.
@@ -44,13 +44,13 @@ func RetryAfter(err error) time.Duration {
 // says that nothing was changed, and when to try again. After any other error, it says that the change may still take
 // effect. what describes the change, for example "start workflow billing".
 func ProposalError(what string, err error) error {
-	if short, ok := errors.AsType[*seam.MemoryError](err); ok {
+	if short, ok := errors.AsType[*clusterapi.MemoryError](err); ok {
 		return WithRetryAfter(&fsm.Refusal{
 			Code: fsm.CodeExhausted, Field: "call", Got: what, Want: NothingChanged + ": " + short.Reason(),
 			Hint: "try again when runs have finished, or cancel some runs; store large data elsewhere, or give the node more memory; `limpet settings` shows and changes max-live-bytes",
 		}, short.After)
 	}
-	if full, ok := errors.AsType[*seam.SaturatedError](err); ok {
+	if full, ok := errors.AsType[*clusterapi.SaturatedError](err); ok {
 		return WithRetryAfter(&fsm.Refusal{
 			Code: fsm.CodeExhausted, Field: "call", Got: what,
 			Want: NothingChanged + ": clients start more runs than the cluster can finish",
@@ -60,7 +60,7 @@ func ProposalError(what string, err error) error {
 	if _, ok := errors.AsType[*cpubudget.BusyError](err); ok {
 		return err // the command had no effect, because this node was too busy to send it
 	}
-	if errors.Is(err, seam.ErrOverloaded) {
+	if errors.Is(err, clusterapi.ErrOverloaded) {
 		return &fsm.Refusal{
 			Code: fsm.CodeExhausted, Field: "call", Got: what, Want: NothingChanged + ": " + err.Error(),
 			Hint: "try again in a second, and double the wait after each failure, or use another node",

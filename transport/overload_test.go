@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -19,16 +19,16 @@ func TestOverloadDiffersFromUnknownOutcome(t *testing.T) {
 	exhausted := func(names ...string) transporttest.Error {
 		return transporttest.Error{Code: codes.ResourceExhausted, Field: "call", Got: what, Names: append(names, transport.NothingChanged)}
 	}
-	saturated := &seam.SaturatedError{After: 3 * time.Second}
+	saturated := &clusterapi.SaturatedError{After: 3 * time.Second}
 	for _, c := range []struct {
 		err        error
 		want       transporttest.Error
 		retryAfter time.Duration
 	}{
-		{seam.ErrOverloaded, exhausted(seam.ErrOverloaded.Error()), 0},
+		{clusterapi.ErrOverloaded, exhausted(clusterapi.ErrOverloaded.Error()), 0},
 		{saturated, exhausted("3s"), 3 * time.Second},
 		{
-			&seam.MemoryError{Memory: seam.Memory{Node: "node-2", Limit: 1 << 30, Used: 800 << 20}, After: 2 * time.Second},
+			&clusterapi.MemoryError{Memory: clusterapi.Memory{Node: "node-2", Limit: 1 << 30, Used: 800 << 20}, After: 2 * time.Second},
 			exhausted("node-2", "800.0 MiB", "1.0 GiB", "max-live-bytes"), 2 * time.Second,
 		},
 		{errors.New("no leader"), transporttest.Unavailable(transport.ErrUnknownOutcome, what, "no leader"), 0},
@@ -42,7 +42,7 @@ func TestOverloadDiffersFromUnknownOutcome(t *testing.T) {
 			t.Errorf("%v: the refusal has no hint", c.err)
 		}
 	}
-	if !errors.Is(saturated, seam.ErrOverloaded) {
+	if !errors.Is(saturated, clusterapi.ErrOverloaded) {
 		t.Error("SaturatedError doesn't wrap ErrOverloaded")
 	}
 }

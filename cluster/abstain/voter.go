@@ -12,14 +12,14 @@ import (
 	"github.com/hashicorp/raft"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
 	// ErrAbstains means that a node refused a message of Raft, because its data may be incomplete.
-	ErrAbstains = seam.SentinelError("the node takes no part until a leader has brought its data up to date")
+	ErrAbstains = clusterapi.SentinelError("the node takes no part until a leader has brought its data up to date")
 	// ErrNotCompared means that a node that has just started refused a message of an election.
-	ErrNotCompared = seam.SentinelError("the node has not asked the other node yet whether its own data is an old copy")
+	ErrNotCompared = clusterapi.SentinelError("the node has not asked the other node yet whether its own data is an old copy")
 )
 
 // Config configures a [Voter].

@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // testState returns a state that is large enough for several compressed blocks.
@@ -33,10 +33,10 @@ func testState(t *testing.T) state.View {
 	return m.View()
 }
 
-func saveBackup(t *testing.T, view state.View) (path string, info seam.Snapshot) {
+func saveBackup(t *testing.T, view state.View) (path string, info clusterapi.Snapshot) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "x.backup")
-	info, err := backup.Create(path, func(w io.Writer) (seam.Snapshot, error) {
+	info, err := backup.Create(path, func(w io.Writer) (clusterapi.Snapshot, error) {
 		return backup.Write(w, view, time.UnixMilli(1_700_000_000_123))
 	})
 	if err != nil {
@@ -77,7 +77,7 @@ func TestBackupContainsTheState(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = b.Close() }()
-	want := seam.Snapshot{Level: state.NewestLevel, ClusterID: "c-1", Seq: view.Seq(), Taken: time.UnixMilli(1_700_000_000_123).UTC(), Bytes: info.Bytes, Sum: info.Sum}
+	want := clusterapi.Snapshot{Level: state.NewestLevel, ClusterID: "c-1", Seq: view.Seq(), Taken: time.UnixMilli(1_700_000_000_123).UTC(), Bytes: info.Bytes, Sum: info.Sum}
 	if info.Taken = info.Taken.UTC(); b.Snapshot != want || info != want {
 		t.Errorf("got header %+v and description %+v, want %+v", b.Snapshot, info, want)
 	}
@@ -152,12 +152,12 @@ func TestFailedBackupKeepsThePreviousOne(t *testing.T) {
 	view := testState(t)
 	path, _ := saveBackup(t, view)
 	broken := errors.New("the node is gone")
-	for name, fill := range map[string]func(w io.Writer) (seam.Snapshot, error){
-		"an error": func(w io.Writer) (seam.Snapshot, error) {
+	for name, fill := range map[string]func(w io.Writer) (clusterapi.Snapshot, error){
+		"an error": func(w io.Writer) (clusterapi.Snapshot, error) {
 			_, _ = w.Write([]byte("half"))
-			return seam.Snapshot{}, broken
+			return clusterapi.Snapshot{}, broken
 		},
-		"missing content": func(w io.Writer) (seam.Snapshot, error) {
+		"missing content": func(w io.Writer) (clusterapi.Snapshot, error) {
 			return backup.Write(io.MultiWriter(io.Discard), view, time.Now())
 		},
 	} {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // fakeStore is a store that contains automatic backups of the given ages. It records all calls that change it.
@@ -35,7 +35,7 @@ func (s *fakeStore) Names(_ context.Context, prefix string) (names []string, err
 	return append(names, prefix+"by-hand"+Suffix, prefix+"x-20000101T000000Z"+Suffix), nil
 }
 
-func (s *fakeStore) Create(_ context.Context, name string, fill func(io.Writer) (seam.Snapshot, error)) (seam.Snapshot, error) {
+func (s *fakeStore) Create(_ context.Context, name string, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error) {
 	s.record("create %s", name)
 	return fill(io.Discard)
 }
@@ -77,7 +77,7 @@ func TestScheduleWritesDueBackupsAndRemovesOldOnes(t *testing.T) {
 			s := &Schedule{
 				To: store, Every: 3 * time.Hour, Keep: 3, Log: hclog.NewNullLogger(),
 				Leads: func() bool { return !c.follows }, ClusterID: func() string { return c.id },
-				Save:  func(context.Context, io.Writer) (seam.Snapshot, error) { return seam.Snapshot{}, nil },
+				Save:  func(context.Context, io.Writer) (clusterapi.Snapshot, error) { return clusterapi.Snapshot{}, nil },
 				Saved: func(at time.Time) { store.record("saved %v", time.Since(at)) },
 			}
 			if err := s.backUpIfDue(t.Context()); err != nil || !slices.Equal(store.calls, c.want) {

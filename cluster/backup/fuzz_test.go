@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // An operator can upload any file. If seals is true, the test adds a valid header to data. Otherwise, data contains the
@@ -36,7 +36,7 @@ func FuzzBackup(f *testing.F) {
 	dir := f.TempDir()
 	f.Fuzz(func(t *testing.T, data []byte, seals bool) {
 		if seals {
-			head, err := encodeHeader(seam.Snapshot{Level: state.NewestLevel, ClusterID: "c-1", Seq: m.View().Seq(), Bytes: int64(len(data)), Sum: sha256.Sum256(data)})
+			head, err := encodeHeader(clusterapi.Snapshot{Level: state.NewestLevel, ClusterID: "c-1", Seq: m.View().Seq(), Bytes: int64(len(data)), Sum: sha256.Sum256(data)})
 			if err != nil {
 				t.Fatal(err)
 			}

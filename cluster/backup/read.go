@@ -11,20 +11,20 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // Reasons why a file can't be read as a backup.
 const (
-	ErrNoBackup  = seam.SentinelError("the file doesn't start with the header of a backup")
-	ErrWrongSize = seam.SentinelError("the size of the backup differs from its header")
-	ErrDamaged   = seam.SentinelError("the backup is damaged")
+	ErrNoBackup  = clusterapi.SentinelError("the file doesn't start with the header of a backup")
+	ErrWrongSize = clusterapi.SentinelError("the size of the backup differs from its header")
+	ErrDamaged   = clusterapi.SentinelError("the backup is damaged")
 )
 
 // File is an open backup. Its header has been read, but not its content.
 type File struct {
-	seam.Snapshot
+	clusterapi.Snapshot
 
 	file *os.File
 }
@@ -77,28 +77,28 @@ func Receive(dir string, from io.Reader) (b *File, err error) {
 // Close closes the file.
 func (b *File) Close() error { return b.file.Close() }
 
-func readHeader(f *os.File) (info seam.Snapshot, err error) {
+func readHeader(f *os.File) (info clusterapi.Snapshot, err error) {
 	raw := make([]byte, headerSize)
 	if n, err := io.ReadFull(f, raw); err != nil {
-		return info, seam.Mark(fmt.Errorf("the file has %d bytes, but the header of a backup has %d: it is not a backup, or is incomplete", n, headerSize), ErrNoBackup)
+		return info, clusterapi.Mark(fmt.Errorf("the file has %d bytes, but the header of a backup has %d: it is not a backup, or is incomplete", n, headerSize), ErrNoBackup)
 	}
 	var h header
 	if err := json.Unmarshal(raw, &h); err != nil || h.Format < 1 {
-		return info, seam.Mark(errors.New("the file is not a backup, or its header is damaged"), ErrNoBackup)
+		return info, clusterapi.Mark(errors.New("the file is not a backup, or its header is damaged"), ErrNoBackup)
 	}
 	if h.Format > formatVersion {
 		return info, fmt.Errorf("the backup has format %d, but this version supports up to %d: %w", h.Format, formatVersion, state.ErrNewer)
 	}
-	info = seam.Snapshot{Level: h.Level, ClusterID: h.ClusterID, Seq: h.Seq, Taken: h.Taken, Bytes: h.Bytes}
+	info = clusterapi.Snapshot{Level: h.Level, ClusterID: h.ClusterID, Seq: h.Seq, Taken: h.Taken, Bytes: h.Bytes}
 	if n, err := hex.Decode(info.Sum[:], []byte(h.Sum[:min(len(h.Sum), 2*sha256.Size)])); err != nil || n != sha256.Size {
-		return info, seam.Mark(errors.New("the header of the backup has no valid checksum: the file is damaged"), ErrDamaged)
+		return info, clusterapi.Mark(errors.New("the header of the backup has no valid checksum: the file is damaged"), ErrDamaged)
 	}
 	stat, err := f.Stat()
 	if err != nil {
 		return info, fmt.Errorf("get the size of the backup: %w", err)
 	}
 	if have := stat.Size() - headerSize; have != h.Bytes {
-		return info, seam.Mark(fmt.Errorf("the file has %d bytes after the header, but must have %d: it is incomplete, or data was added to it", have, h.Bytes), ErrWrongSize)
+		return info, clusterapi.Mark(fmt.Errorf("the file has %d bytes after the header, but must have %d: it is incomplete, or data was added to it", have, h.Bytes), ErrWrongSize)
 	}
 	return info, nil
 }
@@ -113,7 +113,7 @@ func (b *File) Verify() error {
 		return fmt.Errorf("read the backup: %w", err)
 	}
 	if string(sum.Sum(nil)) != string(b.Sum[:]) {
-		return seam.Mark(fmt.Errorf("the content has the checksum %x, but the header has %x: the file is damaged", sum.Sum(nil), b.Sum), ErrDamaged)
+		return clusterapi.Mark(fmt.Errorf("the content has the checksum %x, but the header has %x: the file is damaged", sum.Sum(nil), b.Sum), ErrDamaged)
 	}
 	return nil
 }
@@ -129,13 +129,13 @@ func (b *File) State(after state.Stamp, seq state.Seq) (*state.State, error) {
 		return nil, err
 	}
 	if err != nil {
-		return nil, seam.Mark(fmt.Errorf("the backup is damaged before byte %d: %w", headerSize+in.bytes, err), ErrDamaged)
+		return nil, clusterapi.Mark(fmt.Errorf("the backup is damaged before byte %d: %w", headerSize+in.bytes, err), ErrDamaged)
 	}
 	if err := b.Verify(); err != nil {
 		return nil, err
 	}
 	if s.Level() != b.Level || s.ClusterID() != b.ClusterID || after == (state.Stamp{}) && s.Seq() != b.Seq {
-		return nil, seam.Mark(fmt.Errorf("the header has level %d, cluster %q and seq %d, but the content has %d, %q and %d: the header is damaged",
+		return nil, clusterapi.Mark(fmt.Errorf("the header has level %d, cluster %q and seq %d, but the content has %d, %q and %d: the header is damaged",
 			b.Level, b.ClusterID, b.Seq, s.Level(), s.ClusterID(), s.Seq()), ErrDamaged)
 	}
 	return s, nil

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/limpet-dev/limpet/cluster/awake"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Schedule writes a backup whenever the newest one in a store is too old and this node is the leader. It deletes old
@@ -27,7 +27,7 @@ type Schedule struct {
 	Leads     func() bool
 	ClusterID func() string
 	// Save writes the content of a backup.
-	Save func(ctx context.Context, w io.Writer) (seam.Snapshot, error)
+	Save func(ctx context.Context, w io.Writer) (clusterapi.Snapshot, error)
 	// Saved receives the time of the newest backup, even if another node or an earlier process made it. Failed is
 	// called after each failed attempt.
 	Saved  func(at time.Time)
@@ -82,7 +82,7 @@ func (s *Schedule) backUpIfDue(ctx context.Context) error {
 	}
 	now := time.Now().UTC().Truncate(time.Second)
 	name := prefix + now.Format(timeLayout) + Suffix
-	info, err := s.To.Create(ctx, name, func(w io.Writer) (seam.Snapshot, error) { return s.Save(ctx, w) })
+	info, err := s.To.Create(ctx, name, func(w io.Writer) (clusterapi.Snapshot, error) { return s.Save(ctx, w) })
 	if err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/limpet-dev/limpet/cluster/backup"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 func TestLeaderWritesBackupsAndKeepsTheNewest(t *testing.T) {
@@ -28,9 +28,9 @@ func TestLeaderWritesBackupsAndKeepsTheNewest(t *testing.T) {
 		s := &backup.Schedule{
 			To: backup.Directory(dir), Every: time.Hour, Keep: 3,
 			Leads: leads.Load, ClusterID: func() string { return "c-1" },
-			Save: func(_ context.Context, w io.Writer) (seam.Snapshot, error) {
+			Save: func(_ context.Context, w io.Writer) (clusterapi.Snapshot, error) {
 				if broken.Load() {
-					return seam.Snapshot{}, errors.New("the disk is full")
+					return clusterapi.Snapshot{}, errors.New("the disk is full")
 				}
 				return backup.Write(w, view, time.Now())
 			},
@@ -94,7 +94,9 @@ func TestScheduleIgnoresFutureAndIncompleteBackups(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		s := &backup.Schedule{
 			To: backup.Directory(dir), Every: time.Hour, Keep: 3, Leads: func() bool { return true }, ClusterID: func() string { return "c-1" },
-			Save:  func(_ context.Context, w io.Writer) (seam.Snapshot, error) { return backup.Write(w, view, time.Now()) },
+			Save: func(_ context.Context, w io.Writer) (clusterapi.Snapshot, error) {
+				return backup.Write(w, view, time.Now())
+			},
 			Saved: func(time.Time) { stop() }, Failed: func() { t.Error("no backup was made") }, Log: hclog.NewNullLogger(),
 		}
 		s.Run(ctx)

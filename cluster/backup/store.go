@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // Store stores backups by name. Several nodes may use the same store at the same time.
@@ -20,7 +20,7 @@ type Store interface {
 	// Names returns the names of the backups that begin with prefix.
 	Names(ctx context.Context, prefix string) ([]string, error)
 	// Create writes a backup like the function [Create]. The backup appears in the store only when it is complete.
-	Create(ctx context.Context, name string, fill func(io.Writer) (seam.Snapshot, error)) (seam.Snapshot, error)
+	Create(ctx context.Context, name string, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error)
 	// Remove removes a backup.
 	Remove(ctx context.Context, name string) error
 	// Clean removes incomplete backups whose names begin with prefix. It keeps those that were begun less than age ago,
@@ -54,7 +54,7 @@ func (d Directory) Names(_ context.Context, prefix string) (names []string, err 
 }
 
 // Create implements [Store].
-func (d Directory) Create(_ context.Context, name string, fill func(io.Writer) (seam.Snapshot, error)) (seam.Snapshot, error) {
+func (d Directory) Create(_ context.Context, name string, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error) {
 	return Create(filepath.Join(string(d), name), fill)
 }
 
@@ -105,8 +105,8 @@ func parseName(name string) (prefix string, at time.Time, ok bool) {
 
 // Errors of Newest.
 const (
-	ErrNoneFound       = seam.SentinelError("no backups found")
-	ErrSeveralClusters = seam.SentinelError("found backups of several clusters")
+	ErrNoneFound       = clusterapi.SentinelError("no backups found")
+	ErrSeveralClusters = clusterapi.SentinelError("found backups of several clusters")
 )
 
 // Newest returns the name of the newest automatic backup. It returns an error if there is none, or if the backups
@@ -133,5 +133,5 @@ func Newest(names []string) (string, error) {
 		return newest, nil
 	}
 	slices.Sort(clusters)
-	return "", seam.Mark(fmt.Errorf("found backups of %d clusters, %s*: choose one", len(clusters), strings.Join(clusters, "*, ")), ErrSeveralClusters)
+	return "", clusterapi.Mark(fmt.Errorf("found backups of %d clusters, %s*: choose one", len(clusters), strings.Join(clusters, "*, ")), ErrSeveralClusters)
 }

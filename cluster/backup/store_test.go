@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/backup"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // A restore uses the newest backup if no name is given. If there are backups of several clusters, the operator must
@@ -45,7 +45,7 @@ func TestDirectoryIsCreatedWithoutAccessForOthers(t *testing.T) {
 		t.Errorf("got mode %v, %v; want no access for others", stat, err)
 	}
 	for _, name := range []string{"x-1", "x-2", "y-1"} {
-		if _, err := d.Create(t.Context(), name, func(w io.Writer) (seam.Snapshot, error) { return backup.Write(w, view, time.Now()) }); err != nil {
+		if _, err := d.Create(t.Context(), name, func(w io.Writer) (clusterapi.Snapshot, error) { return backup.Write(w, view, time.Now()) }); err != nil {
 			t.Fatal(err)
 		}
 	}

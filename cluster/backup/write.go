@@ -13,19 +13,19 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // Write writes the content of a backup, without the header. It returns the values for the header. taken is the time of
 // the backup.
-func Write(w io.Writer, view state.View, taken time.Time) (seam.Snapshot, error) {
+func Write(w io.Writer, view state.View, taken time.Time) (clusterapi.Snapshot, error) {
 	out := &hashingWriter{writer: w, hash: sha256.New()}
 	packed := pack.Snapshot(out)
 	if err := errors.Join(view.WriteSnapshot(packed), packed.Close()); err != nil {
-		return seam.Snapshot{}, err
+		return clusterapi.Snapshot{}, err
 	}
-	info := seam.Snapshot{Level: view.Level(), ClusterID: view.ClusterID(), Seq: view.Seq(), Taken: taken}
+	info := clusterapi.Snapshot{Level: view.Level(), ClusterID: view.ClusterID(), Seq: view.Seq(), Taken: taken}
 	info.Bytes, info.Sum = out.sizeAndChecksum()
 	return info, nil
 }
@@ -53,7 +53,7 @@ func (s *hashingWriter) sizeAndChecksum() (size int64, sum [sha256.Size]byte) {
 // Create writes a backup file that only its owner can read. fill must write the content, and return the values for the
 // header. If the content has another size or checksum, Create returns an error. The file appears under its name only
 // when it is complete and on the disk. Until then, an existing file with that name stays.
-func Create(path string, fill func(io.Writer) (seam.Snapshot, error)) (info seam.Snapshot, err error) {
+func Create(path string, fill func(io.Writer) (clusterapi.Snapshot, error)) (info clusterapi.Snapshot, err error) {
 	var failed error // error of fill, to which Create adds no text
 	err = files.WriteAtomicallyFunc(path, func(f *os.File) error {
 		if _, err := f.Write(make([]byte, headerSize)); err != nil {
@@ -96,7 +96,7 @@ type header struct {
 	Sum       string    `json:"sha256"`
 }
 
-func encodeHeader(info seam.Snapshot) ([]byte, error) {
+func encodeHeader(info clusterapi.Snapshot) ([]byte, error) {
 	text, err := json.Marshal(header{formatVersion, info.Level, info.ClusterID, info.Seq, info.Taken.UTC().Truncate(time.Millisecond), info.Bytes, fmt.Sprintf("%x", info.Sum)})
 	if err != nil {
 		return nil, fmt.Errorf("write the header of the backup: %w", err)

@@ -14,7 +14,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/forward/throttle"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -33,9 +33,9 @@ const (
 )
 
 const (
-	errEmptyCommand   = seam.SentinelError("the command is empty")
-	errTooLarge       = seam.SentinelError("the command is too large")
-	errUnknownCommand = seam.SentinelError("propose: the version of the leader does not support this command: upgrade all nodes")
+	errEmptyCommand   = clusterapi.SentinelError("the command is empty")
+	errTooLarge       = clusterapi.SentinelError("the command is too large")
+	errUnknownCommand = clusterapi.SentinelError("propose: the version of the leader does not support this command: upgrade all nodes")
 )
 
 // Route is the current way to the leader: the proposer of this node, or a connection to another node. Routes must be
@@ -60,7 +60,7 @@ type Refusal struct {
 	IDs    []string      // the request ids
 	After  time.Duration // when to try again, if Reason is SATURATED
 	// Memory is set if Reason is SATURATED because a node is short of memory.
-	Memory *seam.MemoryError
+	Memory *clusterapi.MemoryError
 }
 
 // Load contains what a follower knows about the leader's load.
@@ -106,7 +106,7 @@ func New(cfg Config) *Forwarder {
 }
 
 // Propose sends a command to the leader and waits for its result, for at most maxWait. If several callers propose the
-// same request id, they all wait as long as the most patient one. After [seam.ErrUnavailable], the command may still be
+// same request id, they all wait as long as the most patient one. After [clusterapi.ErrUnavailable], the command may still be
 // applied.
 func (f *Forwarder) Propose(ctx context.Context, maxWait time.Duration, cmd fsm.Command) (fsm.Result, error) {
 	w, err := f.register(cmd, maxWait)
@@ -125,7 +125,7 @@ func (f *Forwarder) Propose(ctx context.Context, maxWait time.Duration, cmd fsm.
 	case <-w.done: // the result arrived at the same time
 		return w.result, w.err
 	default:
-		return fsm.Result{}, fmt.Errorf("propose: %w: %w", seam.ErrUnavailable, context.Cause(ctx))
+		return fsm.Result{}, fmt.Errorf("propose: %w: %w", clusterapi.ErrUnavailable, context.Cause(ctx))
 	}
 }
 
@@ -144,12 +144,12 @@ func (f *Forwarder) register(cmd fsm.Command, maxWait time.Duration) (*pendingCo
 		return nil, fmt.Errorf("encode command: %w", err)
 	}
 	if len(data) > MaxCommandBytes {
-		return nil, seam.Mark(fmt.Errorf("the request has %d bytes, but the limit is %d: split it", len(data), MaxCommandBytes), errTooLarge)
+		return nil, clusterapi.Mark(fmt.Errorf("the request has %d bytes, but the limit is %d: split it", len(data), MaxCommandBytes), errTooLarge)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.closed {
-		return nil, seam.ErrClosed
+		return nil, clusterapi.ErrClosed
 	}
 	if err := f.checkLimits(cmd, len(data)); err != nil {
 		return nil, err
@@ -189,7 +189,7 @@ func (f *Forwarder) setExpiry(at time.Time) {
 }
 
 // errTimedOut is returned to callers that have waited for maxWait.
-var errTimedOut = fmt.Errorf("propose: %w: %w", seam.ErrUnavailable, context.DeadlineExceeded)
+var errTimedOut = fmt.Errorf("propose: %w: %w", clusterapi.ErrUnavailable, context.DeadlineExceeded)
 
 // failTimedOutCalls returns an error to the callers whose waiting time is over, and sets the timer for the next one.
 func (f *Forwarder) failTimedOutCalls() {
@@ -218,7 +218,7 @@ func (f *Forwarder) refuseIfThrottled(cmd fsm.Command) error {
 	if _, ok := f.pending.byID[string(cmd.GetRequestId())]; ok || f.runThrottle.Admit(time.Now()) {
 		return nil // a command that waits already may have been applied, so it must not be refused
 	}
-	return &seam.SaturatedError{After: f.runThrottle.RetryAfter()}
+	return &clusterapi.SaturatedError{After: f.runThrottle.RetryAfter()}
 }
 
 // InheritsSaturation reports whether this node should start saturated if it became the leader now, because the previous
@@ -282,7 +282,7 @@ func (f *Forwarder) HandleRefusal(r Refusal) {
 				continue
 			}
 			f.runThrottle.CountRefusal(r.After, time.Now())
-			f.pending.failIfSentOnce(id, fmt.Errorf("propose: %w", &seam.SaturatedError{After: r.After}))
+			f.pending.failIfSentOnce(id, fmt.Errorf("propose: %w", &clusterapi.SaturatedError{After: r.After}))
 		case limpetv1.PeerRefused_NOT_LEADER, limpetv1.PeerRefused_OVERLOADED:
 			f.pending.resend(id)
 			f.pending.markRefused(id)
@@ -300,7 +300,7 @@ func (f *Forwarder) Close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.closed = true
-	f.pending.failAll(fmt.Errorf("propose: %w: the node is stopping", seam.ErrUnavailable))
+	f.pending.failAll(fmt.Errorf("propose: %w: the node is stopping", clusterapi.ErrUnavailable))
 	if f.expiryTimer != nil {
 		f.expiryTimer.Stop()
 	}

@@ -14,7 +14,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -140,7 +140,7 @@ func TestCommandsAreResentUntilTheyAreAnswered(t *testing.T) {
 		}
 		short, stop := context.WithTimeout(ctx, time.Second)
 		defer stop()
-		if _, err := f.Propose(short, Forever, command("c")); !errors.Is(err, seam.ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := f.Propose(short, Forever, command("c")); !errors.Is(err, clusterapi.ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got error %v without an answer, want ErrUnavailable and DeadlineExceeded", err)
 		}
 		if len(f.pending.byID) != 0 {
@@ -157,7 +157,7 @@ func TestProposeWaitsNoLongerThanMaxWait(t *testing.T) {
 		for _, hold := range []time.Duration{3 * time.Second, 0, -time.Second} {
 			began := time.Now()
 			_, err := f.Propose(context.Background(), hold, newCancel())
-			if !errors.Is(err, seam.ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
+			if !errors.Is(err, clusterapi.ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("maximum %s: got error %v", hold, err)
 			}
 			if took := time.Since(began); took != max(0, hold) || len(f.pending.byID) != 0 {
@@ -208,7 +208,7 @@ func TestEachCallExpiresAtItsTime(t *testing.T) {
 			hold time.Duration
 		}{{unbounded, time.Second}, {unbounded, Forever}, {unboundedToo, Forever}, {unboundedToo, time.Second}} {
 			calls.Go(func() {
-				if _, err := f.Propose(t.Context(), c.hold, c.cmd); !errors.Is(err, seam.ErrUnavailable) || time.Since(began) < time.Hour {
+				if _, err := f.Propose(t.Context(), c.hold, c.cmd); !errors.Is(err, clusterapi.ErrUnavailable) || time.Since(began) < time.Hour {
 					t.Errorf("a call that shares a command with an unlimited one returned after %s: %v", time.Since(began), err)
 				}
 			})
@@ -276,7 +276,7 @@ func TestForwarderLimitsWaitingCommands(t *testing.T) {
 			}()
 		}
 		synctest.Wait()
-		if _, err := f.Propose(context.Background(), Forever, newCancel()); !errors.Is(err, seam.ErrOverloaded) {
+		if _, err := f.Propose(context.Background(), Forever, newCancel()); !errors.Is(err, clusterapi.ErrOverloaded) {
 			t.Errorf("got error %v for a third command, want ErrOverloaded", err)
 		}
 		if _, err := f.Propose(context.Background(), Forever, &limpetv1.Command{}); err == nil {
@@ -284,11 +284,11 @@ func TestForwarderLimitsWaitingCommands(t *testing.T) {
 		}
 		f.Close()
 		for range 2 {
-			if err := <-errs; !errors.Is(err, seam.ErrUnavailable) {
+			if err := <-errs; !errors.Is(err, clusterapi.ErrUnavailable) {
 				t.Errorf("got error %v when the forwarder closed, want ErrUnavailable", err)
 			}
 		}
-		if _, err := f.Propose(context.Background(), Forever, newCancel()); !errors.Is(err, seam.ErrClosed) {
+		if _, err := f.Propose(context.Background(), Forever, newCancel()); !errors.Is(err, clusterapi.ErrClosed) {
 			t.Errorf("got error %v after Close, want ErrClosed", err)
 		}
 	})
@@ -381,7 +381,7 @@ func TestExpiredCallsUseNoMemoryWithoutALeader(t *testing.T) {
 				}()
 			}
 			for range cap(errs) {
-				if err := <-errs; !errors.Is(err, seam.ErrUnavailable) {
+				if err := <-errs; !errors.Is(err, clusterapi.ErrUnavailable) {
 					t.Fatal(err)
 				}
 			}
@@ -395,7 +395,7 @@ func TestExpiredCallsUseNoMemoryWithoutALeader(t *testing.T) {
 		}
 		cancel()
 		<-done
-		if err := <-stays; !errors.Is(err, seam.ErrUnavailable) {
+		if err := <-stays; !errors.Is(err, clusterapi.ErrUnavailable) {
 			t.Error(err)
 		}
 	})
@@ -455,7 +455,7 @@ func TestOneCallerCanLeaveASharedCommand(t *testing.T) {
 			synctest.Wait()
 		}
 		leave()
-		if err := <-answers; !errors.Is(err, seam.ErrUnavailable) {
+		if err := <-answers; !errors.Is(err, clusterapi.ErrUnavailable) {
 			t.Errorf("got error %v for the caller that left, want ErrUnavailable", err)
 		}
 		f.Answer([]fsm.Result{{RequestID: string(cmd.GetRequestId())}})

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // EncodeFrame encodes commands as a message to the leader on another node.
@@ -70,8 +70,8 @@ func (r *Refusal) EncodeFrame() *limpetv1.PeerRefused {
 func ReadRefusal(f *limpetv1.PeerRefused) Refusal {
 	r := Refusal{Reason: f.GetReason(), IDs: make([]string, len(f.GetRequestIds())), After: time.Duration(f.GetRetrySeconds()) * time.Second}
 	if m := f.GetMemory(); m != nil {
-		r.Memory = &seam.MemoryError{
-			Memory: seam.Memory{Node: m.GetNode(), Limit: m.GetLimit(), Used: m.GetUsed()}, After: r.After, Payloads: m.GetPayloads(), MaxPayloads: m.GetMaxPayloads(),
+		r.Memory = &clusterapi.MemoryError{
+			Memory: clusterapi.Memory{Node: m.GetNode(), Limit: m.GetLimit(), Used: m.GetUsed()}, After: r.After, Payloads: m.GetPayloads(), MaxPayloads: m.GetMaxPayloads(),
 		}
 	}
 	for i, id := range f.GetRequestIds() {

@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -61,7 +61,7 @@ func TestRefusalFrameRoundTrip(t *testing.T) {
 			t.Errorf("got %+v, want %+v", got, want)
 		}
 	}
-	short := &seam.MemoryError{Memory: seam.Memory{Node: "b", Limit: 1000, Used: 900}, After: 2 * time.Second, Payloads: 7, MaxPayloads: 8}
+	short := &clusterapi.MemoryError{Memory: clusterapi.Memory{Node: "b", Limit: 1000, Used: 900}, After: 2 * time.Second, Payloads: 7, MaxPayloads: 8}
 	r := Refusal{Reason: limpetv1.PeerRefused_SATURATED, IDs: all.IDs, After: short.After, Memory: short}
 	if got := ReadRefusal(r.EncodeFrame()); got.Memory == nil || *got.Memory != *short {
 		t.Errorf("got %+v for a refusal for lack of memory", got)

@@ -12,7 +12,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // unreliableNetwork simulates the connections between a node and its successive leaders. Commands, refusals and results
@@ -104,7 +104,7 @@ func TestCallersGetCorrectAnswersOnAnUnreliableNetwork(t *testing.T) {
 				callers.Go(func() {
 					time.Sleep(time.Duration(i) * 300 * time.Millisecond)
 					res, err := f.Propose(ctx, Forever, withID(id, cmd))
-					var full *seam.SaturatedError
+					var full *clusterapi.SaturatedError
 					switch {
 					case errors.As(err, &full):
 						mu.Lock()

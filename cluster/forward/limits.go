@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -29,7 +29,7 @@ func (f *Forwarder) checkLimits(cmd fsm.Command, size int) error {
 	if len(f.pending.byID) < LimitFor(cmd, f.cfg.MaxWaiting) && f.pending.totalBytes+size <= LimitFor(cmd, maxWaitingBytes) {
 		return nil
 	}
-	return fmt.Errorf("%w: this node has %d with %d bytes; try again in a second, or use another node", seam.ErrOverloaded, len(f.pending.byID), f.pending.totalBytes)
+	return fmt.Errorf("%w: this node has %d with %d bytes; try again in a second, or use another node", clusterapi.ErrOverloaded, len(f.pending.byID), f.pending.totalBytes)
 }
 
 // startsRootRuns reports whether the command starts only runs without a parent. A node may refuse such commands on

@@ -11,7 +11,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -23,14 +23,14 @@ func TestWaitingCommandsAreLimitedInBytes(t *testing.T) {
 			t.Fatalf("got %d bytes for a command: %v", f.pending.totalBytes, err)
 		}
 		f.pending.totalBytes += maxWaitingBytes - 2*len(w.encodedCommand)
-		if _, err := f.register(newTrigger(), Forever); !errors.Is(err, seam.ErrOverloaded) {
+		if _, err := f.register(newTrigger(), Forever); !errors.Is(err, clusterapi.ErrOverloaded) {
 			t.Errorf("got error %v for new work above its part of the limit, want ErrOverloaded", err)
 		}
 		last, err := f.register(newReport(), Forever)
 		if err != nil {
 			t.Errorf("got error %v for a report within the limit", err)
 		}
-		if _, err := f.register(newReport(), Forever); !errors.Is(err, seam.ErrOverloaded) {
+		if _, err := f.register(newReport(), Forever); !errors.Is(err, clusterapi.ErrOverloaded) {
 			t.Errorf("got error %v for a report above the limit, want ErrOverloaded", err)
 		}
 		f.Answer([]fsm.Result{{RequestID: last.id}})
@@ -69,7 +69,7 @@ func TestThrottledNodeRefusesOnlyNewRuns(t *testing.T) {
 				f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
 				f.runThrottle = newRefusingThrottle(t)
 				_, err := f.register(c.cmd, Forever)
-				var full *seam.SaturatedError
+				var full *clusterapi.SaturatedError
 				if errors.As(err, &full) != c.refused || !c.refused && err != nil {
 					t.Errorf("got error %v, want a refusal: %v", err, c.refused)
 				}
@@ -85,7 +85,7 @@ func TestFullNodeRefusesNewWorkBeforeReports(t *testing.T) {
 		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: limit})
 		for i := range limit {
 			_, err := f.register(newTrigger(), Forever)
-			if room := i < limit/4*3; room != (err == nil) || !room && !errors.Is(err, seam.ErrOverloaded) {
+			if room := i < limit/4*3; room != (err == nil) || !room && !errors.Is(err, clusterapi.ErrOverloaded) {
 				t.Errorf("trigger %d: got error %v", i, err)
 			}
 		}
@@ -189,7 +189,7 @@ func TestRepeatedCallIsAcceptedWhileThrottled(t *testing.T) {
 			t.Errorf("got error %v for a repeated call", err)
 		}
 		_, err = f.register(newTrigger(), Forever)
-		if full, ok := errors.AsType[*seam.SaturatedError](err); !ok || full.After != f.runThrottle.RetryAfter() || full.After == 0 {
+		if full, ok := errors.AsType[*clusterapi.SaturatedError](err); !ok || full.After != f.runThrottle.RetryAfter() || full.After == 0 {
 			t.Errorf("got error %v for a new run, want a SaturatedError with a retry time", err)
 		}
 		if got := f.Load(); got.Refused != f.runThrottle.Refused() || got.Refused == 0 || !got.Saturated {

@@ -10,7 +10,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/forward/throttle"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -35,7 +35,7 @@ func TestRefusedCommandUsesNoMemory(t *testing.T) {
 			f.Run(ctx)
 		}()
 		_, err := f.Propose(ctx, Forever, newTrigger())
-		if full, ok := errors.AsType[*seam.SaturatedError](err); !ok || !errors.Is(err, seam.ErrOverloaded) || full.After != time.Second {
+		if full, ok := errors.AsType[*clusterapi.SaturatedError](err); !ok || !errors.Is(err, clusterapi.ErrOverloaded) || full.After != time.Second {
 			t.Errorf("got error %v, want a SaturatedError", err)
 		}
 		time.Sleep(10 * time.Second)
@@ -158,7 +158,7 @@ func TestNodeInheritsSaturationAfterARefusal(t *testing.T) {
 		f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_NOT_LEADER, IDs: []string{w.id}})
 		f.pending.nextBatch(1000, time.Now())
 		f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_SATURATED, IDs: []string{w.id}, After: time.Second})
-		if !w.isFinished || !errors.Is(w.err, seam.ErrOverloaded) {
+		if !w.isFinished || !errors.Is(w.err, clusterapi.ErrOverloaded) {
 			t.Errorf("got error %v after a follower and a saturated leader refused the command, want ErrOverloaded", w.err)
 		}
 		if !f.InheritsSaturation() {
@@ -199,8 +199,8 @@ func TestMemoryRefusalDoesNotCountAsSaturation(t *testing.T) {
 			got <- err
 		}()
 		synctest.Wait()
-		f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_SATURATED, IDs: []string{"a"}, Memory: &seam.MemoryError{Memory: seam.Memory{Node: "b"}}})
-		if short, ok := errors.AsType[*seam.MemoryError](<-got); !ok || short.Node != "b" {
+		f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_SATURATED, IDs: []string{"a"}, Memory: &clusterapi.MemoryError{Memory: clusterapi.Memory{Node: "b"}}})
+		if short, ok := errors.AsType[*clusterapi.MemoryError](<-got); !ok || short.Node != "b" {
 			t.Errorf("got error %v, want a MemoryError for node b", short)
 		}
 		if f.Load().Saturated || f.InheritsSaturation() {

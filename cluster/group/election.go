@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // never is a timeout that doesn't expire.
@@ -56,7 +56,7 @@ const (
 	// one election timeout, which is too short for a busy machine.
 	handOverAttempts = 5
 
-	errNoSuccessor = seam.SentinelError("no other node became leader in time")
+	errNoSuccessor = clusterapi.SentinelError("no other node became leader in time")
 )
 
 // HandOver transfers leadership to another node and waits until this node is no longer the leader. It does not wait for

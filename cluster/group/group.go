@@ -17,7 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/raftnet"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Config configures a [Group].
@@ -45,7 +45,7 @@ type Config struct {
 	// Decide, MaxWaiting and CommitTime are passed to [propose.Config].
 	Decide     func(*fsm.Draft, state.Cursor) state.Cursor
 	MaxWaiting int
-	CommitTime seam.Observer
+	CommitTime clusterapi.Observer
 	// CheckSpeculation is for tests. Usually, the leader reuses the result that it computed before it proposed an
 	// entry. With CheckSpeculation, it also applies the committed entry, and stops if the results differ.
 	CheckSpeculation bool
@@ -83,12 +83,12 @@ type Host struct {
 	// and pins. It is called while the state is locked, so it must not block. It may be nil.
 	News func(at state.Stamp, waited []time.Duration, news []fsm.News)
 	// ApplyTime receives how long each entry took to apply. It may be nil.
-	ApplyTime seam.Observer
+	ApplyTime clusterapi.Observer
 	// Fatal is called when the group can't continue.
 	Fatal func(error)
 
 	// Memory returns the memory limit and the memory use of this node. It may be nil.
-	Memory func() seam.Memory
+	Memory func() clusterapi.Memory
 	// Saturated is called when the leader's duties start. It reports whether the previous leader was saturated.
 	Saturated func() bool
 	// Refused receives the number of new runs that this leader has just refused.

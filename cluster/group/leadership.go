@@ -11,14 +11,14 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/cluster/raftnet"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // dutiesRetryPause is the pause before a leader restarts its duties after an error.
 const dutiesRetryPause = 50 * time.Millisecond
 
 // errTermEnded means that a new term has started, so this leader must start its duties again.
-const errTermEnded = seam.SentinelError("a new term has started")
+const errTermEnded = clusterapi.SentinelError("a new term has started")
 
 // leadership is one period in which this node runs the leader's duties. It starts with a barrier and ends with the
 // first error. If the node stays leader after an error, a term has several periods, one after the other.

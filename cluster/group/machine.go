@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Applied is the state after the newest applied entry.
@@ -204,7 +204,7 @@ func (f *Machine) Snapshot() (raft.FSMSnapshot, error) {
 }
 
 // errOlderSnapshot means that a snapshot is older than the current state.
-const errOlderSnapshot = seam.SentinelError("the snapshot is older than the state")
+const errOlderSnapshot = clusterapi.SentinelError("the snapshot is older than the state")
 
 // Restore implements raft.FSM. If the snapshot includes commands of this node, their results are lost, so the host is
 // told to send them again.

@@ -11,7 +11,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -24,10 +24,10 @@ const (
 	catchUpTimeout = 3 * time.Second
 )
 
-const errOldLeader = seam.SentinelError("the version of the leader does not support this request")
+const errOldLeader = clusterapi.SentinelError("the version of the leader does not support this request")
 
 // Barrier waits until this node has applied all entries that were committed when Barrier was called. A read of View
-// after that is linearizable. If ctx ends first, the error wraps [seam.ErrUnavailable].
+// after that is linearizable. If ctx ends first, the error wraps [clusterapi.ErrUnavailable].
 func (g *Group) Barrier(ctx context.Context) error {
 	var last error
 	for {
@@ -40,9 +40,9 @@ func (g *Group) Barrier(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return errors.Join(fmt.Errorf("wait for the latest state: %w: %w", seam.ErrUnavailable, context.Cause(ctx)), last)
+			return errors.Join(fmt.Errorf("wait for the latest state: %w: %w", clusterapi.ErrUnavailable, context.Cause(ctx)), last)
 		case <-g.cfg.Closed:
-			return fmt.Errorf("wait for the latest state: %w", seam.ErrClosed)
+			return fmt.Errorf("wait for the latest state: %w", clusterapi.ErrClosed)
 		case <-time.After(readRetryPause):
 		}
 	}
@@ -84,7 +84,7 @@ func (g *Group) catchUp(ctx context.Context) error {
 func (g *Group) ReadIndex(ctx context.Context) (state.Instant, error) {
 	l := g.currentLeadership.Load()
 	if l == nil {
-		return 0, seam.ErrNotLeader
+		return 0, clusterapi.ErrNotLeader
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
@@ -93,7 +93,7 @@ func (g *Group) ReadIndex(ctx context.Context) (state.Instant, error) {
 	case <-l.readConfirmations.awaitNext():
 		return instant, nil
 	case <-l.ended:
-		return 0, seam.ErrNotLeader
+		return 0, clusterapi.ErrNotLeader
 	case <-ctx.Done():
 		return 0, fmt.Errorf("verify leadership: %w", context.Cause(ctx))
 	}

@@ -12,19 +12,19 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // errProposalsPaused is the error with which the leader's duties end while proposals are paused, for example to replace
 // the state.
-const errProposalsPaused = seam.SentinelError("the leader's proposals are paused")
+const errProposalsPaused = clusterapi.SentinelError("the leader's proposals are paused")
 
 // Replace replaces the replicated state with the result of next, which gets the current state. The new state must not
 // be older, because the other servers would refuse it. This node must be the leader and the only voter, see DESIGN.md,
 // and the caller must have paused the proposals. dir is a directory for a temporary file with the new state.
 func (g *Group) Replace(ctx context.Context, dir string, next func(now state.View) (state.View, error)) error {
 	if err := Await(ctx, g.raft.Barrier(0)); err != nil {
-		return fmt.Errorf("%w: apply committed log entries: %w", seam.ErrUnavailable, err)
+		return fmt.Errorf("%w: apply committed log entries: %w", clusterapi.ErrUnavailable, err)
 	}
 	for _, s := range g.Configuration().Servers() {
 		if s.Suffrage == raft.Voter && s.ID != raft.ServerID(g.cfg.Name) {
@@ -53,7 +53,7 @@ func (g *Group) Replace(ctx context.Context, dir string, next func(now state.Vie
 		return fmt.Errorf("read the new state: %w", err)
 	}
 	if err := g.raft.Restore(&raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Size: size}, f, 0); err != nil {
-		return fmt.Errorf("%w: replace the state: %w", seam.ErrUnavailable, err)
+		return fmt.Errorf("%w: replace the state: %w", clusterapi.ErrUnavailable, err)
 	}
 	g.log.Warn("replaced the state of the cluster", "seq", g.View().Seq(), "bytes", size)
 	return nil
@@ -65,7 +65,7 @@ func (g *Group) PauseProposals(ctx context.Context) (resume func(), err error) {
 	for {
 		l := g.currentLeadership.Load()
 		if l == nil && g.raft.State() != raft.Leader {
-			return nil, seam.ErrNotLeader
+			return nil, clusterapi.ErrNotLeader
 		}
 		if l != nil {
 			l.end(errProposalsPaused)
@@ -75,7 +75,7 @@ func (g *Group) PauseProposals(ctx context.Context) (resume func(), err error) {
 			return func() { <-g.dutiesLock }, nil
 		case <-time.After(dutiesRetryPause): // new duties may have started in the meantime, so end them too
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: %w", seam.ErrUnavailable, context.Cause(ctx))
+			return nil, fmt.Errorf("%w: %w", clusterapi.ErrUnavailable, context.Cause(ctx))
 		}
 	}
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/raftnet"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -42,7 +42,7 @@ func testConfig(t *testing.T) *Config {
 		Answer: func([]fsm.Result) {}, Restored: func() {}, Fatal: func(err error) { t.Error(err) },
 		Saturated: func() bool { return false }, Refused: func(int) {}, LeadershipEnded: func() {}, LeaderChanged: func() {},
 		Lead:         func(*propose.Proposer) []func(context.Context) error { return nil },
-		AskReadIndex: func(context.Context) (state.Instant, error) { return 0, seam.ErrNotLeader },
+		AskReadIndex: func(context.Context) (state.Instant, error) { return 0, clusterapi.ErrNotLeader },
 	}}
 }
 

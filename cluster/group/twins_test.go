@@ -21,7 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // memoryStreamLayer connects the Raft library of one server with the other server, by a network in memory.
@@ -178,7 +178,7 @@ func TestFollowerReadSeesCommittedEntries(t *testing.T) {
 				t.Errorf("read after the commit of worker %d: got %v, worker found: %v", i, err, hasWorker(follower, i))
 			}
 		}
-		if _, err := follower.ReadIndex(t.Context()); !errors.Is(err, seam.ErrNotLeader) || !follower.Configuration().HasState() {
+		if _, err := follower.ReadIndex(t.Context()); !errors.Is(err, clusterapi.ErrNotLeader) || !follower.Configuration().HasState() {
 			t.Errorf("read index of a follower: got %v, want ErrNotLeader", err)
 		}
 	})
@@ -299,7 +299,7 @@ func TestReplaceRequiresOnlyVoter(t *testing.T) {
 		}
 		apply(t, leader.Group, clustertest.RegisterWorker(10))
 		await(t, func() bool { return hasWorker(follower, 9) && hasWorker(follower, 10) })
-		if _, err := follower.PauseProposals(t.Context()); !errors.Is(err, seam.ErrNotLeader) {
+		if _, err := follower.PauseProposals(t.Context()); !errors.Is(err, clusterapi.ErrNotLeader) {
 			t.Errorf("pause proposals on a follower: got %v, want ErrNotLeader", err)
 		}
 	})
@@ -401,11 +401,11 @@ func TestReadFailsWithoutLeader(t *testing.T) {
 		g.cfg.Closed = closed
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if err := g.Barrier(ctx); !errors.Is(err, seam.ErrUnavailable) || !errors.Is(err, seam.ErrNotLeader) || ctx.Err() == nil {
+		if err := g.Barrier(ctx); !errors.Is(err, clusterapi.ErrUnavailable) || !errors.Is(err, clusterapi.ErrNotLeader) || ctx.Err() == nil {
 			t.Errorf("without a leader: got %v, want ErrUnavailable and ErrNotLeader", err)
 		}
 		time.AfterFunc(time.Minute, func() { close(closed) })
-		if err := g.Barrier(t.Context()); !errors.Is(err, seam.ErrClosed) {
+		if err := g.Barrier(t.Context()); !errors.Is(err, clusterapi.ErrClosed) {
 			t.Errorf("closed node: got %v, want ErrClosed", err)
 		}
 	})

@@ -20,7 +20,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/setting"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -270,9 +270,9 @@ func (s *Store) visitNewest(visit func(*state.Archived) bool) error {
 }
 
 // Stats returns the current statistics.
-func (s *Store) Stats() seam.HistoryStats {
+func (s *Store) Stats() clusterapi.HistoryStats {
 	s.mu.Lock()
-	out := seam.HistoryStats{Waiting: len(s.unwrittenRuns) + len(s.runsBeingWritten), Dropped: s.droppedRuns, Failed: s.failedWrites}
+	out := clusterapi.HistoryStats{Waiting: len(s.unwrittenRuns) + len(s.runsBeingWritten), Dropped: s.droppedRuns, Failed: s.failedWrites}
 	s.mu.Unlock()
 	if s.disk != nil {
 		out.Files, out.Bytes = s.disk.size()

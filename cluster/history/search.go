@@ -10,7 +10,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -56,8 +56,8 @@ func NewSearch(store *Store, nodes Nodes) *Search {
 
 // Find returns a finished run by its id, or by the id of one of its task runs. It searches this node first and then the
 // other nodes, in the name of the given tenant. It returns nil without an error if no node has the run. It returns
-// [seam.ErrUnavailable] if a node that may have the run doesn't answer, or could not read or send it. If a majority has
-// answered without the run, the error also matches [seam.ErrOnlyOnSilentNodes].
+// [clusterapi.ErrUnavailable] if a node that may have the run doesn't answer, or could not read or send it. If a majority has
+// answered without the run, the error also matches [clusterapi.ErrOnlyOnSilentNodes].
 func (s *Search) Find(ctx context.Context, tenant state.TenantID, id string) (*state.Archived, error) {
 	a, _, err := s.store.Get(id)
 	if a != nil {
@@ -112,7 +112,7 @@ func (s *Search) askOtherNodes(ctx context.Context, tenant state.TenantID, id st
 	case failed != nil:
 		return nil, failed
 	case unreached != nil && missing <= 0 && ctx.Err() == nil:
-		return nil, seam.Mark(unreached, seam.ErrOnlyOnSilentNodes)
+		return nil, clusterapi.Mark(unreached, clusterapi.ErrOnlyOnSilentNodes)
 	}
 	return nil, unreached
 }
@@ -121,7 +121,7 @@ func (s *Search) askOtherNodes(ctx context.Context, tenant state.TenantID, id st
 var ErrOldVersion = errors.New("its version does not support this request")
 
 func searchError(n Node, id string, err error) error {
-	return fmt.Errorf("%w: could not ask node %q for the finished run %q: %w", seam.ErrUnavailable, n.Name, id, err)
+	return fmt.Errorf("%w: could not ask node %q for the finished run %q: %w", clusterapi.ErrUnavailable, n.Name, id, err)
 }
 
 // splitBySilence separates the nodes that have failed to answer within the last silenceMemory from the others. After that

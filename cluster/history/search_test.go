@@ -12,7 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -85,10 +85,10 @@ func TestFindAsksAllNodes(t *testing.T) {
 				if (a != nil) != c.found || a != nil && a.Run.ID != id {
 					t.Errorf("got %+v, which is not the expected result", a)
 				}
-				if c.why == "" && err != nil || c.why != "" && (!errors.Is(err, seam.ErrUnavailable) || !strings.Contains(err.Error(), c.why)) {
+				if c.why == "" && err != nil || c.why != "" && (!errors.Is(err, clusterapi.ErrUnavailable) || !strings.Contains(err.Error(), c.why)) {
 					t.Errorf("got error %v, want one with %s", err, c.why)
 				}
-				if got := errors.Is(err, seam.ErrOnlyOnSilentNodes); got != (name == "one is unavailable, one has no run") {
+				if got := errors.Is(err, clusterapi.ErrOnlyOnSilentNodes); got != (name == "one is unavailable, one has no run") {
 					t.Errorf("got error %v, which says %t that a majority has answered", err, got)
 				}
 			})
@@ -113,7 +113,7 @@ func TestSearchesAvoidAFrozenNodeForAWhile(t *testing.T) {
 		search := func(times, wantAsked int) {
 			t.Helper()
 			for range times {
-				if a, err := s.Find(t.Context(), "t", "x"); a != nil || !errors.Is(err, seam.ErrOnlyOnSilentNodes) {
+				if a, err := s.Find(t.Context(), "t", "x"); a != nil || !errors.Is(err, clusterapi.ErrOnlyOnSilentNodes) {
 					t.Fatalf("got %v and the error %v, want ErrOnlyOnSilentNodes", a, err)
 				}
 			}
@@ -161,7 +161,7 @@ func TestOnlyTheTimeoutOfTheSearchMakesANodeSilent(t *testing.T) {
 		}{{time.Second, time.Second, false}, {time.Hour, 30 * time.Second, true}, {time.Hour, 0, true}} {
 			ctx, cancel := context.WithTimeout(t.Context(), c.deadline)
 			testkit.Takes(t, c.takes, func() {
-				if _, err := s.Find(ctx, "t", "x"); !errors.Is(err, seam.ErrUnavailable) || errors.Is(err, seam.ErrOnlyOnSilentNodes) != c.isSilent {
+				if _, err := s.Find(ctx, "t", "x"); !errors.Is(err, clusterapi.ErrUnavailable) || errors.Is(err, clusterapi.ErrOnlyOnSilentNodes) != c.isSilent {
 					t.Errorf("%+v: got %v", c, err)
 				}
 			})
@@ -208,7 +208,7 @@ func TestManySearchesDelayOnlyTheirTenant(t *testing.T) {
 		if n := count(); n != limit {
 			t.Errorf("got %d concurrent searches, want %d", n, limit)
 		}
-		if err := <-find(t.Context(), "busy"); !errors.Is(err, seam.ErrOverloaded) {
+		if err := <-find(t.Context(), "busy"); !errors.Is(err, clusterapi.ErrOverloaded) {
 			t.Errorf("got error %v when too many searches wait, want ErrOverloaded", err)
 		}
 		gone, hangUp := context.WithCancel(t.Context())

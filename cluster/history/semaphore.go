@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // maxQueuedSearches limits how many searches of each tenant may wait for a slot.
@@ -33,7 +33,7 @@ func (t *fairSemaphore) acquire(ctx context.Context, tenant state.TenantID) erro
 	before := len(t.waitingSearches[tenant])
 	if before == maxQueuedSearches {
 		t.mu.Unlock()
-		return fmt.Errorf("%w: %d searches for finished runs of this tenant are already waiting; try again in a second", seam.ErrOverloaded, before)
+		return fmt.Errorf("%w: %d searches for finished runs of this tenant are already waiting; try again in a second", clusterapi.ErrOverloaded, before)
 	}
 	if before == 0 {
 		t.tenantTurns = append(t.tenantTurns, tenant)
@@ -46,7 +46,7 @@ func (t *fairSemaphore) acquire(ctx context.Context, tenant state.TenantID) erro
 		return nil
 	case <-ctx.Done():
 		t.cancelWait(tenant, granted)
-		return fmt.Errorf("%w: the search for a finished run on other nodes did not start in time: %w", seam.ErrUnavailable, ctx.Err())
+		return fmt.Errorf("%w: the search for a finished run on other nodes did not start in time: %w", clusterapi.ErrUnavailable, ctx.Err())
 	}
 }
 

@@ -13,15 +13,15 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/setting"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // ErrDisk means that the node stopped because it could not write or read its log.
-const ErrDisk = seam.SentinelError("could not write the log")
+const ErrDisk = clusterapi.SentinelError("could not write the log")
 
 // errStalled means that a write took longer than the deadline. The write may still succeed later.
-const errStalled = seam.SentinelError("the write to the log did not end in time")
+const errStalled = clusterapi.SentinelError("the write to the log did not end in time")
 
 // DiskConfig determines how long a write to the log may take, and when the node stops.
 type DiskConfig struct {
@@ -76,7 +76,7 @@ type writeGuard struct {
 	isLeader     atomic.Pointer[func() bool]
 
 	mu                 sync.Mutex
-	health             seam.DiskHealth
+	health             clusterapi.DiskHealth
 	successiveFailures int          // number of successive failures
 	firstFailure       time.Time    // time of the first of these failures
 	staleEntries       []indexRange // entries that were reported as not written, but may exist
@@ -361,7 +361,7 @@ func (g *writeGuard) stop(why error) {
 }
 
 // diskHealth returns the statistics of all writes.
-func (g *writeGuard) diskHealth() seam.DiskHealth {
+func (g *writeGuard) diskHealth() clusterapi.DiskHealth {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	health := g.health

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // The statistics show operators a slow disk before it causes elections.
@@ -16,12 +16,12 @@ func TestDiskHealthCountsWrites(t *testing.T) {
 		for i, c := range []struct {
 			takes time.Duration
 			fails error
-			want  seam.DiskHealth
+			want  clusterapi.DiskHealth
 		}{
-			{time.Second, nil, seam.DiskHealth{Writes: 1, Slowest: time.Second, Spent: time.Second}},
-			{time.Second / 2, syscall.ENOSPC, seam.DiskHealth{Writes: 2, Failures: 1, Fails: true, Slowest: time.Second, Spent: 1500 * time.Millisecond}},
-			{3 * time.Second, nil, seam.DiskHealth{Writes: 3, Failures: 2, Stalls: 1, Fails: true, Slowest: 3 * time.Second, Spent: 4500 * time.Millisecond}},
-			{0, nil, seam.DiskHealth{Writes: 4, Failures: 2, Stalls: 1, Slowest: 3 * time.Second, Spent: 4500 * time.Millisecond}},
+			{time.Second, nil, clusterapi.DiskHealth{Writes: 1, Slowest: time.Second, Spent: time.Second}},
+			{time.Second / 2, syscall.ENOSPC, clusterapi.DiskHealth{Writes: 2, Failures: 1, Fails: true, Slowest: time.Second, Spent: 1500 * time.Millisecond}},
+			{3 * time.Second, nil, clusterapi.DiskHealth{Writes: 3, Failures: 2, Stalls: 1, Fails: true, Slowest: 3 * time.Second, Spent: 4500 * time.Millisecond}},
+			{0, nil, clusterapi.DiskHealth{Writes: 4, Failures: 2, Stalls: 1, Slowest: 3 * time.Second, Spent: 4500 * time.Millisecond}},
 		} {
 			disk.Fail(c.fails)
 			if c.takes > 0 {

@@ -19,8 +19,8 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/logstore/journal"
 	"github.com/limpet-dev/limpet/cluster/logstore/syncsink"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 const (
@@ -152,7 +152,7 @@ func (s *Store) IsAbandoned() bool { return s.guard.checkRunning() != nil }
 func (s *Store) SetLeaderCheck(isLeader func() bool) { s.guard.isLeader.Store(&isLeader) }
 
 // Health returns statistics about the writes to the log.
-func (s *Store) Health() seam.DiskHealth { return s.guard.diskHealth() }
+func (s *Store) Health() clusterapi.DiskHealth { return s.guard.diskHealth() }
 
 // ExplainStartError explains err, with which Raft failed to start, and tells the operator what to do. Errors of writes don't
 // get here, because the guard ends Raft's goroutine instead. So the stored data is damaged, unless the operating system
@@ -259,7 +259,7 @@ func openLog(path string) (*Store, error) {
 	// would stay slow.
 	bolt, err := openChecked(path, &bbolt.Options{Timeout: time.Second, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType})
 	if errors.Is(err, bbolterrors.ErrTimeout) {
-		err = seam.Mark(err, ErrDirectory)
+		err = clusterapi.Mark(err, ErrDirectory)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open log %q: %w", path, err)
@@ -290,11 +290,11 @@ func claimDirectory(path, name string) error {
 		return writeNodeName(path, name) // the first start failed on a full disk and stored nothing
 	}
 	if got == "" || len(got) > maxNameLength || strings.ContainsFunc(got, func(r rune) bool { return r <= ' ' || r == utf8.RuneError }) {
-		return seam.Mark(fmt.Errorf("file %q is damaged: it must contain the name of a node. If this is the directory of node %q, write that name into the file; otherwise, give this node its own directory",
+		return clusterapi.Mark(fmt.Errorf("file %q is damaged: it must contain the name of a node. If this is the directory of node %q, write that name into the file; otherwise, give this node its own directory",
 			path, name), ErrDirectory)
 	}
 	if got != name {
-		return seam.Mark(fmt.Errorf("data directory %q belongs to node %q, not %q: start this node as %q, or give it its own directory",
+		return clusterapi.Mark(fmt.Errorf("data directory %q belongs to node %q, not %q: start this node as %q, or give it its own directory",
 			filepath.Dir(path), got, name, got), ErrDirectory)
 	}
 	return nil

@@ -11,7 +11,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/levels"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -206,7 +206,7 @@ func (n *Nodes) grantVote(ctx context.Context, name string) error {
 	return nil
 }
 
-const errAbstains = seam.SentinelError("the node has not caught up yet")
+const errAbstains = clusterapi.SentinelError("the node has not caught up yet")
 
 // addVoter gives a server its vote, unless the server abstains. The leader's own view of the server can be from before
 // the loss of its disk, and as the second voter, such a server could never be confirmed.

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -22,10 +22,10 @@ const (
 	leaderLookupInterval = 100 * time.Millisecond
 
 	// ErrRefused means that a membership change is unsafe. Nothing was changed.
-	ErrRefused = seam.SentinelError("refused")
+	ErrRefused = clusterapi.SentinelError("refused")
 	// errLastVoter and errNoMajority are reasons for ErrRefused. They don't reach other nodes.
-	errLastVoter  = seam.SentinelError("the node is the last voter")
-	errNoMajority = seam.SentinelError("the other voters have no live majority")
+	errLastVoter  = clusterapi.SentinelError("the node is the last voter")
+	errNoMajority = clusterapi.SentinelError("the other voters have no live majority")
 )
 
 // lockMembership waits until no other membership change is in progress. The caller must call unlock when its change is
@@ -35,7 +35,7 @@ func (n *Nodes) lockMembership(ctx context.Context) (unlock func(), err error) {
 	case n.membershipLock <- struct{}{}:
 		return func() { <-n.membershipLock }, nil
 	case <-ctx.Done():
-		return nil, fmt.Errorf("%w: another change of the cluster's nodes is in progress: %w", seam.ErrUnavailable, context.Cause(ctx))
+		return nil, fmt.Errorf("%w: another change of the cluster's nodes is in progress: %w", clusterapi.ErrUnavailable, context.Cause(ctx))
 	}
 }
 
@@ -52,7 +52,7 @@ func (n *Nodes) wasRemovedWhileRunning(name string) bool {
 
 // Remove removes a node from the cluster permanently. It returns an error that wraps [ErrRefused] and says what to do
 // if the remaining voters would have no live majority, or if the node is running and force is false. If there is no
-// node with this name, the error wraps [seam.ErrNoNode].
+// node with this name, the error wraps [clusterapi.ErrNoNode].
 func (n *Nodes) Remove(ctx context.Context, name string, force bool) error {
 	return n.askLeader(ctx, &limpetv1.MembershipRequest{Action: limpetv1.MembershipRequest_REMOVE, Node: name, Force: force})
 }
@@ -67,14 +67,14 @@ func (n *Nodes) Transfer(ctx context.Context) error {
 func (n *Nodes) askLeader(ctx context.Context, r *limpetv1.MembershipRequest) error {
 	for {
 		err := n.tryAskLeader(ctx, r)
-		if !errors.Is(err, seam.ErrNotLeader) {
+		if !errors.Is(err, clusterapi.ErrNotLeader) {
 			return err
 		}
 		select { // an election is in progress
 		case <-ctx.Done():
-			return fmt.Errorf("%w: no leader: %w", seam.ErrUnavailable, context.Cause(ctx))
+			return fmt.Errorf("%w: no leader: %w", clusterapi.ErrUnavailable, context.Cause(ctx))
 		case <-n.cfg.Closed:
-			return seam.ErrClosed
+			return clusterapi.ErrClosed
 		case <-time.After(leaderLookupInterval):
 		}
 	}
@@ -90,7 +90,7 @@ func (n *Nodes) tryAskLeader(ctx context.Context, r *limpetv1.MembershipRequest)
 		}
 	}
 	if n.Outside() == "" {
-		return seam.ErrNotLeader
+		return clusterapi.ErrNotLeader
 	}
 	return n.askAllNodes(ctx, r)
 }
@@ -106,12 +106,12 @@ func (n *Nodes) askAllNodes(ctx context.Context, r *limpetv1.MembershipRequest) 
 		ask, cancel := context.WithTimeout(ctx, ChangeTimeout)
 		sent, err := n.askNode(ask, m.Name, m.Meta.GetPeerAddr(), r)
 		cancel()
-		again := !sent || errors.Is(err, seam.ErrNotLeader) || leavesItself && errors.Is(err, seam.ErrUnavailable)
+		again := !sent || errors.Is(err, clusterapi.ErrNotLeader) || leavesItself && errors.Is(err, clusterapi.ErrUnavailable)
 		if !again {
 			return err
 		}
 	}
-	return seam.ErrNotLeader
+	return clusterapi.ErrNotLeader
 }
 
 // askNode sends a membership request to another node. If sent is false, the node didn't get the request.
@@ -121,7 +121,7 @@ func (n *Nodes) askNode(ctx context.Context, name, addr string, r *limpetv1.Memb
 	case !sent:
 		return false, err
 	case err != nil:
-		return true, fmt.Errorf("%w: ask the leader: %w", seam.ErrUnavailable, err)
+		return true, fmt.Errorf("%w: ask the leader: %w", clusterapi.ErrUnavailable, err)
 	case f.GetMembershipAnswer() == nil:
 		return true, errors.New("the version of the leader does not support this request: upgrade the leader")
 	}
@@ -142,8 +142,8 @@ func (e *remoteError) Unwrap() error { return e.error }
 
 // membershipFaults maps the fault codes of the peer protocol to sentinel errors.
 var membershipFaults = map[limpetv1.MembershipAnswer_Fault]error{ //nolint:gochecknoglobals // never changed
-	limpetv1.MembershipAnswer_FAULT_NOT_LEADER: seam.ErrNotLeader, limpetv1.MembershipAnswer_FAULT_REFUSED: ErrRefused,
-	limpetv1.MembershipAnswer_FAULT_NO_NODE: seam.ErrNoNode, limpetv1.MembershipAnswer_FAULT_UNAVAILABLE: seam.ErrUnavailable,
+	limpetv1.MembershipAnswer_FAULT_NOT_LEADER: clusterapi.ErrNotLeader, limpetv1.MembershipAnswer_FAULT_REFUSED: ErrRefused,
+	limpetv1.MembershipAnswer_FAULT_NO_NODE: clusterapi.ErrNoNode, limpetv1.MembershipAnswer_FAULT_UNAVAILABLE: clusterapi.ErrUnavailable,
 }
 
 // encodeChangeResult encodes the result of a membership change. decodeChangeResult decodes it.
@@ -175,7 +175,7 @@ func (n *Nodes) AnswerMembershipRequest(ctx context.Context, r *limpetv1.Members
 // executeRequest removes another node, transfers the leadership, or prepares the removal of this node, as requested.
 func (n *Nodes) executeRequest(ctx context.Context, r *limpetv1.MembershipRequest) error {
 	if r.GetAction() != limpetv1.MembershipRequest_RETIRE && !n.cfg.Leadership.Leads() {
-		return seam.ErrNotLeader
+		return clusterapi.ErrNotLeader
 	}
 	switch r.GetAction() {
 	case limpetv1.MembershipRequest_RETIRE:
@@ -228,7 +228,7 @@ func (n *Nodes) removeServer(ctx context.Context, name string, force bool) error
 		}
 	}
 	if err := n.cfg.Raft.Remove(ctx, raft.ServerID(name)); err != nil {
-		return fmt.Errorf("%w: it is unknown whether node %q was removed; check with `limpet cluster status`: %w", seam.ErrUnavailable, name, err)
+		return fmt.Errorf("%w: it is unknown whether node %q was removed; check with `limpet cluster status`: %w", clusterapi.ErrUnavailable, name, err)
 	}
 	n.log.Info("removed node from the cluster", "node", name)
 	return nil
@@ -238,11 +238,11 @@ func (n *Nodes) removeServer(ctx context.Context, name string, force bool) error
 // such node, an earlier removal of the node may not be committed yet, and the next leader could undo it. So
 // confirmNoNodeError first waits until all earlier changes are committed.
 func (n *Nodes) confirmNoNodeError(ctx context.Context, err error) error {
-	if !errors.Is(err, seam.ErrNoNode) {
+	if !errors.Is(err, clusterapi.ErrNoNode) {
 		return err
 	}
 	if b := n.cfg.Raft.Barrier(ctx); b != nil {
-		return fmt.Errorf("%w: read the latest change of the cluster's nodes: %w", seam.ErrUnavailable, b)
+		return fmt.Errorf("%w: read the latest change of the cluster's nodes: %w", clusterapi.ErrUnavailable, b)
 	}
 	return err
 }
@@ -278,7 +278,7 @@ func checkRemoval(name string, servers []raft.Server, alive map[string]bool) err
 		for i, s := range servers {
 			names[i] = string(s.ID)
 		}
-		return fmt.Errorf("%w; the nodes of this cluster are %s", seam.ErrNoNode, strings.Join(names, ", "))
+		return fmt.Errorf("%w; the nodes of this cluster are %s", clusterapi.ErrNoNode, strings.Join(names, ", "))
 	}
 	voters, live := 0, 0
 	var dead []string
@@ -295,9 +295,9 @@ func checkRemoval(name string, servers []raft.Server, alive map[string]bool) err
 	}
 	switch need := voters/2 + 1; {
 	case voters == 0:
-		return seam.Mark(fmt.Errorf("%w: node %q is the last node that can vote; to delete the cluster, stop the node and delete its data directory", ErrRefused, name), errLastVoter)
+		return clusterapi.Mark(fmt.Errorf("%w: node %q is the last node that can vote; to delete the cluster, stop the node and delete its data directory", ErrRefused, name), errLastVoter)
 	case live < need:
-		return seam.Mark(fmt.Errorf("%w: without node %q, %d of %d nodes would be alive, but %d are needed; first start or replace %s",
+		return clusterapi.Mark(fmt.Errorf("%w: without node %q, %d of %d nodes would be alive, but %d are needed; first start or replace %s",
 			ErrRefused, name, live, voters, need, strings.Join(dead, ", ")), errNoMajority)
 	}
 	return nil

@@ -13,7 +13,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 func TestCheckRemovalRequiresLiveMajority(t *testing.T) {
@@ -56,7 +56,7 @@ func TestCheckRemovalRequiresLiveMajority(t *testing.T) {
 		})
 	}
 	err := checkRemoval("x", servers("a b"), map[string]bool{"a": true, "b": true})
-	if !errors.Is(err, seam.ErrNoNode) || !strings.Contains(err.Error(), "a, b") {
+	if !errors.Is(err, clusterapi.ErrNoNode) || !strings.Contains(err.Error(), "a, b") {
 		t.Errorf("remove an unknown node: got %v, want ErrNoNode", err)
 	}
 }
@@ -74,7 +74,7 @@ func TestTransferIsForwardedToLeader(t *testing.T) {
 			return nodes[1].Transfer(ctx)
 		}
 		nodes[1].noLeader.Store(true)
-		if err := ask(time.Second); !errors.Is(err, seam.ErrUnavailable) {
+		if err := ask(time.Second); !errors.Is(err, clusterapi.ErrUnavailable) {
 			t.Errorf("without a leader: got %v, want ErrUnavailable", err)
 		}
 		time.AfterFunc(time.Second, func() { nodes[1].noLeader.Store(false) })
@@ -95,7 +95,7 @@ func TestTransferIsForwardedToLeader(t *testing.T) {
 
 // The caller's exit code, and whether it tries again, must not depend on which node it has asked.
 func TestErrorOfAChangeKeepsItsKindAtAnotherNode(t *testing.T) {
-	kinds := []error{seam.ErrNotLeader, ErrRefused, seam.ErrNoNode, seam.ErrUnavailable}
+	kinds := []error{clusterapi.ErrNotLeader, ErrRefused, clusterapi.ErrNoNode, clusterapi.ErrUnavailable}
 	for _, kind := range append(kinds, errors.New("another error")) {
 		sent := fmt.Errorf("details: %w", kind)
 		got := decodeChangeResult(encodeChangeResult(sent))

@@ -19,8 +19,8 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/workergossip"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 const (
@@ -115,7 +115,7 @@ func openGossip(ctx context.Context, name string, cfg GossipConfig) (*gossip, er
 // clusterIDSize is the length of a cluster's id, a UUID.
 const clusterIDSize = 36
 
-const errTooLong = seam.SentinelError("too long for gossip")
+const errTooLong = clusterapi.SentinelError("too long for gossip")
 
 // checkAddresses returns an error if the addresses of a node are too long for gossip. It counts all metadata that the
 // node may ever publish, so a node that could start once can always start again.

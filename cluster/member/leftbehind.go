@@ -12,12 +12,12 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/awake"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
 	// ErrLeftBehind means that the cluster was recovered from other nodes and continues without this one.
-	ErrLeftBehind = seam.SentinelError("the cluster was recovered without this node")
+	ErrLeftBehind = clusterapi.SentinelError("the cluster was recovered without this node")
 	// LeftBehindKey is a key in Raft's stable store. Its value is the id of the recovered cluster that continues
 	// without this node. A node that has this key never takes part in an election again.
 	LeftBehindKey = "limpet-left-behind"
@@ -42,7 +42,7 @@ func CheckLeftBehind(stable raft.StableStore) error {
 }
 
 func newLeftBehindError(successor string) error {
-	return seam.Mark(fmt.Errorf("the cluster of this node was recovered from other nodes and is now cluster %q; "+
+	return clusterapi.Mark(fmt.Errorf("the cluster of this node was recovered from other nodes and is now cluster %q; "+
 		"to join it, start this node with another name and an empty data directory; keep the old directory until you are sure that you do not need it for another `limpet recover`", successor), ErrLeftBehind)
 }
 

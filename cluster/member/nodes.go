@@ -17,7 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/workergossip"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Config configures [Nodes].
@@ -167,13 +167,13 @@ func (n *Nodes) Workers() *workergossip.Ring { return n.gossip.workerRing }
 
 // Membership returns the nodes that haven't left the cluster, even if they are down, and the keys for the gossip with
 // workers.
-func (n *Nodes) Membership() seam.Membership {
-	info := seam.Membership{ClusterID: n.cfg.View().ClusterID(), Label: workergossip.Label, Keys: n.cfg.Gossip.Keys.derivedKeys(purposeWorkerRing)}
+func (n *Nodes) Membership() clusterapi.Membership {
+	info := clusterapi.Membership{ClusterID: n.cfg.View().ClusterID(), Label: workergossip.Label, Keys: n.cfg.Gossip.Keys.derivedKeys(purposeWorkerRing)}
 	for _, m := range n.gossip.table.allMembers() {
 		if m.Meta.GetLeaving() || m.State == Left {
 			continue
 		}
-		info.Nodes = append(info.Nodes, seam.MemberNode{
+		info.Nodes = append(info.Nodes, clusterapi.MemberNode{
 			Name: m.Name, GRPC: m.Meta.GetGrpcAddr(), HTTP: m.Meta.GetHttpAddr(), Gossip: m.Addr, Alive: m.State == Alive,
 		})
 	}
@@ -246,7 +246,7 @@ func (n *Nodes) NameConflict() string { return n.gossip.table.nameConflict() }
 // Leave removes this node from the cluster permanently.
 func (n *Nodes) Leave(ctx context.Context) error {
 	n.gossip.publish(func(m *limpetv1.GossipMeta) { m.Leaving = true })
-	if err := n.Remove(ctx, n.cfg.Name, true); err != nil && !errors.Is(err, seam.ErrNoNode) { // ErrNoNode means that the node was already removed
+	if err := n.Remove(ctx, n.cfg.Name, true); err != nil && !errors.Is(err, clusterapi.ErrNoNode) { // ErrNoNode means that the node was already removed
 		n.gossip.publish(func(m *limpetv1.GossipMeta) { m.Leaving = false })
 		return fmt.Errorf("leave the cluster: %w", err)
 	}

@@ -16,7 +16,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/levels"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // addToGossip announces a node in the gossip of every test node.
@@ -187,7 +187,7 @@ func TestRemovalKeepsLiveMajority(t *testing.T) {
 				t.Errorf("remove %s: got %v, want %v with %q", name, err, want, words)
 			}
 		}
-		remove("stranger", false, seam.ErrNoNode, "node-1, node-2, node-3")
+		remove("stranger", false, clusterapi.ErrNoNode, "node-1, node-2, node-3")
 		remove(dead.name, false, ErrRefused, "--force")
 		dead.neverAnswers.Store(true) // gossip still reports this node as alive
 		remove(asked.name, true, ErrRefused, "node-3")
@@ -220,7 +220,7 @@ func TestWorkersStillKnowNodeThatCouldNotLeave(t *testing.T) {
 			t.Fatalf("leave without a remaining quorum: got %v, want ErrRefused", err)
 		}
 		time.Sleep(10 * time.Second)
-		known := slices.ContainsFunc(nodes[0].Membership().Nodes, func(n seam.MemberNode) bool { return n.Name == nodes[1].name && n.Alive })
+		known := slices.ContainsFunc(nodes[0].Membership().Nodes, func(n clusterapi.MemberNode) bool { return n.Name == nodes[1].name && n.Alive })
 		if !known {
 			t.Errorf("got nodes for workers %+v, want node-2 among them", nodes[0].Membership().Nodes)
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/awake"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -32,7 +32,7 @@ func (n *Nodes) RunAsOnlyVoter(ctx context.Context, pause, do func(context.Conte
 	}
 	defer unlock()
 	if !n.cfg.Leadership.Leads() {
-		return seam.ErrNotLeader
+		return clusterapi.ErrNotLeader
 	}
 	others := slices.DeleteFunc(n.Others(), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
 	alive, abstaining := n.reachableNodes(ctx)
@@ -54,7 +54,7 @@ func (n *Nodes) RunAsOnlyVoter(ctx context.Context, pause, do func(context.Conte
 	for i, s := range others {
 		if err := n.cfg.Raft.Demote(ctx, s.ID); err != nil {
 			n.restoreVotes(ctx, others[:i+1])
-			return fmt.Errorf("%w: remove the vote of node %q temporarily: %w", seam.ErrUnavailable, s.ID, err)
+			return fmt.Errorf("%w: remove the vote of node %q temporarily: %w", clusterapi.ErrUnavailable, s.ID, err)
 		}
 	}
 	err = do(ctx)

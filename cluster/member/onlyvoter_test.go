@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // voters returns the names of the servers with a vote.
@@ -58,7 +58,7 @@ func TestAsOnlyVoterRemovesAndRestoresVotes(t *testing.T) {
 		b := newTestCluster(t)
 		defer b.close()
 		nodes := b.startCluster(3, 1)
-		if err := nodes[1].RunAsOnlyVoter(t.Context(), doNothing, doNothing); !errors.Is(err, seam.ErrNotLeader) {
+		if err := nodes[1].RunAsOnlyVoter(t.Context(), doNothing, doNothing); !errors.Is(err, clusterapi.ErrNotLeader) {
 			t.Errorf("on a follower: got %v, want ErrNotLeader", err)
 		}
 		broken := errors.New("the disk is full")
@@ -77,7 +77,7 @@ func TestAsOnlyVoterRemovesAndRestoresVotes(t *testing.T) {
 				time.Sleep(time.Minute) // meanwhile, other membership changes must wait
 				short, cancel := context.WithTimeout(ctx, time.Second)
 				defer cancel()
-				if err := nodes[0].Remove(short, "node-3", true); !errors.Is(err, seam.ErrUnavailable) {
+				if err := nodes[0].Remove(short, "node-3", true); !errors.Is(err, clusterapi.ErrUnavailable) {
 					return fmt.Errorf("remove a node meanwhile: got %w, want ErrUnavailable", err)
 				}
 				return want

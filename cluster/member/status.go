@@ -13,7 +13,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // statusTimeout limits how long Status tries to get all nodes' hashes at the same log position.
@@ -25,7 +25,7 @@ type OwnStatus func(context.Context, *limpetv1.NodeStatusRequest) *limpetv1.Node
 // Status requests the status of every known node. For up to statusTimeout, it retries until the state hashes of all
 // nodes are from the same log position, so that they can be compared. If another node doesn't compute its hash in time,
 // its status has no hash. Status always waits for the hash of this node.
-func (n *Nodes) Status(ctx context.Context, own OwnStatus) []seam.NodeStatus {
+func (n *Nodes) Status(ctx context.Context, own OwnStatus) []clusterapi.NodeStatus {
 	list := n.knownNodes()
 	withoutHashes := make(chan []nodeAnswer, 1)
 	go func() { withoutHashes <- n.askAllStatuses(ctx, list, &limpetv1.NodeStatusRequest{}, own) }()
@@ -40,7 +40,7 @@ func (n *Nodes) Status(ctx context.Context, own OwnStatus) []seam.NodeStatus {
 
 // askForHashes requests the status of the listed nodes with their hashes, until all answers are from the same log
 // position or statusTimeout has passed.
-func (n *Nodes) askForHashes(ctx context.Context, list []seam.NodeStatus, own OwnStatus) []nodeAnswer {
+func (n *Nodes) askForHashes(ctx context.Context, list []clusterapi.NodeStatus, own OwnStatus) []nodeAnswer {
 	end := time.Now().Add(statusTimeout)
 	var until state.Instant
 	for {
@@ -55,12 +55,12 @@ func (n *Nodes) askForHashes(ctx context.Context, list []seam.NodeStatus, own Ow
 
 // QuickStatus requests the status of every known node once. It requests no state hashes, because computing them is
 // expensive for a large state.
-func (n *Nodes) QuickStatus(ctx context.Context, own OwnStatus) []seam.NodeStatus {
+func (n *Nodes) QuickStatus(ctx context.Context, own OwnStatus) []clusterapi.NodeStatus {
 	list := n.knownNodes()
 	return n.fillStatuses(list, n.askAllStatuses(ctx, list, &limpetv1.NodeStatusRequest{}, own))
 }
 
-func (n *Nodes) fillStatuses(list []seam.NodeStatus, answers []nodeAnswer) []seam.NodeStatus {
+func (n *Nodes) fillStatuses(list []clusterapi.NodeStatus, answers []nodeAnswer) []clusterapi.NodeStatus {
 	servers := n.Servers()
 	health := serverHealthByName(answers)
 	for i := range list {
@@ -73,7 +73,7 @@ func (n *Nodes) fillStatuses(list []seam.NodeStatus, answers []nodeAnswer) []sea
 		case !s.Voter:
 			s.State = "joining"
 		case status.GetAbstains():
-			s.State, s.Healthy, s.Health = seam.StateAbstaining, false, "has incomplete data, and can't vote until a leader has brought it up to date"
+			s.State, s.Healthy, s.Health = clusterapi.StateAbstaining, false, "has incomplete data, and can't vote until a leader has brought it up to date"
 		case status.GetDataWarning() != "":
 			s.Healthy, s.Health = false, status.GetDataWarning()
 		}
@@ -82,10 +82,10 @@ func (n *Nodes) fillStatuses(list []seam.NodeStatus, answers []nodeAnswer) []sea
 }
 
 // knownNodes returns the nodes from Raft's configuration and from gossip, sorted by name.
-func (n *Nodes) knownNodes() []seam.NodeStatus {
-	byName := map[string]*seam.NodeStatus{}
+func (n *Nodes) knownNodes() []clusterapi.NodeStatus {
+	byName := map[string]*clusterapi.NodeStatus{}
 	for _, s := range n.Servers() {
-		byName[string(s.ID)] = &seam.NodeStatus{
+		byName[string(s.ID)] = &clusterapi.NodeStatus{
 			Name: state.NodeID(s.ID), Voter: s.Suffrage == raft.Voter, PeerAddr: n.PeerAddrOf(s), Gossip: "unknown",
 		}
 	}
@@ -95,17 +95,17 @@ func (n *Nodes) knownNodes() []seam.NodeStatus {
 			if m.State == Left {
 				continue
 			}
-			s = &seam.NodeStatus{Name: state.NodeID(m.Name)}
+			s = &clusterapi.NodeStatus{Name: state.NodeID(m.Name)}
 			byName[m.Name] = s
 		}
 		s.Gossip, s.PeerAddr, s.GRPCAddr = m.State.String(), m.Meta.GetPeerAddr(), m.Meta.GetGrpcAddr()
 		s.HTTPAddr, s.Version, s.Level = m.Meta.GetHttpAddr(), m.Meta.GetVersion(), SupportedLevel(m.Meta)
 	}
-	list := make([]seam.NodeStatus, 0, len(byName))
+	list := make([]clusterapi.NodeStatus, 0, len(byName))
 	for _, s := range byName {
 		list = append(list, *s)
 	}
-	slices.SortFunc(list, func(a, b seam.NodeStatus) int { return strings.Compare(string(a.Name), string(b.Name)) })
+	slices.SortFunc(list, func(a, b clusterapi.NodeStatus) int { return strings.Compare(string(a.Name), string(b.Name)) })
 	return list
 }
 
@@ -116,7 +116,7 @@ type nodeAnswer struct {
 }
 
 // askAllStatuses requests the status of all listed nodes at the same time.
-func (n *Nodes) askAllStatuses(ctx context.Context, list []seam.NodeStatus, r *limpetv1.NodeStatusRequest, own OwnStatus) []nodeAnswer {
+func (n *Nodes) askAllStatuses(ctx context.Context, list []clusterapi.NodeStatus, r *limpetv1.NodeStatusRequest, own OwnStatus) []nodeAnswer {
 	answers := make([]nodeAnswer, len(list))
 	var all sync.WaitGroup
 	for i, s := range list {
@@ -172,7 +172,7 @@ func serverHealthByName(answers []nodeAnswer) map[string]*limpetv1.ServerHealth 
 
 // hasQuorumWithNewVoter reports whether a majority of the voters would answer the leader if one more node, which
 // answers, got a vote.
-func hasQuorumWithNewVoter(list []seam.NodeStatus, health map[string]*limpetv1.ServerHealth) bool {
+func hasQuorumWithNewVoter(list []clusterapi.NodeStatus, health map[string]*limpetv1.ServerHealth) bool {
 	all, answer := 0, 0
 	for _, s := range list {
 		if s.Voter {
@@ -185,7 +185,7 @@ func hasQuorumWithNewVoter(list []seam.NodeStatus, health map[string]*limpetv1.S
 	return answer+1 > (all+1)/2
 }
 
-func fillStatus(s *seam.NodeStatus, a nodeAnswer) {
+func fillStatus(s *clusterapi.NodeStatus, a nodeAnswer) {
 	if a.status == nil {
 		s.State, s.Workers, s.Error = "unreachable", -1, a.err.Error()
 		return

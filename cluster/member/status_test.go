@@ -11,7 +11,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Every node reports all nodes, including dead nodes and nodes that are still joining.
@@ -100,20 +100,20 @@ func TestVoterWithIncompleteDataIsUnhealthy(t *testing.T) {
 		nodes[1].abstains.Store(true)
 		nodes[2].fixedStatus.Store(&limpetv1.NodeStatusAnswer{State: "follower", DataWarning: "an old copy"})
 		list := nodes[0].QuickStatus(t.Context(), nodes[0].status)
-		if !list[0].Healthy || list[1].Healthy || list[1].State != seam.StateAbstaining || list[2].Healthy || list[2].State != "follower" || list[2].Health != "an old copy" {
+		if !list[0].Healthy || list[1].Healthy || list[1].State != clusterapi.StateAbstaining || list[2].Healthy || list[2].State != "follower" || list[2].Health != "an old copy" {
 			t.Errorf("got %+v, want a healthy node, an abstaining node, and a follower with its warning", list)
 		}
 	})
 }
 
 func TestStatusContainsTheAnswerOfTheNode(t *testing.T) {
-	got := seam.NodeStatus{Name: "a"}
+	got := clusterapi.NodeStatus{Name: "a"}
 	fillStatus(&got, nodeAnswer{status: &limpetv1.NodeStatusAnswer{
 		State: "leader", Term: 1, Commit: 2, Applied: 3, Seq: 4, StateHash: "hash", Workers: 5, UptimeNanos: 6, Version: "v7",
 		PeerAddr: "a:1", GrpcAddr: "a:2", HttpAddr: "a:3", Insecure: true, CertificateEnds: 8, DiskFree: 9, DiskSize: 10, DiskFails: true,
 		Limits: []*limpetv1.NodeLimit{{Name: "first", Used: 11, Max: 12}, {Name: "second", Used: 13, Max: 14}},
 	}})
-	want := seam.NodeStatus{
+	want := clusterapi.NodeStatus{
 		Name: "a", State: "leader", Term: 1, Commit: 2, Applied: 3, Seq: 4, StateHash: "hash", Workers: 5, Since: 6, Version: "v7",
 		PeerAddr: "a:1", GRPCAddr: "a:2", HTTPAddr: "a:3", DiskFree: 9, DiskSize: 10, DiskFails: true,
 		Limits: []fsm.LimitUse{{Name: "first", Node: "a", Used: 11, Max: 12}, {Name: "second", Node: "a", Used: 13, Max: 14}},
@@ -162,10 +162,10 @@ func TestHasQuorumWithNewVoter(t *testing.T) {
 		voters, answer int
 		bears          bool
 	}{{1, 1, true}, {1, 0, false}, {2, 1, true}, {2, 0, false}, {3, 2, true}, {3, 1, false}, {4, 2, true}, {4, 1, false}} {
-		list, health := []seam.NodeStatus{{Name: "new-node"}}, map[string]*limpetv1.ServerHealth{"new-node": {Answers: true}}
+		list, health := []clusterapi.NodeStatus{{Name: "new-node"}}, map[string]*limpetv1.ServerHealth{"new-node": {Answers: true}}
 		for i := range c.voters {
 			name := string(rune('a' + i))
-			list, health[name] = append(list, seam.NodeStatus{Name: state.NodeID(name), Voter: true}), &limpetv1.ServerHealth{Answers: i < c.answer}
+			list, health[name] = append(list, clusterapi.NodeStatus{Name: state.NodeID(name), Voter: true}), &limpetv1.ServerHealth{Answers: i < c.answer}
 		}
 		if got := hasQuorumWithNewVoter(list, health); got != c.bears {
 			t.Errorf("%d of %d voters answer: got %v", c.answer, c.voters, got)

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // roleNode is the role that nodes publish in their gossip metadata.
@@ -189,7 +189,7 @@ func (t *memberTable) nameConflict() (text string) {
 	return text
 }
 
-const errEarlierStart = seam.SentinelError("ignored an old message from before a restart")
+const errEarlierStart = clusterapi.SentinelError("ignored an old message from before a restart")
 
 // NotifyAlive implements memberlist.AliveDelegate. It accepts only nodes that prove the cluster key and don't belong to
 // another cluster. It also rejects messages from before a node's latest start, because a recorded packet could

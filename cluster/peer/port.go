@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/limpet-dev/limpet/internal/strangers"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 )
 
 // acceptPause is how long the port waits after an error of the listener before it accepts connections again.
@@ -56,7 +56,7 @@ type Port struct {
 	openConns map[*trackedConn]struct{} // all accepted and dialed connections; nil after Shutdown
 	// Accepted connections whose handshake has not finished. If there are too many, an old one is closed. A real node
 	// needs only some milliseconds, so silent strangers cannot keep it out.
-	handshakes    strangers.ConnsByOrigin[netip.Prefix, *trackedConn]
+	handshakes    netlimit.ConnsByOrigin[netip.Prefix, *trackedConn]
 	maxHandshakes int
 
 	raftDialContext context.Context //nolint:containedctx // used for Raft's connections, because Raft provides no context; it ends with EndRaft
@@ -68,7 +68,7 @@ func New(cfg Config) (*Port, error) {
 	if cfg.Advertise == "" {
 		cfg.Advertise = cfg.Listener.Addr().String()
 	}
-	p := &Port{cfg: cfg, raftConns: make(chan net.Conn), closed: make(chan struct{}), openConns: map[*trackedConn]struct{}{}, maxHandshakes: strangers.DivideDescriptors().Peers}
+	p := &Port{cfg: cfg, raftConns: make(chan net.Conn), closed: make(chan struct{}), openConns: map[*trackedConn]struct{}{}, maxHandshakes: netlimit.DivideDescriptors().Peers}
 	if err := p.SetKeys(cfg.Keys); err != nil {
 		return nil, err
 	}
@@ -187,7 +187,7 @@ func (p *Port) handleAccepted(conn *trackedConn, end func()) {
 // registerHandshake registers a handshake until end is called. If there are too many handshakes, it closes the
 // connection of another one.
 func (p *Port) registerHandshake(conn *trackedConn) (end func()) {
-	from := strangers.Site(conn.RemoteAddr())
+	from := netlimit.Site(conn.RemoteAddr())
 	p.mu.Lock()
 	out, removed := p.handshakes.MakeRoom(p.maxHandshakes)
 	p.handshakes.Add(from, conn)

@@ -8,7 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Enqueue adds commands to the queue. It returns the refused ones: commands that need memory while a node is short of
@@ -67,7 +67,7 @@ func countNewRuns(cmd fsm.Command, view func() state.View) (runs int, mandatory 
 
 // Load reports the load that the leader has measured. It leaves Refused and Repeats at 0, because the node counts these
 // itself.
-func (p *Proposer) Load() seam.Load { return p.admission.currentLoad(time.Now()) }
+func (p *Proposer) Load() clusterapi.Load { return p.admission.currentLoad(time.Now()) }
 
 // admission decides which new runs the leader accepts. It measures the load in samples, and [evaluateSample] makes a
 // decision from each sample.
@@ -77,9 +77,9 @@ type admission struct {
 	mu             sync.Mutex
 	load           loadState
 	decision       decision
-	sample         loadSample      // the current sample
-	sampleStart    time.Time       // when the current sample began
-	lastDiskHealth seam.DiskHealth // statistics at the end of the previous sample
+	sample         loadSample            // the current sample
+	sampleStart    time.Time             // when the current sample began
+	lastDiskHealth clusterapi.DiskHealth // statistics at the end of the previous sample
 }
 
 // newAdmission returns the admission control of a new leader. c contains the numbers of runs and task runs at the
@@ -192,11 +192,11 @@ func (a *admission) retryAfter() time.Duration {
 	return a.decision.retryAfter
 }
 
-func (a *admission) currentLoad(now time.Time) seam.Load {
+func (a *admission) currentLoad(now time.Time) clusterapi.Load {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.finishSample(now)
-	return seam.Load{Leads: true, Saturated: a.decision.saturated, EndsPerSecond: a.load.endedPerSecond}
+	return clusterapi.Load{Leads: true, Saturated: a.decision.saturated, EndsPerSecond: a.load.endedPerSecond}
 }
 
 // endedRuns counts the runs that end with an entry.

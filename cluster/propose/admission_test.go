@@ -7,7 +7,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/forward/throttle"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -435,9 +435,9 @@ func TestSlowingDiskCausesNoSaturation(t *testing.T) {
 	var writes uint64
 	var spent time.Duration
 	each := 2 * time.Millisecond
-	l := newLeaderModel(10, Config{Disk: func() seam.DiskHealth {
+	l := newLeaderModel(10, Config{Disk: func() clusterapi.DiskHealth {
 		writes, spent = writes+10, spent+10*each
-		return seam.DiskHealth{Writes: writes, Spent: spent}
+		return clusterapi.DiskHealth{Writes: writes, Spent: spent}
 	}})
 	l.reports, l.reportTime = 4, 5*time.Millisecond
 	l.simulateSeconds(10, 2, 2)

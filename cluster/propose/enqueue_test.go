@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -65,7 +65,7 @@ func TestSaturatedLeaderRefusesRunsWithoutSideEffects(t *testing.T) {
 		saturate(p)
 		before := l.state().Hash()
 		_, err := f.Propose(ctx, forward.Forever, newTrigger())
-		if full, ok := errors.AsType[*seam.SaturatedError](err); !ok || !errors.Is(err, seam.ErrOverloaded) || full.After < time.Second {
+		if full, ok := errors.AsType[*clusterapi.SaturatedError](err); !ok || !errors.Is(err, clusterapi.ErrOverloaded) || full.After < time.Second {
 			t.Errorf("got error %v for a trigger, want a SaturatedError with a retry time", err)
 		}
 		time.Sleep(10 * time.Second)

@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -25,7 +25,7 @@ type fakeLog struct {
 	commitDelay time.Duration
 	// onResults receives the results of each committed entry.
 	onResults  func([]fsm.Result)
-	commitTime seam.Observer
+	commitTime clusterapi.Observer
 	committed  func(index uint64)
 
 	mu              sync.Mutex

@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // memoryReserve determines how much memory must stay free when a command is accepted, see maxUsedPercent.
@@ -100,7 +100,7 @@ func StateBytes(v state.View) int {
 // memoryGuard stores the memory use and the limit of each node. All nodes apply the same log, so the node with the
 // least free memory determines which commands are accepted.
 type memoryGuard struct {
-	ownMemory func() seam.Memory // memory of the leader's node; nil if unknown
+	ownMemory func() clusterapi.Memory // memory of the leader's node; nil if unknown
 
 	mu             sync.Mutex
 	reports        map[string]memoryReport
@@ -109,13 +109,13 @@ type memoryGuard struct {
 
 // memoryReport is the latest memory report of another node.
 type memoryReport struct {
-	seam.Memory
+	clusterapi.Memory
 
 	receivedAt time.Time
 	stateBytes int // StateBytes when the report arrived
 }
 
-func (m *memoryGuard) recordReport(r seam.Memory, stateBytes int, now time.Time) {
+func (m *memoryGuard) recordReport(r clusterapi.Memory, stateBytes int, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.reports == nil {
@@ -126,8 +126,8 @@ func (m *memoryGuard) recordReport(r seam.Memory, stateBytes int, now time.Time)
 
 // checkFreeMemory returns an error if a node would have too little free memory after it has received another addedBytes
 // of commands. keep determines how much must stay free. stateBytes is the current size of the state.
-func (m *memoryGuard) checkFreeMemory(keep memoryReserve, addedBytes, stateBytes int, now time.Time) *seam.MemoryError {
-	short := func(n seam.Memory) bool {
+func (m *memoryGuard) checkFreeMemory(keep memoryReserve, addedBytes, stateBytes int, now time.Time) *clusterapi.MemoryError {
+	short := func(n clusterapi.Memory) bool {
 		return n.Limit > 0 && n.Used+uint64(max(0, addedBytes)) > n.Limit/100*maxUsedPercent[keep]
 	}
 	if keep == reserveNone {
@@ -135,7 +135,7 @@ func (m *memoryGuard) checkFreeMemory(keep memoryReserve, addedBytes, stateBytes
 	}
 	if m.ownMemory != nil {
 		if n := m.ownMemory(); short(n) {
-			return &seam.MemoryError{Memory: n, After: memoryRetryAfter}
+			return &clusterapi.MemoryError{Memory: n, After: memoryRetryAfter}
 		}
 	}
 	m.mu.Lock()
@@ -146,14 +146,14 @@ func (m *memoryGuard) checkFreeMemory(keep memoryReserve, addedBytes, stateBytes
 		}
 		n := r.Memory
 		if n.Used += uint64(max(0, stateBytes-r.stateBytes)); short(n) {
-			return &seam.MemoryError{Memory: n, After: memoryRetryAfter}
+			return &clusterapi.MemoryError{Memory: n, After: memoryRetryAfter}
 		}
 	}
 	return nil
 }
 
 // RecordMemory stores another node's report about its memory.
-func (p *Proposer) RecordMemory(n seam.Memory) {
+func (p *Proposer) RecordMemory(n clusterapi.Memory) {
 	p.memory.recordReport(n, StateBytes(p.cfg.Applied()), time.Now())
 }
 
@@ -172,7 +172,7 @@ func (p *Proposer) SmallestMemory(others []string) (limit uint64, all bool) {
 }
 
 // smallestMemory returns the memory of the node with the lowest memory limit.
-func (m *memoryGuard) smallestMemory() (least seam.Memory) {
+func (m *memoryGuard) smallestMemory() (least clusterapi.Memory) {
 	if m.ownMemory != nil {
 		least = m.ownMemory()
 	}
@@ -189,7 +189,7 @@ func (m *memoryGuard) smallestMemory() (least seam.Memory) {
 // refuseForMemory returns an error if a command must wait until the nodes have more free memory, and otherwise nil.
 // acceptedBytes is the total size in bytes of the commands that arrived together with it, and were accepted but not
 // queued yet.
-func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *seam.MemoryError {
+func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *clusterapi.MemoryError {
 	now, view := time.Now(), p.cfg.Applied()
 	addedBytes, stateBytes := p.queue.size()+acceptedBytes+len(o.Data), StateBytes(view)
 	// full means that a large input would exceed the limit on the data of unfinished runs. The state machine refuses
@@ -204,7 +204,7 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *seam.Me
 	}
 	err := p.memory.checkFreeMemory(keep, addedBytes, stateBytes, now)
 	if err == nil && full && keep == reserveLarge && o.Command.GetTriggerRuns() != nil {
-		err = &seam.MemoryError{
+		err = &clusterapi.MemoryError{
 			Memory: p.memory.smallestMemory(), After: memoryRetryAfter, Payloads: uint64(view.PayloadBytes()), MaxPayloads: uint64(view.MaxLiveBytes()),
 		}
 	}

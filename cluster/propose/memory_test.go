@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -138,32 +138,32 @@ func TestReserveOfEachCommand(t *testing.T) {
 }
 
 func TestNodeWithTheLeastFreeMemoryDecides(t *testing.T) {
-	own := seam.Memory{Node: "a", Limit: 1000, Used: 500}
+	own := clusterapi.Memory{Node: "a", Limit: 1000, Used: 500}
 	now := time.Unix(1, 0)
 	for _, c := range []struct {
 		name    string
-		others  []seam.Memory
+		others  []clusterapi.Memory
 		age     time.Duration
 		more    int
 		grown   int // growth of the state since the other nodes reported their memory
 		keep    memoryReserve
 		refuses string // name of the node that is short of memory
 	}{
-		{name: "enough memory on all nodes", others: []seam.Memory{{Node: "b", Limit: 1000, Used: 600}}, more: 100, keep: reserveLarge},
+		{name: "enough memory on all nodes", others: []clusterapi.Memory{{Node: "b", Limit: 1000, Used: 600}}, more: 100, keep: reserveLarge},
 		{name: "exactly the limit for new work", more: 200, keep: reserveLarge},
 		{name: "exactly the limit for running work", more: 300, keep: reserveSmall},
 		{name: "the leader is full", more: 201, keep: reserveLarge, refuses: "a"},
 		{name: "running work may use more", more: 201, keep: reserveSmall},
 		{name: "running work may not use everything", more: 301, keep: reserveSmall, refuses: "a"},
 		{name: "commands that free memory are always accepted", more: 1e6, keep: reserveNone},
-		{name: "a small follower", others: []seam.Memory{{Node: "b", Limit: 5000, Used: 600}, {Node: "c", Limit: 100, Used: 60}}, more: 11, keep: reserveLarge, refuses: "c"},
-		{name: "a follower that has grown since", others: []seam.Memory{{Node: "b", Limit: 1000, Used: 600}}, grown: 101, keep: reserveLarge, refuses: "b"},
-		{name: "a follower whose state has shrunk since", others: []seam.Memory{{Node: "b", Limit: 1000, Used: 701}}, grown: -7, keep: reserveLarge, refuses: "b"},
-		{name: "the oldest report that counts", others: []seam.Memory{{Node: "b", Limit: 1000, Used: 900}}, age: maxMemoryReportAge, keep: reserveLarge, refuses: "b"},
-		{name: "a follower without a limit", others: []seam.Memory{{Node: "b", Used: 600}}, more: 100, keep: reserveLarge},
-		{name: "a follower that is silent", others: []seam.Memory{{Node: "b", Limit: 1000, Used: 900}}, age: maxMemoryReportAge + 1, keep: reserveLarge},
+		{name: "a small follower", others: []clusterapi.Memory{{Node: "b", Limit: 5000, Used: 600}, {Node: "c", Limit: 100, Used: 60}}, more: 11, keep: reserveLarge, refuses: "c"},
+		{name: "a follower that has grown since", others: []clusterapi.Memory{{Node: "b", Limit: 1000, Used: 600}}, grown: 101, keep: reserveLarge, refuses: "b"},
+		{name: "a follower whose state has shrunk since", others: []clusterapi.Memory{{Node: "b", Limit: 1000, Used: 701}}, grown: -7, keep: reserveLarge, refuses: "b"},
+		{name: "the oldest report that counts", others: []clusterapi.Memory{{Node: "b", Limit: 1000, Used: 900}}, age: maxMemoryReportAge, keep: reserveLarge, refuses: "b"},
+		{name: "a follower without a limit", others: []clusterapi.Memory{{Node: "b", Used: 600}}, more: 100, keep: reserveLarge},
+		{name: "a follower that is silent", others: []clusterapi.Memory{{Node: "b", Limit: 1000, Used: 900}}, age: maxMemoryReportAge + 1, keep: reserveLarge},
 	} {
-		m := memoryGuard{ownMemory: func() seam.Memory { return own }}
+		m := memoryGuard{ownMemory: func() clusterapi.Memory { return own }}
 		for _, o := range c.others {
 			m.recordReport(o, 7, now.Add(-c.age))
 		}
@@ -188,7 +188,7 @@ func TestLeaderMakesEmptyEntriesWhileItRefusesWork(t *testing.T) {
 		l := newFakeLog(10 * time.Millisecond)
 		cfg := l.newConfig(nil)
 		used := uint64(900)
-		cfg.Memory = func() seam.Memory { return seam.Memory{Node: "a", Limit: 1000, Used: used} }
+		cfg.Memory = func() clusterapi.Memory { return clusterapi.Memory{Node: "a", Limit: 1000, Used: used} }
 		p := New(cfg)
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() { _ = p.Run(ctx) }()
@@ -198,7 +198,7 @@ func TestLeaderMakesEmptyEntriesWhileItRefusesWork(t *testing.T) {
 		go f.Run(ctx)
 		for range 100 {
 			_, err := f.Propose(ctx, forward.Forever, newTrigger())
-			if short, ok := errors.AsType[*seam.MemoryError](err); !ok || !errors.Is(err, seam.ErrOverloaded) || short.Node != "a" || short.After != memoryRetryAfter {
+			if short, ok := errors.AsType[*clusterapi.MemoryError](err); !ok || !errors.Is(err, clusterapi.ErrOverloaded) || short.Node != "a" || short.After != memoryRetryAfter {
 				t.Fatalf("got error %v for a new run, want a MemoryError for node a", err)
 			}
 			time.Sleep(10 * time.Millisecond)
@@ -223,10 +223,10 @@ func TestLeaderMakesEmptyEntriesWhileItRefusesWork(t *testing.T) {
 			}
 			big := newTrigger()
 			big.GetTriggerRuns().GetRuns()[0].Input = make([]byte, 2<<20)
-			limits := seam.Memory{Node: "a", Limit: 1 << 40}
-			p.memory.ownMemory = func() seam.Memory { return limits }
+			limits := clusterapi.Memory{Node: "a", Limit: 1 << 40}
+			p.memory.ownMemory = func() clusterapi.Memory { return limits }
 			_, err := f.Propose(ctx, forward.Forever, big)
-			if short, ok := errors.AsType[*seam.MemoryError](err); ok != refused || ok && (short.MaxPayloads != uint64(most) || !strings.Contains(short.Error(), "max-live-bytes")) {
+			if short, ok := errors.AsType[*clusterapi.MemoryError](err); ok != refused || ok && (short.MaxPayloads != uint64(most) || !strings.Contains(short.Error(), "max-live-bytes")) {
 				t.Errorf("got error %[2]v for an input of 2 MiB with a limit of %[1]d bytes", most, err)
 			}
 		}
@@ -251,7 +251,7 @@ func TestAcceptedCommandsCountAsUsedMemory(t *testing.T) {
 		applied.Remember = true
 		l.machine.ApplyCommands([]fsm.Command{applied})
 		p := New(l.newConfig(nil))
-		follower := seam.Memory{Node: "b", Limit: 1000, Used: 400}
+		follower := clusterapi.Memory{Node: "b", Limit: 1000, Used: 400}
 		p.RecordMemory(follower)
 		queued := sizedOffer(newTrigger(), 100)
 		if got := p.Enqueue([]forward.Offer{queued}); len(got) != 0 {
@@ -303,9 +303,9 @@ func TestOnlyLargeInputsOfNewRunsAreRefusedForTheLimitOnPayloads(t *testing.T) {
 			l := newFakeLog(time.Hour)
 			l.machine.ApplyCommands([]fsm.Command{{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{Settings: &limpetv1.Settings{MaxLiveBytes: limit}}}}})
 			cfg := l.newConfig(nil)
-			cfg.Memory = func() seam.Memory { return seam.Memory{Node: "a", Limit: 1 << 40} }
+			cfg.Memory = func() clusterapi.Memory { return clusterapi.Memory{Node: "a", Limit: 1 << 40} }
 			p := New(cfg)
-			p.RecordMemory(seam.Memory{Node: "smallest", Limit: 1 << 30})
+			p.RecordMemory(clusterapi.Memory{Node: "smallest", Limit: 1 << 30})
 			got := p.Enqueue([]forward.Offer{sizedOffer(newReport(), c.queued), c.offer})
 			if (len(got) > 0) != c.refused || c.refused && (got[0].Memory.MaxPayloads != limit || got[0].Memory.Node != "smallest") {
 				t.Errorf("%s: got refusals %+v, want a refusal with the limit and the smallest node: %t", name, got, c.refused)
@@ -318,9 +318,9 @@ func TestOnlyLargeInputsOfNewRunsAreRefusedForTheLimitOnPayloads(t *testing.T) {
 func TestMemoryThatIsFreedDuringTheCheckCausesNoRefusalForPayloads(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		cfg, used, reads := newFakeLog(time.Hour).newConfig(nil), uint64(0), 0
-		cfg.Memory = func() seam.Memory {
+		cfg.Memory = func() clusterapi.Memory {
 			defer func() { used, reads = 0, reads+1 }()
-			return seam.Memory{Node: "a", Limit: 1000, Used: used}
+			return clusterapi.Memory{Node: "a", Limit: 1000, Used: used}
 		}
 		p := New(cfg)
 		used, reads = 900, 0
@@ -338,18 +338,18 @@ func TestMemoryThatIsFreedDuringTheCheckCausesNoRefusalForPayloads(t *testing.T)
 func TestSmallestMemory(t *testing.T) {
 	for name, c := range map[string]struct {
 		own     uint64
-		reports []seam.Memory
+		reports []clusterapi.Memory
 		want    uint64
 		all     bool
 	}{
-		"the leader is the smallest":     {100, []seam.Memory{{Node: "b", Limit: 300}, {Node: "c", Limit: 200}}, 100, true},
-		"a follower is the smallest":     {400, []seam.Memory{{Node: "b", Limit: 300}, {Node: "c", Limit: 200}}, 200, true},
-		"nodes without a limit":          {0, []seam.Memory{{Node: "b", Limit: 300}, {Node: "c"}}, 300, true},
-		"a follower has not reported":    {400, []seam.Memory{{Node: "b", Limit: 300}}, 300, false},
-		"a follower has got more memory": {400, []seam.Memory{{Node: "b", Limit: 100}, {Node: "c"}, {Node: "b", Limit: 500}}, 400, true},
+		"the leader is the smallest":     {100, []clusterapi.Memory{{Node: "b", Limit: 300}, {Node: "c", Limit: 200}}, 100, true},
+		"a follower is the smallest":     {400, []clusterapi.Memory{{Node: "b", Limit: 300}, {Node: "c", Limit: 200}}, 200, true},
+		"nodes without a limit":          {0, []clusterapi.Memory{{Node: "b", Limit: 300}, {Node: "c"}}, 300, true},
+		"a follower has not reported":    {400, []clusterapi.Memory{{Node: "b", Limit: 300}}, 300, false},
+		"a follower has got more memory": {400, []clusterapi.Memory{{Node: "b", Limit: 100}, {Node: "c"}, {Node: "b", Limit: 500}}, 400, true},
 	} {
 		cfg := newFakeLog(time.Hour).newConfig(nil)
-		cfg.Memory = func() seam.Memory { return seam.Memory{Node: "a", Limit: c.own} }
+		cfg.Memory = func() clusterapi.Memory { return clusterapi.Memory{Node: "a", Limit: c.own} }
 		p := New(cfg)
 		for _, r := range c.reports {
 			p.RecordMemory(r)

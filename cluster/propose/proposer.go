@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // maxInFlight limits how many entries are proposed but not yet committed. It must stay far below the number of entries
@@ -70,14 +70,14 @@ type Config struct {
 	// Committed receives the index of a committed entry if no later entry is in flight.
 	Committed func(index uint64)
 	// CommitTime receives the time from the proposal to the commit of each entry.
-	CommitTime seam.Observer
+	CommitTime clusterapi.Observer
 
 	// Memory returns the memory use of this node. If it is nil, this node's memory is ignored.
-	Memory func() seam.Memory
+	Memory func() clusterapi.Memory
 	// Saturated makes the leader start saturated. Set it if the previous leader was saturated when it ended.
 	Saturated bool
 	// Disk returns statistics about this node's writes to the log.
-	Disk func() seam.DiskHealth
+	Disk func() clusterapi.DiskHealth
 	// SaturationChanged is called when saturation begins and ends, with the average number of runs that end per second.
 	SaturationChanged func(saturated bool, endsPerSecond float64)
 	// Refused receives the number of runs that a saturated leader has just refused.
@@ -121,7 +121,7 @@ type proposal struct {
 
 // errSpeculation means that a committed entry had another result than the one that the proposer computed before it
 // proposed the entry.
-const errSpeculation = seam.SentinelError("a committed entry had another result than its speculative execution")
+const errSpeculation = clusterapi.SentinelError("a committed entry had another result than its speculative execution")
 
 // New creates the proposer for a new leadership. It proposes nothing before Run is called.
 func New(cfg Config) *Proposer {

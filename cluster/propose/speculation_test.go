@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/pack"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // The leader computes the result of each entry in advance. It must report this result before it proposes the entry, so
@@ -46,8 +46,8 @@ func TestSpeculationIsReportedBeforeTheEntryIsProposed(t *testing.T) {
 }
 
 func TestWriteTimeCoversWritesSinceThePreviousCall(t *testing.T) {
-	var h seam.DiskHealth
-	a := admission{cfg: &Config{Disk: func() seam.DiskHealth { return h }}}
+	var h clusterapi.DiskHealth
+	a := admission{cfg: &Config{Disk: func() clusterapi.DiskHealth { return h }}}
 	for i, c := range []struct {
 		writes      uint64
 		spent, want time.Duration

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -18,8 +18,8 @@ const (
 	// snapshotCheckInterval is the time between two checks whether the transfer makes progress.
 	snapshotCheckInterval = time.Second
 
-	errTransferStalled = seam.SentinelError("the transfer of the snapshot makes no progress")
-	errAddressChanged  = seam.SentinelError("the address of the node changed during the snapshot transfer")
+	errTransferStalled = clusterapi.SentinelError("the transfer of the snapshot makes no progress")
+	errAddressChanged  = clusterapi.SentinelError("the address of the node changed during the snapshot transfer")
 )
 
 // InstallSnapshot implements raft.Transport. It ends a transfer that makes no progress. Raft's own deadline for a

@@ -9,11 +9,11 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/quorum"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // errNoSuccessor means that the node that should become the leader did not answer.
-const errNoSuccessor = seam.SentinelError("the next leader did not answer in time")
+const errNoSuccessor = clusterapi.SentinelError("the next leader did not answer in time")
 
 // Config contains the settings of a [Transport], and the functions that connect it to its node.
 type Config struct {

@@ -157,7 +157,7 @@ func (r *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 	if id := old.ClusterID(); id != "" {
 		former = append(former, id)
 	}
-	r.machine.Resume(fsm.ResumeOptions{
+	r.machine.ContinueAfterRestore(fsm.RestoreOptions{
 		ClusterID: r.clusterID, Former: former, Era: newEraNumber(old.Era()), Level: 5, Action: "recover",
 		Why: cause.Because(cause.ClusterRecovered, strconv.Itoa(r.nodeCount)),
 	})

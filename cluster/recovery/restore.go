@@ -12,12 +12,12 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // CheckRestore returns an error that wraps [member.ErrRefused] if a backup must not replace the current state. known is the
 // newest level that all nodes support.
-func CheckRestore(b *backup.File, now state.View, known int, r seam.Restore) error {
+func CheckRestore(b *backup.File, now state.View, known int, r clusterapi.Restore) error {
 	switch {
 	case b.Sum != r.Sum:
 		return fmt.Errorf("%w: this node received another backup, with the checksum %x; upload the backup again", member.ErrRefused, b.Sum)
@@ -41,7 +41,7 @@ func newEraNumber(used ...int64) int64 {
 
 // NewRestoredState returns the state with which a restore replaces the current one. It checks once more whether data would be
 // lost, because the cluster may have accepted more data while the leader prepared the restore.
-func NewRestoredState(b *backup.File, now state.View, r seam.Restore) (state.View, error) {
+func NewRestoredState(b *backup.File, now state.View, r clusterapi.Restore) (state.View, error) {
 	if err := checkDataLoss(now, b, r); err != nil {
 		return state.View{}, err
 	}
@@ -49,7 +49,7 @@ func NewRestoredState(b *backup.File, now state.View, r seam.Restore) (state.Vie
 }
 
 // checkDataLoss returns an error if the restore would delete data that the operator hasn't agreed to lose.
-func checkDataLoss(now state.View, b *backup.File, r seam.Restore) error {
+func checkDataLoss(now state.View, b *backup.File, r clusterapi.Restore) error {
 	has, tokens := now.Counts(), 0
 	for _, t := range now.Tokens("") {
 		if !strings.HasPrefix(t.Creator, "node ") { // each node creates such a token for itself, so it is no data of users
@@ -76,7 +76,7 @@ func adaptBackupState(b *backup.File, now state.View, actor string) (state.View,
 		return state.View{}, err
 	}
 	m := fsm.Fork(s.View)
-	m.Resume(fsm.ResumeOptions{
+	m.ContinueAfterRestore(fsm.RestoreOptions{
 		ClusterID: now.ClusterID(), Former: now.FormerIDs(), Era: newEraNumber(now.Era(), s.Era()), Level: now.Level(), Actor: actor, Action: "snapshot restore",
 		Why: cause.Because(cause.ClusterRestored, b.Taken.UTC().Format(time.RFC3339)),
 	})

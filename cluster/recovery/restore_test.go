@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 func newMachine(t *testing.T, cmds ...fsm.Command) *fsm.Machine {
@@ -29,7 +29,7 @@ func newMachine(t *testing.T, cmds ...fsm.Command) *fsm.Machine {
 func newBackup(t *testing.T, view state.View) *backup.File {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "backup")
-	_, err := backup.Create(path, func(w io.Writer) (seam.Snapshot, error) {
+	_, err := backup.Create(path, func(w io.Writer) (clusterapi.Snapshot, error) {
 		return backup.Write(w, view, time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC))
 	})
 	must(t, err)
@@ -51,8 +51,8 @@ func TestRestoreNeedsLevelsThatAllNodesSupport(t *testing.T) {
 		"a backup without eras":                 {4, 5, 5, nil},
 		"a cluster without eras":                {4, 4, 5, member.ErrRefused},
 	} {
-		b := &backup.File{Snapshot: seam.Snapshot{Level: c.backup}}
-		if err := CheckRestore(b, newMachine(t, bootstrap(firstID, int32(c.cluster))).View(), c.known, seam.Restore{}); !errors.Is(err, c.want) {
+		b := &backup.File{Snapshot: clusterapi.Snapshot{Level: c.backup}}
+		if err := CheckRestore(b, newMachine(t, bootstrap(firstID, int32(c.cluster))).View(), c.known, clusterapi.Restore{}); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", name, err, c.want)
 		}
 	}
@@ -75,20 +75,20 @@ func TestRestoreNeedsConsentOnlyToDeleteDataOfUsers(t *testing.T) {
 		now := newMachine(t, bootstrap(firstID, state.NewestLevel), c.cmd).View()
 		for _, r := range []struct {
 			backupOf string
-			options  seam.Restore
+			options  clusterapi.Restore
 			consents bool
 		}{
-			{firstID, seam.Restore{}, false},
-			{firstID, seam.Restore{Replace: true}, true},
-			{"another cluster", seam.Restore{Replace: true}, false},
-			{"another cluster", seam.Restore{Foreign: true}, false},
-			{"another cluster", seam.Restore{Replace: true, Foreign: true}, true},
+			{firstID, clusterapi.Restore{}, false},
+			{firstID, clusterapi.Restore{Replace: true}, true},
+			{"another cluster", clusterapi.Restore{Replace: true}, false},
+			{"another cluster", clusterapi.Restore{Foreign: true}, false},
+			{"another cluster", clusterapi.Restore{Replace: true, Foreign: true}, true},
 		} {
 			var want error
 			if c.isUsersData && !r.consents {
 				want = member.ErrRefused
 			}
-			if err := CheckRestore(&backup.File{Snapshot: seam.Snapshot{ClusterID: r.backupOf}}, now, 0, r.options); !errors.Is(err, want) {
+			if err := CheckRestore(&backup.File{Snapshot: clusterapi.Snapshot{ClusterID: r.backupOf}}, now, 0, r.options); !errors.Is(err, want) {
 				t.Errorf("%s, backup of %s, replace %t, foreign %t: got %v, want %v", name, r.backupOf, r.options.Replace, r.options.Foreign, err, want)
 			}
 		}
@@ -99,13 +99,13 @@ func TestRestoreNeedsConsentOnlyToDeleteDataOfUsers(t *testing.T) {
 // because the tokens of that cluster must stay valid.
 func TestRestoredStateContinuesTheCluster(t *testing.T) {
 	m := newMachine(t, bootstrap(firstID, state.NewestLevel))
-	m.Resume(fsm.ResumeOptions{ClusterID: "recovered", Former: []string{firstID}, Era: 2})
+	m.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: "recovered", Former: []string{firstID}, Era: 2})
 	mustApply(t, m, time.Hour, clustertest.RegisterWorker(1), clustertest.RegisterWorker(2))
 	now := m.View()
 	for backupOf, wantKey := range map[string]string{"recovered": "key-1", firstID: "key-1", "another cluster": "saved key"} {
 		first := bootstrap(backupOf, 5)
 		first.GetBootstrap().KeyId = "saved key"
-		got, err := NewRestoredState(newBackup(t, newMachine(t, first).View()), now, seam.Restore{Replace: true, Foreign: true, Actor: "ops"})
+		got, err := NewRestoredState(newBackup(t, newMachine(t, first).View()), now, clusterapi.Restore{Replace: true, Foreign: true, Actor: "ops"})
 		must(t, err)
 		if keys := got.Keys(); len(keys) != 1 || keys[0].ID != wantKey {
 			t.Errorf("backup of %s: got the keys %+v, want only %s", backupOf, keys, wantKey)
@@ -127,7 +127,7 @@ func TestDamagedBackupIsNotRestored(t *testing.T) {
 	now := newMachine(t, bootstrap(firstID, state.NewestLevel)).View()
 	b := newBackup(t, now)
 	b.Sum[0]++
-	if _, err := NewRestoredState(b, now, seam.Restore{}); !errors.Is(err, backup.ErrDamaged) {
+	if _, err := NewRestoredState(b, now, clusterapi.Restore{}); !errors.Is(err, backup.ErrDamaged) {
 		t.Errorf("got %v, want ErrDamaged", err)
 	}
 }

@@ -19,21 +19,21 @@ import (
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/cluster/peer"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Reasons why CheckRecovery refuses a recovery. Its errors also match [member.ErrRefused].
 const (
-	ErrNewerLog        = seam.SentinelError("another directory has a newer log")
-	ErrOtherCluster    = seam.SentinelError("the data belongs to another cluster")
-	ErrSameNode        = seam.SentinelError("two directories belong to the same node")
-	ErrNodeAnswers     = seam.SentinelError("a node of the cluster seems to be running")
-	ErrDamagedSnapshot = seam.SentinelError("the newest snapshot is damaged")
+	ErrNewerLog        = clusterapi.SentinelError("another directory has a newer log")
+	ErrOtherCluster    = clusterapi.SentinelError("the data belongs to another cluster")
+	ErrSameNode        = clusterapi.SentinelError("two directories belong to the same node")
+	ErrNodeAnswers     = clusterapi.SentinelError("a node of the cluster seems to be running")
+	ErrDamagedSnapshot = clusterapi.SentinelError("the newest snapshot is damaged")
 )
 
 // refuse returns an error that matches [member.ErrRefused] and reason. Its text explains the refusal to the operator.
-func refuse(reason seam.SentinelError, format string, args ...any) error {
-	return seam.Mark(fmt.Errorf("%w: %s", member.ErrRefused, fmt.Sprintf(format, args...)), reason)
+func refuse(reason clusterapi.SentinelError, format string, args ...any) error {
+	return clusterapi.Mark(fmt.Errorf("%w: %s", member.ErrRefused, fmt.Sprintf(format, args...)), reason)
 }
 
 // StoppedNode is the data directory of a stopped node, for the recovery of a cluster that has lost its majority.

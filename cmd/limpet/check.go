@@ -14,8 +14,8 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // gradeAnnotation is the annotation of commands that return a grade as exit code.
@@ -188,7 +188,7 @@ func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits threshold
 			if n.GetVoter() {
 				answering = append(answering, n.GetName())
 			}
-			if n.GetState() == seam.StateAbstaining {
+			if n.GetState() == clusterapi.StateAbstaining {
 				abstaining++
 			}
 			if n.GetVoter() && n.GetHealth() != "" && !n.GetHealthy() {

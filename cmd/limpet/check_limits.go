@@ -7,7 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // checkLimits returns a finding for each limit that is nearly reached. The limit of a tenant is never critical, because
@@ -26,7 +26,7 @@ func checkLimits(uses []*limpetv1.LimitUse, at thresholds) (out []finding) {
 		}
 		amount := fmt.Sprintf("%d of %d", u.GetUsed(), u.GetMax())
 		if strings.HasSuffix(u.GetName(), "bytes") {
-			amount = seam.Size(uint64(u.GetUsed())) + " of " + seam.Size(uint64(u.GetMax()))
+			amount = clusterapi.Size(uint64(u.GetUsed())) + " of " + clusterapi.Size(uint64(u.GetMax()))
 		}
 		out = append(out, finding{severity, fmt.Sprintf("%s uses %d%% of the limit %s (%s), above which work is refused; %s",
 			owner, percent, u.GetName(), amount, limitAdvice(u))})

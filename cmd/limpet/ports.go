@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
 
@@ -101,11 +101,11 @@ func (s *settings) loadCertificate(log hclog.Logger) (*tlsfiles.Server, error) {
 }
 
 // portSecurity reports how --grpc and --http are secured. The cluster status shows it.
-func (p *program) portSecurity() seam.Ports {
+func (p *program) portSecurity() clusterapi.Ports {
 	if p.certificate == nil {
-		return seam.Ports{Insecure: p.settings.Insecure}
+		return clusterapi.Ports{Insecure: p.settings.Insecure}
 	}
-	return seam.Ports{CertificateEnds: p.certificate.Expires()}
+	return clusterapi.Ports{CertificateEnds: p.certificate.Expires()}
 }
 
 // tlsConfig returns the TLS configuration for a port, or nil without TLS.

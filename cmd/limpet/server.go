@@ -26,11 +26,11 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/secrets"
 	"github.com/limpet-dev/limpet/fsm"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/gcpace"
 	"github.com/limpet-dev/limpet/internal/logs"
 	"github.com/limpet-dev/limpet/internal/memlimit"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/scheduler"
@@ -192,7 +192,7 @@ func newProgram(s *settings, labOptions *labFlags, tail *logs.Tail, log hclog.Lo
 	if p.node, err = cluster.Open(context.Background(), cfg); err != nil {
 		// The error of memberlist contains only the text of the system's error, so errors.Is does not find it.
 		if strings.Contains(err.Error(), errAddressInUse.Error()) {
-			err = seam.Mark(fmt.Errorf("%w; stop the program that uses the port, or set another --peer or --gossip", err), errPortUnavailable)
+			err = clusterapi.Mark(fmt.Errorf("%w; stop the program that uses the port, or set another --peer or --gossip", err), errPortUnavailable)
 		}
 		return nil, addFaultExitCode(err)
 	}
@@ -345,7 +345,7 @@ func portError(setting, addr string, err error) error {
 	if errors.Is(err, errAddressInUse) {
 		next = "stop the program that uses the port, or choose another port"
 	}
-	return seam.Mark(fmt.Errorf("--%s is %q: %w; %s", setting, addr, err, next), errPortUnavailable)
+	return clusterapi.Mark(fmt.Errorf("--%s is %q: %w; %s", setting, addr, err, next), errPortUnavailable)
 }
 
 func (p *program) reportFatal(err error) {

@@ -17,9 +17,9 @@ import (
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 const bucketHelp = `
@@ -73,12 +73,12 @@ func (c *client) saveSnapshot(ctx context.Context, path string, force bool) erro
 	quiet := time.AfterFunc(c.timeout, silent)
 	defer quiet.Stop()
 	err = c.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
-		info, err := create(ctx, func(w io.Writer) (seam.Snapshot, error) {
+		info, err := create(ctx, func(w io.Writer) (clusterapi.Snapshot, error) {
 			quiet.Reset(c.timeout)
 			defer quiet.Stop() // the timeout applies only to the transfer from the node
 			stream, err := a.SaveSnapshot(ctx, &limpetv1.SaveSnapshotRequest{})
 			if err != nil {
-				return seam.Snapshot{}, err
+				return clusterapi.Snapshot{}, err
 			}
 			return receiveSnapshot(stream.Recv, w, func() { quiet.Reset(c.timeout) })
 		})
@@ -116,7 +116,7 @@ func checkNewBackup(ctx context.Context, at string) error {
 
 // newBackupWriter returns a function that writes a backup to a file or a bucket, and a function that removes its
 // temporary files.
-func newBackupWriter(location string) (create func(context.Context, func(io.Writer) (seam.Snapshot, error)) (seam.Snapshot, error), done func(), err error) {
+func newBackupWriter(location string) (create func(context.Context, func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error), done func(), err error) {
 	done = func() {}
 	bad := func(format string, args ...any) error {
 		return &exitError{code: exitUsage, err: fmt.Errorf("FILE is %q: "+format, append([]any{bucket.Redact(location)}, args...)...)}
@@ -131,7 +131,7 @@ func newBackupWriter(location string) (create func(context.Context, func(io.Writ
 		if err == nil && name == "" {
 			err = bad("must be the name of a backup, without a / at the end")
 		}
-		return func(ctx context.Context, fill func(io.Writer) (seam.Snapshot, error)) (seam.Snapshot, error) {
+		return func(ctx context.Context, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error) {
 			return b.Create(ctx, name, fill)
 		}, done, err
 	}
@@ -141,28 +141,28 @@ func newBackupWriter(location string) (create func(context.Context, func(io.Writ
 	if f, err := os.Stat(location); err == nil && !f.Mode().IsRegular() {
 		return nil, done, bad("not a regular file")
 	}
-	return func(_ context.Context, fill func(io.Writer) (seam.Snapshot, error)) (seam.Snapshot, error) {
+	return func(_ context.Context, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error) {
 		return backup.Create(location, fill)
 	}, done, nil
 }
 
 // receiveSnapshot writes the pieces of a snapshot to w until the snapshot is complete. After each piece, it calls the
 // given callback.
-func receiveSnapshot(next func() (*limpetv1.SaveSnapshotResponse, error), w io.Writer, onPiece func()) (seam.Snapshot, error) {
+func receiveSnapshot(next func() (*limpetv1.SaveSnapshotResponse, error), w io.Writer, onPiece func()) (clusterapi.Snapshot, error) {
 	for {
 		m, err := next()
 		if errors.Is(err, io.EOF) {
-			return seam.Snapshot{}, errors.New("the node stopped before the backup was complete; try again")
+			return clusterapi.Snapshot{}, errors.New("the node stopped before the backup was complete; try again")
 		}
 		if err != nil {
-			return seam.Snapshot{}, err
+			return clusterapi.Snapshot{}, err
 		}
 		onPiece()
 		if _, err := w.Write(m.GetPiece()); err != nil {
-			return seam.Snapshot{}, fmt.Errorf("write the backup file: %w", err)
+			return clusterapi.Snapshot{}, fmt.Errorf("write the backup file: %w", err)
 		}
 		if i := m.GetInfo(); i != nil {
-			info := seam.Snapshot{Level: int(i.GetLevel()), ClusterID: i.GetClusterId(), Seq: state.Seq(i.GetSeq()), Taken: time.UnixMilli(i.GetTakenMs()), Bytes: i.GetBytes()}
+			info := clusterapi.Snapshot{Level: int(i.GetLevel()), ClusterID: i.GetClusterId(), Seq: state.Seq(i.GetSeq()), Taken: time.UnixMilli(i.GetTakenMs()), Bytes: i.GetBytes()}
 			copy(info.Sum[:], i.GetSha256())
 			return info, nil
 		}
@@ -170,7 +170,7 @@ func receiveSnapshot(next func() (*limpetv1.SaveSnapshotResponse, error), w io.W
 }
 
 // snapshotFacts returns the header of a backup for programs.
-func snapshotFacts(path string, info seam.Snapshot) map[string]any {
+func snapshotFacts(path string, info clusterapi.Snapshot) map[string]any {
 	return map[string]any{
 		"file": path, "cluster_id": info.ClusterID, "level": info.Level, "seq": uint64(info.Seq), "taken": info.Taken.UTC().Format(time.RFC3339),
 		"bytes": info.Bytes, "sha256": fmt.Sprintf("%x", info.Sum),

@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/backup/buckettest"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 func TestInspectBackupWithoutNode(t *testing.T) {
@@ -29,7 +29,7 @@ func TestInspectBackupWithoutNode(t *testing.T) {
 		TenantId: "11111111-1111-4111-8111-111111111111", TenantName: "default", ClusterId: "c-1", KeyId: "k", Key: []byte{1},
 	}}}}})
 	file := filepath.Join(t.TempDir(), "x.backup")
-	if _, err := backup.Create(file, func(w io.Writer) (seam.Snapshot, error) { return backup.Write(w, m.View(), time.Now()) }); err != nil {
+	if _, err := backup.Create(file, func(w io.Writer) (clusterapi.Snapshot, error) { return backup.Write(w, m.View(), time.Now()) }); err != nil {
 		t.Fatal(err)
 	}
 	try := func(args ...string) (code int, out, errs string) {
@@ -115,7 +115,7 @@ func TestBackupIsCompleteAfterLastPiece(t *testing.T) {
 			}
 			continue
 		}
-		want := seam.Snapshot{Level: 2, ClusterID: "c-1", Seq: 3, Taken: time.UnixMilli(4000), Bytes: 5, Sum: [32]byte(sum)}
+		want := clusterapi.Snapshot{Level: 2, ClusterID: "c-1", Seq: 3, Taken: time.UnixMilli(4000), Bytes: 5, Sum: [32]byte(sum)}
 		if err != nil || got != want || file.String() != "abc" || came != len(all) {
 			t.Errorf("after %d pieces, the file contains %q with the header %+v, %v; want %+v", came, file.String(), got, err, want)
 		}

@@ -8,13 +8,13 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
-	errKeyMismatch     = seam.SentinelError("the cluster key differs from that of the other nodes")
-	errClockNotSet     = seam.SentinelError("the clock of this machine is wrong")
-	errPortUnavailable = seam.SentinelError("a port is not available")
+	errKeyMismatch     = clusterapi.SentinelError("the cluster key differs from that of the other nodes")
+	errClockNotSet     = clusterapi.SentinelError("the clock of this machine is wrong")
+	errPortUnavailable = clusterapi.SentinelError("a port is not available")
 )
 
 // fault is a reason for which a node stops until an operator solves the problem. The table in docs/operations.md has
@@ -66,7 +66,7 @@ func addFaultExitCode(err error) error {
 // Tokens that such a node creates would have expired before anybody could use them.
 func checkClock(now time.Time) error {
 	if written := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC); now.Before(written) {
-		return seam.Mark(fmt.Errorf("the clock of this machine shows %s, which is before the release of this program; set the clock, for example with NTP, then start this node again",
+		return clusterapi.Mark(fmt.Errorf("the clock of this machine shows %s, which is before the release of this program; set the clock, for example with NTP, then start this node again",
 			now.UTC().Format(time.DateTime)), errClockNotSet)
 	}
 	return nil

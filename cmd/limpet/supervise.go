@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // superviseInterval is the time between two checks that the node makes of its own state.
@@ -71,7 +71,7 @@ func (p *program) checkKeyMismatch(d *keyMismatch, now time.Time) error {
 		d.since = now
 	}
 	if isNew && now.Sub(d.since) >= p.keyRetryTime {
-		return seam.Mark(fmt.Errorf("the node at %s refuses the cluster key of this node, and no other node accepts it; use the same cluster-key-file on all nodes, or remove hosts of other clusters from `join`, then start this node again", by), errKeyMismatch)
+		return clusterapi.Mark(fmt.Errorf("the node at %s refuses the cluster key of this node, and no other node accepts it; use the same cluster-key-file on all nodes, or remove hosts of other clusters from `join`, then start this node again", by), errKeyMismatch)
 	}
 	if !d.warned {
 		d.warned = true

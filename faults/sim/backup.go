@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // saveAndCheckBackup requests a backup from any node, and checks that the file could be restored.
@@ -36,7 +36,7 @@ func (w *world) saveAndCheckBackup(host string) {
 	for e.Kind = history.Unknown; ; {
 		ctx, cancel := context.WithTimeout(w.ctx, patience)
 		err := w.call(ctx, host, w.anyNode(), func(ctx context.Context, p *nodeProcess) error {
-			_, err := backup.Create(file, func(out io.Writer) (seam.Snapshot, error) { return p.node.SaveSnapshot(ctx, out) })
+			_, err := backup.Create(file, func(out io.Writer) (clusterapi.Snapshot, error) { return p.node.SaveSnapshot(ctx, out) })
 			return err
 		})
 		cancel()
@@ -73,7 +73,7 @@ func (w *world) checkBackup(file string, known []string) {
 		}
 	}
 	m := fsm.Fork(s.View)
-	m.Resume(fsm.ResumeOptions{ClusterID: "the next one", Actor: "sim", Action: "snapshot restore", Why: cause.Quote("a drill"), Era: time.Now().UnixNano()})
+	m.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: "the next one", Actor: "sim", Action: "snapshot restore", Why: cause.Quote("a drill"), Era: time.Now().UnixNano()})
 	v := m.View()
 	for _, text := range v.Check() {
 		w.fail("the state that goes on from a backup: %s", text)

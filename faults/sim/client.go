@@ -295,7 +295,7 @@ func (c *clients) waitForResult(ctx context.Context, host, run string) error {
 
 // waitForResultAt waits at one node for the end of a run, in the same way as the node's streams of results.
 func waitForResultAt(ctx context.Context, p *nodeProcess, run string) (*state.Run, state.View, error) {
-	admission, err := p.hub.EndSignal()
+	endSignal, err := p.hub.EndSignal()
 	if err != nil {
 		return nil, state.View{}, err
 	}
@@ -310,8 +310,8 @@ func waitForResultAt(ctx context.Context, p *nodeProcess, run string) (*state.Ru
 		select {
 		case <-ctx.Done():
 			return nil, view, ctx.Err()
-		case <-admission.Done():
-			return nil, view, admission.Err()
+		case <-endSignal.Done():
+			return nil, view, endSignal.Err()
 		case <-watcher.C():
 			watcher.Changed()
 		}

@@ -14,7 +14,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -160,7 +160,7 @@ func (d *diskTest) checkWaits(name, check string, texts ...string) {
 		d.t.Fatalf("%s is the leader", leader)
 	}
 	checks := d.node(name).Checks()
-	found := checks[slices.IndexFunc(checks, func(c seam.Check) bool { return c.Wrong != "" })]
+	found := checks[slices.IndexFunc(checks, func(c clusterapi.Check) bool { return c.Wrong != "" })]
 	for _, text := range texts {
 		if found.Name != check || !strings.Contains(found.Wrong+found.Next, text) {
 			d.t.Errorf("%s: the first failed check is %+v, want %q with %q", name, found, check, text)
@@ -234,8 +234,8 @@ func TestEmptyNodeSaysForWhichNodeItWaits(t *testing.T) {
 		time.Sleep(settleTime)
 		d.checkWaits("n2", "data", "waiting for n1")
 		d.checkWaits("n3", "leader", "n1", "can't vote: n2")
-		status, _ := d.node("n3").ClusterStatus(d.ctx, seam.WithHashes)
-		if n2 := status.Nodes[1]; n2.State != seam.StateAbstaining || n2.Healthy {
+		status, _ := d.node("n3").ClusterStatus(d.ctx, clusterapi.WithHashes)
+		if n2 := status.Nodes[1]; n2.State != clusterapi.StateAbstaining || n2.Healthy {
 			t.Errorf("the status of n2 is %+v, want an unhealthy node that abstains", n2)
 		}
 	})
@@ -388,7 +388,7 @@ func TestOldCopyThatHasVotedIsReported(t *testing.T) {
 		d.start("n1")
 		time.Sleep(settleTime)
 		d.awaitReady()
-		status, _ := d.node("n3").ClusterStatus(d.ctx, seam.WithHashes)
+		status, _ := d.node("n3").ClusterStatus(d.ctx, clusterapi.WithHashes)
 		if n2 := status.Nodes[1]; n2.Healthy || !strings.Contains(n2.Health, "old copy") {
 			t.Errorf("the status of n2 is %+v, want a warning about the old copy", n2)
 		}

@@ -6,7 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
-	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -45,7 +45,7 @@ func (w *world) useRateLimits(host string) {
 // the definition of the task, so that the checkers can find errors in the counters of the state.
 func (d *entryDiff) recordRateUnits(old, t *state.TaskRun) {
 	now, was := state.Instant(0), d.previous.rateUnitsAt[t.ID]
-	if c, ok := d.view.Claim(admission.TaskRunClaim(t.ID)); ok {
+	if c, ok := d.view.Claim(limitstate.TaskRunClaim(t.ID)); ok {
 		now = c.UnitsTakenAt
 	}
 	if now == was {

@@ -1,13 +1,13 @@
 package limits
 
 import (
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/ids"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// The task runs of a batch task wait in batch queues; see [admission.BatchQueue]. A batch is due when it is full, or
+// The task runs of a batch task wait in batch queues; see [limitstate.BatchQueue]. A batch is due when it is full, or
 // when one of its task runs has waited long enough. Then the first task run of the queue becomes its leader. Only the
 // leader is visible to the scheduler. The command that assigns the leader to a worker also assigns the others. So a
 // batch reserves nothing while it waits, and it grows while all workers are busy.
@@ -26,12 +26,12 @@ const (
 
 // newBatchMember returns the field Batch for a task run that begins to wait for other task runs to join its batch. It
 // returns nil if the task is not a batch task.
-func (l *Limiter) newBatchMember(t *state.TaskRun, def *definition.Task) *admission.BatchMember {
+func (l *Limiter) newBatchMember(t *state.TaskRun, def *definition.Task) *limitstate.BatchMember {
 	if def.Batch == nil {
 		return nil
 	}
-	member := &admission.BatchMember{Bytes: l.messageBytes(t, def), WaitsUntil: l.st.Now().Add(def.Batch.Interval)}
-	if c, ok := l.st.Claim(admission.TaskRunClaim(t.ID)); ok {
+	member := &limitstate.BatchMember{Bytes: l.messageBytes(t, def), WaitsUntil: l.st.Now().Add(def.Batch.Interval)}
+	if c, ok := l.st.Claim(limitstate.TaskRunClaim(t.ID)); ok {
 		member.Group = c.BatchGroup
 	}
 	return member
@@ -91,7 +91,7 @@ func (l *Limiter) canStartBatch(t *state.TaskRun) bool {
 	return l.st.RunningBatches(l.st.BatchQueueOf(t).Group) < int(l.st.Task(t).Batch.MaxRuns)
 }
 
-func (l *Limiter) chooseBatchLeaders(queues []admission.BatchQueue) {
+func (l *Limiter) chooseBatchLeaders(queues []limitstate.BatchQueue) {
 	for _, queue := range queues {
 		l.chooseBatchLeader(queue)
 	}
@@ -99,7 +99,7 @@ func (l *Limiter) chooseBatchLeaders(queues []admission.BatchQueue) {
 
 // chooseBatchLeader makes the first task run of a queue its leader if the next batch can start now. Otherwise, the
 // queue has no leader.
-func (l *Limiter) chooseBatchLeader(queue admission.BatchQueue) {
+func (l *Limiter) chooseBatchLeader(queue limitstate.BatchQueue) {
 	s, counts := l.st, l.st.BatchCounts(queue)
 	if counts.Waiters == 0 {
 		return
@@ -165,7 +165,7 @@ func (l *Limiter) FillBatch(leader *state.TaskRun, add func(*state.TaskRun) bool
 
 // AssignedBatchMember returns the field Batch for a task run that is being assigned in a batch of size task runs. The
 // leader occupies the slots for the whole batch.
-func AssignedBatchMember(t, leader *state.TaskRun, size int) *admission.BatchMember {
+func AssignedBatchMember(t, leader *state.TaskRun, size int) *limitstate.BatchMember {
 	member := *t.Batch
 	member.WaitsUntil, member.Leads, member.SharesSlots = 0, false, t.ID != leader.ID
 	member.Batch, member.Size = ids.Derive(string(leader.ID), "batch/"+itoa(leader.Attempt)), int32(size)

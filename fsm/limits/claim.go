@@ -3,9 +3,9 @@ package limits
 import (
 	"slices"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -15,7 +15,7 @@ import (
 // advance takes the places of a claim in the order of its keys, until it must wait for a place or for a worker. queued
 // means that a task run of the claim is ready for a worker. Without such a task run, the claim waits only at limits
 // that cancel runs. advance returns false if a limit has cancelled the run or task run.
-func (l *Limiter) advance(c *admission.Claim, queued bool) bool {
+func (l *Limiter) advance(c *limitstate.Claim, queued bool) bool {
 	s, claim := l.st, *c
 	for ; int(claim.Held) < claim.CountNeeded(); claim.Held++ {
 		k := claim.Keys[claim.Held]
@@ -30,7 +30,7 @@ func (l *Limiter) advance(c *admission.Claim, queued bool) bool {
 				return false
 			}
 		case definition.CancelQueuedExceptOldest, definition.CancelQueuedExceptNewest:
-			waiters := slices.DeleteFunc(s.WaitingAt(k.Key), func(other *admission.Claim) bool { return other.ID() == claim.ID() })
+			waiters := slices.DeleteFunc(s.WaitingAt(k.Key), func(other *limitstate.Claim) bool { return other.ID() == claim.ID() })
 			if l.isFull(k.Key) || len(waiters) > 0 {
 				return l.competeWithWaiters(claim, k, waiters)
 			}
@@ -38,16 +38,16 @@ func (l *Limiter) advance(c *admission.Claim, queued bool) bool {
 			if queued {
 				l.joinQueue(claim)
 			} else {
-				l.setStage(claim, admission.Idle)
+				l.setStage(claim, limitstate.Idle)
 			}
 			return true
 		}
 	}
-	l.setStage(claim, admission.Holding)
+	l.setStage(claim, limitstate.Holding)
 	return true
 }
 
-func (l *Limiter) setStage(c admission.Claim, stage admission.Stage) {
+func (l *Limiter) setStage(c limitstate.Claim, stage limitstate.Stage) {
 	c.Stage = stage
 	l.st.SetClaim(&c)
 }
@@ -56,10 +56,10 @@ func (l *Limiter) setStage(c admission.Claim, stage admission.Stage) {
 func (l *Limiter) isFull(key string) bool { return l.st.CountsAt(key).Holding >= l.st.DeclaredMax(key) }
 
 // isAtCancellingLimit reports whether the next place that a claim needs belongs to a limit that cancels runs.
-func isAtCancellingLimit(c *admission.Claim) bool { return c.NextKeys()[0].TakenWithoutWorker() }
+func isAtCancellingLimit(c *limitstate.Claim) bool { return c.NextKeys()[0].TakenWithoutWorker() }
 
 // isPinnedWorkerAway reports whether the run of a claim is pinned HARD to a worker that accepts no tasks now.
-func (l *Limiter) isPinnedWorkerAway(c *admission.Claim) bool {
+func (l *Limiter) isPinnedWorkerAway(c *limitstate.Claim) bool {
 	if !c.Hard {
 		return false
 	}
@@ -68,22 +68,22 @@ func (l *Limiter) isPinnedWorkerAway(c *admission.Claim) bool {
 }
 
 // joinQueue lets a claim wait for its next places. If there is room and no other claim waits, it is admitted at once.
-func (l *Limiter) joinQueue(c admission.Claim) {
+func (l *Limiter) joinQueue(c limitstate.Claim) {
 	s := l.st
-	c.Stage, c.FullKey = admission.Waiting, int32(max(0, s.FirstFullKey(&c)))
+	c.Stage, c.FullKey = limitstate.Waiting, int32(max(0, s.FirstFullKey(&c)))
 	switch {
 	case isAtCancellingLimit(&c): // advance has already found that there is no free place, or that others come first
 	case l.isPinnedWorkerAway(&c):
-		c.Stage = admission.WorkerAway
+		c.Stage = limitstate.WorkerAway
 	case s.CanAdmit(&c) && !s.MustQueue(&c):
-		c.Stage = admission.Admitted
+		c.Stage = limitstate.Admitted
 	}
 	s.SetClaim(&c)
 }
 
 // displaceOldestHolders gives a claim a place at key, even if the limit is full. Then it cancels the oldest holders
 // until the limit is no longer exceeded. It returns false if the claim itself is cancelled.
-func (l *Limiter) displaceOldestHolders(c admission.Claim, key string) bool {
+func (l *Limiter) displaceOldestHolders(c limitstate.Claim, key string) bool {
 	s := l.st
 	c.Held++
 	s.SetClaim(&c)
@@ -101,12 +101,12 @@ func (l *Limiter) displaceOldestHolders(c admission.Claim, key string) bool {
 // competeWithWaiters applies a limit that lets only the oldest or only the newest claim wait. It either cancels c and
 // returns false, or queues c and cancels the waiters. A claim that has had a place before neither cancels the waiters
 // nor is cancelled.
-func (l *Limiter) competeWithWaiters(c admission.Claim, k admission.Key, waiters []*admission.Claim) bool {
+func (l *Limiter) competeWithWaiters(c limitstate.Claim, k limitstate.Key, waiters []*limitstate.Claim) bool {
 	if c.Readmitted {
 		l.joinQueue(c)
 		return true
 	}
-	wins := func(waiter *admission.Claim) bool {
+	wins := func(waiter *limitstate.Claim) bool {
 		return k.Strategy == definition.CancelQueuedExceptOldest || waiter.Seq > c.Seq
 	}
 	if slices.ContainsFunc(waiters, wins) {
@@ -122,7 +122,7 @@ func (l *Limiter) competeWithWaiters(c admission.Claim, k admission.Key, waiters
 }
 
 // cancelNewcomer cancels the run or task run of a claim that has just arrived at a limit without room for it.
-func (l *Limiter) cancelNewcomer(c admission.Claim, key string) {
+func (l *Limiter) cancelNewcomer(c limitstate.Claim, key string) {
 	l.st.SetClaim(&c)
 	var winner state.RunID
 	if holder := l.st.OldestHolder(key, c.ID()); holder != nil {
@@ -132,13 +132,13 @@ func (l *Limiter) cancelNewcomer(c admission.Claim, key string) {
 }
 
 // cancel cancels the task runs of a claim, because the run winner has the place at key instead.
-func (l *Limiter) cancel(c *admission.Claim, end cause.End, winner state.RunID, key string) {
-	l.host.EndTaskRuns(l.taskRunsToEnd(c, true), state.Cancelled, end, end.Because(string(winner), clip(admission.KeyValue(key))))
+func (l *Limiter) cancel(c *limitstate.Claim, end cause.End, winner state.RunID, key string) {
+	l.host.EndTaskRuns(l.taskRunsToEnd(c, true), state.Cancelled, end, end.Because(string(winner), clip(limitstate.KeyValue(key))))
 	l.st.DeleteClaim(c.ID()) // needed if the run had already ended; otherwise, its end has deleted the claim
 }
 
 // fail fails the task runs of a claim. If the claim belongs to a run, the on-failure task of the run still runs.
-func (l *Limiter) fail(c *admission.Claim, end cause.End, why cause.Reason) {
+func (l *Limiter) fail(c *limitstate.Claim, end cause.End, why cause.Reason) {
 	tasks := l.taskRunsToEnd(c, false)
 	l.st.DeleteClaim(c.ID()) // otherwise, the limit could block the on-failure task
 	l.updateHeldByLimit(c)
@@ -147,7 +147,7 @@ func (l *Limiter) fail(c *admission.Claim, end cause.End, why cause.Reason) {
 
 // taskRunsToEnd returns the task run of a claim, or the task runs of the run if the claim belongs to a run. The latter
 // include the on-failure task only if withOnFailure is true.
-func (l *Limiter) taskRunsToEnd(c *admission.Claim, withOnFailure bool) (tasks []*state.TaskRun) {
+func (l *Limiter) taskRunsToEnd(c *limitstate.Claim, withOnFailure bool) (tasks []*state.TaskRun) {
 	s := l.st
 	r, _ := s.Run(c.Run)
 	v, _ := s.Version(r.Version)
@@ -162,14 +162,14 @@ func (l *Limiter) taskRunsToEnd(c *admission.Claim, withOnFailure bool) (tasks [
 // admitWaitingClaims admits the claims that wait at key while the limit has room for them. Admitted claims for which it
 // no longer has room wait again.
 func (l *Limiter) admitWaitingClaims(key string) {
-	s, isRate := l.st, admission.IsRateKey(key)
+	s, isRate := l.st, limitstate.IsRateKey(key)
 	if !isRate {
 		for _, queueKey := range s.QueuesAt(key) {
 			l.admitWaitingClaims(queueKey)
 		}
 	}
 	for {
-		var excess *admission.Claim
+		var excess *limitstate.Claim
 		if isRate {
 			excess = s.AdmittedWithoutUnits(key)
 		} else if s.CountsAt(key).Holding >= s.MaxHolders(key) {
@@ -178,7 +178,7 @@ func (l *Limiter) admitWaitingClaims(key string) {
 			}
 		}
 		if excess != nil {
-			l.setStage(*excess, admission.Waiting)
+			l.setStage(*excess, limitstate.Waiting)
 			l.updateHeldByLimit(excess)
 			continue
 		}
@@ -192,7 +192,7 @@ func (l *Limiter) admitWaitingClaims(key string) {
 
 // admit ends the wait of a claim, so that its task runs can get workers. If another of its keys is full, the claim
 // waits there instead. At a limit that cancels queued runs, it takes the place at once.
-func (l *Limiter) admit(c admission.Claim) {
+func (l *Limiter) admit(c limitstate.Claim) {
 	if full := l.st.FirstFullKey(&c); full >= 0 {
 		c.FullKey = int32(full)
 		l.st.SetClaim(&c)
@@ -204,25 +204,25 @@ func (l *Limiter) admit(c admission.Claim) {
 			return
 		}
 	} else {
-		c.Stage = admission.Admitted
+		c.Stage = limitstate.Admitted
 		l.st.SetClaim(&c)
 	}
 	l.updateHeldByLimit(&c)
 }
 
 // hold takes the remaining places and the units of an admitted claim.
-func (l *Limiter) hold(c admission.Claim) {
-	c.Borrows = slices.ContainsFunc(c.NextKeys(), func(k admission.Key) bool { return admission.ClaimAbove(k.Key) != "" && l.isFull(k.Key) })
+func (l *Limiter) hold(c limitstate.Claim) {
+	c.Borrows = slices.ContainsFunc(c.NextKeys(), func(k limitstate.Key) bool { return limitstate.ClaimAbove(k.Key) != "" && l.isFull(k.Key) })
 	l.takeUnits(&c)
-	c.Stage, c.Held = admission.Holding, int32(c.CountNeeded())
+	c.Stage, c.Held = limitstate.Holding, int32(c.CountNeeded())
 	l.st.SetClaim(&c)
 }
 
 // makeIdle releases the places of a task run that can't start for some time, and returns the stored claim. The claim
 // keeps its places at limits that cancel runs, because these limits compare new runs with the holders.
-func (l *Limiter) makeIdle(c *admission.Claim) *admission.Claim {
-	idle := c.Keep(admission.KeepForPause)
-	idle.Stage = admission.Idle
+func (l *Limiter) makeIdle(c *limitstate.Claim) *limitstate.Claim {
+	idle := c.Keep(limitstate.KeepForPause)
+	idle.Stage = limitstate.Idle
 	l.st.SetClaim(idle)
 	return idle
 }
@@ -230,23 +230,23 @@ func (l *Limiter) makeIdle(c *admission.Claim) *admission.Claim {
 // withdrawRunClaim ends the wait of a run for places if none of its task runs is queued for a worker. A wait at a limit
 // that cancels queued runs continues. The search for a queued task run begins at the index from.
 func (l *Limiter) withdrawRunClaim(id state.RunID, from int) {
-	c, ok := l.st.Claim(admission.RunClaim(id))
-	if ok && c.Stage > admission.Idle && c.Stage != admission.Holding && !l.hasQueuedTaskFrom(c, from) && !isAtCancellingLimit(c) {
-		l.setStage(*c, admission.Idle)
+	c, ok := l.st.Claim(limitstate.RunClaim(id))
+	if ok && c.Stage > limitstate.Idle && c.Stage != limitstate.Holding && !l.hasQueuedTaskFrom(c, from) && !isAtCancellingLimit(c) {
+		l.setStage(*c, limitstate.Idle)
 	}
 }
 
 // requestAgain releases the places of a claim, except at limits that cancel runs, and requests them again. queued and
 // the result have the same meaning as for advance. A task run requests no places while its run waits for a place,
 // because it couldn't start.
-func (l *Limiter) requestAgain(c *admission.Claim, queued bool) bool {
-	c = c.Keep(admission.KeepForPause)
+func (l *Limiter) requestAgain(c *limitstate.Claim, queued bool) bool {
+	c = c.Keep(limitstate.KeepForPause)
 	if c.Task == "" || !l.isRunBlocked(c.Run) {
 		return l.advance(c, queued)
 	}
-	idle := c.Keep(admission.KeepForRun)
+	idle := c.Keep(limitstate.KeepForRun)
 	idle.Readmitted = c.Readmitted || idle.Held < c.Held
-	idle.Stage = admission.Idle
+	idle.Stage = limitstate.Idle
 	l.st.SetClaim(idle)
 	return true
 }
@@ -258,12 +258,12 @@ func (l *Limiter) isRunBlocked(id state.RunID) bool {
 
 // handlePinChange requests the places of a claim again, after the pin of its run has changed, or after the pinned
 // worker has begun or stopped accepting tasks. A holder keeps its places, unless it is a task run whose worker is away.
-func (l *Limiter) handlePinChange(id admission.ClaimID) {
+func (l *Limiter) handlePinChange(id limitstate.ClaimID) {
 	c, ok := l.st.Claim(id)
-	if !ok || c.Stage <= admission.Idle {
+	if !ok || c.Stage <= limitstate.Idle {
 		return
 	}
-	keepsPlaces := c.Stage == admission.Holding && (c.Task == "" || !l.isPinnedWorkerAway(c))
+	keepsPlaces := c.Stage == limitstate.Holding && (c.Task == "" || !l.isPinnedWorkerAway(c))
 	if !keepsPlaces && l.hasQueuedTask(c) && l.requestAgain(c, true) {
 		l.updateHeldByLimit(c)
 	}
@@ -271,7 +271,7 @@ func (l *Limiter) handlePinChange(id admission.ClaimID) {
 
 // updateHeldByLimit updates the field HeldByLimit of the queued task runs of a claim, after the claim has changed. It
 // reads only the IDs in c, so c may be outdated.
-func (l *Limiter) updateHeldByLimit(c *admission.Claim) {
+func (l *Limiter) updateHeldByLimit(c *limitstate.Claim) {
 	s := l.st
 	runBlocked := l.isRunBlocked(c.Run)
 	for _, id := range l.taskRunIDs(c) {
@@ -281,7 +281,7 @@ func (l *Limiter) updateHeldByLimit(c *admission.Claim) {
 		}
 		// A task run requests no places while its run waits for a place. So when the run begins or stops waiting, the
 		// requests of its task runs must end or begin.
-		if own, ok := s.Claim(admission.TaskRunClaim(id)); ok && c.Task == "" && runBlocked != (own.Stage == admission.Idle) && !l.requestAgain(own, true) {
+		if own, ok := s.Claim(limitstate.TaskRunClaim(id)); ok && c.Task == "" && runBlocked != (own.Stage == limitstate.Idle) && !l.requestAgain(own, true) {
 			continue // a limit has cancelled the task run
 		}
 		t, _ = s.TaskRun(id)
@@ -296,11 +296,11 @@ func (l *Limiter) updateHeldByLimit(c *admission.Claim) {
 }
 
 // hasQueuedTask reports whether any task run of a claim is queued for a worker.
-func (l *Limiter) hasQueuedTask(c *admission.Claim) bool { return l.hasQueuedTaskFrom(c, 0) }
+func (l *Limiter) hasQueuedTask(c *limitstate.Claim) bool { return l.hasQueuedTaskFrom(c, 0) }
 
 // hasQueuedTaskFrom is like hasQueuedTask, but looks at the task runs from an index on first. A cancellation ends the
 // task runs in their order, so a search from the beginning would visit all ended ones again for each of them.
-func (l *Limiter) hasQueuedTaskFrom(c *admission.Claim, from int) bool {
+func (l *Limiter) hasQueuedTaskFrom(c *limitstate.Claim, from int) bool {
 	isQueued := func(id state.TaskRunID) bool {
 		t, ok := l.st.TaskRun(id)
 		return ok && t.WantsWorker()
@@ -311,7 +311,7 @@ func (l *Limiter) hasQueuedTaskFrom(c *admission.Claim, from int) bool {
 }
 
 // taskRunIDs returns the task run of a claim, or all task runs of the run if the claim belongs to a run.
-func (l *Limiter) taskRunIDs(c *admission.Claim) []state.TaskRunID {
+func (l *Limiter) taskRunIDs(c *limitstate.Claim) []state.TaskRunID {
 	if c.Task != "" {
 		return []state.TaskRunID{c.Task}
 	}

@@ -2,7 +2,7 @@
 // part of the replicated state machine, so it must be as deterministic as package fsm.
 //
 // Package fsm calls the [Limiter] at each step in the life of a task run, and the limiter calls back through [Host].
-// The records are in package admission and their indexes in package state, because snapshots contain the records.
+// The records are in package limitstate and their indexes in package state, because snapshots contain the records.
 //
 // # Words
 //

@@ -4,9 +4,9 @@ import (
 	"slices"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -38,7 +38,7 @@ func (l *Limiter) usableValues(v *state.Version, verdict *limpetv1.Verdict) []st
 // expressions, which StartNextRun applies at the end of the command. If values is nil, the leader evaluates the
 // expressions.
 func (l *Limiter) createClaim(r *state.Run, t *state.TaskRun, limits []definition.Limit, seq state.Seq, values []string) {
-	c := &admission.Claim{Run: r.ID, Seq: seq, Priority: r.Priority, Keys: make([]admission.Key, len(limits))}
+	c := &limitstate.Claim{Run: r.ID, Seq: seq, Priority: r.Priority, Keys: make([]limitstate.Key, len(limits))}
 	if pin, ok := l.st.Pin(r.ID); ok {
 		c.Worker, c.Hard = pin.Worker, pin.Strategy == definition.StrategyHard
 	}
@@ -57,9 +57,9 @@ func (l *Limiter) createClaim(r *state.Run, t *state.TaskRun, limits []definitio
 	if values != nil {
 		l.newRuns = append(l.newRuns, newRun{r.ID, values})
 	} else if c.HasAllKeys() {
-		c.SortKeys(func(admission.Key) bool { return false })
+		c.SortKeys(func(limitstate.Key) bool { return false })
 		l.separateOversizedRequests(c)
-		c.Stage = admission.Idle
+		c.Stage = limitstate.Idle
 	}
 	l.st.SetClaim(c)
 }
@@ -73,7 +73,7 @@ func hasExpression(limits []definition.Limit) bool {
 func (l *Limiter) KeyEvaluated(question *state.Case, result *limpetv1.JudgeCondition) {
 	s := l.st
 	limit, c, index := s.LimitOf(question)
-	if limit == nil || c.Stage != admission.NeedsKeys {
+	if limit == nil || c.Stage != limitstate.NeedsKeys {
 		return
 	}
 	if result.GetError() != "" || result.GetFault() != 0 {
@@ -89,7 +89,7 @@ func (l *Limiter) KeyEvaluated(question *state.Case, result *limpetv1.JudgeCondi
 	claim.Keys = slices.Clone(c.Keys)
 	switch {
 	case limit.Strategy == definition.BatchGroupKey:
-		claim.Keys[index].Key = state.MarkGroup + admission.ShortValue(result.GetKey())
+		claim.Keys[index].Key = state.MarkGroup + limitstate.ShortValue(result.GetKey())
 	case limit.Rate == nil:
 		claim.Keys[index] = concurrencyKey(r, task, limit, result.GetKey())
 	default:
@@ -108,7 +108,7 @@ func (l *Limiter) KeyEvaluated(question *state.Case, result *limpetv1.JudgeCondi
 
 // failForBrokenExpression fails the run or task run of a claim, because the leader can't evaluate one of its keys.
 // Since level 6, the reason names the part of the definition that has failed.
-func (l *Limiter) failForBrokenExpression(c *admission.Claim, limit *definition.Limit, result *limpetv1.JudgeCondition) {
+func (l *Limiter) failForBrokenExpression(c *limitstate.Claim, limit *definition.Limit, result *limpetv1.JudgeCondition) {
 	message := refusal.Clip(result.GetError(), refusal.MaxText)
 	var why cause.Reason
 	switch {
@@ -127,7 +127,7 @@ func (l *Limiter) failForBrokenExpression(c *admission.Claim, limit *definition.
 	}
 }
 
-func (l *Limiter) failForRateLimit(c *admission.Claim, limit *definition.Limit, why cause.Reason) {
+func (l *Limiter) failForRateLimit(c *limitstate.Claim, limit *definition.Limit, why cause.Reason) {
 	l.fail(c, cause.RateBroken, cause.RateBroken.Because(clip(limit.Rate.Name)).From(why))
 }
 
@@ -149,16 +149,16 @@ func failedPart(limit *definition.Limit, field string) definition.Part {
 //
 // Workflows of a tenant share a limit if they declare it with the same name. Each task has its own queue at a shared
 // limit, so that a workflow without workers doesn't block the others.
-func concurrencyKey(r *state.Run, task string, limit *definition.Limit, result string) admission.Key {
+func concurrencyKey(r *state.Run, task string, limit *definition.Limit, result string) limitstate.Key {
 	value, size := limit.ParseResult(result)
-	k := admission.Key{Strategy: limit.Strategy, Limit: size}
+	k := limitstate.Key{Strategy: limit.Strategy, Limit: size}
 	if limit.Name == "" {
-		k.Key = admission.WorkflowKey(string(r.Workflow), limit.Sum, value)
+		k.Key = limitstate.WorkflowKey(string(r.Workflow), limit.Sum, value)
 		return k
 	}
-	k.Key = admission.TenantKey(string(r.Tenant), limit.Sum, value)
+	k.Key = limitstate.TenantKey(string(r.Tenant), limit.Sum, value)
 	if limit.Strategy == definition.GroupRoundRobin {
-		k.Key = admission.QueueKey(k.Key, queueName(r, task))
+		k.Key = limitstate.QueueKey(k.Key, queueName(r, task))
 	}
 	return k
 }
@@ -166,17 +166,17 @@ func concurrencyKey(r *state.Run, task string, limit *definition.Limit, result s
 // queueName returns the name of a task's queue at a shared limit or a rate limit. All task runs in a queue can use the
 // same workers.
 func queueName(r *state.Run, task string) string {
-	return string(r.Version) + "/" + admission.ShortValue(task) + r.Class()
+	return string(r.Version) + "/" + limitstate.ShortValue(task) + r.Class()
 }
 
 // startWithKeys stores a claim whose keys are complete, requests its places, and queues the task runs that have waited
 // for the keys. c must be a copy that the caller owns.
-func (l *Limiter) startWithKeys(r *state.Run, c *admission.Claim) {
+func (l *Limiter) startWithKeys(r *state.Run, c *limitstate.Claim) {
 	s := l.st
 	l.sortKeys(r, c)
-	hasComputedSize := slices.ContainsFunc(c.Keys, func(k admission.Key) bool { return k.Limit > 0 })
+	hasComputedSize := slices.ContainsFunc(c.Keys, func(k limitstate.Key) bool { return k.Limit > 0 })
 	if c.Task != "" || hasComputedSize { // advance reads the size of a limit from the stored claims
-		c.Stage = admission.Idle
+		c.Stage = limitstate.Idle
 		s.SetClaim(c)
 	}
 	if c.Task == "" {
@@ -196,16 +196,16 @@ func (l *Limiter) startWithKeys(r *state.Run, c *admission.Claim) {
 // An ancestor that waits for run r may hold a place at the same limit. If r had to wait for this place, the two runs
 // would wait for each other forever. So r waits in a separate queue, which has an extra place. At limits that cancel
 // runs, it shares the place of the ancestor.
-func (l *Limiter) sortKeys(r *state.Run, c *admission.Claim) {
+func (l *Limiter) sortKeys(r *state.Run, c *limitstate.Claim) {
 	for i, k := range c.Keys {
 		if k.Strategy != definition.GroupRoundRobin {
 			continue
 		}
 		if ancestor := l.findAncestorHolder(r, k.Key); ancestor != "" {
-			c.Keys[i].Key = admission.ChildKey(k.Key, string(ancestor))
+			c.Keys[i].Key = limitstate.ChildKey(k.Key, string(ancestor))
 		}
 	}
-	c.SortKeys(func(k admission.Key) bool {
+	c.SortKeys(func(k limitstate.Key) bool {
 		return k.Strategy != definition.GroupRoundRobin && l.findAncestorHolder(r, k.Key) != ""
 	})
 	l.separateOversizedRequests(c)
@@ -213,18 +213,18 @@ func (l *Limiter) sortKeys(r *state.Run, c *admission.Claim) {
 
 // findAncestorHolder returns the claim with which an ancestor of run r holds a place at key while it waits for the end
 // of r. It returns an empty ID if there is no such ancestor.
-func (l *Limiter) findAncestorHolder(r *state.Run, key string) admission.ClaimID {
+func (l *Limiter) findAncestorHolder(r *state.Run, key string) limitstate.ClaimID {
 	s := l.st
-	if admission.IsRateKey(key) {
+	if limitstate.IsRateKey(key) {
 		return ""
 	}
-	isSameLimit := func(k admission.Key) bool { return admission.BaseKey(k.Key) == admission.BaseKey(key) }
+	isSameLimit := func(k limitstate.Key) bool { return limitstate.BaseKey(k.Key) == limitstate.BaseKey(key) }
 	for range maxAncestors {
 		parent, ok := s.TaskRun(r.ParentTaskRun)
 		if !ok || !parent.Status.Held() && parent.Status != state.Evicted || parent.Tenant != r.Tenant {
 			return ""
 		}
-		for _, id := range []admission.ClaimID{admission.RunClaim(parent.Run), admission.TaskRunClaim(parent.ID)} {
+		for _, id := range []limitstate.ClaimID{limitstate.RunClaim(parent.Run), limitstate.TaskRunClaim(parent.ID)} {
 			if c, ok := s.Claim(id); ok && slices.ContainsFunc(c.Keys[:c.Held], isSameLimit) {
 				return id
 			}

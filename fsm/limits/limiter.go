@@ -4,9 +4,9 @@ import (
 	"slices"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -58,12 +58,12 @@ func (l *Limiter) RunCreated(r *state.Run, v *state.Version, verdict *limpetv1.V
 // RunReplayed gives a replayed run a new claim if its end has deleted the old one. The run then counts as the newest.
 // If needsKeys is true, the caller must leave the task runs blocked: the limiter starts them when it has the keys.
 func (l *Limiter) RunReplayed(r *state.Run, v *state.Version) (needsKeys bool) {
-	c, ok := l.st.Claim(admission.RunClaim(r.ID))
-	if len(v.Limits) > 0 && (!ok || c.Stage == admission.NeedsKeys) {
+	c, ok := l.st.Claim(limitstate.RunClaim(r.ID))
+	if len(v.Limits) > 0 && (!ok || c.Stage == limitstate.NeedsKeys) {
 		l.createClaim(r, nil, v.Limits, l.st.NextRunSeq(), nil)
-		c, ok = l.st.Claim(admission.RunClaim(r.ID))
+		c, ok = l.st.Claim(limitstate.RunClaim(r.ID))
 	}
-	return ok && c.Stage == admission.NeedsKeys
+	return ok && c.Stage == limitstate.NeedsKeys
 }
 
 // RequestPlaces requests the places and units that a task run and its run need, before the task run is queued. It
@@ -73,22 +73,22 @@ func (l *Limiter) RunReplayed(r *state.Run, v *state.Version) (needsKeys bool) {
 func (l *Limiter) RequestPlaces(t *state.TaskRun, def *definition.Task, paused bool) bool {
 	s := l.st
 	r, _ := s.Run(t.Run)
-	c, hasClaim := s.Claim(admission.TaskRunClaim(t.ID))
+	c, hasClaim := s.Claim(limitstate.TaskRunClaim(t.ID))
 	if len(def.Limits) > 0 && !hasClaim && !hasExpression(def.Limits) {
 		l.createClaim(r, t, def.Limits, r.Seq, nil)
-		c, hasClaim = s.Claim(admission.TaskRunClaim(t.ID))
+		c, hasClaim = s.Claim(limitstate.TaskRunClaim(t.ID))
 	}
-	if len(def.Limits) > 0 && (!hasClaim || c.Stage == admission.NeedsKeys) {
+	if len(def.Limits) > 0 && (!hasClaim || c.Stage == limitstate.NeedsKeys) {
 		l.host.Block(t)
 		if !hasClaim {
 			l.createClaim(r, t, def.Limits, r.Seq, nil)
 		}
 		return false
 	}
-	if runClaim, ok := s.Claim(admission.RunClaim(t.Run)); ok && runClaim.Stage == admission.Idle && !paused {
+	if runClaim, ok := s.Claim(limitstate.RunClaim(t.Run)); ok && runClaim.Stage == limitstate.Idle && !paused {
 		l.advance(runClaim, true)
 	}
-	if hasClaim && (c.Stage == admission.Idle || l.isPinnedWorkerAway(c)) {
+	if hasClaim && (c.Stage == limitstate.Idle || l.isPinnedWorkerAway(c)) {
 		return l.requestAgain(c, !paused)
 	}
 	return true
@@ -104,20 +104,20 @@ func (l *Limiter) TaskQueued(t *state.TaskRun, def *definition.Task) {
 // If a limit has no room, it takes nothing and returns a refusal.
 func (l *Limiter) TakePlaces(t *state.TaskRun) *refusal.Refusal {
 	s := l.st
-	claims := [...]admission.ClaimID{admission.RunClaim(t.Run), admission.TaskRunClaim(t.ID)}
+	claims := [...]limitstate.ClaimID{limitstate.RunClaim(t.Run), limitstate.TaskRunClaim(t.ID)}
 	for _, id := range claims {
 		c, ok := s.Claim(id)
-		if !ok || c.Stage == admission.Holding {
+		if !ok || c.Stage == limitstate.Holding {
 			continue
 		}
 		for _, k := range c.NextKeys() {
-			if c.Stage != admission.Admitted || !s.HasCapacity(k) {
-				return refusal.New(refusal.Stale, "task_run_id", string(t.ID), cause.Because(cause.NoPlace, clip(admission.KeyValue(k.Key))))
+			if c.Stage != limitstate.Admitted || !s.HasCapacity(k) {
+				return refusal.New(refusal.Stale, "task_run_id", string(t.ID), cause.Because(cause.NoPlace, clip(limitstate.KeyValue(k.Key))))
 			}
 		}
 	}
 	for _, id := range claims {
-		if c, ok := s.Claim(id); ok && c.Stage != admission.Holding {
+		if c, ok := s.Claim(id); ok && c.Stage != limitstate.Holding {
 			l.hold(*c)
 		}
 	}
@@ -127,7 +127,7 @@ func (l *Limiter) TakePlaces(t *state.TaskRun) *refusal.Refusal {
 // TaskRetried is called when an attempt has ended after its start, and another attempt follows. The next attempt needs
 // new units. If it is delayed, the task run releases its places until it is queued again.
 func (l *Limiter) TaskRetried(t *state.TaskRun, delayed bool) {
-	c, ok := l.st.Claim(admission.TaskRunClaim(t.ID))
+	c, ok := l.st.Claim(limitstate.TaskRunClaim(t.ID))
 	if !ok {
 		return
 	}
@@ -144,9 +144,9 @@ func (l *Limiter) TaskRetried(t *state.TaskRun, delayed bool) {
 // TaskEvicted is called when a durable task leaves its worker. Its next attempt continues the work, so it needs no new
 // units.
 func (l *Limiter) TaskEvicted(t *state.TaskRun) {
-	if c, ok := l.st.Claim(admission.TaskRunClaim(t.ID)); ok && c.UnitsTakenAt != 0 {
+	if c, ok := l.st.Claim(limitstate.TaskRunClaim(t.ID)); ok && c.UnitsTakenAt != 0 {
 		evicted := *c
-		evicted.UnitsTakenAt = admission.UnitsUsed
+		evicted.UnitsTakenAt = limitstate.UnitsUsed
 		l.st.SetClaim(&evicted)
 	}
 }
@@ -155,8 +155,8 @@ func (l *Limiter) TaskEvicted(t *state.TaskRun) {
 // waits at a limit that cancels queued runs keeps waiting. Otherwise it would count as the newest after the pause, and
 // the limit could cancel it.
 func (l *Limiter) TaskPaused(t *state.TaskRun) {
-	c, ok := l.st.Claim(admission.TaskRunClaim(t.ID))
-	if ok && c.Stage > admission.Idle && (c.Stage != admission.Waiting || !isAtCancellingLimit(c)) {
+	c, ok := l.st.Claim(limitstate.TaskRunClaim(t.ID))
+	if ok && c.Stage > limitstate.Idle && (c.Stage != limitstate.Waiting || !isAtCancellingLimit(c)) {
 		l.makeIdle(c)
 	}
 }
@@ -167,7 +167,7 @@ func (l *Limiter) RunPaused(id state.RunID) { l.withdrawRunClaim(id, 0) }
 // TaskEnded releases the places of a task run that has ended, or that a replay has reset. If the worker never started
 // the attempt, the task run also returns its units.
 func (l *Limiter) TaskEnded(t *state.TaskRun, started bool) {
-	if c, ok := l.st.Claim(admission.TaskRunClaim(t.ID)); ok {
+	if c, ok := l.st.Claim(limitstate.TaskRunClaim(t.ID)); ok {
 		l.st.DeleteClaim(c.ID())
 		if c.UnitsTakenAt != 0 && !started {
 			l.returnUnits(c)
@@ -177,7 +177,7 @@ func (l *Limiter) TaskEnded(t *state.TaskRun, started bool) {
 }
 
 // RunEnded releases the places of a run after its last task run has ended.
-func (l *Limiter) RunEnded(id state.RunID) { l.st.DeleteClaim(admission.RunClaim(id)) }
+func (l *Limiter) RunEnded(id state.RunID) { l.st.DeleteClaim(limitstate.RunClaim(id)) }
 
 // HandleNextChange handles one change that the state has noted, for example a free place: it admits waiting claims, or
 // chooses the leaders of batch queues. This can cause further changes. It returns false if no change was left. Each
@@ -190,7 +190,7 @@ func (l *Limiter) HandleNextChange() bool {
 	}
 	switch mark, id := change[:1], change[1:]; mark {
 	case state.MarkBatch:
-		l.chooseBatchLeader(admission.ParseBatchQueue(id))
+		l.chooseBatchLeader(limitstate.ParseBatchQueue(id))
 	case state.MarkGroup:
 		l.chooseBatchLeaders(s.BatchQueuesOf(id))
 	case state.MarkBatchWorker:
@@ -200,7 +200,7 @@ func (l *Limiter) HandleNextChange() bool {
 			l.handlePinChange(c.ID())
 		}
 	case state.MarkClaim:
-		l.handlePinChange(admission.ClaimID(id))
+		l.handlePinChange(limitstate.ClaimID(id))
 	default: // the change is the key of a limit
 		l.admitWaitingClaims(change)
 	}
@@ -215,8 +215,8 @@ func (l *Limiter) StartNextRun() bool {
 	for len(l.newRuns) > 0 {
 		next := l.newRuns[0]
 		l.newRuns = l.newRuns[1:]
-		c, ok := s.Claim(admission.RunClaim(next.id))
-		if !ok || c.Stage != admission.NeedsKeys {
+		c, ok := s.Claim(limitstate.RunClaim(next.id))
+		if !ok || c.Stage != limitstate.NeedsKeys {
 			continue // a limit has cancelled this run because of an earlier run in the list
 		}
 		r, _ := s.Run(next.id)

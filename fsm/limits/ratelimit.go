@@ -4,9 +4,9 @@ import (
 	"math/bits"
 	"time"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -25,13 +25,13 @@ const (
 // rateLimitKey returns the key of a rate limit for a task run, with the units that the task run needs. result is the
 // result of the limit's expression, if it has one. If the task declares a new size for the limit, rateLimitKey also
 // changes the stored limit. The returned reason is nil, unless the task run can never get the units.
-func (l *Limiter) rateLimitKey(r *state.Run, task string, limit *definition.Limit, result string) (admission.Key, *cause.Reason) {
+func (l *Limiter) rateLimitKey(r *state.Run, task string, limit *definition.Limit, result string) (limitstate.Key, *cause.Reason) {
 	s := l.st
 	name, declared := limit.Rate.Name, *limit.Rate
 	if limit.Expression != "" {
 		name, declared = limit.Rate.ParseResult(result)
 	}
-	k := admission.Key{Strategy: definition.RateLimitUnits, Key: admission.RateKey(string(r.Tenant), name, queueName(r, task)), Units: declared.Units}
+	k := limitstate.Key{Strategy: definition.RateLimitUnits, Key: limitstate.RateKey(string(r.Tenant), name, queueName(r, task)), Units: declared.Units}
 	switch {
 	case declared.Units < 0 || declared.Units > MaxRateUnits:
 		return k, new(cause.Because(cause.RateOutOfRange, itoa(MaxRateUnits)))
@@ -65,8 +65,8 @@ func ResizeRateLimit(rate state.RateLimit, limit int64, window time.Duration) st
 
 // storedRateLimit returns the rate limit of a key. It returns false for the key of a concurrency limit, and if the rate
 // limit doesn't exist.
-func storedRateLimit(v state.View, k admission.Key) (*state.RateLimit, bool) {
-	tenant, name, isRate := admission.SplitRateKey(k.Key)
+func storedRateLimit(v state.View, k limitstate.Key) (*state.RateLimit, bool) {
+	tenant, name, isRate := limitstate.SplitRateKey(k.Key)
 	if !isRate {
 		return nil, false
 	}
@@ -75,7 +75,7 @@ func storedRateLimit(v state.View, k admission.Key) (*state.RateLimit, bool) {
 
 // separateOversizedRequests moves a task run that needs more units than a rate limit allows to a separate queue. It
 // can't start until the limit is raised, and must not block other task runs.
-func (l *Limiter) separateOversizedRequests(c *admission.Claim) {
+func (l *Limiter) separateOversizedRequests(c *limitstate.Claim) {
 	for i, k := range c.Keys {
 		if rate, ok := storedRateLimit(l.st.View, k); ok && k.Units > rate.Limit {
 			c.Keys[i].Key += "/" + itoa(bits.Len64(uint64(k.Units)))
@@ -85,7 +85,7 @@ func (l *Limiter) separateOversizedRequests(c *admission.Claim) {
 
 // takeUnits takes the units that a task run needs for an attempt, and notes the time in c. It takes none if the task
 // run still has the units of an earlier attempt that never started.
-func (l *Limiter) takeUnits(c *admission.Claim) {
+func (l *Limiter) takeUnits(c *limitstate.Claim) {
 	if c.UnitsTakenAt != 0 {
 		return
 	}
@@ -95,7 +95,7 @@ func (l *Limiter) takeUnits(c *admission.Claim) {
 		if k.Units == 0 {
 			continue
 		}
-		tenant, name, _ := admission.SplitRateKey(k.Key)
+		tenant, name, _ := limitstate.SplitRateKey(k.Key)
 		rate := state.RateLimit{Tenant: state.TenantID(tenant), Key: name, Limit: k.Limit, Window: k.Window, Left: k.Limit, DeclaredByTasks: true}
 		if stored, ok := s.RateLimit(rate.Tenant, name); ok {
 			rate = *stored
@@ -111,7 +111,7 @@ func (l *Limiter) takeUnits(c *admission.Claim) {
 
 // returnUnits gives the units of an attempt that never started back to their rate limits, if the window in which they
 // were taken is still running.
-func (l *Limiter) returnUnits(c *admission.Claim) {
+func (l *Limiter) returnUnits(c *limitstate.Claim) {
 	for _, k := range c.Keys {
 		if stored, ok := storedRateLimit(l.st.View, k); ok && k.Units > 0 && stored.WindowStart != 0 && stored.WindowStart <= c.UnitsTakenAt {
 			rate := *stored

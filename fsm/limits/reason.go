@@ -4,8 +4,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -15,7 +15,7 @@ import (
 func WaitReason(v state.View, t *state.TaskRun) (cause.Reason, bool) {
 	switch {
 	case t.Status == state.Blocked && t.Waiting == 0:
-		if c := v.BlockingClaim(t); c != nil && c.Stage == admission.NeedsKeys {
+		if c := v.BlockingClaim(t); c != nil && c.Stage == limitstate.NeedsKeys {
 			return cause.Because(cause.KeyPending), true
 		}
 	case t.Status != state.Queued || t.Paused:
@@ -29,8 +29,8 @@ func WaitReason(v state.View, t *state.TaskRun) (cause.Reason, bool) {
 
 // limitReason returns the reason why a claim waits. For a concurrency limit, this includes its name, and the oldest run
 // that holds a place there.
-func limitReason(v state.View, c *admission.Claim) cause.Reason {
-	if c == nil || c.Stage == admission.NeedsKeys {
+func limitReason(v state.View, c *limitstate.Claim) cause.Reason {
+	if c == nil || c.Stage == limitstate.NeedsKeys {
 		return cause.Because(cause.KeyPending)
 	}
 	full := v.FullKeyOf(c)
@@ -41,13 +41,13 @@ func limitReason(v state.View, c *admission.Claim) cause.Reason {
 	if oldest := v.OldestHolder(key, c.ID()); oldest != nil {
 		holder = string(oldest.Run)
 	}
-	return cause.Because(cause.LimitFull, v.LimitText(key), itoa(v.DeclaredMax(key)), clip(admission.KeyValue(key)), itoa(v.CountsAt(key).Holding), holder)
+	return cause.Because(cause.LimitFull, v.LimitText(key), itoa(v.DeclaredMax(key)), clip(limitstate.KeyValue(key)), itoa(v.CountsAt(key).Holding), holder)
 }
 
 // rateLimitReason returns the reason why a task run waits for units of a rate limit. If possible, the reason contains
 // the remaining time.
-func rateLimitReason(v state.View, k admission.Key) cause.Reason {
-	name := clip(admission.KeyValue(k.Key))
+func rateLimitReason(v state.View, k limitstate.Key) cause.Reason {
+	name := clip(limitstate.KeyValue(k.Key))
 	rate, ok := storedRateLimit(v, k)
 	switch {
 	case !ok && k.Limit == 0:

@@ -1,10 +1,10 @@
 package state
 
 import (
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/clock"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/label"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/output"
 	"github.com/limpet-dev/limpet/fsm/trigger"
 )
@@ -55,7 +55,7 @@ type (
 	// FilterID identifies a filter.
 	FilterID = trigger.FilterID
 	// RateLimit limits the number of units that tasks may use in a window of time.
-	RateLimit = admission.RateLimit
+	RateLimit = limitstate.RateLimit
 	// LogLine is a log line of a task.
 	LogLine = output.Line
 	// Chunk is a piece of the output that a task streams.

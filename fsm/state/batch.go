@@ -1,8 +1,8 @@
 package state
 
 import (
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
 // IsAssignable reports whether the scheduler looks for a worker for a queued task run. It doesn't while a limit or a
@@ -14,7 +14,7 @@ func (t *TaskRun) IsAssignable() bool {
 // BatchQueueOf returns the queue in which a task run waits for a batch.
 //
 //go:noinline
-func (v View) BatchQueueOf(t *TaskRun) (queue admission.BatchQueue) {
+func (v View) BatchQueueOf(t *TaskRun) (queue limitstate.BatchQueue) {
 	r, _ := v.Run(t.Run)
 	queue.Group, queue.Labels = v.Task(t).Class+"\x00"+t.Batch.Group, r.class
 	if p, ok := v.Pin(t.Run); ok && (p.Strategy == definition.StrategyHard || !t.Overflow) {
@@ -26,9 +26,9 @@ func (v View) BatchQueueOf(t *TaskRun) (queue admission.BatchQueue) {
 // indexBatchWaiter adds a queued task run to its batch queue if by is 1, and removes it if by is -1.
 func (s *State) indexBatchWaiter(t *TaskRun, by int) {
 	k, queue := s.queuePositionOf(t), s.BatchQueueOf(t)
-	changeBatches(s, func(all *admission.Batches) {
-		all.AddWaiter(admission.BatchWaiter{
-			BatchQueue: queue, QueuePosition: admission.QueuePosition{Priority: -k.priority, Seq: uint64(k.seq), ID: string(t.ID)},
+	changeBatches(s, func(all *limitstate.Batches) {
+		all.AddWaiter(limitstate.BatchWaiter{
+			BatchQueue: queue, QueuePosition: limitstate.QueuePosition{Priority: -k.priority, Seq: uint64(k.seq), ID: string(t.ID)},
 			Bytes: t.Batch.Bytes, TimedOut: t.Batch.WaitsUntil == 0, Leads: t.Batch.Leads,
 		}, by)
 	})
@@ -39,17 +39,17 @@ func (s *State) indexBatchWaiter(t *TaskRun, by int) {
 func (s *State) indexBatchMember(t *TaskRun, by int) {
 	if t.Batch != nil {
 		group := s.BatchQueueOf(t).Group
-		changeBatches(s, func(all *admission.Batches) { all.AddMember(group, t.Batch.Batch, string(t.ID), by) })
+		changeBatches(s, func(all *limitstate.Batches) { all.AddMember(group, t.Batch.Batch, string(t.ID), by) })
 		s.addPendingChange(MarkGroup + group)
 	}
 }
 
 // changeBatches calls do, which may change the batches of the state. It isn't a method, because signatures of State's
 // methods must not contain the types of tables; see [View].
-func changeBatches(s *State, do func(all *admission.Batches)) {
+func changeBatches(s *State, do func(all *limitstate.Batches)) {
 	all := tablesOf(s.View).batches
 	if all == nil {
-		all = admission.NewBatches()
+		all = limitstate.NewBatches()
 	}
 	do(all)
 	if all.Empty() {
@@ -61,7 +61,7 @@ func changeBatches(s *State, do func(all *admission.Batches)) {
 // BatchCounts returns the number and the total size of the task runs in a batch queue.
 //
 //go:noinline
-func (v View) BatchCounts(queue admission.BatchQueue) admission.BatchCounts {
+func (v View) BatchCounts(queue limitstate.BatchQueue) limitstate.BatchCounts {
 	return tablesOf(v).batches.Count(queue)
 }
 
@@ -73,14 +73,14 @@ func (v View) RunningBatches(group string) int { return tablesOf(v).batches.Runn
 // BatchQueuesOf returns the batch queues of a group.
 //
 //go:noinline
-func (v View) BatchQueuesOf(group string) []admission.BatchQueue {
+func (v View) BatchQueuesOf(group string) []limitstate.BatchQueue {
 	return tablesOf(v).batches.QueuesOfGroup(group)
 }
 
 // BatchQueuesFor returns the batch queues whose task runs are pinned to a worker.
 //
 //go:noinline
-func (v View) BatchQueuesFor(worker string) []admission.BatchQueue {
+func (v View) BatchQueuesFor(worker string) []limitstate.BatchQueue {
 	return tablesOf(v).batches.QueuesForWorker(worker)
 }
 
@@ -89,7 +89,7 @@ func (v View) BatchQueuesFor(worker string) []admission.BatchQueue {
 // earlier leader after they have chosen a new one.
 //
 //go:noinline
-func (v View) BatchLeader(queue admission.BatchQueue, other TaskRunID) (*TaskRun, bool) {
+func (v View) BatchLeader(queue limitstate.BatchQueue, other TaskRunID) (*TaskRun, bool) {
 	id, _ := tablesOf(v).batches.Leader(queue, string(other))
 	return v.TaskRun(TaskRunID(id))
 }
@@ -97,7 +97,7 @@ func (v View) BatchLeader(queue admission.BatchQueue, other TaskRunID) (*TaskRun
 // FirstInBatchQueue returns up to limit task runs from the front of a batch queue.
 //
 //go:noinline
-func (v View) FirstInBatchQueue(queue admission.BatchQueue, limit int) (out []*TaskRun) {
+func (v View) FirstInBatchQueue(queue limitstate.BatchQueue, limit int) (out []*TaskRun) {
 	tablesOf(v).batches.EachWaiter(queue, func(id string) bool {
 		if len(out) < limit {
 			t, _ := v.TaskRun(TaskRunID(id))

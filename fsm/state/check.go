@@ -3,8 +3,8 @@ package state
 import (
 	"fmt"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/table"
 )
 
@@ -124,7 +124,7 @@ func checkWorkerIndexed[K any](c *checker, w *Worker, name string, x table.Index
 // canBlockWithoutParents reports whether a task run may have the status Blocked although it has no unfinished parents
 // and no open conditions. This is true for an on-failure task, and while the keys of its limits are being evaluated.
 func (c *checker) canBlockWithoutParents(t *TaskRun) bool {
-	if x := c.v.BlockingClaim(t); x != nil && x.Stage == admission.NeedsKeys {
+	if x := c.v.BlockingClaim(t); x != nil && x.Stage == limitstate.NeedsKeys {
 		return true
 	}
 	v, ok := tablesOf(c.v).versions.Get(t.Version)

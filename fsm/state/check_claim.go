@@ -1,15 +1,15 @@
 package state
 
 import (
-	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
 // checkClaims checks that each claim (the request of a run or task run for places at limits) belongs to an unfinished
 // run, and that the indexes and counts agree with the claims. It also reports claims that wait although there is room
 // for them.
 func (c *checker) checkClaims() {
-	s, entries, at, heads := tablesOf(c.v), 0, map[string]admission.Counts{}, map[claimIndexEntry]bool{}
-	s.claims.Scan(func(id admission.ClaimID, x *admission.Claim) bool {
+	s, entries, at, heads := tablesOf(c.v), 0, map[string]limitstate.Counts{}, map[claimIndexEntry]bool{}
+	s.claims.Scan(func(id limitstate.ClaimID, x *limitstate.Claim) bool {
 		if r, ok := s.runs.Get(x.Run); !ok || r.Status.Final() {
 			c.addProblem("I15: claim %s is of run %s, which has ended", id, x.Run)
 		}
@@ -20,15 +20,15 @@ func (c *checker) checkClaims() {
 		for i, k := range x.Keys[:x.CountNeeded()] {
 			key := k.Key
 			if i < int(x.Held) {
-				key = admission.BaseKey(key)
+				key = limitstate.BaseKey(key)
 			}
 			n := at[key]
 			switch {
 			case i < int(x.Held):
 				n.Holding++
-			case x.Stage == admission.Admitted && x.Worker != "":
+			case x.Stage == limitstate.Admitted && x.Worker != "":
 				n.AdmittedPinned++
-			case x.Stage == admission.Admitted:
+			case x.Stage == limitstate.Admitted:
 				n.Admitted++
 			default:
 				continue
@@ -37,7 +37,7 @@ func (c *checker) checkClaims() {
 			at[key] = n
 			entries++
 		}
-		if x.Stage == admission.Waiting {
+		if x.Stage == limitstate.Waiting {
 			k, wants := waitingEntryOf(x), x.NextKeys()
 			n := at[wants[0].Key]
 			n.Waiting++
@@ -59,7 +59,7 @@ func (c *checker) checkClaims() {
 	if entries != s.claimEntries.Len() || len(at) != s.claimCounts.Len() {
 		c.addProblem("indexes: claims to places %d/%d, keys of limits %d/%d (true/indexed)", entries, s.claimEntries.Len(), len(at), s.claimCounts.Len())
 	}
-	s.claimCounts.Scan(func(key string, n admission.Counts) bool {
+	s.claimCounts.Scan(func(key string, n limitstate.Counts) bool {
 		if at[key] != n {
 			c.addProblem("sizes: key %q has %+v and counts %+v", key, at[key], n)
 		}

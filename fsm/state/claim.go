@@ -4,22 +4,24 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
 // Claim returns a claim by its ID. A claim is the request of a run or task run for places at limits.
 //
 //go:noinline
-func (v View) Claim(id admission.ClaimID) (*admission.Claim, bool) { return tablesOf(v).claims.Get(id) }
+func (v View) Claim(id limitstate.ClaimID) (*limitstate.Claim, bool) {
+	return tablesOf(v).claims.Get(id)
+}
 
 // BlockingClaim returns the request for places at limits that keeps a task run from being assigned to a worker, or nil.
 // If both the run and the task run have such a request, it returns the request of the run.
 //
 //go:noinline
-func (v View) BlockingClaim(t *TaskRun) *admission.Claim {
-	for _, id := range []admission.ClaimID{admission.RunClaim(t.Run), admission.TaskRunClaim(t.ID)} {
-		if c, ok := tablesOf(v).claims.Get(id); ok && c.Stage <= admission.Waiting {
+func (v View) BlockingClaim(t *TaskRun) *limitstate.Claim {
+	for _, id := range []limitstate.ClaimID{limitstate.RunClaim(t.Run), limitstate.TaskRunClaim(t.ID)} {
+		if c, ok := tablesOf(v).claims.Get(id); ok && c.Stage <= limitstate.Waiting {
 			return c
 		}
 	}
@@ -30,7 +32,7 @@ func (v View) BlockingClaim(t *TaskRun) *admission.Claim {
 // and the counts of its keys. The caller must not change the claim afterwards.
 //
 //go:noinline
-func (s *State) SetClaim(c *admission.Claim) {
+func (s *State) SetClaim(c *limitstate.Claim) {
 	old, had := tablesOf(s.View).claims.Set(c.ID(), c)
 	if had {
 		s.indexClaim(old, -1)
@@ -47,7 +49,7 @@ func (s *State) SetClaim(c *admission.Claim) {
 // DeleteClaim deletes the claim of a run or task run, and frees its places at limits.
 //
 //go:noinline
-func (s *State) DeleteClaim(id admission.ClaimID) {
+func (s *State) DeleteClaim(id limitstate.ClaimID) {
 	if old, had := tablesOf(s.View).claims.Delete(id); had {
 		s.indexClaim(old, -1)
 		s.indexComputedSizes(old, -1)
@@ -94,7 +96,7 @@ const maxRecheckedKeys = 10_000
 // maxRecheckedKeys keys of this limit to the changes for [State.NextChange]. All these keys begin with prefix.
 func (s *State) recheckKeysWithPrefix(prefix string) {
 	var all []string
-	tablesOf(s.View).claimCounts.Ascend(prefix, func(key string, _ admission.Counts) bool {
+	tablesOf(s.View).claimCounts.Ascend(prefix, func(key string, _ limitstate.Counts) bool {
 		if !strings.HasPrefix(key, prefix) || len(all) == maxRecheckedKeys {
 			return false
 		}
@@ -112,7 +114,7 @@ func (s *State) setClaimWorkers(r *Run, p *Pin) {
 	if v, ok := s.Version(r.Version); !ok || tablesOf(s.View).claims.Len() == 0 || !v.HasLimits() {
 		return
 	}
-	bind := func(id admission.ClaimID) {
+	bind := func(id limitstate.ClaimID) {
 		c, ok := tablesOf(s.View).claims.Get(id)
 		if !ok {
 			return
@@ -126,8 +128,8 @@ func (s *State) setClaimWorkers(r *Run, p *Pin) {
 			s.addPendingChange(MarkClaim + string(id))
 		}
 	}
-	bind(admission.RunClaim(r.ID))
+	bind(limitstate.RunClaim(r.ID))
 	for _, id := range r.Tasks {
-		bind(admission.TaskRunClaim(id))
+		bind(limitstate.TaskRunClaim(id))
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
 // claimEntryRole is the reason for an entry in the index of runs at limits. For example, the run has a place at a
@@ -34,7 +34,7 @@ type claimIndexEntry struct {
 	key  string // the key of a limit, the name of a queue, or a worker; this depends on the role
 	role claimEntryRole
 	queuePosition
-	claim admission.ClaimID
+	claim limitstate.ClaimID
 }
 
 func lessClaimEntry(a, b claimIndexEntry) bool {
@@ -49,7 +49,7 @@ func lessClaimEntry(a, b claimIndexEntry) bool {
 
 // waitingEntryOf returns the index entry of a run or task run that waits for places at limits. c is its request for
 // these places. The key of the entry is the name of the queue in which it waits.
-func waitingEntryOf(c *admission.Claim) claimIndexEntry {
+func waitingEntryOf(c *limitstate.Claim) claimIndexEntry {
 	as := waitingRole
 	if c.Worker != "" {
 		as = waitingPinnedRole
@@ -72,9 +72,9 @@ func (k claimIndexEntry) entryAtFullKey(key string) claimIndexEntry {
 // the limit has several queues, Holding is the total of all queues.
 //
 //go:noinline
-func (v View) CountsAt(key string) admission.Counts {
+func (v View) CountsAt(key string) limitstate.Counts {
 	n, _ := tablesOf(v).claimCounts.Get(key)
-	if place := admission.BaseKey(key); place != key {
+	if place := limitstate.BaseKey(key); place != key {
 		all, _ := tablesOf(v).claimCounts.Get(place)
 		n.Holding = all.Holding
 	}
@@ -85,19 +85,19 @@ func (v View) CountsAt(key string) admission.Counts {
 // it. c is its request for places at limits.
 //
 //go:noinline
-func (v View) CanAdmit(c *admission.Claim) bool {
+func (v View) CanAdmit(c *limitstate.Claim) bool {
 	return v.FirstFullKey(c) < 0
 }
 
-// FirstFullKey returns the index in [admission.Claim.NextKeys] of the first limit that has no room for a run or task
+// FirstFullKey returns the index in [limitstate.Claim.NextKeys] of the first limit that has no room for a run or task
 // run, or -1 if all have room. c is its request for places at limits.
 //
 //go:noinline
-func (v View) FirstFullKey(c *admission.Claim) int {
-	return slices.IndexFunc(c.NextKeys(), func(k admission.Key) bool { return !v.hasRoomAtKey(c, k) })
+func (v View) FirstFullKey(c *limitstate.Claim) int {
+	return slices.IndexFunc(c.NextKeys(), func(k limitstate.Key) bool { return !v.hasRoomAtKey(c, k) })
 }
 
-func (v View) hasRoomAtKey(c *admission.Claim, k admission.Key) bool {
+func (v View) hasRoomAtKey(c *limitstate.Claim, k limitstate.Key) bool {
 	n := v.CountsAt(k.Key)
 	return k.Units > 0 && n.HasUnits(c, k.Units, v.UnitsLeft(k)) || k.Units == 0 && n.HasPlace(c, v.MaxHolders(k.Key))
 }
@@ -106,7 +106,7 @@ func (v View) hasRoomAtKey(c *admission.Claim, k admission.Key) bool {
 // them. c is its request for these places.
 //
 //go:noinline
-func (v View) MustQueue(c *admission.Claim) bool {
+func (v View) MustQueue(c *limitstate.Claim) bool {
 	for _, k := range c.NextKeys() {
 		if v.firstClaim(k.Key, headPinnedRole) != nil || v.firstClaim(k.Key, headRole) != nil {
 			return true
@@ -124,7 +124,7 @@ const maxQueuesChecked = 1000
 // run. Then the caller must store the claim with that limit in FullKey.
 //
 //go:noinline
-func (v View) NextToAdmit(key string) *admission.Claim {
+func (v View) NextToAdmit(key string) *limitstate.Claim {
 	looked := 0
 	for _, as := range []claimEntryRole{headPinnedRole, headRole} {
 		if v.firstClaim(key, as) == nil {
@@ -145,13 +145,13 @@ func (v View) NextToAdmit(key string) *admission.Claim {
 
 // isSmallestRequest reports whether a limit that has no room for k has none for the first runs of other queues either.
 // All runs need one place at a concurrency limit, and at least one unit of a rate limit.
-func (v View) isSmallestRequest(k admission.Key) bool {
+func (v View) isSmallestRequest(k limitstate.Key) bool {
 	if k.Units != 1 {
 		return k.Units == 0
 	}
 	// Without a stored limit, each request has its own size of the limit. Below level 6, the queues that are skipped
 	// here would count towards maxQueuesChecked.
-	tenant, key, _ := admission.SplitRateKey(k.Key)
+	tenant, key, _ := limitstate.SplitRateKey(k.Key)
 	_, stored := v.RateLimit(TenantID(tenant), key)
 	return stored && v.HasLevel(6)
 }
@@ -160,8 +160,8 @@ func (v View) isSmallestRequest(k admission.Key) bool {
 // which they are served. as is headPinnedRole for queues of pinned runs, or headRole for other queues.
 //
 //go:noinline
-func (v View) queueHeads(key string, as claimEntryRole) iter.Seq[*admission.Claim] {
-	return func(yield func(*admission.Claim) bool) {
+func (v View) queueHeads(key string, as claimEntryRole) iter.Seq[*limitstate.Claim] {
+	return func(yield func(*limitstate.Claim) bool) {
 		tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: key, role: as, queuePosition: queuePosition{priority: frontPriority}}, func(k claimIndexEntry) bool {
 			if k.key != key || k.role != as {
 				return false
@@ -176,7 +176,7 @@ func (v View) queueHeads(key string, as claimEntryRole) iter.Seq[*admission.Clai
 // nil if there is none. key identifies the limit.
 //
 //go:noinline
-func (v View) AdmittedAt(key string) *admission.Claim {
+func (v View) AdmittedAt(key string) *limitstate.Claim {
 	if c := v.firstClaim(key, admittedRole); c != nil {
 		return c
 	}
@@ -188,7 +188,7 @@ func (v View) AdmittedAt(key string) *admission.Claim {
 // because the others need no more than these.
 //
 //go:noinline
-func (v View) AdmittedWithoutUnits(key string) *admission.Claim {
+func (v View) AdmittedWithoutUnits(key string) *limitstate.Claim {
 	for _, as := range []claimEntryRole{admittedRole, admittedPinnedRole} {
 		if c := v.firstClaim(key, as); c != nil && !v.HasCapacity(c.KeyAt(key)) {
 			return c
@@ -201,7 +201,7 @@ func (v View) AdmittedWithoutUnits(key string) *admission.Claim {
 // run needs. k is the key with which the run requests them.
 //
 //go:noinline
-func (v View) HasCapacity(k admission.Key) bool {
+func (v View) HasCapacity(k limitstate.Key) bool {
 	if k.Units > 0 {
 		return k.Units <= v.UnitsLeft(k)
 	}
@@ -212,7 +212,7 @@ func (v View) HasCapacity(k admission.Key) bool {
 // has a place and waits for its children allows only one of them an extra place. So at most one child run has an entry
 // with this key.
 func extraPlaceKey(key string) string {
-	return "^" + admission.ClaimAbove(key) + admission.BaseKey(key)
+	return "^" + limitstate.ClaimAbove(key) + limitstate.BaseKey(key)
 }
 
 // MaxHolders returns how many runs or task runs may have a place at a key of a limit. If the key is for the children of
@@ -221,13 +221,13 @@ func extraPlaceKey(key string) string {
 //
 //go:noinline
 func (v View) MaxHolders(key string) int {
-	most, above := v.DeclaredMax(key), admission.ClaimAbove(key)
+	most, above := v.DeclaredMax(key), limitstate.ClaimAbove(key)
 	if above == "" {
 		return most
 	}
-	place := admission.BaseKey(key)
-	c, ok := tablesOf(v).claims.Get(admission.ClaimID(above))
-	holds := ok && slices.ContainsFunc(c.Keys[:c.Held], func(k admission.Key) bool { return admission.BaseKey(k.Key) == place })
+	place := limitstate.BaseKey(key)
+	c, ok := tablesOf(v).claims.Get(limitstate.ClaimID(above))
+	holds := ok && slices.ContainsFunc(c.Keys[:c.Held], func(k limitstate.Key) bool { return limitstate.BaseKey(k.Key) == place })
 	if holds && v.firstClaim(extraPlaceKey(key), holdingRole) == nil {
 		return max(most, v.CountsAt(key).Holding) + 1
 	}
@@ -238,8 +238,8 @@ func (v View) MaxHolders(key string) int {
 // the claim with the ID exclude.
 //
 //go:noinline
-func (v View) OldestHolder(key string, exclude admission.ClaimID) (found *admission.Claim) {
-	key = admission.BaseKey(key)
+func (v View) OldestHolder(key string, exclude limitstate.ClaimID) (found *limitstate.Claim) {
+	key = limitstate.BaseKey(key)
 	tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: key, role: holdingRole, queuePosition: queuePosition{priority: frontPriority}}, func(k claimIndexEntry) bool {
 		if k.key == key && k.role == holdingRole && k.claim != exclude {
 			found, _ = tablesOf(v).claims.Get(k.claim)
@@ -252,7 +252,7 @@ func (v View) OldestHolder(key string, exclude admission.ClaimID) (found *admiss
 // WaitingAt returns the claims of the runs and task runs that currently wait only for a place at this key of a limit.
 //
 //go:noinline
-func (v View) WaitingAt(key string) (out []*admission.Claim) {
+func (v View) WaitingAt(key string) (out []*limitstate.Claim) {
 	tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: key, role: waitingPinnedRole, queuePosition: queuePosition{priority: frontPriority}}, func(k claimIndexEntry) bool {
 		if k.key != key || k.role > waitingRole {
 			return false
@@ -267,7 +267,7 @@ func (v View) WaitingAt(key string) (out []*admission.Claim) {
 // HardClaimsOf returns the claims (requests for places at limits) of all runs that are pinned HARD to a worker.
 //
 //go:noinline
-func (v View) HardClaimsOf(w string) (out []*admission.Claim) {
+func (v View) HardClaimsOf(w string) (out []*limitstate.Claim) {
 	tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: MarkWorker + w, role: hardPinnedRole, queuePosition: queuePosition{priority: frontPriority}}, func(k claimIndexEntry) bool {
 		if k.key != MarkWorker+w {
 			return false
@@ -279,7 +279,7 @@ func (v View) HardClaimsOf(w string) (out []*admission.Claim) {
 	return out
 }
 
-func (v View) firstClaim(key string, r claimEntryRole) *admission.Claim {
+func (v View) firstClaim(key string, r claimEntryRole) *limitstate.Claim {
 	k, ok := tablesOf(v).claimEntries.First(claimIndexEntry{key: key, role: r, queuePosition: queuePosition{priority: frontPriority}})
 	if !ok || k.key != key || k.role != r {
 		return nil
@@ -290,7 +290,7 @@ func (v View) firstClaim(key string, r claimEntryRole) *admission.Claim {
 
 // indexClaim adds a claim, which is the request of a run or task run for places at limits, to the indexes if sign is 1.
 // It removes the claim if sign is -1.
-func (s *State) indexClaim(c *admission.Claim, sign int) {
+func (s *State) indexClaim(c *limitstate.Claim, sign int) {
 	if c.Hard {
 		s.updateClaimEntry(claimIndexEntry{key: MarkWorker + string(c.Worker), role: hardPinnedRole, queuePosition: queuePosition{seq: c.Seq}, claim: c.ID()}, sign)
 	}
@@ -301,7 +301,7 @@ func (s *State) indexClaim(c *admission.Claim, sign int) {
 		s.updateClaimEntry(claimIndexEntry{key: extraPlaceKey(k.Key), role: holdingRole, queuePosition: queuePosition{seq: c.Seq}, claim: c.ID()}, sign)
 	}
 	switch c.Stage {
-	case admission.Admitted:
+	case limitstate.Admitted:
 		as := admittedRole
 		if c.Worker != "" {
 			as = admittedPinnedRole
@@ -309,17 +309,17 @@ func (s *State) indexClaim(c *admission.Claim, sign int) {
 		for i := int(c.Held); i < c.CountNeeded(); i++ {
 			s.indexClaimAtKey(c, i, as, sign)
 		}
-	case admission.Waiting:
+	case limitstate.Waiting:
 		s.indexWaiter(c, sign)
-	case admission.NeedsKeys, admission.Idle, admission.WorkerAway, admission.Holding:
+	case limitstate.NeedsKeys, limitstate.Idle, limitstate.WorkerAway, limitstate.Holding:
 	}
 }
 
 // indexComputedSizes updates the index of runs that have computed the size of a limit with an expression. It adds the
 // run of the claim c if sign is 1, and removes it if sign is -1.
-func (s *State) indexComputedSizes(c *admission.Claim, sign int) {
+func (s *State) indexComputedSizes(c *limitstate.Claim, sign int) {
 	for _, k := range c.KeysWithComputedSize() {
-		place := admission.BaseKey(k.Key)
+		place := limitstate.BaseKey(k.Key)
 		s.updateClaimEntry(claimIndexEntry{key: place, role: computedSizeRole, queuePosition: queuePosition{seq: c.Seq}, claim: c.ID()}, sign)
 		s.addPendingChange(place)
 	}
@@ -333,10 +333,10 @@ func (s *State) updateClaimEntry(k claimIndexEntry, sign int) {
 	}
 }
 
-func (s *State) indexClaimAtKey(c *admission.Claim, i int, as claimEntryRole, sign int) {
+func (s *State) indexClaimAtKey(c *limitstate.Claim, i int, as claimEntryRole, sign int) {
 	key, units := c.Keys[i].Key, c.Keys[i].Units
 	if as == holdingRole {
-		key = admission.BaseKey(key)
+		key = limitstate.BaseKey(key)
 	}
 	s.updateClaimEntry(claimIndexEntry{key: key, role: as, queuePosition: queuePosition{priority: int32(-min(units, -frontPriority-1)), seq: c.Seq}, claim: c.ID()}, sign)
 	n, _ := tablesOf(s.View).claimCounts.Get(key)
@@ -354,19 +354,19 @@ func (s *State) indexClaimAtKey(c *admission.Claim, i int, as claimEntryRole, si
 }
 
 // QueuesAt returns the keys of all queues in which runs and task runs wait for places of a limit. Tasks that share a
-// limit have separate queues, and so do the children of a run that holds a place. See [admission.BaseKey].
+// limit have separate queues, and so do the children of a run that holds a place. See [limitstate.BaseKey].
 //
 //go:noinline
 func (v View) QueuesAt(place string) (out []string) {
 	next, ok := tablesOf(v).claimEntries.First(claimIndexEntry{key: place, role: math.MaxUint8})
-	if ok && admission.BaseKey(place) == place && next.key != place && admission.BaseKey(next.key) == place {
-		v.eachQueueKey(admission.QueueKey(place, ""), func(key string) { out = append(out, key) })
+	if ok && limitstate.BaseKey(place) == place && next.key != place && limitstate.BaseKey(next.key) == place {
+		v.eachQueueKey(limitstate.QueueKey(place, ""), func(key string) { out = append(out, key) })
 	}
 	return out
 }
 
-func (s *State) setClaimCounts(key string, n admission.Counts) {
-	if n == (admission.Counts{}) {
+func (s *State) setClaimCounts(key string, n limitstate.Counts) {
+	if n == (limitstate.Counts{}) {
 		tablesOf(s.View).claimCounts.Delete(key)
 	} else {
 		tablesOf(s.View).claimCounts.Set(key, n)
@@ -375,7 +375,7 @@ func (s *State) setClaimCounts(key string, n admission.Counts) {
 
 // indexWaiter adds a run or task run that waits for places at limits to its queue if sign is 1, and removes it if sign
 // is -1. It also updates the index entry for the first run in the queue.
-func (s *State) indexWaiter(c *admission.Claim, sign int) {
+func (s *State) indexWaiter(c *limitstate.Claim, sign int) {
 	k, wants := waitingEntryOf(c), c.NextKeys()
 	before, was := s.queueHead(k)
 	s.updateClaimEntry(k, sign)
@@ -397,7 +397,7 @@ func (s *State) indexWaiter(c *admission.Claim, sign int) {
 // fullKeyOf returns the key of the full limit that the first run in a queue waits for. first is the index entry of this
 // run. If c is the claim of this run, fullKeyOf doesn't look for it in the state, because c is just being added or
 // removed.
-func (v View) fullKeyOf(first claimIndexEntry, c *admission.Claim) string {
+func (v View) fullKeyOf(first claimIndexEntry, c *limitstate.Claim) string {
 	if first.claim != c.ID() {
 		c, _ = tablesOf(v).claims.Get(first.claim)
 	}

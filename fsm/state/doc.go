@@ -5,7 +5,7 @@
 // copies the roots of its tables.
 //
 // Each kind of object has a file with its fields, its encoding in snapshots, and the methods that store it and update
-// the indexes. Some types are defined in packages admission, output and trigger. Only the files of this package write
+// the indexes. Some types are defined in packages limitstate, output and trigger. Only the files of this package write
 // to tables. tables.go lists all tables and indexes. Copies, snapshots and hashes use that list. [View.Check] reports
 // contradictions between tables and indexes.
 //

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"math"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
 // exactNumbersLevel is the first level of the cluster's rules at which large whole numbers in keys are written without
@@ -15,13 +15,13 @@ const exactNumbersLevel = 6
 // limitAt returns the concurrency limit that a key belongs to, from the latest version of the workflow. It returns
 // false if this version no longer has the limit.
 func (v View) limitAt(key string) (l definition.Limit, ok bool) {
-	owner, sum, named := admission.SplitKey(key)
+	owner, sum, named := limitstate.SplitKey(key)
 	if !named {
 		return definition.Limit{}, false
 	}
 	var latest *Version
-	if admission.IsTenantKey(key) {
-		latest, ok = v.newestVersionDeclaring(admission.LimitPrefix(key))
+	if limitstate.IsTenantKey(key) {
+		latest, ok = v.newestVersionDeclaring(limitstate.LimitPrefix(key))
 	} else if w, _ := tablesOf(v).workflows.Get(WorkflowID(owner)); w != nil {
 		latest, ok = v.Version(w.Latest)
 	}
@@ -51,7 +51,7 @@ func (v View) DeclaredMax(key string) int {
 // maxOfNewestClaim returns the size of a concurrency limit at one key. This is the size that the newest run with this
 // key has computed. If no run has computed one, the result is fallback.
 func (v View) maxOfNewestClaim(key string, fallback int) int {
-	key = admission.BaseKey(key)
+	key = limitstate.BaseKey(key)
 	tablesOf(v).claimEntries.Descend(claimIndexEntry{key: key, role: computedSizeRole, queuePosition: queuePosition{priority: 1}}, func(k claimIndexEntry) bool {
 		if k.key == key && k.role == computedSizeRole {
 			c, _ := tablesOf(v).claims.Get(k.claim)
@@ -83,7 +83,7 @@ func (x *Case) ForKey() bool { return x.Cond >= taskLimitOffset && x.Step == "" 
 
 // LimitOf returns the limit whose key the leader computes for the case x, the claim that waits for the key, and the
 // index of the key in the claim. It returns nil if the claim has ended.
-func (v View) LimitOf(x *Case) (l *definition.Limit, c *admission.Claim, at int) {
+func (v View) LimitOf(x *Case) (l *definition.Limit, c *limitstate.Claim, at int) {
 	t, ok := v.TaskRun(x.Task)
 	if !ok || !x.ForKey() {
 		return nil, nil, 0
@@ -92,9 +92,9 @@ func (v View) LimitOf(x *Case) (l *definition.Limit, c *admission.Claim, at int)
 	if !ok {
 		return nil, nil, 0
 	}
-	limits, id := v.Task(t).Limits, admission.TaskRunClaim(t.ID)
+	limits, id := v.Task(t).Limits, limitstate.TaskRunClaim(t.ID)
 	if at = x.Cond - taskLimitOffset; x.Cond >= runLimitOffset {
-		limits, id, at = version.Limits, admission.RunClaim(t.Run), x.Cond-runLimitOffset
+		limits, id, at = version.Limits, limitstate.RunClaim(t.Run), x.Cond-runLimitOffset
 	}
 	c, ok = v.Claim(id)
 	if !ok || at >= len(limits) || at >= len(c.Keys) {
@@ -115,9 +115,9 @@ func (v View) ChooseLimitKey(t TenantID, w WorkflowID, l *definition.Limit, text
 		return earlier
 	}
 	value, _ := l.ParseResult(earlier)
-	key := admission.WorkflowKey(string(w), l.Sum, value)
+	key := limitstate.WorkflowKey(string(w), l.Sum, value)
 	if l.Name != "" {
-		key = admission.TenantKey(string(t), l.Sum, value)
+		key = limitstate.TenantKey(string(t), l.Sum, value)
 	}
 	if n := v.CountsAt(key); n.Holding+n.Admitted+n.AdmittedPinned+n.Waiting > 0 {
 		return earlier

@@ -3,7 +3,7 @@ package state
 import (
 	"iter"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
 // LimitSummary describes the runs and task runs that wait for one limit, whatever the value of its expression, or for
@@ -32,13 +32,13 @@ func (v View) eachLimitSummary(maxFirst int, yield func(LimitSummary) bool) {
 		}
 		l = LimitSummary{First: l.First[:0]}
 	}
-	tablesOf(v).claimCounts.Scan(func(key string, n admission.Counts) bool {
+	tablesOf(v).claimCounts.Scan(func(key string, n limitstate.Counts) bool {
 		if n.Waiting == 0 {
 			return true
 		}
-		if at := admission.LimitPrefix(key); at != limit {
+		if at := limitstate.LimitPrefix(key); at != limit {
 			end()
-			if limit = at; admission.IsTenantKey(key) {
+			if limit = at; limitstate.IsTenantKey(key) {
 				l.Name = v.LimitText(key)
 			}
 		}
@@ -51,7 +51,7 @@ func (v View) eachLimitSummary(maxFirst int, yield func(LimitSummary) bool) {
 	if on {
 		end()
 	}
-	tablesOf(v).batches.EachQueue(func(at admission.BatchQueue, n admission.BatchCounts) bool {
+	tablesOf(v).batches.EachQueue(func(at limitstate.BatchQueue, n limitstate.BatchCounts) bool {
 		l = LimitSummary{Count: n.Waiters, First: l.First[:0]}
 		for _, t := range v.FirstInBatchQueue(at, maxFirst+1) {
 			if t.Batch.Leads {
@@ -94,12 +94,12 @@ func (v View) appendWaiters(out []*TaskRun, limit int, key string) []*TaskRun {
 //go:noinline
 func (v View) CountLimitQueue(t *TaskRun) (n QueueCounts) {
 	c := v.BlockingClaim(t)
-	if c == nil || c.Stage != admission.Waiting {
+	if c == nil || c.Stage != limitstate.Waiting {
 		return QueueCounts{}
 	}
 	own := waitingEntryOf(c)
 	n = v.countQueue(c)
-	for _, line := range v.QueuesAt(admission.BaseKey(own.key)) {
+	for _, line := range v.QueuesAt(limitstate.BaseKey(own.key)) {
 		if line != own.key {
 			n = n.plus(v.countBefore(line, own.role, own.queuePosition))
 		}
@@ -109,7 +109,7 @@ func (v View) CountLimitQueue(t *TaskRun) (n QueueCounts) {
 
 // countQueue returns the length of the queue in which a run or task run waits for places at limits, and how many others
 // come first. c is its request for these places.
-func (v View) countQueue(c *admission.Claim) QueueCounts {
+func (v View) countQueue(c *limitstate.Claim) QueueCounts {
 	own := waitingEntryOf(c)
 	return v.countBefore(own.key, own.role, own.queuePosition)
 }
@@ -126,7 +126,7 @@ func (v View) countBefore(key string, as claimEntryRole, own queuePosition) Queu
 // full, it returns the first one that the run needs next.
 //
 //go:noinline
-func (v View) FullKeyOf(c *admission.Claim) admission.Key {
+func (v View) FullKeyOf(c *limitstate.Claim) limitstate.Key {
 	wants := c.NextKeys()
 	for _, k := range wants {
 		if !v.HasCapacity(k) {
@@ -134,7 +134,7 @@ func (v View) FullKeyOf(c *admission.Claim) admission.Key {
 		}
 	}
 	if len(wants) == 0 {
-		return admission.Key{}
+		return limitstate.Key{}
 	}
 	return wants[0]
 }

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -18,22 +18,22 @@ func keysOfLimits() [][]string {
 	const flow = "00000000-0000-4000-8000-000000000001"
 	one, two := 1<<63+uint64(1), 1<<63+uint64(2)
 	return [][]string{
-		{admission.WorkflowKey(flow, one, "a")},
-		{admission.WorkflowKey(flow, one, "a"), admission.WorkflowKey(flow, two, "a")},
-		{admission.WorkflowKey(flow, one, "b")},
-		{admission.WorkflowKey(flow, two, "a")},
-		{admission.RateKey(firstTenantID, "mails", "x")},
-		{admission.RateKey(firstTenantID, "mails", "x"), admission.RateKey(firstTenantID, "texts", "x")},
-		{admission.RateKey(firstTenantID, "mails", "y")},
-		{admission.RateKey(firstTenantID, "mails-too", "y")},
-		{admission.RateKey(firstTenantID, "texts", "x")},
-		{admission.RateKey(otherTenantID, "mails", "x")},
+		{limitstate.WorkflowKey(flow, one, "a")},
+		{limitstate.WorkflowKey(flow, one, "a"), limitstate.WorkflowKey(flow, two, "a")},
+		{limitstate.WorkflowKey(flow, one, "b")},
+		{limitstate.WorkflowKey(flow, two, "a")},
+		{limitstate.RateKey(firstTenantID, "mails", "x")},
+		{limitstate.RateKey(firstTenantID, "mails", "x"), limitstate.RateKey(firstTenantID, "texts", "x")},
+		{limitstate.RateKey(firstTenantID, "mails", "y")},
+		{limitstate.RateKey(firstTenantID, "mails-too", "y")},
+		{limitstate.RateKey(firstTenantID, "texts", "x")},
+		{limitstate.RateKey(otherTenantID, "mails", "x")},
 	}
 }
 
 // addLimitsAndBatches lets some of the queued task runs wait for limits or batches. It returns the claims of those that
 // wait for limits.
-func (w *randomState) addLimitsAndBatches() (claims []*admission.Claim) {
+func (w *randomState) addLimitsAndBatches() (claims []*limitstate.Claim) {
 	for i, t := range w.tasks {
 		if t.Status != state.Queued {
 			continue
@@ -43,15 +43,15 @@ func (w *randomState) addLimitsAndBatches() (claims []*admission.Claim) {
 		case 0:
 			continue
 		case 1:
-			n.Batch = &admission.BatchMember{Group: "g", WaitsUntil: 5}
+			n.Batch = &limitstate.BatchMember{Group: "g", WaitsUntil: 5}
 		default:
-			c := &admission.Claim{Run: t.Run, Task: t.ID, Seq: state.Seq(1000 - i), Priority: w.priority(t), Stage: admission.Waiting}
+			c := &limitstate.Claim{Run: t.Run, Task: t.ID, Seq: state.Seq(1000 - i), Priority: w.priority(t), Stage: limitstate.Waiting}
 			if p := w.pins[t.Run]; p != nil {
 				c.Worker, c.Hard = p.Worker, p.Strategy == definition.StrategyHard
 			}
 			for _, key := range randomOne(w, keysOfLimits()...) {
-				k := admission.Key{Strategy: definition.GroupRoundRobin, Key: key}
-				if !admission.IsRateKey(key) {
+				k := limitstate.Key{Strategy: definition.GroupRoundRobin, Key: key}
+				if !limitstate.IsRateKey(key) {
 					k.Limit = 3 // the run computes the size of this limit
 				}
 				c.Keys = append(c.Keys, k)
@@ -68,7 +68,7 @@ func (w *randomState) addLimitsAndBatches() (claims []*admission.Claim) {
 			continue
 		}
 		n := *t
-		n.Batch = &admission.BatchMember{Group: "g", WaitsUntil: 5, Leads: true}
+		n.Batch = &limitstate.BatchMember{Group: "g", WaitsUntil: 5, Leads: true}
 		w.SetTaskRun(&n)
 		w.tasks[i] = &n
 	}
@@ -103,8 +103,8 @@ func TestCountLimitQueue(t *testing.T) {
 			}
 		}
 		for _, x := range []*state.RateLimit{{Tenant: firstTenantID, Key: "mails"}, {Tenant: firstTenantID, Key: "texts"}, {Tenant: firstTenantID, Key: "mail"}, {Tenant: otherTenantID, Key: "mails"}} {
-			want := len(filtered(claims, func(c *admission.Claim) bool {
-				tenant, key, ok := admission.SplitRateKey(c.Keys[0].Key)
+			want := len(filtered(claims, func(c *limitstate.Claim) bool {
+				tenant, key, ok := limitstate.SplitRateKey(c.Keys[0].Key)
 				return ok && tenant == string(x.Tenant) && key == x.Key
 			}))
 			if got := w.CountWaitingFor(x); got != want {
@@ -122,7 +122,7 @@ func TestLimitSummariesContainEachLimitOnce(t *testing.T) {
 		for _, few := range []int{1, 3, 1000} {
 			want := map[string]int{}
 			for _, c := range claims {
-				want[admission.LimitPrefix(c.Keys[0].Key)]++
+				want[limitstate.LimitPrefix(c.Keys[0].Key)]++
 			}
 			for _, x := range w.tasks {
 				if x.Batch != nil && !x.Batch.Leads {
@@ -134,7 +134,7 @@ func TestLimitSummariesContainEachLimitOnce(t *testing.T) {
 				for i, x := range l.First {
 					var name string
 					if c := w.BlockingClaim(x); c != nil {
-						name = admission.LimitPrefix(c.Keys[0].Key)
+						name = limitstate.LimitPrefix(c.Keys[0].Key)
 					} else {
 						name = w.BatchQueueOf(x).Key()
 					}

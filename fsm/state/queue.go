@@ -6,8 +6,8 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
@@ -274,7 +274,7 @@ func (v View) eachHardTaskWaitingForLimit(w WorkflowID, yield func(*TaskRun) boo
 
 // eachHardTaskWaitingForBatch visits the task runs of [View.WaitingHardTasks] that wait for their batch.
 func (v View) eachHardTaskWaitingForBatch(w WorkflowID, yield func(*TaskRun) bool) {
-	tablesOf(v).batches.EachQueue(func(at admission.BatchQueue, n admission.BatchCounts) bool {
+	tablesOf(v).batches.EachQueue(func(at limitstate.BatchQueue, n limitstate.BatchCounts) bool {
 		for _, t := range v.FirstInBatchQueue(at, n.Waiters) {
 			r, _ := v.Run(t.Run)
 			if k, ok := v.parkedTaskKeyOf(t); ok && k.list == parkHard && !t.Batch.Leads && r.Workflow == w && r.OnLost == definition.OnLostUnset && !yield(t) {

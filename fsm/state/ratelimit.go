@@ -3,21 +3,21 @@ package state
 import (
 	"strings"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
 // RateLimit returns a rate limit of a tenant by its key.
 //
 //go:noinline
 func (v View) RateLimit(t TenantID, key string) (*RateLimit, bool) {
-	return tablesOf(v).rateLimits.Get(admission.RateLimitID(string(t), key))
+	return tablesOf(v).rateLimits.Get(limitstate.RateLimitID(string(t), key))
 }
 
 // RateLimits returns the rate limits of a tenant, ordered by key.
 //
 //go:noinline
 func (v View) RateLimits(t TenantID) (out []*RateLimit) {
-	tablesOf(v).rateLimits.Ascend(admission.RateLimitID(string(t), ""), func(_ string, x *RateLimit) bool {
+	tablesOf(v).rateLimits.Ascend(limitstate.RateLimitID(string(t), ""), func(_ string, x *RateLimit) bool {
 		if x.Tenant == t {
 			out = append(out, x)
 		}
@@ -30,8 +30,8 @@ func (v View) RateLimits(t TenantID) (out []*RateLimit) {
 // paused limit has none. If the state does not contain the limit, because no window is open, all units are available.
 //
 //go:noinline
-func (v View) UnitsLeft(k admission.Key) int64 {
-	t, key, _ := admission.SplitRateKey(k.Key)
+func (v View) UnitsLeft(k limitstate.Key) int64 {
+	t, key, _ := limitstate.SplitRateKey(k.Key)
 	if x, ok := v.RateLimit(TenantID(t), key); ok && x.PausedUntil != 0 {
 		return 0
 	} else if ok {

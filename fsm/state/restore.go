@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 	"github.com/limpet-dev/limpet/fsm/state/frame"
@@ -188,7 +188,7 @@ func (s *State) rebuildSmallTables() {
 		s.indexFilter(x)
 		return true
 	})
-	tablesOf(s.View).claims.Scan(func(_ admission.ClaimID, c *admission.Claim) bool {
+	tablesOf(s.View).claims.Scan(func(_ limitstate.ClaimID, c *limitstate.Claim) bool {
 		s.indexClaim(c, 1)
 		s.indexComputedSizes(c, 1)
 		return true

@@ -4,14 +4,14 @@ import (
 	"cmp"
 	"math"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
 // sharedLimitKey is an entry of the index of shared concurrency limits: one for each workflow whose latest version
 // declares the limit.
 type sharedLimitKey struct {
-	limit   string // beginning of all keys of the limit; see [admission.LimitPrefix]
+	limit   string // beginning of all keys of the limit; see [limitstate.LimitPrefix]
 	age     int64  // lower for a version that was registered later
 	version VersionID
 }
@@ -24,7 +24,7 @@ func sharedLimitKeys(w *Workflow, v *Version) []sharedLimitKey {
 	limits := v.Shared()
 	out := make([]sharedLimitKey, len(limits))
 	for i := range limits {
-		out[i] = sharedLimitKey{admission.LimitPrefix(admission.TenantKey(string(v.Tenant), limits[i].Sum, "")), -int64(w.Declared), v.ID}
+		out[i] = sharedLimitKey{limitstate.LimitPrefix(limitstate.TenantKey(string(v.Tenant), limits[i].Sum, "")), -int64(w.Declared), v.ID}
 	}
 	return out
 }
@@ -45,7 +45,7 @@ func (s *State) markSharedLimitChanged(limit string) {
 //
 //go:noinline
 func (v View) VersionsDeclaring(t TenantID, l *definition.Limit) (out []*Version) {
-	limit := admission.LimitPrefix(admission.TenantKey(string(t), l.Sum, ""))
+	limit := limitstate.LimitPrefix(limitstate.TenantKey(string(t), l.Sum, ""))
 	tablesOf(v).sharedLimits.Ascend(sharedLimitKey{limit: limit, age: math.MinInt64}, func(k sharedLimitKey) bool {
 		if k.limit == limit {
 			version, _ := v.Version(k.version)
@@ -59,7 +59,7 @@ func (v View) VersionsDeclaring(t TenantID, l *definition.Limit) (out []*Version
 // fixedMaxOfSharedLimit returns the size of a shared limit that the newest workflow version with a fixed size declares.
 // If all versions compute the size with an expression, the result is fallback.
 func (v View) fixedMaxOfSharedLimit(key string, fallback int) int {
-	if owner, sum, _ := admission.SplitKey(key); admission.IsTenantKey(key) {
+	if owner, sum, _ := limitstate.SplitKey(key); limitstate.IsTenantKey(key) {
 		for _, version := range v.VersionsDeclaring(TenantID(owner), &definition.Limit{Sum: sum}) {
 			if l, _ := version.Limit(sum); l.MaxExpression == "" {
 				return int(l.Max)

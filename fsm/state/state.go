@@ -1,7 +1,7 @@
 package state
 
 import (
-	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/table"
 )
@@ -39,7 +39,7 @@ type tables struct {
 	tokens          table.Map[string, *Token]
 	schedules       table.Map[ScheduleID, *Schedule]
 	idempotencyKeys table.Map[string, *KeyHold] // idempotency keys
-	claims          table.Map[admission.ClaimID, *admission.Claim]
+	claims          table.Map[limitstate.ClaimID, *limitstate.Claim]
 	filters         table.Map[FilterID, *Filter]
 	rateLimits      table.Map[string, *RateLimit]
 	deliveries      table.Map[string, *Deliveries] // deliveries to webhooks
@@ -92,12 +92,12 @@ type tables struct {
 	dueSchedules         table.Index[dueScheduleKey]      // schedules that will fire
 	schedulesOfWorkflows table.Index[workflowScheduleKey] // schedules by workflow
 	firedSchedules       table.Index[firedScheduleKey]
-	expiringKeyHolds     table.Index[timedObjectKey]         // idempotency keys, by expiry
-	claimEntries         table.Index[claimIndexEntry]        // requests of runs for places at limits, by limit, queue or worker
-	claimCounts          table.Map[string, admission.Counts] // number of runs and task runs at each key of a limit
-	filtersOfWorkflows   table.Index[filterKey]              // filters by workflow
-	pausedTasks          table.Index[pausedKey]              // task runs that wait for the end of a pause
-	batches              *admission.Batches                  // nil if no task run waits for a batch or is in one
+	expiringKeyHolds     table.Index[timedObjectKey]          // idempotency keys, by expiry
+	claimEntries         table.Index[claimIndexEntry]         // requests of runs for places at limits, by limit, queue or worker
+	claimCounts          table.Map[string, limitstate.Counts] // number of runs and task runs at each key of a limit
+	filtersOfWorkflows   table.Index[filterKey]               // filters by workflow
+	pausedTasks          table.Index[pausedKey]               // task runs that wait for the end of a pause
+	batches              *limitstate.Batches                  // nil if no task run waits for a batch or is in one
 	// These are total sizes in bytes. payloadBytes is for the data of all runs, liveBytes for the data of unfinished
 	// runs, and outputBytes for log lines and streamed output.
 	eventBytes, payloadBytes, liveBytes, outputBytes, definitionBytes, workerBytes, scheduleBytes, holdBytes, filterBytes int

@@ -3,7 +3,7 @@ package state
 import (
 	"cmp"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 	"github.com/limpet-dev/limpet/fsm/table"
@@ -56,7 +56,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	objectTableInfo(kindToken, func(t *tables) *table.Map[string, *Token] { return &t.tokens }, (*Token).key),
 	objectTableInfo(kindSchedule, func(t *tables) *table.Map[ScheduleID, *Schedule] { return &t.schedules }, func(x *Schedule) ScheduleID { return x.ID }),
 	objectTableInfo(kindKeyHold, func(t *tables) *table.Map[string, *KeyHold] { return &t.idempotencyKeys }, (*KeyHold).key),
-	objectTableInfo(kindClaim, func(t *tables) *table.Map[admission.ClaimID, *admission.Claim] { return &t.claims }, (*admission.Claim).ID),
+	objectTableInfo(kindClaim, func(t *tables) *table.Map[limitstate.ClaimID, *limitstate.Claim] { return &t.claims }, (*limitstate.Claim).ID),
 	objectTableInfo(kindFilter, func(t *tables) *table.Map[FilterID, *Filter] { return &t.filters }, func(x *Filter) FilterID { return x.ID }),
 	objectTableInfo(kindRateLimit, func(t *tables) *table.Map[string, *RateLimit] { return &t.rateLimits }, (*RateLimit).ID),
 	objectTableInfo(kindDeliveries, func(t *tables) *table.Map[string, *Deliveries] { return &t.deliveries }, (*Deliveries).tableKey),
@@ -75,7 +75,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	mapTableInfo(func(t *tables) *table.Map[RunID, int] { return &t.outputBytesOfRuns }),
 	mapTableInfo(func(t *tables) *table.Map[VersionID, int] { return &t.runsOfVersions }),
 	mapTableInfo(func(t *tables) *table.Map[TenantID, Usage] { return &t.usage }),
-	mapTableInfo(func(t *tables) *table.Map[string, admission.Counts] { return &t.claimCounts }),
+	mapTableInfo(func(t *tables) *table.Map[string, limitstate.Counts] { return &t.claimCounts }),
 
 	setTableInfo(func(t *tables) *table.Index[timedObjectKey] { return &t.finishedRuns }, lessTimedObject),
 	setTableInfo(func(t *tables) *table.Index[timedObjectKey] { return &t.lostWorkers }, lessTimedObject),

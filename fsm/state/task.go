@@ -3,9 +3,9 @@ package state
 import (
 	"time"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
@@ -87,7 +87,7 @@ type TaskRun struct {
 	// fields describe them.
 	Past taskevent.List
 	// Batch is nil if the task is not a batch task.
-	Batch *admission.BatchMember
+	Batch *limitstate.BatchMember
 }
 
 // Events returns the history of the task run, ordered by attempt.

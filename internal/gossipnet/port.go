@@ -20,7 +20,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/limpet-dev/limpet/internal/fairshare"
-	"github.com/limpet-dev/limpet/internal/strangers"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 )
 
 const (
@@ -57,7 +57,7 @@ func Share(inner memberlist.Transport, report Report) *Port {
 	}
 	p := &Port{
 		transport: inner, report: report, done: make(chan struct{}),
-		limiter: streamLimiter{limit: strangers.DivideDescriptors().Gossip, memory: fairshare.New(maxBytes), bytes: map[netip.Prefix]int{}},
+		limiter: streamLimiter{limit: netlimit.DivideDescriptors().Gossip, memory: fairshare.New(maxBytes), bytes: map[netip.Prefix]int{}},
 		rings:   map[string]*Ring{}, unlabelled: map[*stream]struct{}{},
 	}
 	p.wg.Go(p.run)
@@ -165,7 +165,7 @@ func (p *Port) handlePacket(packet *memberlist.Packet) {
 
 // handleStream makes room for a new stream and starts reading its label.
 func (p *Port) handleStream(conn net.Conn) {
-	s := &stream{Conn: conn, raw: conn, site: strangers.Site(conn.RemoteAddr()), port: p, inbound: true}
+	s := &stream{Conn: conn, raw: conn, site: netlimit.Site(conn.RemoteAddr()), port: p, inbound: true}
 	if out := p.limiter.addStream(s); out != nil {
 		p.closeStreams(out)
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/limpet-dev/limpet/internal/fairshare"
-	"github.com/limpet-dev/limpet/internal/strangers"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 )
 
 // Message types of memberlist's protocol.
@@ -118,7 +118,7 @@ func (r *Ring) DialTimeout(addr string, timeout time.Duration) (net.Conn, error)
 	if err != nil {
 		return nil, err
 	}
-	return &stream{Conn: conn, raw: conn, port: r.port, ring: r, site: strangers.Site(conn.RemoteAddr())}, nil
+	return &stream{Conn: conn, raw: conn, port: r.port, ring: r, site: netlimit.Site(conn.RemoteAddr())}, nil
 }
 
 // StreamCh implements memberlist.Transport.

@@ -6,11 +6,11 @@ import (
 	"sync"
 
 	"github.com/limpet-dev/limpet/internal/fairshare"
-	"github.com/limpet-dev/limpet/internal/strangers"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 )
 
 // Limits for the data of messages, for all streams together and for the streams of one site. A site is the part of an
-// address that a caller can't easily change; see [strangers.Site]. Data counts as long as its stream is open, because
+// address that a caller can't easily change; see [netlimit.Site]. Data counts as long as its stream is open, because
 // memberlist makes up to four copies of it.
 const (
 	maxBytes     = 32 << 20
@@ -26,11 +26,11 @@ var errTooMuchData = errors.New("too much data at once, in total or from this ad
 // difference whether a stream has a valid key, because anyone with a token can get one.
 type streamLimiter struct {
 	mu      sync.Mutex
-	limit   int                                            // limit for incoming streams
-	streams strangers.ConnsByOrigin[netip.Prefix, *stream] // incoming streams
-	memory  *fairshare.Pool                                // size of the data of all streams
-	evicted []*stream                                      // streams that the current call of reserve has to remove
-	bytes   map[netip.Prefix]int                           // size of the data by site
+	limit   int                                           // limit for incoming streams
+	streams netlimit.ConnsByOrigin[netip.Prefix, *stream] // incoming streams
+	memory  *fairshare.Pool                               // size of the data of all streams
+	evicted []*stream                                     // streams that the current call of reserve has to remove
+	bytes   map[netip.Prefix]int                          // size of the data by site
 }
 
 // addStream adds a new stream. If there are too many, it removes another one and returns it. The caller must close that

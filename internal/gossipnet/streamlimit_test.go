@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/limpet-dev/limpet/internal/gossipnet/gossiptest"
-	"github.com/limpet-dev/limpet/internal/strangers"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 )
 
 // connWithAddr is a connection with a remote address that the test chooses.
@@ -35,7 +35,7 @@ func (h *testHost) openStream(i int) net.Conn {
 
 // A member must be able to join even if others hold all streams or all memory for messages.
 func TestMemberCanJoinDuringFlood(t *testing.T) {
-	places := strangers.DivideDescriptors().Gossip
+	places := netlimit.DivideDescriptors().Gossip
 	const message, piece = 8 << 20, 64 << 10
 	for _, c := range []struct {
 		what             string

@@ -31,19 +31,19 @@ var layers = []layer{
 	{dir: "api", deniedLibs: []string{raftLib, memberlistLib}},
 	// Scenario tests apply the decisions of the scheduler to the state machine, like the leader
 	// does.
-	{dir: "fsm", allowedDirs: []string{"api", "internal/invariant", "internal/naming", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "internal/golden", "internal/verdict"}},
+	{dir: "fsm", allowedDirs: []string{"api", "internal/invariant", "internal/naming", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "internal/golden", "internal/triggerexpr"}},
 	// The scheduler also explains its decisions with types of the API.
 	{dir: "scheduler", allowedDirs: []string{"api", "fsm", "internal/expression", "internal/invariant"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster", allowedDirs: []string{"api", "fsm", "cluster", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
 	// A package below cluster that has its own row can't import the package cluster, or other packages with such a row.
-	{dir: "cluster/abstain", allowedDirs: []string{"api", "cluster/logstore", "internal/seam"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/forward", allowedDirs: []string{"api", "fsm", "internal/seam"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/pack", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/setting", "internal/seam"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/abstain", allowedDirs: []string{"api", "cluster/logstore", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/forward", allowedDirs: []string{"api", "fsm", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/pack", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/setting", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/lease", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/clustertest", "cluster/setting"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/logstore", allowedDirs: []string{"cluster/setting", "internal/files", "internal/boltfile", "internal/seam"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/logstore", allowedDirs: []string{"cluster/setting", "internal/files", "internal/boltfile", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/member", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/levels", "cluster/setting", "cluster/workergossip", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
-	{dir: "cluster/propose", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/forward", "cluster/pack", "internal/seam"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/raftnet", allowedDirs: []string{"cluster/quorum", "internal/seam"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/propose", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/forward", "cluster/pack", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/raftnet", allowedDirs: []string{"cluster/quorum", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	// The external tests of transport need the explanations of the scheduler.
 	{dir: "transport", allowedDirs: []string{"api", "fsm", "web", "docs", "internal", "transport/metrics"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}, testOnlyDirs: []string{"scheduler"}},
 	// All other packages of transport import transport/metrics, so it can't import them.
@@ -58,10 +58,10 @@ var layers = []layer{
 	// This package runs the program limpet and uses its API. Its workers use the Go SDK.
 	{dir: "internal/devcluster", allowedDirs: []string{"api", "client", "internal/files", "internal/textfile", "internal/tlsfiles", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "internal/invariant"},
-	// The packages cluster and transport both import internal/seam, which uses the types of the state.
-	{dir: "internal/seam", allowedDirs: []string{"fsm"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
+	// The packages cluster and transport both import internal/clusterapi, which uses the types of the state.
+	{dir: "internal/clusterapi", allowedDirs: []string{"fsm"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	// Nodes and tests evaluate the expressions in the state with this package.
-	{dir: "internal/verdict", allowedDirs: []string{"api", "fsm", "internal/cpubudget", "internal/expression"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "internal/triggerexpr", allowedDirs: []string{"api", "fsm", "internal/cpubudget", "internal/expression"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	// These tests use only the ports of the program and the Go SDK, with the same invalid values as
 	// the tests of the APIs.
 	{dir: "tests", allowedDirs: []string{"api", "client", "internal/badinput"}, deniedLibs: []string{raftLib, memberlistLib}},

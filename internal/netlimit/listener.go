@@ -4,8 +4,6 @@ import (
 	"net"
 	"sync"
 	"time"
-
-	"github.com/limpet-dev/limpet/internal/strangers"
 )
 
 // Listener returns a listener whose connections belong to the pool. Accept returns them as [*Conn]. A goroutine accepts
@@ -36,7 +34,7 @@ func (l *listener) run() {
 				return
 			}
 		}
-		from := origin{l.Addr().String(), strangers.Site(conn.RemoteAddr())}
+		from := origin{l.Addr().String(), Site(conn.RemoteAddr())}
 		c := &Conn{Conn: conn, pool: l.pool, port: l, origin: from, acceptedAt: time.Now(), reading: make(chan struct{}, ReadTurns)}
 		if l.pool.admit(c) {
 			l.deliver(c)

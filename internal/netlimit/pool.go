@@ -19,7 +19,6 @@ import (
 
 	"github.com/limpet-dev/limpet/internal/fairshare"
 	"github.com/limpet-dev/limpet/internal/gcpace"
-	"github.com/limpet-dev/limpet/internal/strangers"
 )
 
 const (
@@ -83,14 +82,14 @@ type Pool struct {
 
 	mu              sync.Mutex
 	counts          Counts
-	unauthenticated strangers.ConnsByOrigin[origin, *Conn] // connections without a valid token that the servers have accepted
-	waiting         []*Conn                                // connections that the servers have not accepted yet, oldest first
+	unauthenticated ConnsByOrigin[origin, *Conn] // connections without a valid token that the servers have accepted
+	waiting         []*Conn                      // connections that the servers have not accepted yet, oldest first
 	open            map[*Conn]struct{}
 	toClose         []*Conn // connections that unlock has to close
 }
 
 // origin groups connections without a valid token. Connections from the same site to the same port belong together. A
-// site is the part of an address that a caller can't easily change; see [strangers.Site].
+// site is the part of an address that a caller can't easily change; see [Site].
 type origin struct {
 	port string
 	site netip.Prefix
@@ -98,7 +97,7 @@ type origin struct {
 
 // New returns a new pool.
 func New(cfg Config) *Pool {
-	if left := strangers.DivideDescriptors().Callers; cfg.Connections <= 0 || cfg.Connections > left {
+	if left := DivideDescriptors().Callers; cfg.Connections <= 0 || cfg.Connections > left {
 		cfg.Connections = left
 	}
 	if cfg.Unauthenticated <= 0 {

@@ -12,10 +12,10 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/secret"
-	"github.com/limpet-dev/limpet/internal/verdict"
+	"github.com/limpet-dev/limpet/internal/triggerexpr"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/session"
@@ -43,7 +43,7 @@ type Config struct {
 	// Timeline contains recent events and statistics of this node. Nodes returns the status of all nodes. Both can be
 	// nil.
 	Timeline *timeline.Timeline
-	Nodes    func(context.Context) []seam.NodeStatus
+	Nodes    func(context.Context) []clusterapi.NodeStatus
 	// GRPCAddress and ServerURL are the default addresses in new tokens.
 	GRPCAddress, ServerURL string
 	// Keys decrypt the key that signs new tokens.
@@ -63,7 +63,7 @@ type Service struct {
 	recentRunsCache recentRunsCache
 	waitingLists    waitingListCache
 	// evaluator evaluates the expressions of a workflow when PlanRun predicts the effect of a new run.
-	evaluator verdict.Evaluator
+	evaluator triggerexpr.Evaluator
 }
 
 // New returns a new service.
@@ -92,9 +92,9 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 	if _, err := s.calls.OperatorTenant(ctx); err != nil {
 		return nil, err
 	}
-	detail := seam.WithHashes
+	detail := clusterapi.WithHashes
 	if r.GetWithoutHashes() {
-		detail = seam.WithoutHashes
+		detail = clusterapi.WithoutHashes
 	}
 	st, err := s.calls.ClusterStatus(ctx, detail)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/admin"
@@ -53,7 +53,7 @@ func TestAuditOfRunsAndNodes(t *testing.T) {
 		did(err)
 		_, err = b.admin.TransferLeadership(b.ctx, &limpetv1.TransferLeadershipRequest{})
 		did(err)
-		m.err = fmt.Errorf("node-7: %w", seam.ErrNoNode)
+		m.err = fmt.Errorf("node-7: %w", clusterapi.ErrNoNode)
 		_, err = b.admin.RemoveNode(b.ctx, &limpetv1.RemoveNodeRequest{Name: "node-7"})
 		if no, ok := transport.RefusalOf(err); !ok || no.Code != fsm.CodeNotFound {
 			t.Errorf("remove an unknown node: got error %v, want a refusal with CodeNotFound", err)

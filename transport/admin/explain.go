@@ -11,9 +11,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
 )
@@ -195,7 +195,7 @@ func (s *Service) explainNode(ctx context.Context, name string) (*limpetv1.Expla
 	if _, err := s.calls.OperatorTenant(ctx); err != nil {
 		return nil, nil //nolint:nilerr // only operators of the cluster may learn which nodes exist
 	}
-	st, err := s.calls.ClusterStatus(ctx, seam.WithoutHashes)
+	st, err := s.calls.ClusterStatus(ctx, clusterapi.WithoutHashes)
 	if err != nil {
 		return nil, transport.Unavailable("%v", err)
 	}

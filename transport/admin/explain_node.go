@@ -8,11 +8,11 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // explainNodeStatus explains the state of a node, from its own status and the status of the other nodes.
-func explainNodeStatus(st seam.ClusterStatus, n *seam.NodeStatus) *limpetv1.Explanation {
+func explainNodeStatus(st clusterapi.ClusterStatus, n *clusterapi.NodeStatus) *limpetv1.Explanation {
 	out := &limpetv1.Explanation{Kind: "node", Id: string(n.Name), Name: string(n.Name), State: n.State, StateSeconds: -1}
 	if n.Since > 0 {
 		out.StateSeconds = n.Since.Seconds()
@@ -26,7 +26,7 @@ func explainNodeStatus(st seam.ClusterStatus, n *seam.NodeStatus) *limpetv1.Expl
 	switch {
 	case n.Error != "":
 		add(cause.Because(cause.NodeUnreachable), n.Error, "gossip state: "+n.Gossip)
-	case n.State == seam.StateAbstaining:
+	case n.State == clusterapi.StateAbstaining:
 		add(cause.Because(cause.NodeAbstains), fmt.Sprintf("applied log entries: %d", n.Applied))
 	case !n.Voter:
 		add(cause.Because(cause.NodeWithoutVote), fmt.Sprintf("applied log entries: %d", n.Applied))
@@ -41,13 +41,13 @@ func explainNodeStatus(st seam.ClusterStatus, n *seam.NodeStatus) *limpetv1.Expl
 }
 
 // noQuorumReason returns the reason that there is no leader, and how many voting nodes are reachable.
-func noQuorumReason(st seam.ClusterStatus) (cause.Reason, string) {
+func noQuorumReason(st clusterapi.ClusterStatus) (cause.Reason, string) {
 	voters, alive := 0, 0
 	for i := range st.Nodes {
 		if !st.Nodes[i].Voter {
 			continue
 		}
-		if voters++; st.Nodes[i].Error == "" && st.Nodes[i].State != seam.StateAbstaining {
+		if voters++; st.Nodes[i].Error == "" && st.Nodes[i].State != clusterapi.StateAbstaining {
 			alive++
 		}
 	}
@@ -82,7 +82,7 @@ func (s *Service) addLeaderReasons(ctx context.Context, e *limpetv1.Explanation,
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	if st, err := s.calls.ClusterStatus(ctx, seam.WithoutHashes); err == nil && st.Leader == "" {
+	if st, err := s.calls.ClusterStatus(ctx, clusterapi.WithoutHashes); err == nil && st.Leader == "" {
 		e.Reasons = append([]*limpetv1.ExplainedReason{nodeReason(noQuorumReason(st))}, e.GetReasons()...)
 		e.Primary = e.GetReasons()[0].GetCode()
 	}

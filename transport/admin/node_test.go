@@ -19,7 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport"
@@ -30,11 +30,11 @@ import (
 // statusNode is a node that returns the given status of the cluster.
 type statusNode struct {
 	*transporttest.Node
-	status seam.ClusterStatus
+	status clusterapi.ClusterStatus
 	err    error
 }
 
-func (a *statusNode) ClusterStatus(context.Context, seam.StatusDetail) (seam.ClusterStatus, error) {
+func (a *statusNode) ClusterStatus(context.Context, clusterapi.StatusDetail) (clusterapi.ClusterStatus, error) {
 	return a.status, a.err
 }
 
@@ -52,9 +52,9 @@ func TestClusterStatusHasAllFields(t *testing.T) {
 		b := newTestCluster(t)
 		b.startHardRun(t)
 		ends := time.Date(2031, 2, 3, 4, 5, 6, 0, time.UTC)
-		node := &statusNode{Node: b.node, status: seam.ClusterStatus{ClusterID: "c", Leader: "n2", Saturated: true, Level: 3, Nodes: []seam.NodeStatus{{
+		node := &statusNode{Node: b.node, status: clusterapi.ClusterStatus{ClusterID: "c", Leader: "n2", Saturated: true, Level: 3, Nodes: []clusterapi.NodeStatus{{
 			Name: "n2", State: "leader", Voter: true, Gossip: "alive", PeerAddr: "peer:1", GRPCAddr: "grpc:2", HTTPAddr: "http:3", Version: "v4", Level: 5, Term: 6,
-			Commit: 7, Applied: 8, Seq: 9, StateHash: "0a", Workers: 11, Since: 12 * time.Second, Ports: seam.Ports{Insecure: true, CertificateEnds: ends},
+			Commit: 7, Applied: 8, Seq: 9, StateHash: "0a", Workers: 11, Since: 12 * time.Second, Ports: clusterapi.Ports{Insecure: true, CertificateEnds: ends},
 			DiskFree: 13, DiskSize: 14, DiskFails: true, Healthy: true, Health: "well", Error: "none",
 			Limits: []fsm.LimitUse{{Name: "memory-bytes", Node: "n2", Used: 15, Max: 16}},
 		}, {Name: "n3"}}}}
@@ -106,11 +106,11 @@ func explainedReason(r cause.Reason, evidence ...string) *limpetv1.ExplainedReas
 func TestExplainNode(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestCluster(t)
-		node := &statusNode{Node: b.node, status: seam.ClusterStatus{Leader: "well", Nodes: []seam.NodeStatus{
+		node := &statusNode{Node: b.node, status: clusterapi.ClusterStatus{Leader: "well", Nodes: []clusterapi.NodeStatus{
 			{Name: "well", State: "leader", Voter: true, Since: 90 * time.Second},
 			{Name: "away", State: "unreachable", Voter: true, Gossip: "dead", Error: "no route", DiskFails: true},
 			{Name: "new", State: "joining", Applied: 7},
-			{Name: "empty", State: seam.StateAbstaining, Voter: true},
+			{Name: "empty", State: clusterapi.StateAbstaining, Voter: true},
 			{Name: "newer", State: "unreachable", Gossip: "left", Error: "refused"},
 			{Name: "full", State: "follower", Voter: true, DiskFails: true},
 		}}}
@@ -124,7 +124,7 @@ func TestExplainNode(t *testing.T) {
 					explainedReason(cause.Because(cause.NodeUnreachable), "no route", "gossip state: dead"), explainedReason(cause.Because(cause.DiskFails)),
 				}},
 				{Id: "new", State: "joining", StateSeconds: -1, Reasons: []*limpetv1.ExplainedReason{explainedReason(cause.Because(cause.NodeWithoutVote), "applied log entries: 7")}},
-				{Id: "empty", State: seam.StateAbstaining, StateSeconds: -1, Reasons: []*limpetv1.ExplainedReason{explainedReason(cause.Because(cause.NodeAbstains), "applied log entries: 0")}},
+				{Id: "empty", State: clusterapi.StateAbstaining, StateSeconds: -1, Reasons: []*limpetv1.ExplainedReason{explainedReason(cause.Because(cause.NodeAbstains), "applied log entries: 0")}},
 				{Id: "newer", State: "unreachable", StateSeconds: -1, Reasons: []*limpetv1.ExplainedReason{explainedReason(cause.Because(cause.NodeUnreachable), "refused", "gossip state: left")}},
 				{Id: "full", State: "follower", StateSeconds: -1, Reasons: []*limpetv1.ExplainedReason{explainedReason(cause.Because(cause.DiskFails))}},
 			} {
@@ -176,7 +176,7 @@ func TestExplainAddsLeaderReasons(t *testing.T) {
 			{"leader not reachable", gone, pinned, "n1", 0, nil, nil},
 		} {
 			b.cluster.SetLeader(c.ctx != gone)
-			node := &statusNode{Node: b.node, status: seam.ClusterStatus{Leader: c.leader, Nodes: []seam.NodeStatus{{Voter: true}, {Voter: true, Error: "away"}}}}
+			node := &statusNode{Node: b.node, status: clusterapi.ClusterStatus{Leader: c.leader, Nodes: []clusterapi.NodeStatus{{Voter: true}, {Voter: true, Error: "away"}}}}
 			s := admin.New(admin.Config{Backend: node, Hub: b.node.Hub, Now: b.cluster.Wall, Explainer: scheduler.Explainer{}, LeaderSettles: func() time.Duration { return c.settles }})
 			got, err := s.Explain(c.ctx, &limpetv1.ExplainRequest{Id: c.run})
 			if err != nil {

@@ -12,8 +12,8 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
@@ -31,7 +31,7 @@ const (
 type overviewCache struct {
 	mu             sync.Mutex
 	byTenant       map[state.TenantID]*cachedCounts
-	nodes          []seam.NodeStatus
+	nodes          []clusterapi.NodeStatus
 	nodesRequested time.Time
 }
 
@@ -169,7 +169,7 @@ func (s *Service) addNodes(ctx context.Context, out *limpetv1.GetOverviewRespons
 
 // nodeStatuses returns the status of all nodes. It requests the status again if the last request is older than
 // [maxNodeStatusAge].
-func (s *Service) nodeStatuses(ctx context.Context) []seam.NodeStatus {
+func (s *Service) nodeStatuses(ctx context.Context) []clusterapi.NodeStatus {
 	s.overview.mu.Lock()
 	list, asked := s.overview.nodes, s.overview.nodesRequested
 	if time.Since(asked) >= maxNodeStatusAge {
@@ -183,7 +183,7 @@ func (s *Service) nodeStatuses(ctx context.Context) []seam.NodeStatus {
 	defer cancel()
 	if s.cfg.Nodes != nil {
 		list = s.cfg.Nodes(ctx)
-	} else if st, err := s.calls.ClusterStatus(ctx, seam.WithoutHashes); err == nil {
+	} else if st, err := s.calls.ClusterStatus(ctx, clusterapi.WithoutHashes); err == nil {
 		list = st.Nodes
 	}
 	s.overview.mu.Lock()

@@ -11,7 +11,7 @@ import (
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -24,7 +24,7 @@ func TestOverviewIsCached(t *testing.T) {
 		c := transporttest.New(t, transporttest.Config{})
 		synctest.Wait() // wait until the node's server has started
 		asked := 0
-		s := admin.New(admin.Config{Backend: c.Nodes[0], Hub: c.Nodes[0].Hub, Now: c.Wall, Nodes: func(context.Context) []seam.NodeStatus { asked++; return []seam.NodeStatus{{Name: "n9"}} }})
+		s := admin.New(admin.Config{Backend: c.Nodes[0], Hub: c.Nodes[0].Hub, Now: c.Wall, Nodes: func(context.Context) []clusterapi.NodeStatus { asked++; return []clusterapi.NodeStatus{{Name: "n9"}} }})
 		ctx := auth.WithClaims(context.Background(), &auth.Claims{Tenant: c.Tenant, Role: auth.RoleAdmin})
 		for _, x := range []struct {
 			after         time.Duration

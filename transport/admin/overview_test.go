@@ -16,7 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -309,11 +309,11 @@ func TestRunHasGraphChildrenAndLog(t *testing.T) {
 func TestClosedDashboardDoesntCancelNodeStatus(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestCluster(t)
-		s := admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: b.cluster.Wall, Nodes: func(ctx context.Context) []seam.NodeStatus {
+		s := admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: b.cluster.Wall, Nodes: func(ctx context.Context) []clusterapi.NodeStatus {
 			if ctx.Err() != nil {
 				return nil
 			}
-			return []seam.NodeStatus{{Name: "n1", State: "leader"}}
+			return []clusterapi.NodeStatus{{Name: "n1", State: "leader"}}
 		}})
 		closed, cancel := context.WithCancel(b.ctx)
 		cancel()
@@ -354,8 +354,8 @@ func TestOverviewListsBusyWorkersFirst(t *testing.T) {
 		}
 		away := b.registerWorkers(t, b.cluster.Tenant, "away", 1)[0]
 		b.startPinnedRuns(t, b.cluster.Tenant, "hard", away)
-		s := admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: b.cluster.Wall, Nodes: func(context.Context) []seam.NodeStatus {
-			return []seam.NodeStatus{
+		s := admin.New(admin.Config{Backend: b.node, Hub: b.node.Hub, Now: b.cluster.Wall, Nodes: func(context.Context) []clusterapi.NodeStatus {
+			return []clusterapi.NodeStatus{
 				{Name: "n9", State: "joining", Error: "slow"},
 				{Name: "n1", State: "leader", Voter: true, Term: 2, Seq: 3, HTTPAddr: "http:4", Version: "v5", Since: 6 * time.Second},
 			}

@@ -10,9 +10,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/runfilter"
@@ -268,7 +268,7 @@ func conflictError(field, got string, err error) error {
 	if no, ok := transport.RefusalOf(err); ok {
 		return no
 	}
-	if errors.Is(err, seam.ErrNoNode) {
+	if errors.Is(err, clusterapi.ErrNoNode) {
 		return &fsm.Refusal{Code: fsm.CodeNotFound, Field: field, Got: input.Shorten(got), Want: err.Error(), Hint: "see `limpet cluster status`"}
 	}
 	return &fsm.Refusal{Code: fsm.CodeConflict, Field: field, Got: input.Shorten(got), Want: err.Error()}

@@ -12,21 +12,21 @@ import (
 	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/transport"
 )
 
 // Snapshots saves and restores the state of the whole cluster.
 type Snapshots interface {
 	// SaveSnapshot writes a compressed backup to w, with all changes that were committed before the call.
-	SaveSnapshot(ctx context.Context, w io.Writer) (seam.Snapshot, error)
+	SaveSnapshot(ctx context.Context, w io.Writer) (clusterapi.Snapshot, error)
 	// ReceiveSnapshot reads a backup, and stores it for RestoreSnapshot. It returns an error if the backup is not
 	// complete and valid.
-	ReceiveSnapshot(from io.Reader) (seam.Snapshot, error)
+	ReceiveSnapshot(from io.Reader) (clusterapi.Snapshot, error)
 	// RestoreSnapshot replaces the state of the cluster with the backup that was stored by ReceiveSnapshot.
-	RestoreSnapshot(ctx context.Context, r seam.Restore) error
+	RestoreSnapshot(ctx context.Context, r clusterapi.Restore) error
 }
 
 // maxSnapshotPieceSize is the maximum size of the backup data in one message, in bytes.
@@ -66,7 +66,7 @@ func (s *Service) SaveSnapshot(_ *limpetv1.SaveSnapshotRequest, stream grpc.Serv
 	return stream.Send(&limpetv1.SaveSnapshotResponse{Info: snapshotInfo(info)})
 }
 
-func snapshotInfo(s seam.Snapshot) *limpetv1.SnapshotInfo {
+func snapshotInfo(s clusterapi.Snapshot) *limpetv1.SnapshotInfo {
 	return &limpetv1.SnapshotInfo{
 		Level: int32(s.Level), ClusterId: s.ClusterID, Seq: uint64(s.Seq), TakenMs: s.Taken.UnixMilli(), Bytes: s.Bytes, Sha256: s.Sum[:],
 	}
@@ -133,12 +133,12 @@ func (s *Service) RestoreSnapshot(ctx context.Context, r *limpetv1.RestoreSnapsh
 	if s.cfg.Snapshots == nil {
 		return nil, errNoSnapshots()
 	}
-	restore := seam.Restore{Replace: r.GetReplace(), Foreign: r.GetOtherCluster(), Actor: callerActor(ctx)}
+	restore := clusterapi.Restore{Replace: r.GetReplace(), Foreign: r.GetOtherCluster(), Actor: callerActor(ctx)}
 	if copy(restore.Sum[:], r.GetSha256()) != len(restore.Sum) || len(r.GetSha256()) != len(restore.Sum) {
 		return nil, input.Invalid("sha256", fmt.Sprintf("%x", r.GetSha256()), "must have 32 bytes", "use the checksum from the answer to the upload")
 	}
 	if err := s.cfg.Snapshots.RestoreSnapshot(ctx, restore); err != nil { // this also adds the action to the audit log of the restored state
-		if errors.Is(err, seam.ErrUnavailable) {
+		if errors.Is(err, clusterapi.ErrUnavailable) {
 			return nil, transport.Unavailable("restore the backup: %v", err)
 		}
 		return nil, conflictError("sha256", fmt.Sprintf("%.6x", r.GetSha256()), err)

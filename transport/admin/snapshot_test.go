@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -27,25 +27,25 @@ import (
 type fakeSnapshots struct {
 	content  []byte
 	err      error
-	restored seam.Restore
+	restored clusterapi.Restore
 }
 
-func (s *fakeSnapshots) info() seam.Snapshot {
-	return seam.Snapshot{Level: 4, ClusterID: "c", Seq: 9, Taken: time.UnixMilli(7), Bytes: int64(len(s.content)), Sum: [32]byte{1}}
+func (s *fakeSnapshots) info() clusterapi.Snapshot {
+	return clusterapi.Snapshot{Level: 4, ClusterID: "c", Seq: 9, Taken: time.UnixMilli(7), Bytes: int64(len(s.content)), Sum: [32]byte{1}}
 }
 
-func (s *fakeSnapshots) SaveSnapshot(_ context.Context, w io.Writer) (seam.Snapshot, error) {
+func (s *fakeSnapshots) SaveSnapshot(_ context.Context, w io.Writer) (clusterapi.Snapshot, error) {
 	for rest := s.content; len(rest) > 0; {
 		n := min(len(rest), 100_001)
 		if _, err := w.Write(rest[:n]); err != nil {
-			return seam.Snapshot{}, err
+			return clusterapi.Snapshot{}, err
 		}
 		rest = rest[n:]
 	}
 	return s.info(), s.err
 }
 
-func (s *fakeSnapshots) ReceiveSnapshot(from io.Reader) (seam.Snapshot, error) {
+func (s *fakeSnapshots) ReceiveSnapshot(from io.Reader) (clusterapi.Snapshot, error) {
 	var err error
 	if s.content, err = io.ReadAll(from); err == nil && len(s.content) == 0 {
 		err = errors.New("it is empty")
@@ -53,7 +53,7 @@ func (s *fakeSnapshots) ReceiveSnapshot(from io.Reader) (seam.Snapshot, error) {
 	return s.info(), err
 }
 
-func (s *fakeSnapshots) RestoreSnapshot(_ context.Context, r seam.Restore) error {
+func (s *fakeSnapshots) RestoreSnapshot(_ context.Context, r clusterapi.Restore) error {
 	s.restored = r
 	return s.err
 }
@@ -135,11 +135,11 @@ type busySnapshots struct {
 	budget *cpubudget.Budget
 }
 
-func (s *busySnapshots) ReceiveSnapshot(from io.Reader) (seam.Snapshot, error) {
+func (s *busySnapshots) ReceiveSnapshot(from io.Reader) (clusterapi.Snapshot, error) {
 	ctx, end := s.budget.Begin(context.Background(), cpubudget.Caller{Tenant: "other"})
 	err := cpubudget.Acquire(ctx)
 	if end(); err != nil {
-		return seam.Snapshot{}, fmt.Errorf("the upload still holds its permit: %w", err)
+		return clusterapi.Snapshot{}, fmt.Errorf("the upload still holds its permit: %w", err)
 	}
 	return s.fakeSnapshots.ReceiveSnapshot(from)
 }

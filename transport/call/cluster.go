@@ -30,7 +30,7 @@ type Cluster struct {
 	// Logger receives the warnings about requests. It can be nil.
 	Logger hclog.Logger
 
-	status [2]statusCache // by seam.StatusDetail
+	status [2]statusCache // by clusterapi.StatusDetail
 }
 
 // Tenant returns the tenant of the call's token.

@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -173,7 +173,7 @@ func TestProposeReportsOutcome(t *testing.T) {
 		{"done", fsm.Result{IDs: []string{"x"}}, nil, nil, fsm.CodeNone},
 		{"refused", fsm.Result{Refusal: refused}, nil, refused, fsm.CodeConflict},
 		{"unknown", fsm.Result{}, errors.New("no leader"), transport.ErrUnknownOutcome, fsm.CodeNone},
-		{"overloaded", fsm.Result{}, fmt.Errorf("full: %w", seam.ErrOverloaded), nil, fsm.CodeExhausted},
+		{"overloaded", fsm.Result{}, fmt.Errorf("full: %w", clusterapi.ErrOverloaded), nil, fsm.CodeExhausted},
 	} {
 		d := &call.Cluster{Backend: &laggingNode{result: c.answer, err: c.err}}
 		res, err := d.Propose(context.Background(), "move the pin", &limpetv1.Command{})

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -42,7 +42,7 @@ func TestInvalidWebhookIsNotProposed(t *testing.T) {
 	} {
 		r := &request{Name: "hook", Source: "generic", AuthType: "hmac", Secret: "hush", Header: "X-Sign", Algorithm: "sha256", Encoding: "hex", EventKey: "'k'"}
 		proto.Merge(r, c.change)
-		n := &laggingNode{err: seam.ErrOverloaded}
+		n := &laggingNode{err: clusterapi.ErrOverloaded}
 		_, err := (&call.Cluster{Backend: n}).CreateWebhook(t.Context(), nil, tenant, "", r)
 		want := transporttest.Invalid(c.field)
 		if c.field == "" {

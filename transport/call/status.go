@@ -6,8 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // statusCache lets concurrent calls of ClusterStatus share one answer of the cluster. Its zero value is ready to use.
@@ -15,13 +15,13 @@ type statusCache struct {
 	once              sync.Once
 	requestsStarted   atomic.Int64  // number of requests to the nodes that have begun
 	lock              chan struct{} // holds one value; a goroutine must receive it to use lastStatus and lastRequestNumber
-	lastStatus        seam.ClusterStatus
+	lastStatus        clusterapi.ClusterStatus
 	lastRequestNumber int64 // number of the request that returned lastStatus
 }
 
 // ClusterStatus asks every node for its status. Concurrent callers share an answer, but only if the nodes were asked
 // after the caller's own call began.
-func (d *Cluster) ClusterStatus(ctx context.Context, detail seam.StatusDetail) (out seam.ClusterStatus, err error) {
+func (d *Cluster) ClusterStatus(ctx context.Context, detail clusterapi.StatusDetail) (out clusterapi.ClusterStatus, err error) {
 	s := &d.status[detail]
 	before := s.requestsStarted.Load()
 	s.once.Do(func() {

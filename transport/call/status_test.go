@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -22,21 +22,21 @@ type slowStatus struct {
 
 var errNoStatus = errors.New("no status")
 
-func (n slowStatus) ClusterStatus(context.Context, seam.StatusDetail) (seam.ClusterStatus, error) {
+func (n slowStatus) ClusterStatus(context.Context, clusterapi.StatusDetail) (clusterapi.ClusterStatus, error) {
 	if leader := <-n.answers; leader != "" {
-		return seam.ClusterStatus{Leader: leader}, nil
+		return clusterapi.ClusterStatus{Leader: leader}, nil
 	}
-	return seam.ClusterStatus{}, errNoStatus
+	return clusterapi.ClusterStatus{}, errNoStatus
 }
 
 func TestCallersShareOnlyStatusesThatAreNewerThanTheirCalls(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		node := slowStatus{answers: make(chan state.NodeID)}
 		d := &call.Cluster{Backend: node}
-		ask := func(ctx context.Context) *transporttest.Pending[seam.ClusterStatus] {
-			return transporttest.Start(func() (seam.ClusterStatus, error) { return d.ClusterStatus(ctx, seam.WithHashes) })
+		ask := func(ctx context.Context) *transporttest.Pending[clusterapi.ClusterStatus] {
+			return transporttest.Start(func() (clusterapi.ClusterStatus, error) { return d.ClusterStatus(ctx, clusterapi.WithHashes) })
 		}
-		want := func(p *transporttest.Pending[seam.ClusterStatus], leader state.NodeID, wantErr error) {
+		want := func(p *transporttest.Pending[clusterapi.ClusterStatus], leader state.NodeID, wantErr error) {
 			t.Helper()
 			if got, err := p.Now(t); got.Leader != leader || !errors.Is(err, wantErr) {
 				t.Errorf("got the leader %q and the error %v, want %q and %v", got.Leader, err, leader, wantErr)

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -45,7 +45,7 @@ func TestManyRunsAreChangedInSeveralCommands(t *testing.T) {
 	}{
 		{},
 		{context.DeadlineExceeded, transporttest.Error{Code: codes.Unavailable, Names: progress}, 0},
-		{&seam.SaturatedError{After: time.Second}, transporttest.Error{Code: codes.ResourceExhausted, Names: progress}, time.Second},
+		{&clusterapi.SaturatedError{After: time.Second}, transporttest.Error{Code: codes.ResourceExhausted, Names: progress}, time.Second},
 	} {
 		for _, replay := range []bool{false, true} {
 			node := echoingNode{&laggingNode{applied: fsm.NewMachine()}, c.secondErr}

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/fairshare"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -32,7 +32,7 @@ type Calls interface {
 type Node interface {
 	Name() state.NodeID
 	View() state.View
-	Standing() seam.Standing
+	Standing() clusterapi.Standing
 }
 
 // Config configures a [Dashboard].

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/strangers"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
@@ -28,7 +28,7 @@ const (
 type loginLinks struct {
 	mu       sync.Mutex
 	pending  []loginLink
-	byTenant strangers.ConnsByOrigin[state.TenantID, [sha256.Size]byte] // hashes of the codes of all links, by tenant
+	byTenant netlimit.ConnsByOrigin[state.TenantID, [sha256.Size]byte] // hashes of the codes of all links, by tenant
 }
 
 type loginLink struct {
@@ -82,7 +82,7 @@ func (l *loginLinks) removeExpired(now time.Time) {
 	}
 }
 
-func clientNetwork(r *http.Request) netip.Prefix { return strangers.Site(remoteAddress(r.RemoteAddr)) }
+func clientNetwork(r *http.Request) netip.Prefix { return netlimit.Site(remoteAddress(r.RemoteAddr)) }
 
 // remoteAddress makes a [net.Addr] of the text in [http.Request.RemoteAddr].
 type remoteAddress string

@@ -15,7 +15,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
@@ -39,9 +39,9 @@ func (*fakeCalls) TokenContext(ctx context.Context, _ *auth.Claims) (context.Con
 
 type fakeNode struct{}
 
-func (fakeNode) Name() state.NodeID      { return "n" }
-func (fakeNode) View() state.View        { return fsm.NewMachine().View() }
-func (fakeNode) Standing() seam.Standing { return seam.Standing{} }
+func (fakeNode) Name() state.NodeID            { return "n" }
+func (fakeNode) View() state.View              { return fsm.NewMachine().View() }
+func (fakeNode) Standing() clusterapi.Standing { return clusterapi.Standing{} }
 
 // slowWriter is the connection to a page that reads slowly.
 type slowWriter struct {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Metrics contains the metrics of one node. It is safe for concurrent use.
@@ -46,7 +46,7 @@ type Metrics struct {
 
 	// CommitTime and ApplyTime measure how long it takes to commit a log entry and to apply it. DispatchTime measures
 	// the time from the assignment of a task run until the node has sent it to the worker.
-	CommitTime, ApplyTime, DispatchTime seam.Observer
+	CommitTime, ApplyTime, DispatchTime clusterapi.Observer
 
 	refusals      [fsm.CodeDenied + 1]prometheus.Counter
 	eventStarts   [cause.FilterBroken + 1]prometheus.Counter
@@ -131,7 +131,7 @@ func (m *Metrics) newCounterVec(name, help string, labels ...string) *prometheus
 }
 
 // newDurationHistogram creates a histogram of durations, in seconds.
-func (m *Metrics) newDurationHistogram(name, help string, buckets ...float64) seam.Observer {
+func (m *Metrics) newDurationHistogram(name, help string, buckets ...float64) clusterapi.Observer {
 	h := m.factory.NewHistogram(histogramOpts(name, help, buckets))
 	return func(took time.Duration) { h.Observe(took.Seconds()) }
 }

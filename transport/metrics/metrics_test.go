@@ -17,24 +17,24 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // idleNode is a node without any activity.
 type idleNode struct{}
 
-func (idleNode) View() state.View                { return fsm.NewMachine().View() }
-func (idleNode) Standing() seam.Standing         { return seam.Standing{} }
-func (idleNode) Wall() time.Time                 { return time.Time{} }
-func (idleNode) Ready() (bool, string)           { return false, "" }
-func (idleNode) Load() seam.Load                 { return seam.Load{} }
-func (idleNode) WorkerGossip() seam.WorkerGossip { return seam.WorkerGossip{} }
-func (idleNode) HistoryStats() seam.HistoryStats { return seam.HistoryStats{} }
-func (idleNode) DiskHealth() seam.DiskHealth     { return seam.DiskHealth{} }
-func (idleNode) DiskSpace() (free, size uint64)  { return 0, 0 }
-func (idleNode) Limits() []fsm.LimitUse          { return nil }
-func (idleNode) Ports() seam.Ports               { return seam.Ports{} }
+func (idleNode) View() state.View                      { return fsm.NewMachine().View() }
+func (idleNode) Standing() clusterapi.Standing         { return clusterapi.Standing{} }
+func (idleNode) Wall() time.Time                       { return time.Time{} }
+func (idleNode) Ready() (bool, string)                 { return false, "" }
+func (idleNode) Load() clusterapi.Load                 { return clusterapi.Load{} }
+func (idleNode) WorkerGossip() clusterapi.WorkerGossip { return clusterapi.WorkerGossip{} }
+func (idleNode) HistoryStats() clusterapi.HistoryStats { return clusterapi.HistoryStats{} }
+func (idleNode) DiskHealth() clusterapi.DiskHealth     { return clusterapi.DiskHealth{} }
+func (idleNode) DiskSpace() (free, size uint64)        { return 0, 0 }
+func (idleNode) Limits() []fsm.LimitUse                { return nil }
+func (idleNode) Ports() clusterapi.Ports               { return clusterapi.Ports{} }
 
 const (
 	testMethod = "/Dispatcher/Register"
@@ -331,29 +331,33 @@ type busyNode struct {
 	factor int64
 }
 
-func (n *busyNode) Standing() seam.Standing { return seam.Standing{Term: uint64(n.factor)} }
-func (n *busyNode) Load() seam.Load         { return seam.Load{Refused: 2 * n.factor, Repeats: 3 * n.factor} }
-
-func (n *busyNode) WorkerGossip() seam.WorkerGossip {
-	f := n.factor
-	return seam.WorkerGossip{Alive: 4 * f, Dead: 5 * f, Left: 6 * f, Deaths: 7 * f, ProbedAlive: 8 * f, ProbedGone: 9 * f, ProbedUnsure: 10 * f}
+func (n *busyNode) Standing() clusterapi.Standing { return clusterapi.Standing{Term: uint64(n.factor)} }
+func (n *busyNode) Load() clusterapi.Load {
+	return clusterapi.Load{Refused: 2 * n.factor, Repeats: 3 * n.factor}
 }
 
-func (n *busyNode) DiskHealth() seam.DiskHealth {
+func (n *busyNode) WorkerGossip() clusterapi.WorkerGossip {
+	f := n.factor
+	return clusterapi.WorkerGossip{Alive: 4 * f, Dead: 5 * f, Left: 6 * f, Deaths: 7 * f, ProbedAlive: 8 * f, ProbedGone: 9 * f, ProbedUnsure: 10 * f}
+}
+
+func (n *busyNode) DiskHealth() clusterapi.DiskHealth {
 	f := uint64(n.factor)
-	return seam.DiskHealth{Writes: 11 * f, Failures: 12 * f, Stalls: 13 * f}
+	return clusterapi.DiskHealth{Writes: 11 * f, Failures: 12 * f, Stalls: 13 * f}
 }
 
 func (n *busyNode) DiskSpace() (free, size uint64) {
 	return 14 * uint64(n.factor), 15 * uint64(n.factor)
 }
 
-func (n *busyNode) HistoryStats() seam.HistoryStats {
+func (n *busyNode) HistoryStats() clusterapi.HistoryStats {
 	f := int(n.factor)
-	return seam.HistoryStats{Files: 16 * f, Bytes: 17 * n.factor, Waiting: 18 * f, Dropped: 19 * f, Failed: 20 * f}
+	return clusterapi.HistoryStats{Files: 16 * f, Bytes: 17 * n.factor, Waiting: 18 * f, Dropped: 19 * f, Failed: 20 * f}
 }
 
-func (n *busyNode) Ports() seam.Ports { return seam.Ports{CertificateEnds: time.Unix(21*n.factor, 0)} }
+func (n *busyNode) Ports() clusterapi.Ports {
+	return clusterapi.Ports{CertificateEnds: time.Unix(21*n.factor, 0)}
+}
 
 func (n *busyNode) Limits() []fsm.LimitUse {
 	return []fsm.LimitUse{{Name: "calls", Node: "n1", Used: 22 * int(n.factor), Max: 23 * int(n.factor)}}
@@ -388,8 +392,8 @@ type switchedNode struct {
 
 func (n *switchedNode) Ready() (bool, string) { return n.on == "limpet_ready", "" }
 
-func (n *switchedNode) Load() seam.Load {
-	return seam.Load{Leads: n.on == "limpet_leader", Saturated: n.on == "limpet_saturated"}
+func (n *switchedNode) Load() clusterapi.Load {
+	return clusterapi.Load{Leads: n.on == "limpet_leader", Saturated: n.on == "limpet_saturated"}
 }
 
 func TestStatesOfTheNodeAreZeroOrOne(t *testing.T) {

@@ -9,23 +9,23 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // Node contains the methods of a node that are called for each collection of the metrics.
 type Node interface {
 	View() state.View
 	Ready() (ok bool, reason string)
-	Load() seam.Load
-	Standing() seam.Standing
+	Load() clusterapi.Load
+	Standing() clusterapi.Standing
 	// Wall returns the time of the leader's clock.
 	Wall() time.Time
-	WorkerGossip() seam.WorkerGossip
-	HistoryStats() seam.HistoryStats
-	DiskHealth() seam.DiskHealth
+	WorkerGossip() clusterapi.WorkerGossip
+	HistoryStats() clusterapi.HistoryStats
+	DiskHealth() clusterapi.DiskHealth
 	DiskSpace() (free, size uint64)
-	Ports() seam.Ports
+	Ports() clusterapi.Ports
 	Limits() []fsm.LimitUse
 }
 
@@ -157,13 +157,13 @@ func (p metricSink) addLeader(leads bool, term uint64) {
 	p.addCounter("limpet_elections_total", "Leader elections since the cluster was formed (the Raft term).", float64(term))
 }
 
-func (p metricSink) addLoad(l seam.Load) {
+func (p metricSink) addLoad(l clusterapi.Load) {
 	p.addGauge("limpet_saturated", "1 while the leader accepts new runs only as fast as others finish, otherwise 0.", boolValue(l.Saturated))
 	p.addCounter("limpet_saturation_refusals_total", "Runs (on the leader) or calls (on other nodes) that were rejected while limpet_saturated was 1.", float64(l.Refused))
 	p.addCounter("limpet_repeated_commands_total", "Commands that this node sent to the leader again, because it got no result in time.", float64(l.Repeats))
 }
 
-func (p metricSink) addGossip(g seam.WorkerGossip) {
+func (p metricSink) addGossip(g clusterapi.WorkerGossip) {
 	p.addLabeledValues(prometheus.GaugeValue, "limpet_gossip_workers", "Worker processes in gossip by state.", "state",
 		labeledValue{"alive", float64(g.Alive)}, labeledValue{"dead", float64(g.Dead)}, labeledValue{"left", float64(g.Left)})
 	p.addCounter("limpet_gossip_worker_deaths_total",
@@ -173,7 +173,7 @@ func (p metricSink) addGossip(g seam.WorkerGossip) {
 		labeledValue{"alive", float64(g.ProbedAlive)}, labeledValue{"gone", float64(g.ProbedGone)}, labeledValue{"unsure", float64(g.ProbedUnsure)})
 }
 
-func (p metricSink) addHistory(h seam.HistoryStats) {
+func (p metricSink) addHistory(h clusterapi.HistoryStats) {
 	p.addGauge("limpet_history_files", "Files in the history of finished runs.", float64(h.Files))
 	p.addGauge("limpet_history_bytes", "Size of the history of finished runs.", float64(h.Bytes))
 	p.addGauge("limpet_history_waiting", "Finished runs that wait to be written to the history.", float64(h.Waiting))
@@ -181,7 +181,7 @@ func (p metricSink) addHistory(h seam.HistoryStats) {
 	p.addCounter("limpet_history_write_failures_total", "Failed writes to the history, which the node repeats.", float64(h.Failed))
 }
 
-func (p metricSink) addDisk(d seam.DiskHealth) {
+func (p metricSink) addDisk(d clusterapi.DiskHealth) {
 	p.addCounter("limpet_disk_writes_total", "Writes to the Raft log.", float64(d.Writes))
 	p.addCounter("limpet_disk_write_failures_total",
 		"Writes to the Raft log that failed or were too slow.", float64(d.Failures))
@@ -196,7 +196,7 @@ func (p metricSink) addConnections(c netlimit.Counts) {
 	p.addCounter("limpet_connections_refused_total", "Connections that were rejected or closed because the limit was reached.", float64(c.Refused))
 }
 
-func (p metricSink) addCertificate(ports seam.Ports) {
+func (p metricSink) addCertificate(ports clusterapi.Ports) {
 	ends := 0.0
 	if !ports.CertificateEnds.IsZero() {
 		ends = float64(ports.CertificateEnds.Unix())

@@ -119,7 +119,7 @@ func TestRestoredBackupIsNotCounted(t *testing.T) {
 		n.expectChanges("at the start", nil)
 		n.mu.Lock()
 		n.machine = fsm.Fork(backup.View())
-		n.machine.Resume(fsm.ResumeOptions{ClusterID: "c", Era: 2})
+		n.machine.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: "c", Era: 2})
 		n.mu.Unlock()
 		n.expectChanges("after the restore", nil)
 	})
@@ -210,7 +210,7 @@ func TestEachChangeOfALeaseIsCountedOnce(t *testing.T) {
 			n.expectChanges("after another command", want)
 
 			n.mu.Lock()
-			n.machine.Resume(fsm.ResumeOptions{ClusterID: "c", Era: era + 2})
+			n.machine.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: "c", Era: era + 2})
 			n.mu.Unlock()
 			n.expectChanges("after a restore", want)
 		}

@@ -8,7 +8,7 @@ import (
 	"net/netip"
 
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/strangers"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
@@ -43,7 +43,7 @@ func clientNetwork(r *http.Request) string {
 	if err != nil {
 		return r.RemoteAddr
 	}
-	return strangers.Site(net.TCPAddrFromAddrPort(at)).String()
+	return netlimit.Site(net.TCPAddrFromAddrPort(at)).String()
 }
 
 // budgetBody and budgetWriter give back the request's permit for expensive work while they wait for the network, so

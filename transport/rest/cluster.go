@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport"
 )
 
@@ -62,7 +62,7 @@ func (s *server) getCluster(r *http.Request, _ state.TenantID) (any, error) {
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), statusTimeout)
 	defer cancel()
-	status, err := s.calls.ClusterStatus(ctx, seam.WithHashes)
+	status, err := s.calls.ClusterStatus(ctx, clusterapi.WithHashes)
 	if err != nil {
 		return nil, transport.Unavailable("get the status of the nodes: %v", err)
 	}
@@ -97,7 +97,7 @@ func (s *server) servePublicStatus(w http.ResponseWriter, r *http.Request) {
 type statusCache struct {
 	backend   transport.Backend
 	lock      chan struct{} // a lock: the goroutine that received its only value can use the fields below
-	status    seam.ClusterStatus
+	status    clusterapi.ClusterStatus
 	updatedAt time.Time
 }
 
@@ -107,19 +107,19 @@ func newStatusCache(b transport.Backend) *statusCache {
 	return c
 }
 
-func (c *statusCache) get(ctx context.Context) (seam.ClusterStatus, error) {
+func (c *statusCache) get(ctx context.Context) (clusterapi.ClusterStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	select {
 	case <-c.lock:
 	case <-ctx.Done():
-		return seam.ClusterStatus{}, fmt.Errorf("get the status of the cluster: %w", ctx.Err())
+		return clusterapi.ClusterStatus{}, fmt.Errorf("get the status of the cluster: %w", ctx.Err())
 	}
 	defer func() { c.lock <- struct{}{} }()
 	if !c.updatedAt.IsZero() && time.Since(c.updatedAt) < maxStatusAge {
 		return c.status, nil
 	}
-	status, err := c.backend.ClusterStatus(ctx, seam.WithoutHashes)
+	status, err := c.backend.ClusterStatus(ctx, clusterapi.WithoutHashes)
 	if err != nil {
 		return status, fmt.Errorf("get the status of the nodes: %w", err)
 	}

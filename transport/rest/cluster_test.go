@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -19,22 +19,22 @@ import (
 // fixedStatusNode is a node that reports a fixed cluster status.
 type fixedStatusNode struct {
 	*transporttest.Node
-	status seam.ClusterStatus
+	status clusterapi.ClusterStatus
 }
 
-func (a *fixedStatusNode) ClusterStatus(context.Context, seam.StatusDetail) (seam.ClusterStatus, error) {
+func (a *fixedStatusNode) ClusterStatus(context.Context, clusterapi.StatusDetail) (clusterapi.ClusterStatus, error) {
 	return a.status, nil
 }
 
 func TestClusterStatusHasAllFields(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestCluster(t)
-		node := &fixedStatusNode{Node: b.node, status: seam.ClusterStatus{ClusterID: "c", Leader: "n2", Nodes: []seam.NodeStatus{{
+		node := &fixedStatusNode{Node: b.node, status: clusterapi.ClusterStatus{ClusterID: "c", Leader: "n2", Nodes: []clusterapi.NodeStatus{{
 			Name: "n2", State: "leader", Voter: true, Gossip: "alive", PeerAddr: "peer:1", GRPCAddr: "grpc:2", HTTPAddr: "http:3", Version: "v4", Term: 5,
 			Commit: 6, Applied: 7, Seq: 8, StateHash: "09", Workers: 10, Since: 11500 * time.Millisecond, Error: "none",
 		}}}}
-		checks := []seam.Check{{Name: "disk", Wrong: "it is full", Next: "free some"}, {Name: "clock", Next: "never said"}, {Name: "peers", Wrong: "one is away"}}
-		b.handler = rest.New(rest.Config{Backend: node, Verifier: node.Verifier, Metrics: node.Metrics, Checks: func() []seam.Check { return checks }})
+		checks := []clusterapi.Check{{Name: "disk", Wrong: "it is full", Next: "free some"}, {Name: "clock", Next: "never said"}, {Name: "peers", Wrong: "one is away"}}
+		b.handler = rest.New(rest.Config{Backend: node, Verifier: node.Verifier, Metrics: node.Metrics, Checks: func() []clusterapi.Check { return checks }})
 		const want = `{"cluster_id":"c","leader":"n2","nodes":[{"name":"n2","state":"leader","voter":true,"gossip":"alive","peer_addr":"peer:1","grpc_addr":"grpc:2","http_addr":"http:3",` +
 			`"version":"v4","term":5,"commit":6,"applied":7,"seq":8,"state_hash":"09","workers":10,"uptime_seconds":11.5,"error":"none"}]}`
 		if got := b.do(http.MethodGet, "/api/v1/cluster", "").Body.String(); strings.TrimSpace(got) != want {
@@ -59,15 +59,15 @@ type slowStatusNode struct {
 	leaders chan state.NodeID // an empty name makes the request fail
 }
 
-func (n slowStatusNode) ClusterStatus(ctx context.Context, _ seam.StatusDetail) (seam.ClusterStatus, error) {
+func (n slowStatusNode) ClusterStatus(ctx context.Context, _ clusterapi.StatusDetail) (clusterapi.ClusterStatus, error) {
 	select {
 	case leader := <-n.leaders:
 		if leader == "" {
-			return seam.ClusterStatus{}, seam.ErrUnavailable
+			return clusterapi.ClusterStatus{}, clusterapi.ErrUnavailable
 		}
-		return seam.ClusterStatus{Leader: leader}, nil
+		return clusterapi.ClusterStatus{Leader: leader}, nil
 	case <-ctx.Done():
-		return seam.ClusterStatus{}, ctx.Err()
+		return clusterapi.ClusterStatus{}, ctx.Err()
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/rest"
@@ -53,10 +53,10 @@ func TestRetryAfterHeaderMatchesText(t *testing.T) {
 			header string
 			delay  string // in the text
 		}{
-			{fmt.Errorf("propose: %w", &seam.SaturatedError{After: 10 * time.Second}), 429, "10", "10s"},
-			{&seam.SaturatedError{After: 2500 * time.Millisecond}, 429, "3", "2.5s"},
-			{&seam.SaturatedError{}, 429, "1", ""},
-			{seam.ErrOverloaded, 429, "1", ""},
+			{fmt.Errorf("propose: %w", &clusterapi.SaturatedError{After: 10 * time.Second}), 429, "10", "10s"},
+			{&clusterapi.SaturatedError{After: 2500 * time.Millisecond}, 429, "3", "2.5s"},
+			{&clusterapi.SaturatedError{}, 429, "1", ""},
+			{clusterapi.ErrOverloaded, 429, "1", ""},
 			{context.DeadlineExceeded, 503, "1", ""},
 		} {
 			b.failAfter(0, c.err)
@@ -86,9 +86,9 @@ func TestErrorReportsProcessedBatches(t *testing.T) {
 			status int
 			todo   string
 		}{
-			{"replay", &seam.SaturatedError{After: 4 * time.Second}, 429, "send only the IDs that were not processed"},
+			{"replay", &clusterapi.SaturatedError{After: 4 * time.Second}, 429, "send only the IDs that were not processed"},
 			{"replay", context.DeadlineExceeded, 503, "send only the IDs that were not processed"},
-			{"cancel", seam.ErrOverloaded, 429, "send the same request"},
+			{"cancel", clusterapi.ErrOverloaded, 429, "send the same request"},
 		} {
 			b.failAfter(1, c.err)
 			w := b.do(http.MethodPost, b.tenantPath("tasks/"+c.what), `{"externalIds":[`+ids+`]}`)

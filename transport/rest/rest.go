@@ -20,10 +20,10 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/docs"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -64,7 +64,7 @@ type Config struct {
 	Ready func() (ok bool, reason string)
 	// Checks returns the single checks behind Ready, for the verbose health check. If it is nil, only the result of
 	// Ready is shown.
-	Checks func() []seam.Check
+	Checks func() []clusterapi.Check
 	// Outside returns the reason why this node is no longer part of the cluster, or "" if it is. Nil means that it
 	// always is.
 	Outside func() string
@@ -107,7 +107,7 @@ func New(cfg Config) http.Handler {
 		cfg.Ready = func() (bool, string) { return true, "" }
 	}
 	if cfg.Checks == nil {
-		cfg.Checks = func() []seam.Check { return nil }
+		cfg.Checks = func() []clusterapi.Check { return nil }
 	}
 	for _, tell := range []*func() []byte{&cfg.LastLines, &cfg.Settings} {
 		if *tell == nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/rest"
@@ -275,14 +275,14 @@ func TestListSchedulesWhoseRunsAreNotInHistory(t *testing.T) {
 		failSearches := func(err error) {
 			h.handler = rest.New(rest.Config{Backend: nodeWithoutHistory{h.node, err}, Verifier: h.node.Verifier, Metrics: h.node.Metrics, Budget: h.budget})
 		}
-		for _, err := range []error{nil, seam.ErrOnlyOnSilentNodes} {
+		for _, err := range []error{nil, clusterapi.ErrOnlyOnSilentNodes} {
 			failSearches(err)
 			if all, completed := h.listSchedules(path, ""), h.listSchedules(path, "statuses=SUCCEEDED"); all != "0 of 1" || completed != " of 1" {
 				t.Errorf("the search returned %v: got the schedules %q, of which %q have completed; want one without a status", err, all, completed)
 			}
 		}
 
-		failSearches(seam.ErrUnavailable)
+		failSearches(clusterapi.ErrUnavailable)
 		for query, want := range map[string]int{
 			"": http.StatusOK, "statuses=SCHEDULED&statuses=RUNNING": http.StatusOK, "statuses=SUCCEEDED": http.StatusServiceUnavailable,
 		} {

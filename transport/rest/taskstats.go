@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/metrics"
@@ -61,14 +61,14 @@ func (s *taskStatusCounts) add(v state.View, t *state.TaskRun) {
 	if t.Attempt == 0 && (s.OldestFirst == nil || created.Before(*s.OldestFirst)) {
 		s.OldestFirst = &created
 	}
-	for _, id := range []admission.ClaimID{admission.RunClaim(t.Run), admission.TaskRunClaim(t.ID)} {
+	for _, id := range []limitstate.ClaimID{limitstate.RunClaim(t.Run), limitstate.TaskRunClaim(t.ID)} {
 		c, ok := v.Claim(id)
 		if !ok {
 			continue
 		}
 		keys := c.Keys[:c.Held]
 		if t.Status == state.Queued {
-			if keys = nil; c.Stage == admission.Waiting {
+			if keys = nil; c.Stage == limitstate.Waiting {
 				keys = c.NextKeys()
 			}
 		}
@@ -80,8 +80,8 @@ func (s *taskStatusCounts) add(v state.View, t *state.TaskRun) {
 
 func (s *taskStatusCounts) addKey(v state.View, t *state.TaskRun, key string) {
 	version, _ := v.Version(t.Version)
-	_, sum, ok := admission.SplitKey(key)
-	if !ok || admission.IsRateKey(key) || version == nil {
+	_, sum, ok := limitstate.SplitKey(key)
+	if !ok || limitstate.IsRateKey(key) || version == nil {
 		return
 	}
 	l, ok := version.Limit(sum)
@@ -94,7 +94,7 @@ func (s *taskStatusCounts) addKey(v state.View, t *state.TaskRun, key string) {
 		i = len(s.Concurrency)
 		s.Concurrency = append(s.Concurrency, &limitKeyCounts{l.Expression, strategy, map[string]int64{}})
 	}
-	s.Concurrency[i].Keys[admission.KeyValue(key)]++
+	s.Concurrency[i].Keys[limitstate.KeyValue(key)]++
 }
 
 // keepFrequentKeys removes all keys of each concurrency limit except for the maxStatKeys most frequent ones.
@@ -271,17 +271,17 @@ func (s *server) getWorkflowMetrics(r *http.Request, tenant state.TenantID) (any
 	f := runfilter.New(tenant)
 	f.Workflows = []state.WorkflowID{w.ID}
 	err = s.eachUnfinishedTask(r.Context(), f, func(v state.View, run *state.Run, t *state.TaskRun) {
-		for _, id := range []admission.ClaimID{admission.RunClaim(run.ID), admission.TaskRunClaim(t.ID)} {
+		for _, id := range []limitstate.ClaimID{limitstate.RunClaim(run.ID), limitstate.TaskRunClaim(t.ID)} {
 			c, ok := v.Claim(id)
 			if !ok {
 				continue
 			}
 			for _, k := range c.Keys {
-				if k.Key == "" || admission.IsRateKey(k.Key) {
+				if k.Key == "" || limitstate.IsRateKey(k.Key) {
 					continue
 				}
-				seen[admission.BaseKey(k.Key)] = true
-				if admission.KeyValue(k.Key) == only && only != "" && last != run.ID {
+				seen[limitstate.BaseKey(k.Key)] = true
+				if limitstate.KeyValue(k.Key) == only && only != "" && last != run.ID {
 					out.Runs, last = out.Runs+1, run.ID
 				}
 			}

@@ -18,7 +18,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -70,7 +70,7 @@ type Config struct {
 	// [DefaultRegisterTimeout].
 	RegisterTimeout time.Duration
 	// Membership returns the data that a worker needs to join the gossip. It is nil if workers can't join.
-	Membership func() seam.Membership
+	Membership func() clusterapi.Membership
 	// Keys decrypt the signing keys. From these, the services derive the secret that a worker receives with each
 	// attempt and returns in its reports.
 	Keys *secret.Keys

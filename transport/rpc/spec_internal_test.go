@@ -12,7 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 func TestConvertTrigger(t *testing.T) {
@@ -56,12 +56,12 @@ func TestConvertRegistration(t *testing.T) {
 
 func TestGetNodes(t *testing.T) {
 	for name, c := range map[string]struct {
-		known func() seam.Membership
+		known func() clusterapi.Membership
 		want  *limpetv1.GetNodesResponse
 	}{
 		"no gossip": {nil, &limpetv1.GetNodesResponse{}},
-		"two nodes": {func() seam.Membership {
-			return seam.Membership{ClusterID: "c", Label: "l", Keys: [][]byte{{1}, {2}}, LeaseTTL: 15 * time.Second, Nodes: []seam.MemberNode{
+		"two nodes": {func() clusterapi.Membership {
+			return clusterapi.Membership{ClusterID: "c", Label: "l", Keys: [][]byte{{1}, {2}}, LeaseTTL: 15 * time.Second, Nodes: []clusterapi.MemberNode{
 				{Name: "a", GRPC: "a:1", HTTP: "a:2", Gossip: "a:3", Alive: true}, {Name: "b"},
 			}}
 		}, &limpetv1.GetNodesResponse{ClusterId: "c", GossipLabel: "l", GossipKeys: [][]byte{{1}, {2}}, LeaseTtlMs: 15_000, Nodes: []*limpetv1.MemberNode{

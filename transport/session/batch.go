@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
-	"github.com/limpet-dev/limpet/fsm/admission"
+	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -37,7 +37,7 @@ func newBatchMessage(view state.View, members []*state.TaskRun, proof string) *c
 		why = startedBySize
 	}
 	a.BatchId = new(first.Batch.Batch)
-	a.BatchKey = new(admission.ShortValue(first.Batch.Group))
+	a.BatchKey = new(limitstate.ShortValue(first.Batch.Group))
 	a.BatchStartPayload = &compat.BatchStartPayload{
 		TriggerReason: why, TriggerTime: timestamppb.New(time.Unix(0, first.AssignedWall)), ExpectedSize: int32(len(members)),
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Type is the topic of an event.
@@ -86,7 +86,7 @@ func workerNameOrID(name string, id state.WorkerID) string {
 // eventsBetweenStandings returns the events for everything that has changed between two observations of the cluster: the
 // leader, and which nodes are reachable. At the first observation, old is empty, and the only event is about the
 // current leader.
-func eventsBetweenStandings(old, now *seam.Standing) (out []Event) {
+func eventsBetweenStandings(old, now *clusterapi.Standing) (out []Event) {
 	if now.Leader != old.Leader || now.Leader != "" && now.Term != old.Term {
 		e := Event{Type: Elections, Code: "LEADER_LOST", Text: "no leader: requests wait for an election", Kind: "node", Subject: string(old.Leader)}
 		if now.Leader != "" {
@@ -99,7 +99,7 @@ func eventsBetweenStandings(old, now *seam.Standing) (out []Event) {
 		return out
 	}
 	for _, m := range now.Members {
-		was := slices.IndexFunc(old.Members, func(o seam.Member) bool { return o.Name == m.Name })
+		was := slices.IndexFunc(old.Members, func(o clusterapi.Member) bool { return o.Name == m.Name })
 		if was >= 0 && old.Members[was].State == m.State {
 			continue
 		}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 func TestEventText(t *testing.T) {
@@ -44,23 +44,23 @@ func TestEventText(t *testing.T) {
 }
 
 func TestCompareStandings(t *testing.T) {
-	all := func(states ...string) (out []seam.Member) {
+	all := func(states ...string) (out []clusterapi.Member) {
 		for i, s := range states {
-			out = append(out, seam.Member{Name: string(rune('a' + i)), State: s})
+			out = append(out, clusterapi.Member{Name: string(rune('a' + i)), State: s})
 		}
 		return out
 	}
 	elected := Event{Type: Elections, Code: "LEADER_ELECTED", Text: "a is the leader in term 2", Kind: "node", Subject: "a"}
 	for _, c := range []struct {
-		old, now seam.Standing
+		old, now clusterapi.Standing
 		want     []Event
 	}{
-		{seam.Standing{}, seam.Standing{Leader: "a", Term: 2, Members: all("alive", "dead")}, []Event{elected}},
-		{seam.Standing{Leader: "a", Term: 1}, seam.Standing{Leader: "a", Term: 2}, []Event{elected}},
-		{seam.Standing{Leader: "a", Term: 2}, seam.Standing{Leader: "a", Term: 2}, nil},
-		{seam.Standing{Leader: "a", Term: 2}, seam.Standing{Term: 3}, []Event{{Type: Elections, Code: "LEADER_LOST", Text: "no leader: requests wait for an election", Kind: "node", Subject: "a"}}},
-		{seam.Standing{Term: 2}, seam.Standing{Term: 3}, nil},
-		{seam.Standing{Members: all("alive", "alive", "alive")}, seam.Standing{Members: all("alive", "left", "dead", "alive")}, []Event{
+		{clusterapi.Standing{}, clusterapi.Standing{Leader: "a", Term: 2, Members: all("alive", "dead")}, []Event{elected}},
+		{clusterapi.Standing{Leader: "a", Term: 1}, clusterapi.Standing{Leader: "a", Term: 2}, []Event{elected}},
+		{clusterapi.Standing{Leader: "a", Term: 2}, clusterapi.Standing{Leader: "a", Term: 2}, nil},
+		{clusterapi.Standing{Leader: "a", Term: 2}, clusterapi.Standing{Term: 3}, []Event{{Type: Elections, Code: "LEADER_LOST", Text: "no leader: requests wait for an election", Kind: "node", Subject: "a"}}},
+		{clusterapi.Standing{Term: 2}, clusterapi.Standing{Term: 3}, nil},
+		{clusterapi.Standing{Members: all("alive", "alive", "alive")}, clusterapi.Standing{Members: all("alive", "left", "dead", "alive")}, []Event{
 			{Type: Nodes, Code: "NODE_LEFT", Text: "b left the cluster", Kind: "node", Subject: "b"},
 			{Type: Nodes, Code: "NODE_DEAD", Text: "c is not responding", Kind: "node", Subject: "c"},
 			{Type: Nodes, Code: "NODE_ALIVE", Text: "d is reachable", Kind: "node", Subject: "d"},

@@ -10,7 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -33,7 +33,7 @@ const (
 // Node is the node whose view of the cluster the timeline records.
 type Node interface {
 	View() state.View
-	Standing() seam.Standing
+	Standing() clusterapi.Standing
 	// Wall returns the time of the leader's clock.
 	Wall() time.Time
 }
@@ -62,7 +62,7 @@ type Timeline struct {
 	assignedCount    int
 	lastWaiting      int   // task runs that were waiting at the latest point
 	lastEra          int64 // era of the state at the latest point; 0 if that state was from before the start of the process
-	lastStanding     seam.Standing
+	lastStanding     clusterapi.Standing
 	hasObserved      bool
 	firstTerm        uint64 // the Raft term at the first observation
 	oldestWait       time.Duration

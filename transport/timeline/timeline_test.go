@@ -15,12 +15,12 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // node is a node that returns the status that the test has set.
 type node struct {
-	standing atomic.Pointer[seam.Standing]
+	standing atomic.Pointer[clusterapi.Standing]
 	machine  *fsm.Machine // nil for an empty state
 }
 
@@ -30,8 +30,8 @@ func (n *node) View() state.View {
 	}
 	return n.machine.View()
 }
-func (n *node) Standing() seam.Standing { return *n.standing.Load() }
-func (n *node) Wall() time.Time         { return time.Now() }
+func (n *node) Standing() clusterapi.Standing { return *n.standing.Load() }
+func (n *node) Wall() time.Time               { return time.Now() }
 
 func stamp(at time.Time) state.Stamp { return state.Stamp{Wall: at.UnixNano()} }
 
@@ -46,7 +46,7 @@ func eventTexts(t *Timeline, of Type) string {
 func TestPointsShowQueueAndAssignments(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		line, n := New(time.Now), &node{}
-		n.standing.Store(&seam.Standing{Leader: "a", Term: 7})
+		n.standing.Store(&clusterapi.Standing{Leader: "a", Term: 7})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go line.Run(ctx, n)
@@ -77,7 +77,7 @@ func TestPointsShowQueueAndAssignments(t *testing.T) {
 func TestPointsAreIndependent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		line, n := New(time.Now), &node{machine: fsm.NewMachine()}
-		n.standing.Store(&seam.Standing{})
+		n.standing.Store(&clusterapi.Standing{})
 		def, err := proto.Marshal(&limpetv1.WorkflowDefinition{Name: "w", Sticky: limpetv1.Strategy_STRATEGY_HARD, Tasks: []*limpetv1.TaskDefinition{{Name: "a", Action: "w:a"}}})
 		if err != nil {
 			t.Fatal(err)
@@ -135,10 +135,12 @@ func TestNodeEvents(t *testing.T) {
 		line, n := New(time.Now), &node{}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		members := func(b string) []seam.Member { return []seam.Member{{Name: "a", State: "alive"}, {Name: "b", State: b}} }
-		n.standing.Store(&seam.Standing{Leader: "a", Term: 1, Behind: time.Millisecond, Members: members("alive")})
+		members := func(b string) []clusterapi.Member {
+			return []clusterapi.Member{{Name: "a", State: "alive"}, {Name: "b", State: b}}
+		}
+		n.standing.Store(&clusterapi.Standing{Leader: "a", Term: 1, Behind: time.Millisecond, Members: members("alive")})
 		go line.Run(ctx, n)
-		for _, s := range []seam.Standing{
+		for _, s := range []clusterapi.Standing{
 			{Leader: "a", Term: 1, Behind: time.Millisecond, Members: members("alive")},
 			{Term: 1, Members: members("dead")},
 			{Leader: "b", Term: 3, Members: members("alive")},
@@ -178,7 +180,7 @@ func TestNewestEventsAreKept(t *testing.T) {
 func TestRestoredTaskRunsAreNotCountedAsEnqueued(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		line, n, tenant := New(time.Now), &node{machine: fsm.NewMachine()}, uuid.NewString()
-		n.standing.Store(&seam.Standing{})
+		n.standing.Store(&clusterapi.Standing{})
 		apply := func(cmd fsm.Command) {
 			entry := &fsm.Entry{Stamp: state.Stamp{Instant: n.View().Now() + 1, Wall: time.Now().UnixNano()}, Commands: []fsm.Command{cmd}}
 			if r := n.machine.Apply(entry).Results[0]; r.Refusal != nil {
@@ -210,7 +212,7 @@ func TestRestoredTaskRunsAreNotCountedAsEnqueued(t *testing.T) {
 			enqueue(5)
 			wantEnqueued("before a restore", 1)
 			enqueue(20)
-			n.machine.Resume(fsm.ResumeOptions{ClusterID: "c", Era: era + 2})
+			n.machine.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: "c", Era: era + 2})
 			wantEnqueued("at a restore", 0)
 		}
 	})
@@ -220,7 +222,7 @@ func TestRestoredTaskRunsAreNotCountedAsEnqueued(t *testing.T) {
 func TestEachPointSamplesFromTheStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		line, n := New(time.Now), &node{}
-		n.standing.Store(&seam.Standing{})
+		n.standing.Store(&clusterapi.Standing{})
 		for range 2 {
 			line.RecordEntry(stamp(time.Now()), make([]time.Duration, 8*maxSamples+1), nil)
 			line.observe(n, true)

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -36,7 +36,7 @@ const (
 // Node contains the methods of a node that the exporter needs.
 type Node interface {
 	View() state.View
-	Load() seam.Load
+	Load() clusterapi.Load
 	Traced() state.RunEnd
 	NoteTraced(at state.RunEnd)
 	PastRuns(visit func(*state.Archived) bool) error

@@ -17,7 +17,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // runningExporter is an exporter together with its node and its collector, which the test controls. Runs end in the
@@ -56,10 +56,10 @@ func startExporterWith(t *testing.T, variables map[string]string) *runningExport
 	return x
 }
 
-func (x *runningExporter) Load() seam.Load {
+func (x *runningExporter) Load() clusterapi.Load {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return seam.Load{Leads: x.isLeader}
+	return clusterapi.Load{Leads: x.isLeader}
 }
 
 func (x *runningExporter) Start(context.Context) error { return nil }

@@ -27,8 +27,8 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/golden"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -112,7 +112,7 @@ type node struct {
 }
 
 func (n *node) View() state.View           { return n.view }
-func (n *node) Load() seam.Load            { return seam.Load{Leads: true} }
+func (n *node) Load() clusterapi.Load      { return clusterapi.Load{Leads: true} }
 func (n *node) Traced() state.RunEnd       { return *n.traced }
 func (n *node) NoteTraced(at state.RunEnd) { *n.traced = at }
 func (n *node) PastRuns(visit func(*state.Archived) bool) error {

@@ -25,7 +25,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/internal/verdict"
+	"github.com/limpet-dev/limpet/internal/triggerexpr"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -80,7 +80,7 @@ type Cluster struct {
 	Token string
 
 	cfg       Config
-	evaluator verdict.Evaluator
+	evaluator triggerexpr.Evaluator
 
 	mu                sync.Mutex
 	machine           *fsm.Machine
@@ -241,7 +241,7 @@ func (c *Cluster) awaitLeader(ctx context.Context) error {
 func (c *Cluster) Restore(saved state.View, era int64) {
 	c.mu.Lock()
 	c.machine = fsm.Fork(saved)
-	c.machine.Resume(fsm.ResumeOptions{ClusterID: saved.ClusterID(), Era: era, Action: "snapshot restore", Why: cause.Because(cause.ClusterRestored, "1970-01-01T00:00:00Z")})
+	c.machine.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: saved.ClusterID(), Era: era, Action: "snapshot restore", Why: cause.Because(cause.ClusterRestored, "1970-01-01T00:00:00Z")})
 	c.mu.Unlock()
 	c.Notify(fsm.Effect{Kind: fsm.Reset})
 }

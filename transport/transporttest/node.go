@@ -17,8 +17,8 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/internal/seam"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/metrics"
@@ -211,25 +211,25 @@ func (n *Node) Server() *transport.Server { return n.server }
 func (n *Node) Wall() time.Time { return n.cluster.Wall() }
 
 // Standing implements the interfaces Node of the dashboard and of the metrics. The first node is always the leader.
-func (n *Node) Standing() seam.Standing {
+func (n *Node) Standing() clusterapi.Standing {
 	all := max(1, len(n.cluster.Nodes))
-	return seam.Standing{Leader: "n1", Term: 1, Voters: all, Alive: all, Quorum: true}
+	return clusterapi.Standing{Leader: "n1", Term: 1, Voters: all, Alive: all, Quorum: true}
 }
 
 // Ready implements [metrics.Node].
 func (n *Node) Ready() (ok bool, reason string) { return true, "" }
 
 // Load implements [metrics.Node]. It returns no load.
-func (n *Node) Load() seam.Load { return seam.Load{} }
+func (n *Node) Load() clusterapi.Load { return clusterapi.Load{} }
 
 // WorkerGossip implements [metrics.Node]. The test cluster has no gossip.
-func (n *Node) WorkerGossip() seam.WorkerGossip { return seam.WorkerGossip{} }
+func (n *Node) WorkerGossip() clusterapi.WorkerGossip { return clusterapi.WorkerGossip{} }
 
 // HistoryStats implements [metrics.Node]. The test cluster has no files.
-func (n *Node) HistoryStats() seam.HistoryStats { return seam.HistoryStats{} }
+func (n *Node) HistoryStats() clusterapi.HistoryStats { return clusterapi.HistoryStats{} }
 
 // DiskHealth implements [metrics.Node]. The test cluster has no Raft log.
-func (n *Node) DiskHealth() seam.DiskHealth { return seam.DiskHealth{} }
+func (n *Node) DiskHealth() clusterapi.DiskHealth { return clusterapi.DiskHealth{} }
 
 // Limits returns no limits.
 func (n *Node) Limits() []fsm.LimitUse { return nil }
@@ -238,7 +238,7 @@ func (n *Node) Limits() []fsm.LimitUse { return nil }
 func (n *Node) DiskSpace() (free, size uint64) { return 0, 0 }
 
 // Ports implements [metrics.Node]. The test cluster has no network ports.
-func (n *Node) Ports() seam.Ports { return seam.Ports{} }
+func (n *Node) Ports() clusterapi.Ports { return clusterapi.Ports{} }
 
 // ProposeWithin implements [transport.Backend].
 func (n *Node) ProposeWithin(ctx context.Context, timeout time.Duration, cmd fsm.Command) (fsm.Result, error) {
@@ -271,7 +271,7 @@ func (n *Node) Barrier(ctx context.Context) error {
 func (n *Node) Past(_ context.Context, _ state.TenantID, id string) (*state.Archived, error) {
 	a := n.cluster.findArchived(id)
 	if down := n.cluster.cfg.HistoryNodeDown; a == nil && down != nil && down(id) {
-		return nil, seam.ErrOnlyOnSilentNodes
+		return nil, clusterapi.ErrOnlyOnSilentNodes
 	}
 	return a, nil
 }
@@ -283,19 +283,19 @@ func (n *Node) PastRuns(visit func(*state.Archived) bool) error {
 }
 
 // ClusterStatus implements [transport.Backend].
-func (n *Node) ClusterStatus(_ context.Context, detail seam.StatusDetail) (seam.ClusterStatus, error) {
+func (n *Node) ClusterStatus(_ context.Context, detail clusterapi.StatusDetail) (clusterapi.ClusterStatus, error) {
 	view := n.View()
-	out := seam.ClusterStatus{ClusterID: view.ClusterID(), Leader: n.cluster.Nodes[0].name}
+	out := clusterapi.ClusterStatus{ClusterID: view.ClusterID(), Leader: n.cluster.Nodes[0].name}
 	for i, node := range n.cluster.Nodes {
 		state := "follower"
 		if i == 0 {
 			state = "leader"
 		}
-		out.Nodes = append(out.Nodes, seam.NodeStatus{
+		out.Nodes = append(out.Nodes, clusterapi.NodeStatus{
 			Name: node.name, State: state, Voter: true, Gossip: "alive", Version: "test", Term: 1, Seq: view.Seq(),
 			Workers: len(node.Hub.Sessions()),
 		})
-		if detail == seam.WithHashes {
+		if detail == clusterapi.WithHashes {
 			out.Nodes[i].StateHash = fmt.Sprintf("%016x", view.Hash())
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/limpet-dev/limpet/cluster/backup"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Bucket is a [backup.Store] in a bucket of an object store. All its objects have a common prefix, the path.
@@ -61,7 +61,7 @@ func (b *Bucket) Names(ctx context.Context, prefix string) (names []string, err 
 
 // Create implements [backup.Store]. The header of a backup contains its length and checksum, which are known only at
 // the end. So Create writes the backup to a temporary file first, and uploads that.
-func (b *Bucket) Create(ctx context.Context, name string, fill func(io.Writer) (seam.Snapshot, error)) (info seam.Snapshot, err error) {
+func (b *Bucket) Create(ctx context.Context, name string, fill func(io.Writer) (clusterapi.Snapshot, error)) (info clusterapi.Snapshot, err error) {
 	if err = errors.Join(os.RemoveAll(b.stagingDir), os.MkdirAll(b.stagingDir, 0o700)); err != nil { // a killed process may have left the directory
 		return info, fmt.Errorf("prepare a temporary directory for the backup: %w", err)
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/backup/buckettest"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/seam"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const secret = "a/secret+with=signs"
@@ -59,7 +59,7 @@ func TestClientFindsTheRegionOfABucket(t *testing.T) {
 		b := newTestBucket(t)
 		b.Region = region
 		s := b.open(t)
-		if _, err := s.Create(t.Context(), "one", func(w io.Writer) (seam.Snapshot, error) { return b.save(t.Context(), w) }); err != nil {
+		if _, err := s.Create(t.Context(), "one", func(w io.Writer) (clusterapi.Snapshot, error) { return b.save(t.Context(), w) }); err != nil {
 			t.Errorf("region %q: got error %v", region, err)
 		}
 		if names, err := s.Names(t.Context(), ""); err != nil || len(names) != 1 {
@@ -77,14 +77,14 @@ func (b *testBucket) open(t *testing.T) *bucket.Bucket {
 	return s.AsFolder()
 }
 
-func (b *testBucket) save(_ context.Context, w io.Writer) (seam.Snapshot, error) {
+func (b *testBucket) save(_ context.Context, w io.Writer) (clusterapi.Snapshot, error) {
 	return backup.Write(w, b.view, time.Now())
 }
 
 func TestBackupCanBeUploadedAndDownloaded(t *testing.T) {
 	b := newTestBucket(t)
 	s := b.open(t)
-	info, err := s.Create(t.Context(), "mine", func(w io.Writer) (seam.Snapshot, error) { return b.save(t.Context(), w) })
+	info, err := s.Create(t.Context(), "mine", func(w io.Writer) (clusterapi.Snapshot, error) { return b.save(t.Context(), w) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -157,7 +157,7 @@ func TestLeaderKeepsTheNewestBackupsInABucket(t *testing.T) {
 func TestRefusedRequestErrorHidesTheSecret(t *testing.T) {
 	b := newTestBucket(t)
 	b.Secret = "another"
-	_, err := b.open(t).Create(t.Context(), "mine", func(w io.Writer) (seam.Snapshot, error) { return b.save(t.Context(), w) })
+	_, err := b.open(t).Create(t.Context(), "mine", func(w io.Writer) (clusterapi.Snapshot, error) { return b.save(t.Context(), w) })
 	if err == nil || !strings.Contains(err.Error(), "AWS_SECRET_ACCESS_KEY") || strings.Contains(err.Error(), secret) {
 		t.Errorf("got error %v", err)
 	}

@@ -10,8 +10,8 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/seam"
 )
 
 // pageSize is the alignment of frames, so that a write never touches a page of an earlier frame.
@@ -125,7 +125,7 @@ func (g *segment) readFrames() ([]frame, error) {
 	g.generation, g.seed = binary.BigEndian.Uint64(raw[len(magic):]), binary.BigEndian.Uint64(raw[len(magic)+8:])
 	whole := xxhash.Sum64(raw[:headerSize-8]) == binary.BigEndian.Uint64(raw[headerSize-8:])
 	if version := raw[len(magic)-1]; whole && string(raw[:len(magic)-1]) == magic[:len(magic)-1] && version != magic[len(magic)-1] {
-		return nil, seam.Mark(fmt.Errorf("the journal %q has format %d, but this version reads format %d: start the node with the version that wrote it", g.file.Name(), version, magic[len(magic)-1]), ErrNewer)
+		return nil, clusterapi.Mark(fmt.Errorf("the journal %q has format %d, but this version reads format %d: start the node with the version that wrote it", g.file.Name(), version, magic[len(magic)-1]), ErrNewer)
 	}
 	if string(raw[:headerSize]) != string(encodeHeader(g.generation, g.seed)) {
 		return nil, g.damagedErrorAt(0)
@@ -157,9 +157,9 @@ func (g *segment) damagedErrorAt(at int) error {
 
 const (
 	// ErrDamaged means that this node has lost entries that it had acknowledged to others.
-	ErrDamaged = seam.SentinelError("the log is damaged")
+	ErrDamaged = clusterapi.SentinelError("the log is damaged")
 	// ErrNewer means that a newer version of Limpet wrote the journal, in an unknown format.
-	ErrNewer = seam.SentinelError("another version of Limpet wrote the log")
+	ErrNewer = clusterapi.SentinelError("another version of Limpet wrote the log")
 	// ReplaceNode tells the operator what to do after ErrDamaged.
 	ReplaceNode = "move the data directory away, and start this node with an empty one: it copies the data from the other nodes; " +
 		"if it is the only node of its cluster, then load a backup with `limpet snapshot restore`"
@@ -178,5 +178,5 @@ func (e MissingFileError) Error() string { return e.Finding + ": put it back, or
 func (MissingFileError) Unwrap() error { return ErrDamaged }
 
 func damagedError(what string) error {
-	return seam.Mark(fmt.Errorf("the journal of the log is damaged, %s: %s", what, ReplaceNode), ErrDamaged)
+	return clusterapi.Mark(fmt.Errorf("the journal of the log is damaged, %s: %s", what, ReplaceNode), ErrDamaged)
 }

@@ -1,6 +1,0 @@
-//go:build !unix
-
-package strangers
-
-// maxOpenFiles returns a number of open files that every system allows.
-func maxOpenFiles() int { return 8192 }
