@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -39,8 +40,8 @@ func (m *Machine) ContinueAfterRestore(by RestoreOptions) {
 	s.SetClusterID(by.ClusterID)
 	s.SetFormerIDs(by.Former)
 	s.BeginEra(by.Era)
-	before := s.HasLevel(5)
-	if s.SetLevel(max(s.Level(), by.Level)); s.HasLevel(5) && !before {
+	before := s.Has(feature.Schedules)
+	if s.SetLevel(max(s.Level(), by.Level)); s.Has(feature.Schedules) && !before {
 		m.declareAllTriggers()
 	}
 	var live []*state.Worker

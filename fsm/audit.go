@@ -5,6 +5,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -15,7 +16,7 @@ const maxAuditRecords = 1000
 
 // addAuditRecord adds a record to the audit log. It truncates a long reason.
 func (m *Machine) addAuditRecord(a *state.Audit) {
-	if a.Why != nil && !m.st.HasLevel(5) {
+	if a.Why != nil && !m.st.Has(feature.ReasonCodes) {
 		a.Reason, a.Why = say.Stored(*a.Why), nil
 	}
 	a.Reason, a.Actor = truncate(a.Reason, maxTextBytes), cmp.Or(a.Actor, "limpet")

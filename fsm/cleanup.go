@@ -17,8 +17,6 @@ import (
 // cleanup workflow on the worker that the run was pinned to. This file contains the rules for these cleanup runs.
 
 const (
-	// cleanupLevel is the first level of the cluster's rules at which workflows can have a cleanup workflow.
-	cleanupLevel = 6
 	// minCleanupScheduleTimeout is the shortest schedule timeout of a cleanup run. The run may have to wait for a free
 	// slot, or for the return of a worker with an identity. The timeout is long, because the state would otherwise stay
 	// in the worker.

@@ -6,6 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -24,9 +25,9 @@ type Traits struct {
 	Output bool
 	// Runs is true for commands that start or replay runs. [DemandOf] returns their number.
 	Runs bool
-	// Since is the first level of the cluster's rules that has the command, or 0 if all builds know it. Below this
-	// level, a node must not propose the command, because nodes with an older build would stop.
-	Since int
+	// Needs is the feature that the command belongs to, or the zero Feature if all builds know the command. While the
+	// cluster lacks the feature, a node must not propose the command, because nodes with an older build would stop.
+	Needs feature.Feature
 }
 
 // NewWork reports whether a command adds work to the cluster. An overloaded cluster refuses new work first. It must
@@ -109,13 +110,13 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newCommandInfo[*limpetv1.Command_PushEvents](Traits{Runs: true, Remembered: true}, Command.GetPushEvents, (*Machine).pushEvents),
 	newCommandInfo[*limpetv1.Command_JudgeCondition](Traits{}, Command.GetJudgeCondition, (*Machine).judgeCondition),
 
-	newCommandInfo[*limpetv1.Command_AddWait](Traits{Since: durableLevel, Remembered: true}, Command.GetAddWait, (*Machine).addWait),
-	newCommandInfo[*limpetv1.Command_AddChildren](Traits{Since: durableLevel, Remembered: true}, Command.GetAddChildren, (*Machine).addChildren),
-	newCommandInfo[*limpetv1.Command_AddMemo](Traits{Since: durableLevel, Remembered: true}, Command.GetAddMemo, (*Machine).addMemo),
-	newCommandInfo[*limpetv1.Command_SetMemo](Traits{Since: durableLevel}, Command.GetSetMemo, (*Machine).setMemo),
-	newCommandInfo[*limpetv1.Command_EvictTask](Traits{Since: durableLevel}, Command.GetEvictTask, (*Machine).evictTask),
-	newCommandInfo[*limpetv1.Command_RestoreTask](Traits{Since: durableLevel}, Command.GetRestoreTask, (*Machine).restoreTask),
-	newCommandInfo[*limpetv1.Command_BranchTask](Traits{Since: durableLevel, Runs: true, Remembered: true}, Command.GetBranchTask, (*Machine).branchTask),
+	newCommandInfo[*limpetv1.Command_AddWait](Traits{Needs: feature.DurableTasks, Remembered: true}, Command.GetAddWait, (*Machine).addWait),
+	newCommandInfo[*limpetv1.Command_AddChildren](Traits{Needs: feature.DurableTasks, Remembered: true}, Command.GetAddChildren, (*Machine).addChildren),
+	newCommandInfo[*limpetv1.Command_AddMemo](Traits{Needs: feature.DurableTasks, Remembered: true}, Command.GetAddMemo, (*Machine).addMemo),
+	newCommandInfo[*limpetv1.Command_SetMemo](Traits{Needs: feature.DurableTasks}, Command.GetSetMemo, (*Machine).setMemo),
+	newCommandInfo[*limpetv1.Command_EvictTask](Traits{Needs: feature.DurableTasks}, Command.GetEvictTask, (*Machine).evictTask),
+	newCommandInfo[*limpetv1.Command_RestoreTask](Traits{Needs: feature.DurableTasks}, Command.GetRestoreTask, (*Machine).restoreTask),
+	newCommandInfo[*limpetv1.Command_BranchTask](Traits{Needs: feature.DurableTasks, Runs: true, Remembered: true}, Command.GetBranchTask, (*Machine).branchTask),
 
 	newCommandInfo[*limpetv1.Command_ReplayTasks](Traits{Runs: true, Remembered: true}, Command.GetReplayTasks, (*Machine).replayTasks),
 	newCommandInfo[*limpetv1.Command_CancelTasks](Traits{Remembered: true}, Command.GetCancelTasks, func(m *Machine, c *limpetv1.CancelTasks) (Result, *Refusal) {
@@ -140,30 +141,30 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newCommandInfo[*limpetv1.Command_SetWorkflow](Traits{Remembered: true}, Command.GetSetWorkflow, (*Machine).setWorkflow),
 	newCommandInfo[*limpetv1.Command_DeleteWorkflow](Traits{Remembered: true}, Command.GetDeleteWorkflow, (*Machine).deleteWorkflow),
 
-	newCommandInfo[*limpetv1.Command_PauseWorkflow](Traits{Since: 6, Remembered: true}, Command.GetPauseWorkflow, (*Machine).pauseWorkflow),
-	newCommandInfo[*limpetv1.Command_PutFilter](Traits{Since: 5, Remembered: true}, Command.GetPutFilter, (*Machine).putFilter),
-	newCommandInfo[*limpetv1.Command_DeleteFilter](Traits{Since: 5, Remembered: true}, Command.GetDeleteFilter, (*Machine).deleteFilter),
-	newCommandInfo[*limpetv1.Command_PutWebhook](Traits{Since: 5, Remembered: true}, Command.GetPutWebhook, (*Machine).putWebhook),
-	newCommandInfo[*limpetv1.Command_DeleteWebhook](Traits{Since: 5, Remembered: true}, Command.GetDeleteWebhook, (*Machine).deleteWebhook),
+	newCommandInfo[*limpetv1.Command_PauseWorkflow](Traits{Needs: feature.WorkflowPause, Remembered: true}, Command.GetPauseWorkflow, (*Machine).pauseWorkflow),
+	newCommandInfo[*limpetv1.Command_PutFilter](Traits{Needs: feature.EventFilters, Remembered: true}, Command.GetPutFilter, (*Machine).putFilter),
+	newCommandInfo[*limpetv1.Command_DeleteFilter](Traits{Needs: feature.EventFilters, Remembered: true}, Command.GetDeleteFilter, (*Machine).deleteFilter),
+	newCommandInfo[*limpetv1.Command_PutWebhook](Traits{Needs: feature.Webhooks, Remembered: true}, Command.GetPutWebhook, (*Machine).putWebhook),
+	newCommandInfo[*limpetv1.Command_DeleteWebhook](Traits{Needs: feature.Webhooks, Remembered: true}, Command.GetDeleteWebhook, (*Machine).deleteWebhook),
 
 	newCommandInfo[*limpetv1.Command_Bootstrap](Traits{}, Command.GetBootstrap, (*Machine).bootstrap),
 	newCommandInfo[*limpetv1.Command_PutSettings](Traits{Remembered: true}, Command.GetPutSettings, (*Machine).putSettings),
 	newCommandInfo[*limpetv1.Command_RecordAct](Traits{Remembered: true}, Command.GetRecordAct, (*Machine).recordAct),
 	newCommandInfo[*limpetv1.Command_PutKey](Traits{}, Command.GetPutKey, (*Machine).putKey),
-	newCommandInfo[*limpetv1.Command_RaiseLevel](Traits{Since: 5}, Command.GetRaiseLevel, (*Machine).raiseLevel),
-	newCommandInfo[*limpetv1.Command_RevokeToken](Traits{Since: 5, Remembered: true}, Command.GetRevokeToken, (*Machine).revokeToken),
-	newCommandInfo[*limpetv1.Command_PutTenant](Traits{Since: 5, Remembered: true}, Command.GetPutTenant, (*Machine).putTenant),
-	newCommandInfo[*limpetv1.Command_DeleteTenant](Traits{Since: 5, Remembered: true}, Command.GetDeleteTenant, (*Machine).deleteTenant),
-	newCommandInfo[*limpetv1.Command_PutSchedules](Traits{Since: 5, Remembered: true}, Command.GetPutSchedules, (*Machine).putSchedules),
-	newCommandInfo[*limpetv1.Command_SetSchedules](Traits{Since: 5, Remembered: true}, Command.GetSetSchedules, (*Machine).setSchedules),
-	newCommandInfo[*limpetv1.Command_DeleteSchedules](Traits{Since: 5, Remembered: true}, Command.GetDeleteSchedules, (*Machine).deleteSchedules),
-	newCommandInfo[*limpetv1.Command_FireSchedule](Traits{Since: 5, Runs: true}, Command.GetFireSchedule, (*Machine).fireSchedule),
-	newCommandInfo[*limpetv1.Command_PutRateLimit](Traits{Since: 5, Remembered: true}, Command.GetPutRateLimit, (*Machine).putRateLimit),
-	newCommandInfo[*limpetv1.Command_DeleteRateLimit](Traits{Since: 5, Remembered: true}, Command.GetDeleteRateLimit, (*Machine).deleteRateLimit),
-	newCommandInfo[*limpetv1.Command_PauseRateLimit](Traits{Since: 5, Remembered: true}, Command.GetPauseRateLimit, (*Machine).pauseRateLimit),
-	newCommandInfo[*limpetv1.Command_ResumeRateLimit](Traits{Since: 6, Remembered: true}, Command.GetResumeRateLimit, (*Machine).resumeRateLimit),
-	newCommandInfo[*limpetv1.Command_ReleaseKey](Traits{Since: 6, Remembered: true}, Command.GetReleaseKey, (*Machine).releaseKey),
-	newCommandInfo[*limpetv1.Command_KeepToken](Traits{Since: 5, Remembered: true}, Command.GetKeepToken, (*Machine).keepToken),
+	newCommandInfo[*limpetv1.Command_RaiseLevel](Traits{Needs: feature.Levels}, Command.GetRaiseLevel, (*Machine).raiseLevel),
+	newCommandInfo[*limpetv1.Command_RevokeToken](Traits{Needs: feature.TokenRevocation, Remembered: true}, Command.GetRevokeToken, (*Machine).revokeToken),
+	newCommandInfo[*limpetv1.Command_PutTenant](Traits{Needs: feature.Tenants, Remembered: true}, Command.GetPutTenant, (*Machine).putTenant),
+	newCommandInfo[*limpetv1.Command_DeleteTenant](Traits{Needs: feature.Tenants, Remembered: true}, Command.GetDeleteTenant, (*Machine).deleteTenant),
+	newCommandInfo[*limpetv1.Command_PutSchedules](Traits{Needs: feature.Schedules, Remembered: true}, Command.GetPutSchedules, (*Machine).putSchedules),
+	newCommandInfo[*limpetv1.Command_SetSchedules](Traits{Needs: feature.Schedules, Remembered: true}, Command.GetSetSchedules, (*Machine).setSchedules),
+	newCommandInfo[*limpetv1.Command_DeleteSchedules](Traits{Needs: feature.Schedules, Remembered: true}, Command.GetDeleteSchedules, (*Machine).deleteSchedules),
+	newCommandInfo[*limpetv1.Command_FireSchedule](Traits{Needs: feature.Schedules, Runs: true}, Command.GetFireSchedule, (*Machine).fireSchedule),
+	newCommandInfo[*limpetv1.Command_PutRateLimit](Traits{Needs: feature.RateLimits, Remembered: true}, Command.GetPutRateLimit, (*Machine).putRateLimit),
+	newCommandInfo[*limpetv1.Command_DeleteRateLimit](Traits{Needs: feature.RateLimits, Remembered: true}, Command.GetDeleteRateLimit, (*Machine).deleteRateLimit),
+	newCommandInfo[*limpetv1.Command_PauseRateLimit](Traits{Needs: feature.RateLimits, Remembered: true}, Command.GetPauseRateLimit, (*Machine).pauseRateLimit),
+	newCommandInfo[*limpetv1.Command_ResumeRateLimit](Traits{Needs: feature.RateLimitResume, Remembered: true}, Command.GetResumeRateLimit, (*Machine).resumeRateLimit),
+	newCommandInfo[*limpetv1.Command_ReleaseKey](Traits{Needs: feature.KeyRelease, Remembered: true}, Command.GetReleaseKey, (*Machine).releaseKey),
+	newCommandInfo[*limpetv1.Command_KeepToken](Traits{Needs: feature.TokenRecords, Remembered: true}, Command.GetKeepToken, (*Machine).keepToken),
 }
 
 // findCommandInfo returns the row of commandTable for a command, or nil if this build doesn't know its kind.
@@ -201,17 +202,16 @@ func (m *Machine) callHandler(c Command) (Result, *Refusal) {
 	return r.apply(m, c)
 }
 
-// LevelOf returns the first level of the cluster's rules that supports a command and the values of its fields, or 0 if
-// all builds support them. Below this level, a node must not propose the command.
-func LevelOf(c Command) int {
-	since := TraitsOf(c).Since
+// FeatureOf returns the feature that a command and the values of its fields need, or the zero Feature if all builds
+// support them. While the cluster lacks the feature, a node must not propose the command.
+func FeatureOf(c Command) feature.Feature {
 	restarts := func(o limpetv1.OnLost) bool { return o == limpetv1.OnLost_ON_LOST_RESTART }
 	if restarts(c.GetSetWorkflow().GetOnLost()) ||
 		slices.ContainsFunc(c.GetTriggerRuns().GetRuns(), func(r *limpetv1.RunSpec) bool { return restarts(r.GetOnLost()) }) ||
 		slices.ContainsFunc(c.GetPushEvents().GetEvents(), func(e *limpetv1.Event) bool { return restarts(e.GetOnLost()) }) {
-		since = max(since, restartLevel)
+		return feature.RestartOnLost
 	}
-	return since
+	return TraitsOf(c).Needs
 }
 
 // ReportOf returns the kind of a worker's report, and the attempt that the report is about. It returns NoReport for all

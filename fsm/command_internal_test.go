@@ -68,7 +68,7 @@ func TestNewCommandsNameTheirLevel(t *testing.T) {
 		"report_failed", "report_started", "set_worker_mode", "set_workflow", "suspect_sessions", "trigger_runs",
 	}
 	for name, c := range emptyCommandsByKind() {
-		if since := TraitsOf(c).Since; slices.Contains(level2, name) != (since == 0) || since > state.NewestLevel {
+		if since := TraitsOf(c).Needs.Level(); slices.Contains(level2, name) != (since == 0) || since > state.NewestLevel {
 			t.Errorf("%s names level %d as its first", name, since)
 		}
 	}

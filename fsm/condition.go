@@ -5,6 +5,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -35,7 +36,7 @@ func (m *Machine) checkConditions(t *state.TaskRun) plannedEnd {
 	s := m.st
 	def := s.Task(t)
 	hasOpenCase := s.HasOpenCase(t.ID)
-	if !hasOpenCase || s.HasLevel(6) {
+	if !hasOpenCase || s.Has(feature.SteadySleepTimers) {
 		t.Deadline = nextSleepEnd(s.View, t)
 	}
 	if hasOpenCase {
@@ -68,7 +69,7 @@ func (m *Machine) checkConditions(t *state.TaskRun) plannedEnd {
 func nextSleepEnd(s state.View, t *state.TaskRun) (end state.Instant) {
 	for i := range t.Conds {
 		c := &t.Conds[i]
-		needsTimer := c.At > s.Now() || c.At != 0 && c.State == state.CondOpen && s.HasLevel(6)
+		needsTimer := c.At > s.Now() || c.At != 0 && c.State == state.CondOpen && s.Has(feature.SteadySleepTimers)
 		if needsTimer && (end == 0 || c.At < end) {
 			end = c.At
 		}
@@ -155,7 +156,7 @@ func setConditionState(s *state.State, id state.TaskRunID, cond int, to state.Co
 // markConditionMet marks a condition of a task run as met by an event, and stores the payload of the event. Since level
 // 6, the record of the event lists the run as one that the event has woken.
 func markConditionMet(s *state.State, id state.TaskRunID, cond int, event string, payload []byte) {
-	if setConditionState(s, id, cond, state.CondMet, payload) && event != "" && s.HasLevel(6) {
+	if setConditionState(s, id, cond, state.CondMet, payload) && event != "" && s.Has(feature.WokenRuns) {
 		t, _ := s.TaskRun(id)
 		s.AddWokenRun(event, t.Run)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -82,11 +83,11 @@ const maxExplainedWorkers = 1000
 func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 	s := m.st
 	waited := cmp.Or(s.Task(t).ScheduleTimeout, s.Settings().ScheduleTimeout)
-	if s.HasLevel(7) { // the default may have changed since, and cleanup runs wait longer than their tasks say
+	if s.Has(feature.AppliedTimeouts) { // the default may have changed since, and cleanup runs wait longer than their tasks say
 		waited = t.ScheduleBy.Sub(t.QueuedAt)
 	}
 	workers := s.Counts().Workers
-	if s.HasLevel(5) { // a tenant must not learn how many workers other tenants have
+	if s.Has(feature.Tenants) { // a tenant must not learn how many workers other tenants have
 		workers = s.UsageOf(t.Tenant).Workers
 	}
 	why := []cause.Reason{cause.Because(cause.NoWorkerFree, itoa(workers))}
@@ -97,13 +98,13 @@ func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 	case fewWorkers || t.HeldByLimit:
 		why = WaitReasons(s.View, t)
 	case !pinned:
-	case s.HasLevel(6) && pin.Strategy == definition.StrategySoft && (t.Batch == nil || t.Batch.Leads) && canUseAnyWorker(s.View, t, pin):
+	case s.Has(feature.ShortTimeoutReasons) && pin.Strategy == definition.StrategySoft && (t.Batch == nil || t.Batch.Leads) && canUseAnyWorker(s.View, t, pin):
 		why = append(why, pinReasons(s.View, t, pin)...)
 	default:
 		why = WaitReasons(s.View, t)
 	}
 	most := 1
-	if s.HasLevel(5) {
+	if s.Has(feature.FullWaitReasons) {
 		most = maxNamedReasons
 	}
 	return m.newStoredEndReason(cause.ScheduleTimeout, cause.ScheduleTimeout.Because(s.Task(t).Name, waited.String()).From(why[:min(most, len(why))]...))

@@ -16,9 +16,6 @@ import (
 // A task that waits for long is evicted: it leaves its worker, and is queued again when a step ends. Each of these
 // attempts has its own number, so that reports and steps of an earlier one are refused.
 
-// durableLevel is the first level that supports durable tasks.
-const durableLevel = 6
-
 // These constants limit the steps of one task run. A task that needs more can start a child run that continues its work.
 const (
 	maxSteps     = 10_000

@@ -3,6 +3,7 @@ package fsm
 import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -19,7 +20,7 @@ type endReason struct {
 // newEndReason returns an endReason with a cause. args are the values in the sentence that explains the cause to
 // people.
 func (m *Machine) newEndReason(c cause.End, args ...string) endReason {
-	if len(args) == 0 && m.st.HasLevel(5) {
+	if len(args) == 0 && m.st.Has(feature.ReasonCodes) {
 		return endReason{cause: c}
 	}
 	return m.newStoredEndReason(c, c.Because(args...))
@@ -42,7 +43,7 @@ func (m *Machine) newEndReasonWithDetail(c cause.End, reason cause.Reason, args 
 // newStoredEndReason returns an endReason with the detailed reason why, in the form that the state stores. Since level
 // 5, this form consists of codes. Below level 5, it is a sentence.
 func (m *Machine) newStoredEndReason(c cause.End, why cause.Reason) endReason {
-	if !m.st.HasLevel(5) {
+	if !m.st.Has(feature.ReasonCodes) {
 		return endReason{cause: c, text: say.Stored(why)}
 	}
 	why = truncateReason(why)
@@ -90,7 +91,7 @@ type leaseEndReason struct {
 // reportedLeaseEndReason returns the reason that a command of the leader contains for a change of a lease. Since level
 // 5, the reason consists of codes in the field why. Below level 5, it is the sentence in said.
 func (m *Machine) reportedLeaseEndReason(c cause.Lease, said string, why *limpetv1.Why) leaseEndReason {
-	if !m.st.HasLevel(5) {
+	if !m.st.Has(feature.ReasonCodes) {
 		return leaseEndReason{cause: c, text: truncate(said, maxTextBytes)}
 	}
 	if why.GetCode() == "" {
@@ -116,7 +117,7 @@ func ReasonToProto(r cause.Reason) *limpetv1.Why {
 // ForLevel converts a command about leases to the form that the level of the cluster requires. Below level 5, the
 // reason is a sentence instead of a code. ForLevel may change c.
 func ForLevel(v state.View, c Command) Command {
-	if v.HasLevel(5) {
+	if v.Has(feature.ReasonCodes) {
 		return c
 	}
 	words := func(why **limpetv1.Why) string {
@@ -148,7 +149,7 @@ func reasonFromProto(w *limpetv1.Why, depth int) cause.Reason {
 // newLeaseEndReason returns a leaseEndReason with a cause. args are the values in the sentence that explains the cause
 // to people.
 func (m *Machine) newLeaseEndReason(c cause.Lease, args ...string) leaseEndReason {
-	if !m.st.HasLevel(5) {
+	if !m.st.Has(feature.ReasonCodes) {
 		return leaseEndReason{cause: c, text: say.Stored(c.Because(args...))}
 	}
 	return leaseEndReason{cause: c, args: args}
@@ -157,7 +158,7 @@ func (m *Machine) newLeaseEndReason(c cause.Lease, args ...string) leaseEndReaso
 // newRegisteredAgainReason returns the leaseEndReason for a worker whose process has registered again. Its cause is the
 // same as for the first registration. Only the sentence that clusters below level 5 store is different.
 func (m *Machine) newRegisteredAgainReason() leaseEndReason {
-	if !m.st.HasLevel(5) {
+	if !m.st.Has(feature.ReasonCodes) {
 		return leaseEndReason{cause: cause.Registered, text: say.Stored(cause.Because(cause.RegisteredAgain))}
 	}
 	return leaseEndReason{cause: cause.Registered}

@@ -5,6 +5,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/limits"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -53,12 +54,12 @@ func (m *Machine) pushEvents(c *limpetv1.PushEvents) (Result, *Refusal) {
 			ID: e.GetId(), Tenant: tenant, Key: e.GetKey(), Payload: e.GetPayload(), Metadata: e.GetMetadata(),
 			Scope: e.GetScope(), Wall: e.GetWall(), Webhook: c.GetWebhook(),
 		}
-		if s.HasLevel(7) {
+		if s.Has(feature.EventPriority) {
 			x.Priority = e.GetPriority()
 		}
 		x.Starts = m.planEventStarts(x, e.GetVerdicts(), withheld)
 		s.AddEvent(x)
-		if e.GetDelivery() && s.HasLevel(6) {
+		if e.GetDelivery() && s.Has(feature.DeliveryRecords) {
 			s.AddDelivery(tenant, x.ID, m.maxDeliveriesPerPart())
 		}
 		m.checkWaitingConditions(x)
@@ -86,7 +87,7 @@ func (m *Machine) maxDeliveriesPerPart() int {
 // findRepeatedDelivery reports whether the same webhook message has arrived before, and returns the ID of the event that it
 // created then.
 func (m *Machine) findRepeatedDelivery(tenant state.TenantID, events []*limpetv1.Event) (string, bool) {
-	if len(events) != 1 || !events[0].GetDelivery() || !m.st.HasLevel(6) {
+	if len(events) != 1 || !events[0].GetDelivery() || !m.st.Has(feature.DeliveryRecords) {
 		return "", false
 	}
 	return m.st.Delivery(tenant, events[0].GetId())
@@ -172,7 +173,7 @@ func (m *Machine) planEventStarts(e *state.Event, verdicts []*limpetv1.Verdict, 
 				switch {
 				case refusal != nil:
 					x.Cause = cause.NoKey
-					if s.HasLevel(6) {
+					if s.Has(feature.ExpressionFaults) {
 						x.Fault = truncate(given.GetFault(), maxTextBytes)
 					}
 				case taken:

@@ -4,6 +4,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/trigger"
@@ -135,7 +136,7 @@ func checkRoomForFilters(s state.View, tenant state.TenantID, more, bytes int) *
 
 // checkDeclaredFilters refuses a version that declares invalid filters or too many.
 func checkDeclaredFilters(s state.View, v *state.Version, w state.WorkflowID) *Refusal {
-	if len(v.Filters) == 0 || !s.HasLevel(5) {
+	if len(v.Filters) == 0 || !s.Has(feature.EventFilters) {
 		return nil
 	}
 	size, others := 0, 0
@@ -161,7 +162,7 @@ func checkDeclaredFilters(s state.View, v *state.Version, w state.WorkflowID) *R
 // longer declares. Filters that are declared again stay as they are.
 func (m *Machine) declareFilters(w *state.Workflow, v *state.Version) {
 	s := m.st
-	if !s.HasLevel(5) {
+	if !s.Has(feature.EventFilters) {
 		return
 	}
 	declared := v.Filters[:min(len(v.Filters), MaxFilters)] // workflow versions from clusters below level 5 may have more

@@ -4,6 +4,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -74,7 +75,7 @@ func (m *Machine) findRunWithSameIdempotencyKey(tenant state.TenantID, p *runPla
 	if !ok {
 		return
 	}
-	if _, inMemory := m.st.Run(x.Run); !inMemory && m.st.HasLevel(6) && string(x.Run) == p.spec.GetRepeats() {
+	if _, inMemory := m.st.Run(x.Run); !inMemory && m.st.Has(feature.KeyTakeover) && string(x.Run) == p.spec.GetRepeats() {
 		return
 	}
 	p.existingRun, p.keyTaken = x.Run, true

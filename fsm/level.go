@@ -3,6 +3,7 @@ package fsm
 import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -16,9 +17,9 @@ func (m *Machine) raiseLevel(c *limpetv1.RaiseLevel) (Result, *Refusal) {
 	case to <= m.st.Level():
 		return Result{Ignored: true}, nil
 	}
-	before := m.st.HasLevel(5)
+	before := m.st.Has(feature.Schedules)
 	m.st.SetLevel(to)
-	if m.st.HasLevel(5) && !before {
+	if m.st.Has(feature.Schedules) && !before {
 		m.declareAllTriggers()
 	}
 	return Result{}, nil

@@ -6,12 +6,10 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
-
-// restartLevel is the first level of the cluster's rules that has the on_lost policy "restart".
-const restartLevel = 6
 
 // maxRestarts limits how often a run starts again because its worker was lost. A run that needs more may itself be the
 // cause of the losses, for example because its tasks use too much memory.
@@ -20,7 +18,7 @@ const maxRestarts = 3
 // supportsOnLost reports whether the rules of the cluster support a value of on_lost.
 func supportsOnLost(v state.View, o limpetv1.OnLost) bool {
 	last := definition.OnLostRepin
-	if v.HasLevel(restartLevel) {
+	if v.Has(feature.RestartOnLost) {
 		last = definition.OnLostRestart
 	}
 	return o >= 0 && o <= limpetv1.OnLost(last)
@@ -32,7 +30,7 @@ func (m *Machine) setWorkflow(c *limpetv1.SetWorkflow) (Result, *Refusal) {
 	if !ok {
 		return Result{}, refuse(CodeNotFound, "workflow", c.GetWorkflow(), cause.WorkflowUnknown)
 	}
-	if c.Cleanup != nil && s.HasLevel(cleanupLevel) { // below this level, nodes ignore the field, and refuse the command because on_lost is missing
+	if c.Cleanup != nil && s.Has(feature.Cleanup) { // below this level, nodes ignore the field, and refuse the command because on_lost is missing
 		return m.setCleanup(w, c)
 	}
 	if to := c.GetCancelled(); to > limpetv1.Cancelled_CANCELLED_UNSET && to <= limpetv1.Cancelled_CANCELLED_ERROR {

@@ -275,15 +275,15 @@ func TestRestartPolicyNeedsLevel(t *testing.T) {
 	p.playLines("workflow w HARD a")
 	for _, c := range []fsm.Command{setOnLostCommand(restart)(p), triggerCommand(&limpetv1.RunSpec{RunId: p.nextID(), Workflow: "w", OnLost: restart})} {
 		p.expectRefusal(c, `INVALID on_lost "4": ON_LOST_UNKNOWN`)
-		if got := fsm.LevelOf(c); got != 6 {
+		if got := fsm.FeatureOf(c).Level(); got != 6 {
 			t.Errorf("%v needs level %d, want 6", c, got)
 		}
 	}
 	push := pushEvents(&limpetv1.Event{Id: p.nextID(), Key: "k", OnLost: restart})
-	if got := fsm.LevelOf(push); got != 6 {
+	if got := fsm.FeatureOf(push).Level(); got != 6 {
 		t.Errorf("an event whose runs start again needs level %d, want 6", got)
 	}
-	if got := fsm.LevelOf(setOnLostCommand(limpetv1.OnLost_ON_LOST_REPIN)(p)); got != 0 {
+	if got := fsm.FeatureOf(setOnLostCommand(limpetv1.OnLost_ON_LOST_REPIN)(p)).Level(); got != 0 {
 		t.Errorf("on_lost=repin needs level %d, want none", got)
 	}
 }

@@ -5,6 +5,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/trigger"
 )
@@ -185,7 +186,7 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 		return false, refuse(CodeExhausted, "events", itoa(heard)+" bytes", cause.NoRoomForEvents)
 	}
 	refusal = m.checkRoomForStarts(tenant, starts, tasks, size+heard)
-	if refusal != nil && reached > 0 && !resent && s.HasLevel(5) {
+	if refusal != nil && reached > 0 && !resent && s.Has(feature.AwaitedEventsWhenFull) {
 		return true, nil
 	}
 	return false, refusal

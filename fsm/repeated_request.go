@@ -4,6 +4,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -43,7 +44,7 @@ func (m *Machine) storeResult(id string, res Result) {
 	if refusal := res.Refusal; refusal != nil {
 		why := truncateReason(refusal.Why)
 		r.Code, r.Field, r.Got, r.Why = refusal.Code, refusal.Field, refusal.Got, &why
-		if !s.HasLevel(5) {
+		if !s.Has(feature.ReasonCodes) {
 			r.Why = nil
 			r.Want, r.Hint = refusal.Stored()
 		}

@@ -5,6 +5,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
@@ -140,7 +141,7 @@ func (m *Machine) failAttempt(t *state.TaskRun, why endReason, final bool, retry
 		m.forgetFailedChildren(t.ID)
 	}
 	delay := RetryDelay(def.BackoffFactor, def.BackoffMax, n.Failures)
-	if retryAfter != nil && s.HasLevel(6) {
+	if retryAfter != nil && s.Has(feature.RetryAfter) {
 		delay = min(time.Duration(*retryAfter), MaxRetryDelay)
 	}
 	if def.Limited() {

@@ -6,6 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
@@ -16,7 +17,7 @@ func (m *Machine) startExecutionTimeout(t *state.TaskRun) {
 	timeout := cmp.Or(s.Task(t).ExecutionTimeout, s.Settings().ExecutionTimeout)
 	t.Status, t.StartedWall, t.ExecuteBy = state.Running, s.Wall(), s.Now().Add(timeout)
 	t.Deadline = t.ExecuteBy
-	if s.HasLevel(7) {
+	if s.Has(feature.AppliedTimeouts) {
 		t.Timeout = timeout
 	}
 }
@@ -42,7 +43,7 @@ func (m *Machine) refreshTimeout(c *limpetv1.RefreshTimeout) (Result, *Refusal) 
 		m.startExecutionTimeout(&n)
 		m.markRunStarted(n.Run)
 	}
-	if s.HasLevel(7) {
+	if s.Has(feature.AppliedTimeouts) {
 		n.Timeout = time.Duration(state.Instant(executionTimeout(s.View, &n)).Add(by)) // Add doesn't overflow
 	}
 	n.ExecuteBy = n.ExecuteBy.Add(by)

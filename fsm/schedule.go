@@ -6,6 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/trigger"
@@ -229,7 +230,7 @@ func (m *Machine) fireSchedule(c *limpetv1.FireSchedule) (Result, *Refusal) {
 	case x.Cron == "":
 		n.Fired = s.Seq()
 	case c.GetNext() == 0:
-		n.Disabled, n.Exhausted = true, s.HasLevel(6) // the cron expression matches no later time
+		n.Disabled, n.Exhausted = true, s.Has(feature.ExhaustedSchedules) // the cron expression matches no later time
 	}
 	s.SetSchedule(&n)
 	s.DeleteOldFired(x.Tenant, maxFiredSchedules)
@@ -257,7 +258,7 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 		in = v.CronInput
 	}
 	p := runPlan{version: v, spec: &limpetv1.RunSpec{RunId: string(id), Workflow: v.Name, Input: in, Metadata: c.GetMetadata(), Priority: x.Priority, Verdict: c.GetVerdict()}}
-	if s.HasLevel(7) && supportsOnLost(s.View, c.GetOnLost()) {
+	if s.Has(feature.ScheduleOnLost) && supportsOnLost(s.View, c.GetOnLost()) {
 		p.spec.OnLost = c.GetOnLost()
 	}
 	if _, there := s.Run(id); there {
@@ -283,7 +284,7 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 // replacesPausedCron. before is the previous version of the workflow, or nil.
 func (m *Machine) declareCrons(w *state.Workflow, v, before *state.Version) {
 	s := m.st
-	if !s.HasLevel(5) {
+	if !s.Has(feature.Schedules) {
 		return
 	}
 	crons := v.Crons[:min(len(v.Crons), maxCrons)] // workflow versions from clusters below level 5 may have more
@@ -308,7 +309,7 @@ func (m *Machine) declareCrons(w *state.Workflow, v, before *state.Version) {
 	for i, cron := range added {
 		s.SetSchedule(&state.Schedule{
 			ID: trigger.DeclaredSchedule(w.ID, cron), Tenant: w.Tenant, Workflow: w.ID, Seq: s.Seq(), Cron: cron, Declared: true, CreatedWall: s.Wall(),
-			Disabled: s.HasLevel(6) && replacesPausedCron(gone, i, len(added)),
+			Disabled: s.Has(feature.LastingCronPause) && replacesPausedCron(gone, i, len(added)),
 		})
 	}
 }
@@ -326,7 +327,7 @@ func replacesPausedCron(gone []*state.Schedule, i, added int) bool {
 
 // checkRoomForCrons refuses a version that declares too many crons, or for whose schedules there is no room.
 func checkRoomForCrons(s state.View, v *state.Version) *Refusal {
-	if len(v.Crons) == 0 || !s.HasLevel(5) {
+	if len(v.Crons) == 0 || !s.Has(feature.Schedules) {
 		return nil
 	}
 	if refusal := checkSizeLimits(cause.CronsTooMany, sizeLimit{"cron_triggers.length", len(v.Crons), maxCrons}); refusal != nil {

@@ -6,6 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -217,7 +218,7 @@ func (m *Machine) deleteNextObjects(t state.TenantID) bool {
 // checkTenantExists refuses a command if its tenant was deleted or never existed. Commands can still arrive after the
 // deletion. The refusal is the same in both cases, so it doesn't reveal whether the tenant existed.
 func (m *Machine) checkTenantExists(id string) *Refusal {
-	if t, ok := m.st.Tenant(state.TenantID(id)); ok && t.IsDeleted() || !ok && m.st.HasLevel(5) {
+	if t, ok := m.st.Tenant(state.TenantID(id)); ok && t.IsDeleted() || !ok && m.st.Has(feature.Tenants) {
 		return refuse(CodeNotFound, "tenant_id", id, cause.TenantUnknown)
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/limits"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -37,7 +38,7 @@ func WaitReasonsAmong(v state.View, t *state.TaskRun, workers []WorkerGroup) []c
 		return unpinnedReasons(v, t, workers)
 	}
 	out := pinReasons(v, t, p)
-	if v.HasLevel(5) && p.Strategy == definition.StrategySoft && canUseAnyWorker(v, t, p) {
+	if v.Has(feature.FullWaitReasons) && p.Strategy == definition.StrategySoft && canUseAnyWorker(v, t, p) {
 		return append(unpinnedReasons(v, t, workers), out...)
 	}
 	return out
@@ -223,7 +224,7 @@ func pinReasons(v state.View, t *state.TaskRun, p *state.Pin) (out []cause.Reaso
 	if w.Lease.State == state.LeaseSuspect {
 		add(cause.PinStreamDown, formatDuration(v.Now().Sub(w.Lease.Since))).Causes = []cause.Reason{leaseReason(v, w)}
 	}
-	if v.HasLevel(7) && (w.StatusMode() != w.Mode || w.Status() == state.WorkerDrained && w.Drained) {
+	if v.Has(feature.StoppedWorkerReasons) && (w.StatusMode() != w.Mode || w.Status() == state.WorkerDrained && w.Drained) {
 		against[modeIndex] = objection{} // the reason about the lease says everything
 	}
 	if code, ok := pinnedWorkerModeReasons[against[modeIndex].code]; ok {
@@ -250,13 +251,13 @@ var pinnedWorkerModeReasons = map[cause.Code]cause.Code{ //nolint:gochecknogloba
 func lostPinReason(v state.View, w *state.Worker) (code cause.Code, more []string) {
 	since := formatDuration(v.Now().Sub(w.Lease.Since))
 	anonymous, ofAgent, withIdentity := cause.PinWorkerLost, cause.PinAgentLost, cause.PinPlaceEmpty
-	if v.HasLevel(7) && w.Status() == state.WorkerStopped {
+	if v.Has(feature.StoppedWorkerReasons) && w.Status() == state.WorkerStopped {
 		anonymous, ofAgent, withIdentity = cause.PinWorkerStopped, cause.PinAgentStopped, cause.PinPlaceStopped
 	}
 	switch agent := agentIdentity(w); {
 	case w.IsSuperseded():
 		return cause.PinStateGone, nil
-	case v.HasLevel(7) && w.Status() == state.WorkerDrained && w.Drained:
+	case v.Has(feature.StoppedWorkerReasons) && w.Status() == state.WorkerDrained && w.Drained:
 		return cause.PinLeaseDrained, []string{since}
 	case w.Identity == "":
 		return anonymous, []string{since}
@@ -269,10 +270,10 @@ func lostPinReason(v state.View, w *state.Worker) (code cause.Code, more []strin
 // leaseReason returns the reason why a worker's lease is suspect (its stream is interrupted) or lost. Below level 5,
 // the state contains only a sentence about this, and leaseReason quotes it.
 func leaseReason(v state.View, w *state.Worker) cause.Reason {
-	if !v.HasLevel(5) {
+	if !v.Has(feature.ReasonCodes) {
 		return cause.Quote(w.Lease.Reason)
 	}
-	if why := w.StatusReason(); why != nil && v.HasLevel(7) {
+	if why := w.StatusReason(); why != nil && v.Has(feature.StoppedWorkerReasons) {
 		return *why
 	}
 	return storedLeaseReason(&w.Lease)
@@ -458,7 +459,7 @@ func unpinnedReasons(v state.View, t *state.TaskRun, workers []WorkerGroup) (out
 // no room for the other waiting tasks of a SOFT run, or the task run is among the next to be assigned.
 func (s *workerCounts) capacityReason(v state.View, t *state.TaskRun) cause.Reason {
 	switch version, _ := v.Version(t.Version); {
-	case s.withFreeSlots == 0 || !v.HasLevel(5):
+	case s.withFreeSlots == 0 || !v.Has(feature.FullWaitReasons):
 		return cause.Because(cause.SlotsFull, itoa(s.largeEnough))
 	case version.Sticky == definition.StrategySoft && !t.Overflow:
 		return cause.Because(cause.NoRoomForRun, itoa(s.withFreeSlots), formatDuration(t.Deadline.Sub(v.Now())))

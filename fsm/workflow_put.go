@@ -8,6 +8,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/naming"
@@ -34,7 +35,7 @@ func (m *Machine) putWorkflow(c *limpetv1.PutWorkflow) (Result, *Refusal) {
 	old, ok := s.Workflow(tenant, v.Name)
 	if ok {
 		refusal := checkNameConflict(s.View, old, v)
-		if refusal != nil && !s.HasLevel(6) {
+		if refusal != nil && !s.Has(feature.CaseSensitiveNames) {
 			return Result{}, refusal
 		}
 		ok = refusal == nil // if the tasks differ too, the definition belongs to another workflow, whose name differs only in case
@@ -48,7 +49,7 @@ func (m *Machine) putWorkflow(c *limpetv1.PutWorkflow) (Result, *Refusal) {
 		n := *old
 		w = &n
 	}
-	if s.HasLevel(5) && len(v.Shared()) > 0 {
+	if s.Has(feature.SharedConcurrencyLimits) && len(v.Shared()) > 0 {
 		if refusal := checkSharedLimitConflicts(s.View, v, w.ID); refusal != nil {
 			return Result{}, refusal
 		}
@@ -88,7 +89,7 @@ func (m *Machine) deleteWorkflow(c *limpetv1.DeleteWorkflow) (Result, *Refusal) 
 		return Result{}, refuse(CodeNotFound, "workflow", c.GetWorkflow(), cause.WorkflowUnknown)
 	}
 	versions, runs := s.VersionsOf(w.ID)
-	if runs > 0 && !s.HasLevel(6) {
+	if runs > 0 && !s.Has(feature.DeleteWithRuns) {
 		return Result{}, refuse(CodeConflict, "workflow", c.GetWorkflow(), cause.WorkflowHasRuns, itoa(runs))
 	}
 	going := s.SchedulesOf(w.ID, maxDeletedSchedules+1)

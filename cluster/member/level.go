@@ -102,7 +102,7 @@ func (n *Nodes) CheckLevel(cmd fsm.Command) *fsm.Refusal {
 	if level >= state.NewestLevel {
 		return nil
 	}
-	need := fsm.LevelOf(cmd)
+	need := fsm.FeatureOf(cmd).Level()
 	if need <= level {
 		return nil
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
@@ -23,7 +24,7 @@ func CheckRestore(b *backup.File, now state.View, known int, r clusterapi.Restor
 		return fmt.Errorf("%w: this node received another backup, with the checksum %x; upload the backup again", member.ErrRefused, b.Sum)
 	case b.Level > now.Level() && b.Level > known:
 		return fmt.Errorf("%w: the backup has level %d, which some nodes do not support or have not confirmed: start all nodes, and upgrade the nodes that `limpet cluster status` shows with a lower level", member.ErrRefused, b.Level)
-	case !now.HasLevel(5):
+	case !now.Has(feature.Restore):
 		return fmt.Errorf("%w: some nodes run an older version, which cannot reject outdated reports of workers after a restore: finish the upgrade first; see `limpet cluster upgrade-status`", member.ErrRefused)
 	}
 	return checkDataLoss(now, b, r)

@@ -7,6 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -87,7 +88,7 @@ func (d *entryDiff) recordFilters() {
 				continue
 			}
 			d.previous.events[e.ID] = true
-			if was != now || !d.view.HasLevel(5) {
+			if was != now || !d.view.Has(feature.EventFilters) {
 				continue
 			}
 			var said struct{ N int }

@@ -1,36 +1,33 @@
 package definition
 
 import (
-	"math"
 	"slices"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
 )
 
-// unsupportedLevel is the value of firstLevel for features that no level of the cluster's rules supports yet.
-const unsupportedLevel = math.MaxInt
-
-// feature is an option of workflow definitions that nodes with an older build don't support.
-type feature struct {
-	name string
-	// firstLevel is the first level of the cluster's rules that supports the feature.
-	firstLevel int
-	// usedByWorkflow and usedByTask report whether a definition uses the feature. Either may be nil.
+// gatedOption is an option of workflow definitions that nodes with an older build don't support.
+type gatedOption struct {
+	// name is stored in the state, so it must never change.
+	name  string
+	needs feature.Feature
+	// usedByWorkflow and usedByTask report whether a definition uses the option. Either may be nil.
 	usedByWorkflow func(*limpetv1.WorkflowDefinition) bool
 	usedByTask     func(*limpetv1.TaskDefinition) bool
 }
 
-// features lists all features that some release did not support. Never remove a row: a cluster at an older level must
-// still reject workflows that use the feature, and all nodes must agree on this.
-var features = []feature{ //nolint:gochecknoglobals // a table that is never changed
+// gatedOptions lists all options that some release did not support. Never remove a row: a cluster at an older level
+// must still reject workflows that use the option, and all nodes must agree on this.
+var gatedOptions = []gatedOption{ //nolint:gochecknoglobals // a table that is never changed
 	{
-		"concurrency", 5,
+		"concurrency", feature.ConcurrencyLimits,
 		func(d *limpetv1.WorkflowDefinition) bool { return len(d.GetConcurrency()) > 0 },
 		func(t *limpetv1.TaskDefinition) bool { return len(t.GetConcurrency()) > 0 },
 	},
-	{"idempotency", 5, func(d *limpetv1.WorkflowDefinition) bool { return d.GetIdempotency() != nil }, nil},
+	{"idempotency", feature.IdempotencyKeys, func(d *limpetv1.WorkflowDefinition) bool { return d.GetIdempotency() != nil }, nil},
 	{
-		"tenant-wide concurrency limits", 5,
+		"tenant-wide concurrency limits", feature.SharedConcurrencyLimits,
 		func(d *limpetv1.WorkflowDefinition) bool {
 			return slices.ContainsFunc(d.GetConcurrency(), (*limpetv1.Concurrency).GetTenantScoped)
 		},
@@ -39,7 +36,7 @@ var features = []feature{ //nolint:gochecknoglobals // a table that is never cha
 		},
 	},
 	{
-		"an old concurrency strategy", unsupportedLevel,
+		"an old concurrency strategy", feature.Unsupported,
 		func(d *limpetv1.WorkflowDefinition) bool {
 			return slices.ContainsFunc(d.GetConcurrency(), hasUnsupportedStrategy)
 		},
@@ -47,10 +44,10 @@ var features = []feature{ //nolint:gochecknoglobals // a table that is never cha
 			return slices.ContainsFunc(t.GetConcurrency(), hasUnsupportedStrategy)
 		},
 	},
-	{"rate limits", 5, nil, func(t *limpetv1.TaskDefinition) bool { return len(t.GetRateLimits()) > 0 }},
-	{"batch tasks", 5, nil, func(t *limpetv1.TaskDefinition) bool { return t.GetBatch() != nil }},
-	{"a batch task for failures", unsupportedLevel, func(d *limpetv1.WorkflowDefinition) bool { return d.GetOnFailure().GetBatch() != nil }, nil},
-	{"durable tasks", 6, nil, (*limpetv1.TaskDefinition).GetDurable},
+	{"rate limits", feature.RateLimits, nil, func(t *limpetv1.TaskDefinition) bool { return len(t.GetRateLimits()) > 0 }},
+	{"batch tasks", feature.BatchTasks, nil, func(t *limpetv1.TaskDefinition) bool { return t.GetBatch() != nil }},
+	{"a batch task for failures", feature.Unsupported, func(d *limpetv1.WorkflowDefinition) bool { return d.GetOnFailure().GetBatch() != nil }, nil},
+	{"durable tasks", feature.DurableTasks, nil, (*limpetv1.TaskDefinition).GetDurable},
 }
 
 // hasUnsupportedStrategy reports whether a concurrency limit has a strategy that Limpet does not support.
@@ -68,7 +65,7 @@ func levelDependentFeatures(d *limpetv1.WorkflowDefinition) []string {
 			out = append(out, name)
 		}
 	}
-	for _, f := range features {
+	for _, f := range gatedOptions {
 		if f.usedByWorkflow != nil && f.usedByWorkflow(d) {
 			add(f.name)
 		}
@@ -78,7 +75,7 @@ func levelDependentFeatures(d *limpetv1.WorkflowDefinition) []string {
 		tasks = append(slices.Clone(tasks), d.GetOnFailure())
 	}
 	for _, t := range tasks {
-		for _, f := range features {
+		for _, f := range gatedOptions {
 			if f.usedByTask != nil && f.usedByTask(t) {
 				add(f.name)
 			}
@@ -90,10 +87,11 @@ func levelDependentFeatures(d *limpetv1.WorkflowDefinition) []string {
 	return out
 }
 
-// ServedSince returns the first level of the cluster's rules that supports the feature with the given name.
-func ServedSince(name string) int {
-	if i := slices.IndexFunc(features, func(f feature) bool { return f.name == name }); i >= 0 {
-		return features[i].firstLevel
+// GatedFeature returns the feature that the option with the given stored name needs. If the name is unknown, a newer
+// build has added the option, and GatedFeature returns [feature.Unsupported].
+func GatedFeature(name string) feature.Feature {
+	if i := slices.IndexFunc(gatedOptions, func(o gatedOption) bool { return o.name == name }); i >= 0 {
+		return gatedOptions[i].needs
 	}
-	return unsupportedLevel // the name is unknown, because a newer build has added the feature
+	return feature.Unsupported
 }

@@ -31,7 +31,7 @@ type Spec struct {
 	// Idempotency is nil if the workflow has no idempotency keys.
 	Idempotency *Idempotency
 	// GatedFeatures lists the features of the definition that clusters support only from a certain level of their rules
-	// on. [ServedSince] returns this level.
+	// on. [GatedFeature] returns the feature for a name.
 	GatedFeatures []string
 	// Limits are the concurrency limits of the whole workflow. Tasks can have their own.
 	Limits []Limit

@@ -6,6 +6,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -112,7 +113,7 @@ func (l *Limiter) failForBrokenExpression(c *limitstate.Claim, limit *definition
 	message := refusal.Clip(result.GetError(), refusal.MaxText)
 	var why cause.Reason
 	switch {
-	case l.st.HasLevel(6):
+	case l.st.Has(feature.ExpressionFaults):
 		part := failedPart(limit, result.GetPart())
 		why = cause.Because(cause.PartBroken, clip(part.Text), message, part.Field)
 	case limit.Rate == nil:

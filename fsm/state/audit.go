@@ -2,6 +2,7 @@ package state
 
 import (
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
@@ -58,7 +59,7 @@ func (s *State) AddAudit(a *Audit, limit int) {
 	a.Seq, a.Wall = max(tablesOf(s.View).seq, last+1), tablesOf(s.View).stamp.Wall
 	tablesOf(s.View).audits.Set(a.Seq, a)
 	for tablesOf(s.View).audits.Len() > limit {
-		if !s.HasLevel(5) {
+		if !s.Has(feature.TenantShares) {
 			tablesOf(s.View).audits.PopMin()
 			continue
 		}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
@@ -153,7 +154,7 @@ func (v View) isSmallestRequest(k limitstate.Key) bool {
 	// here would count towards maxQueuesChecked.
 	tenant, key, _ := limitstate.SplitRateKey(k.Key)
 	_, stored := v.RateLimit(TenantID(tenant), key)
-	return stored && v.HasLevel(6)
+	return stored && v.Has(feature.RateQueueSkipping)
 }
 
 // queueHeads iterates over the first claims of all queues in which runs wait for a key of a limit, in the order in

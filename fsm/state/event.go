@@ -3,6 +3,8 @@ package state
 import (
 	"cmp"
 	"slices"
+
+	"github.com/limpet-dev/limpet/fsm/feature"
 )
 
 // Event returns an event by its ID. The state contains only recent events.
@@ -89,7 +91,7 @@ func (s *State) DeleteOldEvents(maxCount, maxBytes int) {
 			return
 		}
 		_, oldest, _ := tablesOf(s.View).eventAge.Min()
-		if s.HasLevel(5) {
+		if s.Has(feature.TenantShares) {
 			_, newest, _ := tablesOf(s.View).eventAge.Max()
 			if k, ok := tablesOf(s.View).eventsOfTenants.First(tenantEventKey{tenant: s.tenantWithMostEvents(large)}); ok && k.id != newest {
 				oldest = k.id

@@ -5,12 +5,9 @@ import (
 	"math"
 
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
-
-// exactNumbersLevel is the first level of the cluster's rules at which large whole numbers in keys are written without
-// an exponent, such as 1000000 instead of 1e+06.
-const exactNumbersLevel = 6
 
 // limitAt returns the concurrency limit that a key belongs to, from the latest version of the workflow. It returns
 // false if this version no longer has the limit.
@@ -108,10 +105,10 @@ func (v View) LimitOf(x *Case) (l *definition.Limit, c *limitstate.Claim, at int
 // exponent, or empty if both are equal. The result is earlier while some nodes may run that release, and while other
 // runs have or want a place under this value.
 func (v View) ChooseLimitKey(t TenantID, w WorkflowID, l *definition.Limit, text, earlier string) string {
-	if earlier == "" || l == nil || l.Strategy == definition.BatchGroupKey || l.Rate != nil && v.HasLevel(exactNumbersLevel) {
+	if earlier == "" || l == nil || l.Strategy == definition.BatchGroupKey || l.Rate != nil && v.Has(feature.ExactNumbers) {
 		return text
 	}
-	if !v.HasLevel(exactNumbersLevel) {
+	if !v.Has(feature.ExactNumbers) {
 		return earlier
 	}
 	value, _ := l.ParseResult(earlier)
@@ -141,7 +138,7 @@ func (v View) ChooseIdempotencyKey(t TenantID, key, earlier string) string {
 	if earlier == "" {
 		return key
 	}
-	if _, held := v.KeyHold(t, earlier); held || !v.HasLevel(exactNumbersLevel) {
+	if _, held := v.KeyHold(t, earlier); held || !v.Has(feature.ExactNumbers) {
 		return earlier
 	}
 	return key

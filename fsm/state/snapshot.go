@@ -6,6 +6,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 	"github.com/limpet-dev/limpet/fsm/state/frame"
 )
@@ -14,10 +15,9 @@ import (
 // gets a new record or field.
 const SnapshotFormat = 2
 
-// snapshotFormat returns the format of snapshots at a cluster level. Releases that support only levels up to 5 can only
-// read format 1.
+// snapshotFormat returns the format of snapshots at a cluster level.
 func snapshotFormat(level int) int64 {
-	if level <= 5 {
+	if level < feature.SnapshotFormat2.Level() {
 		return 1
 	}
 	return SnapshotFormat

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/trigger"
 )
 
@@ -65,7 +66,7 @@ func (v View) EventResult(version *Version) cause.Start {
 	switch {
 	case len(v.Unserved(version)) > 0:
 		return cause.Unserved
-	case len(version.Filters) > 0 && !v.HasLevel(5):
+	case len(version.Filters) > 0 && !v.Has(feature.EventFilters):
 		return cause.Filtered
 	}
 	return cause.Started

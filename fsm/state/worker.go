@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
@@ -366,7 +367,7 @@ func (s *State) SetWorker(w *Worker) {
 	if w.profile == "" || !had {
 		w.profile = profileOf(w)
 	}
-	if s.HasLevel(5) {
+	if s.Has(feature.WorkerHistory) {
 		w.recordChange(old, tablesOf(s.View).stamp.Wall)
 	}
 	tablesOf(s.View).workers.Set(w.ID, w)

@@ -3,6 +3,7 @@ package state
 import (
 	"strings"
 
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/internal/naming"
 )
 
@@ -70,7 +71,7 @@ func (v View) AnyWorkflow(t TenantID) (found *Workflow, ok bool) {
 
 // Workflow returns a workflow by its name. It prefers the exact spelling, and otherwise ignores case.
 func (v View) Workflow(t TenantID, name string) (*Workflow, bool) {
-	if tablesOf(v).workflowsBySpelling.Len() > 0 && v.HasLevel(6) {
+	if tablesOf(v).workflowsBySpelling.Len() > 0 && v.Has(feature.CaseSensitiveNames) {
 		if id, ok := tablesOf(v).workflowsBySpelling.Get(workflowSpellingKey(t, name)); ok {
 			return v.WorkflowByID(id)
 		}

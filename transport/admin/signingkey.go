@@ -5,6 +5,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
@@ -30,7 +31,7 @@ func (s *Service) revokeOldKeys(ctx context.Context, r *limpetv1.RevokeTokenRequ
 	present, current := auth.NewestKeyID(view, s.cfg.Keys)
 	by, _ := auth.FromContext(ctx)
 	switch {
-	case !view.HasLevel(5):
+	case !view.Has(feature.KeyRetirement):
 		return nil, conflictError("old_keys", "true", errNeedsUpgrade)
 	case !current:
 		return nil, refused("no signing key is encrypted with the current cluster key yet", "the leader creates one within seconds of a key change; try again")

@@ -9,6 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -35,7 +36,7 @@ func checkTokenName(name string) error {
 // storeTokenRecord stores the record of a new token. If some nodes don't support token records yet, it only adds an
 // entry to the audit log.
 func (s *Service) storeTokenRecord(ctx context.Context, c *limpetv1.KeepToken) error {
-	if !s.cfg.Backend.View().HasLevel(5) {
+	if !s.cfg.Backend.View().Has(feature.TokenRecords) {
 		return s.addToAudit(ctx, state.TenantID(c.GetActorTenantId()), "token create", c.GetTokenId(), c.GetReason())
 	}
 	_, err := s.calls.Propose(ctx, "store the record of the token", &limpetv1.Command{Kind: &limpetv1.Command_KeepToken{KeepToken: c}})
@@ -72,7 +73,7 @@ func (s *Service) CreateToken(ctx context.Context, r *limpetv1.CreateTokenReques
 	if !role.Valid() {
 		return nil, input.Invalid("role", r.GetRole(), "must be "+auth.RoleNames(), "")
 	}
-	if !s.cfg.Backend.View().HasLevel(5) && role != auth.RoleSDK && role != auth.RoleAdmin {
+	if !s.cfg.Backend.View().Has(feature.TokenRoles) && role != auth.RoleSDK && role != auth.RoleAdmin {
 		return nil, conflictError("role", string(role), errNeedsUpgrade)
 	}
 	if err := checkTokenName(r.GetName()); err != nil {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -17,7 +18,7 @@ func (s *Service) ListTokens(ctx context.Context, r *limpetv1.ListTokensRequest)
 		return nil, err
 	}
 	view, out := s.cfg.Backend.View(), &limpetv1.ListTokensResponse{}
-	if !view.HasLevel(5) {
+	if !view.Has(feature.TokenRecords) {
 		return nil, conflictError("tokens", "", errNeedsUpgrade)
 	}
 	for _, t := range slices.Backward(view.Tokens(tenant)) {

@@ -8,6 +8,7 @@ import (
 	"github.com/google/uuid"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport"
@@ -28,7 +29,7 @@ func (s *Service) RevokeToken(ctx context.Context, r *limpetv1.RevokeTokenReques
 	if err := input.Text("reason", r.GetReason(), input.MaxText); err != nil {
 		return nil, err
 	}
-	if r.GetWithMade() && !s.cfg.Backend.View().HasLevel(5) {
+	if r.GetWithMade() && !s.cfg.Backend.View().Has(feature.TokenRecords) {
 		return nil, conflictError("with_made", "true", errNeedsUpgrade)
 	}
 	text := call.ActorTokenID(strings.TrimSpace(r.GetToken()))

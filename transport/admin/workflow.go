@@ -8,6 +8,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -56,7 +57,7 @@ func (s *Service) SetWorkflowPolicy(ctx context.Context, r *limpetv1.SetWorkflow
 	switch {
 	case r.Cleanup != nil:
 		set.Cleanup = r.Cleanup
-		if !s.view().HasLevel(6) {
+		if !s.view().Has(feature.DeleteWithRuns) {
 			return nil, conflictError("cleanup", r.GetCleanup(), errNeedsUpgrade)
 		}
 		err = input.OptionalName("cleanup", r.GetCleanup())
@@ -169,7 +170,7 @@ func workflowInfo(v state.View, w *state.Workflow) *limpetv1.WorkflowInfo {
 	if !ok {
 		return out
 	}
-	out.Notes = say.Missing(v.Unserved(ver), len(ver.Crons) > 0 && !v.HasLevel(5), len(ver.Filters) > 0 && !v.HasLevel(5))
+	out.Notes = say.Missing(v.Unserved(ver), len(ver.Crons) > 0 && !v.Has(feature.Schedules), len(ver.Filters) > 0 && !v.Has(feature.EventFilters))
 	if w.Cleanup != "" {
 		if refusal := fsm.CheckCleanup(v, w, w.Cleanup); refusal != nil {
 			out.Notes = append(out.Notes, "no state is freed: "+refusal.Error())

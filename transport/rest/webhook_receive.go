@@ -11,6 +11,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/trigger"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
@@ -201,7 +202,7 @@ func (s *server) pushWebhookEvent(r *http.Request, tenant state.TenantID, x *tri
 	}
 	view := s.Backend.View()
 	kept := func(id string) bool { _, ok := view.Event(id); return ok }
-	lasting := e.Delivery != "" && view.HasLevel(6)
+	lasting := e.Delivery != "" && view.Has(feature.DeliveryRecords)
 	id, err := e.ID(x, now, lasting, kept, call.NewID)
 	if err != nil {
 		return nil, nil, err

@@ -9,13 +9,12 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
 const (
-	// cleanupLevel is the first level of the cluster's rules that has cleanup workflows.
-	cleanupLevel = 6
 	// levelCheckInterval is how often a node with deferred cleanup workflows checks whether the level has risen.
 	levelCheckInterval = time.Second
 )
@@ -39,7 +38,7 @@ func (s *Services) setCleanupWorkflow(ctx context.Context, id state.WorkflowID, 
 	if err := input.Name("header "+limpetv1.HeaderCleanup, name); err != nil {
 		return err
 	}
-	if !v.HasLevel(cleanupLevel) {
+	if !v.Has(feature.Cleanup) {
 		s.deferCleanup(id, name) //nolint:contextcheck // the work continues after the call
 		s.cluster.Warn(ctx, fmt.Sprintf("workflow %q: its cleanup workflow %q applies when all nodes are upgraded; if this node restarts before that, restart the worker afterwards", w.Name, name))
 		return nil
@@ -65,7 +64,7 @@ func (s *Services) deferCleanup(id state.WorkflowID, name string) {
 // none are left, or when the node stops.
 func (s *Services) setDeferredCleanups() {
 	for !s.cfg.Hub.IsStopped() {
-		if !s.cfg.Backend.View().HasLevel(cleanupLevel) {
+		if !s.cfg.Backend.View().Has(feature.Cleanup) {
 			time.Sleep(levelCheckInterval)
 			continue
 		}

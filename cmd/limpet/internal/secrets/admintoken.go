@@ -13,6 +13,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -66,7 +67,7 @@ func (k *TokenKeeper) Run(ctx context.Context) {
 	}
 	said := ""
 	pollUntil(ctx, time.Second, func() bool {
-		if !k.Node.View().HasLevel(5) {
+		if !k.Node.View().Has(feature.TokenRecords) {
 			return false // some nodes still run an earlier release
 		}
 		err := k.recordToken(ctx)

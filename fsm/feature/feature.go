@@ -1,0 +1,139 @@
+// Package feature lists everything that differs between the levels of the cluster's rules.
+//
+// A level is a version of the state machine's rules. The state contains the level of the cluster, so all nodes apply
+// the same rules, even if their builds differ. The leader raises the level when all nodes know the next one. Code asks
+// for a feature and never for a number:
+//
+//	if s.Has(feature.Cleanup) { ... }
+//
+// Clusters are at level 2, 5, 6 or 7. No release knew level 3 or 4.
+package feature
+
+import "math"
+
+// Feature is a rule, command or field that exists from a certain level on. Every level has the zero Feature.
+type Feature struct {
+	level int
+	name  string
+}
+
+// Level returns the first level that has the feature.
+func (f Feature) Level() int { return f.level }
+
+// String returns the name of the feature for users. The state never stores this name, so it can be reworded.
+func (f Feature) String() string { return f.name }
+
+// This table is the history of the rules. Add new rows to the newest level, if no release has it yet. Never change the
+// level of a released row: old logs would lead to other states.
+//
+//nolint:gochecknoglobals // a table that is never changed; Go has no constants of a struct type
+var (
+	// Level 2 is the level of every cluster whose level was never raised, so its rules need no rows. A HARD run is
+	// pinned only to a worker that can run all of it, names that differ only in case are refused, and a workflow that
+	// returns to an earlier definition gets the version of this definition again. Release 236f2ee supports no later
+	// level.
+
+	// Level 5. Release 3a6ab9f3 supports no later level.
+
+	// Levels is the command that raises the level.
+	Levels = Feature{5, "levels of the rules"}
+	// ReasonCodes makes the state store reasons as codes with arguments, and no sentences.
+	ReasonCodes = Feature{5, "reasons as codes"}
+	// FullWaitReasons explains better why a task waits: a SOFT run that can use any worker also gets the reasons of the
+	// other workers, free slots are told from full ones, and a schedule timeout names several reasons.
+	FullWaitReasons = Feature{5, "full reasons for waiting tasks"}
+	// WorkerHistory makes a worker keep a record of its latest changes.
+	WorkerHistory = Feature{5, "the history of workers"}
+	// Tenants allows several tenants, with limits. Commands for an unknown tenant are refused, and reasons count only
+	// the tenant's own workers.
+	Tenants = Feature{5, "tenants"}
+	// TenantShares gives each tenant its own share of the stored audit records and events.
+	TenantShares = Feature{5, "shares of tenants"}
+	// TokenRecords makes the state keep a record of each new token, so that tokens can be listed.
+	TokenRecords = Feature{5, "records of tokens"}
+	// TokenRevocation lets operators revoke tokens.
+	TokenRevocation = Feature{5, "revoking tokens"}
+	// TokenRoles allows tokens with other roles than sdk and admin.
+	TokenRoles = Feature{5, "token roles other than sdk and admin"}
+	// KeyRetirement lets operators retire signing keys.
+	KeyRetirement = Feature{5, "retiring signing keys"}
+	// Schedules start runs at given times. The crons that a workflow declares become schedules.
+	Schedules = Feature{5, "schedules"}
+	// EventFilters decide which events start a workflow.
+	EventFilters = Feature{5, "event filters"}
+	// Webhooks turn HTTP requests into events.
+	Webhooks = Feature{5, "webhooks"}
+	// AwaitedEventsWhenFull accepts an event that tasks wait for, even if there is no room for the runs that it starts.
+	AwaitedEventsWhenFull = Feature{5, "awaited events in a full cluster"}
+	// IdempotencyKeys prevent a second run with the same key.
+	IdempotencyKeys = Feature{5, "idempotency keys"}
+	// ConcurrencyLimits limit how many runs or tasks with the same key are active.
+	ConcurrencyLimits = Feature{5, "concurrency limits"}
+	// SharedConcurrencyLimits are concurrency limits that several workflows of a tenant share.
+	SharedConcurrencyLimits = Feature{5, "tenant-wide concurrency limits"}
+	// RateLimits limit how many tasks start in a window of time.
+	RateLimits = Feature{5, "rate limits"}
+	// BatchTasks handle the inputs of several runs in one call.
+	BatchTasks = Feature{5, "batch tasks"}
+	// Restore replaces the state of a running cluster with a backup. The cluster then begins a new era.
+	Restore = Feature{5, "restoring a backup"}
+
+	// Level 6. Release 711d40b3 supports no later level. The leader raises the level only when all nodes have the same
+	// state, so differences that release 3a6ab9f3 left between the nodes of an upgraded cluster end here.
+
+	// SnapshotFormat2 makes nodes write snapshots in format 2, which older releases can't read.
+	SnapshotFormat2 = Feature{6, "snapshots of format 2"}
+	// DurableTasks store their steps, so that they can wait without a worker, and continue after a failure.
+	DurableTasks = Feature{6, "durable tasks"}
+	// Cleanup lets a workflow name a cleanup workflow, whose runs free the state that ended runs leave on workers.
+	Cleanup = Feature{6, "cleanup workflows"}
+	// RestartOnLost is the on_lost policy "restart": a run starts again if its worker is lost.
+	RestartOnLost = Feature{6, `the on_lost policy "restart"`}
+	// WorkflowPause lets operators pause workflows.
+	WorkflowPause = Feature{6, "pausing workflows"}
+	// DeleteWithRuns allows the deletion of a workflow that has runs.
+	DeleteWithRuns = Feature{6, "deleting a workflow that has runs"}
+	// CaseSensitiveNames allows workflows whose names differ only in case.
+	CaseSensitiveNames = Feature{6, "workflow names that differ only in case"}
+	// RetryAfter lets the report of a failure choose the delay before the retry.
+	RetryAfter = Feature{6, "retry delays that workers choose"}
+	// DeliveryRecords makes the state remember the deliveries to webhooks for days, and ignore their repetitions.
+	DeliveryRecords = Feature{6, "records of deliveries to webhooks"}
+	// WokenRuns makes an event list the runs that were waiting for it.
+	WokenRuns = Feature{6, "lists of the runs that events wake"}
+	// SteadySleepTimers makes a sleep condition keep its timer while other conditions are checked.
+	SteadySleepTimers = Feature{6, "steady timers of sleep conditions"}
+	// ShortTimeoutReasons shortens the reason for the schedule timeout of a pinned SOFT run if there are many workers.
+	ShortTimeoutReasons = Feature{6, "short reasons for schedule timeouts"}
+	// ExpressionFaults stores more about a broken expression: the part of a limit that has failed, and the error that
+	// left an event without an idempotency key.
+	ExpressionFaults = Feature{6, "details of broken expressions"}
+	// ExactNumbers writes large whole numbers in keys without an exponent, such as 1000000 instead of 1e+06.
+	ExactNumbers = Feature{6, "exact numbers in keys"}
+	// KeyRelease lets operators release an idempotency key before it expires.
+	KeyRelease = Feature{6, "releasing idempotency keys"}
+	// KeyTakeover lets a run that repeats a run from the history take over the idempotency key of that run.
+	KeyTakeover = Feature{6, "repeating runs that hold an idempotency key"}
+	// RateLimitResume lets operators end the pause of a rate limit.
+	RateLimitResume = Feature{6, "resuming rate limits"}
+	// RateQueueSkipping skips the other queues of a stored rate limit if it has no room for a single unit.
+	RateQueueSkipping = Feature{6, "skipping the queues of a used rate limit"}
+	// ExhaustedSchedules marks a schedule whose cron expression matches no later time.
+	ExhaustedSchedules = Feature{6, "exhausted schedules"}
+	// LastingCronPause keeps a declared schedule paused when a new version of the workflow changes its cron expression.
+	LastingCronPause = Feature{6, "pauses that outlast a change of the cron expression"}
+
+	// Level 7.
+
+	// ScheduleOnLost makes the runs of a schedule get the policy for lost workers from its metadata.
+	ScheduleOnLost = Feature{7, "on_lost policies of schedules"}
+	// EventPriority makes events store their priority, so that a replay keeps it.
+	EventPriority = Feature{7, "stored priorities of events"}
+	// AppliedTimeouts makes the reason for a timeout name the time that really applied, with all extensions.
+	AppliedTimeouts = Feature{7, "exact times in reasons for timeouts"}
+	// StoppedWorkerReasons makes stored reasons distinguish workers that have stopped or drained from lost ones.
+	StoppedWorkerReasons = Feature{7, "reasons that name stopped workers"}
+
+	// Unsupported stands for options of workflows that no level of this build has.
+	Unsupported = Feature{math.MaxInt, "unsupported options"}
+)
