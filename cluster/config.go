@@ -7,11 +7,11 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/cluster/group"
 	"github.com/limpet-dev/limpet/cluster/lease"
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
-	"github.com/limpet-dev/limpet/cluster/setting"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -145,16 +145,16 @@ func DefaultConfig() Config {
 	}
 }
 
-// SettingError describes an invalid setting, see [setting.Error].
-type SettingError = setting.Error
+// SettingError describes an invalid setting, see [configcheck.Error].
+type SettingError = configcheck.Error
 
 // Validate returns a [SettingError] for the first invalid setting.
 func (c *Config) Validate() error {
 	if !regexp.MustCompile(`^[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?$`).MatchString(c.Name) {
-		return setting.Invalid("Name", c.Name, "must have 1 to 63 characters (a-z, 0-9, dot or hyphen), and start and end with a letter or digit")
+		return configcheck.Invalid("Name", c.Name, "must have 1 to 63 characters (a-z, 0-9, dot or hyphen), and start and end with a letter or digit")
 	}
 	if c.DataDir == "" && !c.Dev {
-		return setting.Invalid("DataDir", c.DataDir, "must be a directory; only development nodes can run without one")
+		return configcheck.Invalid("DataDir", c.DataDir, "must be a directory; only development nodes can run without one")
 	}
 	for _, check := range []func() error{c.validateAddresses, c.validateFormation, c.validateTimes, c.Raft.Validate} {
 		if err := check(); err != nil {
@@ -165,8 +165,8 @@ func (c *Config) Validate() error {
 }
 
 func (c *Config) validateAddresses() error {
-	peers := setting.Address{Field: "PeerListen", Listen: c.PeerListen, AdvertiseField: "PeerAdvertise", Advertise: c.PeerAdvertise}
-	gossip := setting.Address{Field: "GossipListen", Listen: c.GossipListen, AdvertiseField: "GossipAdvertise", Advertise: c.GossipAdvertise}
+	peers := configcheck.Address{Field: "PeerListen", Listen: c.PeerListen, AdvertiseField: "PeerAdvertise", Advertise: c.PeerAdvertise}
+	gossip := configcheck.Address{Field: "GossipListen", Listen: c.GossipListen, AdvertiseField: "GossipAdvertise", Advertise: c.GossipAdvertise}
 	return cmp.Or(peers.Check(), gossip.Check())
 }
 
@@ -186,12 +186,12 @@ func (c *Config) validateTimes() error {
 		{"VouchInterval", c.VouchInterval},
 		{"ResendAfter", c.ResendAfter},
 	} {
-		if err := setting.CheckDuration(d.field, d.got); err != nil {
+		if err := configcheck.CheckDuration(d.field, d.got); err != nil {
 			return err
 		}
 	}
 	if c.MaxWaiting < 1 {
-		return setting.Invalid("MaxWaiting", c.MaxWaiting, "must be 1 or more")
+		return configcheck.Invalid("MaxWaiting", c.MaxWaiting, "must be 1 or more")
 	}
 	return cmp.Or(c.Disk.Validate(), c.History.Validate(), c.Lease.Validate(c.VouchInterval))
 }

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/limpet-dev/limpet/cluster/setting"
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 )
 
 // RaftConfig configures the timing of Raft, its snapshots and its log.
@@ -46,23 +46,23 @@ func DefaultRaftConfig() RaftConfig {
 func (r *RaftConfig) Validate() error {
 	switch {
 	case r.Heartbeat < 10*time.Millisecond:
-		return setting.Invalid("Raft.Heartbeat", r.Heartbeat, "must be 10ms or more")
+		return configcheck.Invalid("Raft.Heartbeat", r.Heartbeat, "must be 10ms or more")
 	case r.Election < r.Heartbeat:
-		return setting.Invalid("Raft.Election", r.Election, fmt.Sprintf("must not be less than Raft.Heartbeat, %v", r.Heartbeat))
+		return configcheck.Invalid("Raft.Election", r.Election, fmt.Sprintf("must not be less than Raft.Heartbeat, %v", r.Heartbeat))
 	case r.Lease < 5*time.Millisecond || r.Lease > r.Heartbeat:
-		return setting.Invalid("Raft.Lease", r.Lease, fmt.Sprintf("must be 5ms to Raft.Heartbeat, %v", r.Heartbeat))
+		return configcheck.Invalid("Raft.Lease", r.Lease, fmt.Sprintf("must be 5ms to Raft.Heartbeat, %v", r.Heartbeat))
 	case r.CommitTimeout < time.Millisecond || r.CommitTimeout >= r.Heartbeat:
-		return setting.Invalid("Raft.CommitTimeout", r.CommitTimeout, fmt.Sprintf("must be 1ms to less than Raft.Heartbeat, %v", r.Heartbeat))
+		return configcheck.Invalid("Raft.CommitTimeout", r.CommitTimeout, fmt.Sprintf("must be 1ms to less than Raft.Heartbeat, %v", r.Heartbeat))
 	case r.TrailingLogs < 64:
-		return setting.Invalid("Raft.TrailingLogs", r.TrailingLogs, "must be 64 or more")
+		return configcheck.Invalid("Raft.TrailingLogs", r.TrailingLogs, "must be 64 or more")
 	case r.TrailingBytes < 1<<20:
-		return setting.Invalid("Raft.TrailingBytes", r.TrailingBytes, "must be 1 MiB or more")
+		return configcheck.Invalid("Raft.TrailingBytes", r.TrailingBytes, "must be 1 MiB or more")
 	case r.SnapshotThreshold < 16:
-		return setting.Invalid("Raft.SnapshotThreshold", r.SnapshotThreshold, "must be 16 or more")
+		return configcheck.Invalid("Raft.SnapshotThreshold", r.SnapshotThreshold, "must be 16 or more")
 	case r.SnapshotBytes < 1<<20:
-		return setting.Invalid("Raft.SnapshotBytes", r.SnapshotBytes, "must be 1 MiB or more")
+		return configcheck.Invalid("Raft.SnapshotBytes", r.SnapshotBytes, "must be 1 MiB or more")
 	case r.SnapshotRetain < 1:
-		return setting.Invalid("Raft.SnapshotRetain", r.SnapshotRetain, "must be 1 or more")
+		return configcheck.Invalid("Raft.SnapshotRetain", r.SnapshotRetain, "must be 1 or more")
 	}
-	return setting.CheckDuration("Raft.SnapshotInterval", r.SnapshotInterval)
+	return configcheck.CheckDuration("Raft.SnapshotInterval", r.SnapshotInterval)
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/limpet-dev/limpet/cluster/setting"
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 )
 
 // Each setting is valid at its limit, and invalid just beyond it.
@@ -39,7 +39,7 @@ func TestRaftConfigValidate(t *testing.T) {
 	} {
 		r := DefaultRaftConfig()
 		c.set(&r)
-		var wrong *setting.Error
+		var wrong *configcheck.Error
 		if err := r.Validate(); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
 			t.Errorf("%+v: got %v, want an error for %q", r, err, c.wrong)
 		}

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/cluster/history"
-	"github.com/limpet-dev/limpet/cluster/setting"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
@@ -23,7 +23,7 @@ func TestBoundsValidate(t *testing.T) {
 		{history.Bounds{MaxAge: time.Minute - 1, MaxBytes: 16 << 20}, "History.MaxAge"},
 		{history.Bounds{MaxAge: time.Minute, MaxBytes: 16<<20 - 1}, "History.MaxBytes"},
 	} {
-		var wrong *setting.Error
+		var wrong *configcheck.Error
 		if err := c.bounds.Validate(); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
 			t.Errorf("%+v: got %v, want an error for %q", c.bounds, err, c.wrong)
 		}

@@ -18,7 +18,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/limpet-dev/limpet/cluster/setting"
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
@@ -60,9 +60,9 @@ type Bounds struct {
 func (b Bounds) Validate() error {
 	switch {
 	case b.MaxAge < time.Minute:
-		return setting.Invalid("History.MaxAge", b.MaxAge, "must be 1m or more")
+		return configcheck.Invalid("History.MaxAge", b.MaxAge, "must be 1m or more")
 	case b.MaxBytes < 1<<24:
-		return setting.Invalid("History.MaxBytes", b.MaxBytes, "must be 16 MiB or more")
+		return configcheck.Invalid("History.MaxBytes", b.MaxBytes, "must be 16 MiB or more")
 	}
 	return nil
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/limpet-dev/limpet/cluster/setting"
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 )
 
 // Each setting is valid at its limit, and invalid just beyond it.
@@ -25,7 +25,7 @@ func TestConfigValidate(t *testing.T) {
 		{Config{TTL: 3 * time.Second, Grace: time.Second}, time.Second, ""},
 		{Config{TTL: 3*time.Second - 1, Grace: time.Second}, time.Second, "Lease.TTL"},
 	} {
-		var wrong *setting.Error
+		var wrong *configcheck.Error
 		if err := c.cfg.Validate(c.every); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
 			t.Errorf("%+v, reported every %v: got %v, want an error for %q", c.cfg, c.every, err, c.wrong)
 		}

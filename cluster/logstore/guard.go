@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/limpet-dev/limpet/cluster/setting"
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/files"
 )
@@ -43,9 +43,9 @@ func DefaultDisk() DiskConfig { return DiskConfig{WriteDeadline: 2 * time.Second
 // Validate returns an error for the first invalid setting.
 func (c DiskConfig) Validate() error {
 	if c.Failures < 1 {
-		return setting.Invalid("Disk.Failures", c.Failures, "must be 1 or more")
+		return configcheck.Invalid("Disk.Failures", c.Failures, "must be 1 or more")
 	}
-	return setting.CheckDuration("Disk.WriteDeadline", c.WriteDeadline)
+	return configcheck.CheckDuration("Disk.WriteDeadline", c.WriteDeadline)
 }
 
 // writeGuard is the log store and the stable store that Raft uses. It performs one write at a time, each in a goroutine of

@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 	bbolterrors "go.etcd.io/bbolt/errors"
 
-	"github.com/limpet-dev/limpet/cluster/setting"
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/internal/boltfile"
 	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/testkit"
@@ -232,7 +232,7 @@ func TestDiskConfigValidate(t *testing.T) {
 		{DiskConfig{WriteDeadline: shortest}, "Disk.Failures"},
 		{DiskConfig{WriteDeadline: shortest - 1, Failures: 1}, "Disk.WriteDeadline"},
 	} {
-		var wrong *setting.Error
+		var wrong *configcheck.Error
 		if err := c.cfg.Validate(); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
 			t.Errorf("%+v: got %v, want an error for %q", c.cfg, err, c.wrong)
 		}

@@ -4,12 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"strings"
-	"sync"
 	"time"
-
-	"github.com/hashicorp/raft"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -37,29 +32,6 @@ func (n *Nodes) lockMembership(ctx context.Context) (unlock func(), err error) {
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: another change of the cluster's nodes is in progress: %w", clusterapi.ErrUnavailable, context.Cause(ctx))
 	}
-}
-
-// wasRemovedWhileRunning reports whether this leader removed a node less than a minute ago while the node was running.
-// Such a node must not be added again while it shuts down.
-func (n *Nodes) wasRemovedWhileRunning(name string) bool {
-	at, ok := n.removedAt.Load(name)
-	if !ok {
-		return false
-	}
-	when, ok := at.(time.Time)
-	return ok && time.Since(when) < time.Minute
-}
-
-// Remove removes a node from the cluster permanently. It returns an error that wraps [ErrRefused] and says what to do
-// if the remaining voters would have no live majority, or if the node is running and force is false. If there is no
-// node with this name, the error wraps [clusterapi.ErrNoNode].
-func (n *Nodes) Remove(ctx context.Context, name string, force bool) error {
-	return n.askLeader(ctx, &limpetv1.MembershipRequest{Action: limpetv1.MembershipRequest_REMOVE, Node: name, Force: force})
-}
-
-// Transfer transfers the leadership to another node that answers and has a recent log.
-func (n *Nodes) Transfer(ctx context.Context) error {
-	return n.askLeader(ctx, &limpetv1.MembershipRequest{Action: limpetv1.MembershipRequest_TRANSFER})
 }
 
 // askLeader makes a membership change if this node is the leader, and otherwise sends the request to the leader. During
@@ -192,113 +164,5 @@ func (n *Nodes) executeRequest(ctx context.Context, r *limpetv1.MembershipReques
 	}
 }
 
-func (n *Nodes) transferLeadership(ctx context.Context) error {
-	if CountVoters(n.Servers()) < 2 {
-		return fmt.Errorf("%w: no other node can vote", ErrRefused)
-	}
-	if err := n.cfg.Leadership.HandOver(ctx); err != nil {
-		return fmt.Errorf("transfer leadership: %w", err)
-	}
-	return nil
-}
-
-// removeServer removes a node from Raft's configuration. Only the leader can do this.
-func (n *Nodes) removeServer(ctx context.Context, name string, force bool) error {
-	unlock, err := n.lockMembership(ctx)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	alive, abstaining := n.reachableNodes(ctx)
-	canVote := maps.Clone(alive)
-	maps.DeleteFunc(canVote, func(other string, _ bool) bool { return abstaining[other] })
-	if err := checkRemoval(name, n.Servers(), canVote); err != nil {
-		return n.confirmNoNodeError(ctx, err)
-	}
-	if alive[name] && !force {
-		return fmt.Errorf("%w: node %q is running: stop it first, remove it with `limpet cluster leave --addr ADDRESS`, or use --force",
-			ErrRefused, name)
-	}
-	if m, ok := n.gossip.table.findMember(name); ok && m.State == Alive && name != n.cfg.Name {
-		n.removedAt.Store(name, time.Now())
-		ask, cancel := context.WithTimeout(ctx, time.Second)
-		defer cancel()
-		if _, err := n.askNode(ask, name, m.Meta.GetPeerAddr(), &limpetv1.MembershipRequest{Action: limpetv1.MembershipRequest_RETIRE}); err != nil {
-			n.log.Debug("failed to notify the removed node", "node", name, "error", err)
-		}
-	}
-	if err := n.cfg.Raft.Remove(ctx, raft.ServerID(name)); err != nil {
-		return fmt.Errorf("%w: it is unknown whether node %q was removed; check with `limpet cluster status`: %w", clusterapi.ErrUnavailable, name, err)
-	}
-	n.log.Info("removed node from the cluster", "node", name)
-	return nil
-}
-
-// confirmNoNodeError returns err, the error with which checkRemoval refused a removal. If err says that there is no
-// such node, an earlier removal of the node may not be committed yet, and the next leader could undo it. So
-// confirmNoNodeError first waits until all earlier changes are committed.
-func (n *Nodes) confirmNoNodeError(ctx context.Context, err error) error {
-	if !errors.Is(err, clusterapi.ErrNoNode) {
-		return err
-	}
-	if b := n.cfg.Raft.Barrier(ctx); b != nil {
-		return fmt.Errorf("%w: read the latest change of the cluster's nodes: %w", clusterapi.ErrUnavailable, b)
-	}
-	return err
-}
-
-// reachableNodes returns the names of the servers that answer now, and of the servers among them that abstain. Gossip
-// isn't enough, because it needs seconds to notice a dead node, and a removal in that time could cost the quorum.
-func (n *Nodes) reachableNodes(ctx context.Context) (alive, abstaining map[string]bool) {
-	ctx, cancel := context.WithTimeout(ctx, reachableTimeout)
-	defer cancel()
-	var all sync.WaitGroup
-	var mu sync.Mutex
-	alive, abstaining = map[string]bool{n.cfg.Name: true}, map[string]bool{}
-	for _, s := range n.Others() {
-		all.Go(func() {
-			status, err := n.askStatus(ctx, string(s.ID), n.PeerAddrOf(s), &limpetv1.NodeStatusRequest{})
-			mu.Lock()
-			defer mu.Unlock()
-			alive[string(s.ID)], abstaining[string(s.ID)] = err == nil, status.GetAbstains()
-		})
-	}
-	all.Wait()
-	return alive, abstaining
-}
-
 // reachableTimeout limits how long reachableNodes waits for answers.
 const reachableTimeout = 500 * time.Millisecond
-
-// checkRemoval returns an error if the node doesn't belong to the cluster, or if the cluster would have no live
-// majority without it.
-func checkRemoval(name string, servers []raft.Server, alive map[string]bool) error {
-	if !IsServer(name, servers) {
-		names := make([]string, len(servers))
-		for i, s := range servers {
-			names[i] = string(s.ID)
-		}
-		return fmt.Errorf("%w; the nodes of this cluster are %s", clusterapi.ErrNoNode, strings.Join(names, ", "))
-	}
-	voters, live := 0, 0
-	var dead []string
-	for _, s := range servers {
-		if string(s.ID) == name || s.Suffrage != raft.Voter {
-			continue
-		}
-		voters++
-		if alive[string(s.ID)] {
-			live++
-		} else {
-			dead = append(dead, string(s.ID))
-		}
-	}
-	switch need := voters/2 + 1; {
-	case voters == 0:
-		return clusterapi.Mark(fmt.Errorf("%w: node %q is the last node that can vote; to delete the cluster, stop the node and delete its data directory", ErrRefused, name), errLastVoter)
-	case live < need:
-		return clusterapi.Mark(fmt.Errorf("%w: without node %q, %d of %d nodes would be alive, but %d are needed; first start or replace %s",
-			ErrRefused, name, live, voters, need, strings.Join(dead, ", ")), errNoMajority)
-	}
-	return nil
-}

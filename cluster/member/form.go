@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cluster/setting"
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 )
 
 const (
@@ -220,14 +220,14 @@ func (n *Nodes) askPromise(ctx context.Context, m Member, names []string) string
 func CheckFormation(expect int, join []string, dev bool) error {
 	for _, j := range join {
 		if _, _, err := net.SplitHostPort(j); err != nil {
-			return setting.Invalid("Join", j, "must be host:port, the gossip address of a node")
+			return configcheck.Invalid("Join", j, "must be host:port, the gossip address of a node")
 		}
 	}
 	switch {
 	case expect < 0 || expect > 9:
-		return setting.Invalid("BootstrapExpect", expect, "must be 0 to 9; use 1, 3 or 5")
+		return configcheck.Invalid("BootstrapExpect", expect, "must be 0 to 9; use 1, 3 or 5")
 	case expect != 1 && len(join) == 0 && !dev:
-		return setting.Invalid("Join", "", "must name at least one other node unless BootstrapExpect is 1")
+		return configcheck.Invalid("Join", "", "must name at least one other node unless BootstrapExpect is 1")
 	}
 	return nil
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cluster/setting"
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 )
 
 // newFormation returns the formation of the empty node b, which expects three nodes and knows none yet.
@@ -122,7 +122,7 @@ func TestCheckFormation(t *testing.T) {
 		{-1, seed, false, "BootstrapExpect"},
 		{3, []string{seed[0], "10.0.0.1"}, false, "Join"},
 	} {
-		var wrong *setting.Error
+		var wrong *configcheck.Error
 		if err := CheckFormation(c.expect, c.join, c.dev); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
 			t.Errorf("%d nodes, join %q, dev %v: got %v, want an error for %q", c.expect, c.join, c.dev, err, c.wrong)
 		}

@@ -20,7 +20,7 @@ func (n *Nodes) hasRecentLog(id raft.ServerID, maxMissing uint64) bool {
 
 // updateHealth checks all servers and records since when each one has been healthy. It returns the server that should
 // get its vote now, or "".
-func (c *admission) updateHealth() (next string) {
+func (c *serverManager) updateHealth() (next string) {
 	n := c.nodes
 	servers := n.Servers()
 	list := make([]VoteCandidate, len(servers))

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/limpet-dev/limpet/cluster/setting"
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
 )
 
@@ -95,13 +95,13 @@ func Fingerprint(key []byte) string {
 func CheckKeys(primary []byte, others [][]byte, dev bool) error {
 	for i, k := range others {
 		if !validKey(k) {
-			return setting.Invalid(fmt.Sprintf("OldKeys[%d]", i), fmt.Sprintf("%d bytes", len(k)), "must be 16, 24 or 32 bytes")
+			return configcheck.Invalid(fmt.Sprintf("OldKeys[%d]", i), fmt.Sprintf("%d bytes", len(k)), "must be 16, 24 or 32 bytes")
 		}
 	}
 	if validKey(primary) || len(primary) == 0 && dev && len(others) == 0 {
 		return nil
 	}
-	return setting.Invalid("ClusterKey", fmt.Sprintf("%d bytes", len(primary)), "must be 16, 24 or 32 bytes, the same on all nodes")
+	return configcheck.Invalid("ClusterKey", fmt.Sprintf("%d bytes", len(primary)), "must be 16, 24 or 32 bytes, the same on all nodes")
 }
 
 func validKey(k []byte) bool { return len(k) == 16 || len(k) == 24 || len(k) == 32 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/limpet-dev/limpet/cluster/setting"
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
 )
@@ -129,7 +129,7 @@ func TestCheckKeys(t *testing.T) {
 		{key(8), nil, true, "ClusterKey"},
 		{key(32), [][]byte{key(32), key(33)}, false, "OldKeys[1]"},
 	} {
-		var wrong *setting.Error
+		var wrong *configcheck.Error
 		if err := CheckKeys(c.primary, c.others, c.dev); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
 			t.Errorf("primary key of %d bytes, %d other keys, dev %v: got %v, want an error for %q", len(c.primary), len(c.others), c.dev, err, c.wrong)
 		}

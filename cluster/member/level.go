@@ -39,7 +39,7 @@ func SupportedLevel(meta *limpetv1.GossipMeta) int { return levelOrFirst(meta.Ge
 func levelOrFirst(level uint32) int { return max(int(level), state.FirstLevel) }
 
 // raiseLevel raises the level of the cluster's rules if all servers have supported a newer level for long enough.
-func (c *admission) raiseLevel(ctx context.Context) {
+func (c *serverManager) raiseLevel(ctx context.Context) {
 	n := c.nodes
 	level := n.cfg.View().Level()
 	if level >= n.cfg.Level { // this build supports no newer level

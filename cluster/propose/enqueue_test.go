@@ -20,7 +20,7 @@ import (
 
 // saturate makes a proposer refuse all new runs.
 func saturate(p *Proposer) {
-	a := p.admission
+	a := p.loadControl
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.load.mode, a.load.delayedShare, a.load.timeWithoutOverload = modeSaturated, 1e9, -time.Hour
@@ -29,7 +29,7 @@ func saturate(p *Proposer) {
 
 // setBudget makes a proposer saturated, with a budget for this number of new runs.
 func setBudget(p *Proposer, runs float64) {
-	a := p.admission
+	a := p.loadControl
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.load.mode, a.decision.saturated, a.decision.budget = modeSaturated, true, runs
@@ -37,9 +37,9 @@ func setBudget(p *Proposer, runs float64) {
 
 // budgetOf returns how many new runs a saturated proposer still accepts.
 func budgetOf(p *Proposer) float64 {
-	p.admission.mu.Lock()
-	defer p.admission.mu.Unlock()
-	return p.admission.decision.budget
+	p.loadControl.mu.Lock()
+	defer p.loadControl.mu.Unlock()
+	return p.loadControl.decision.budget
 }
 
 // localRoute is the route from the leader's node to its own proposer.

@@ -91,15 +91,15 @@ type Config struct {
 // After an error, the outcome of an entry is unknown, so the head may be wrong. Run and Collect return, and the next
 // leadership needs a new Proposer.
 type Proposer struct {
-	cfg       Config
-	queue     *queue
-	head      *fsm.Machine
-	view      state.View   // view of the state in head, which changes with head
-	cursor    state.Cursor // position at which the next call of Decide continues
-	admission *admission
-	memory    memoryGuard
-	pacer     *pacer
-	packer    pack.Packer
+	cfg         Config
+	queue       *queue
+	head        *fsm.Machine
+	view        state.View   // view of the state in head, which changes with head
+	cursor      state.Cursor // position at which the next call of Decide continues
+	loadControl *loadControl
+	memory      memoryGuard
+	pacer       *pacer
+	packer      pack.Packer
 
 	inFlightSlots chan struct{} // contains one element for each entry in flight
 	slotFreed     chan struct{} // capacity 1; signals that an entry is no longer in flight
@@ -130,7 +130,7 @@ func New(cfg Config) *Proposer {
 		inFlightSlots: make(chan struct{}, maxInFlight), slotFreed: make(chan struct{}, 1), inFlight: make(chan proposal, maxInFlight),
 	}
 	p.memory.ownMemory = cfg.Memory
-	p.admission = newAdmission(&p.cfg, p.view.Counts(), time.Now())
+	p.loadControl = newLoadControl(&p.cfg, p.view.Counts(), time.Now())
 	p.newestInstant.Store(int64(cfg.Head.Stamp().Instant))
 	return p
 }
@@ -258,7 +258,7 @@ func (p *Proposer) proposeNext(undecided bool) (more bool, err error) {
 	}
 	b.data = nil // the commands are in the encoded entry now
 	out := draft.Outcome()
-	p.admission.recordEntry(endedRuns(out.Effects), b.oldestWait, p.view.Counts(), time.Now())
+	p.loadControl.recordEntry(endedRuns(out.Effects), b.oldestWait, p.view.Counts(), time.Now())
 	if p.cfg.Speculated != nil {
 		p.cfg.Speculated(Speculation{Data: data, From: from, View: p.head.View(), Outcome: out})
 	}
@@ -359,7 +359,7 @@ func (p *Proposer) Collect(ctx context.Context) error {
 			p.pacer.recordCommit(len(e.batch.cmds), p.queue.len(), took)
 			p.queue.forgetRequestIDs(e.batch.cmds)
 			now := time.Now()
-			p.admission.recordCommit(e.batch.reports, e.batch.totalReportWait+time.Duration(e.batch.reports)*now.Sub(e.batch.takenAt), now)
+			p.loadControl.recordCommit(e.batch.reports, e.batch.totalReportWait+time.Duration(e.batch.reports)*now.Sub(e.batch.takenAt), now)
 			<-p.inFlightSlots
 			signal(p.slotFreed)
 		}

@@ -47,7 +47,7 @@ func TestSpeculationIsReportedBeforeTheEntryIsProposed(t *testing.T) {
 
 func TestWriteTimeCoversWritesSinceThePreviousCall(t *testing.T) {
 	var h clusterapi.DiskHealth
-	a := admission{cfg: &Config{Disk: func() clusterapi.DiskHealth { return h }}}
+	a := loadControl{cfg: &Config{Disk: func() clusterapi.DiskHealth { return h }}}
 	for i, c := range []struct {
 		writes      uint64
 		spent, want time.Duration

@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/limpet-dev/limpet/cluster"
+	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/cluster/logstore"
-	"github.com/limpet-dev/limpet/cluster/setting"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
@@ -101,7 +101,7 @@ func (s *settings) checkAddresses() error {
 			}
 			continue
 		}
-		if setting.IsUnspecified(host) {
+		if configcheck.IsUnspecified(host) {
 			addrs, _ := net.InterfaceAddrs()
 			if host = firstAddress(addrs); host == "" {
 				return s.invalidSetting("advertise-"+a.name, "", fmt.Sprintf("must be set, because --%s listens on all addresses and this machine has only loopback addresses", a.name))
@@ -118,7 +118,7 @@ func (s *settings) checkAddresses() error {
 func listensOn(listenHost, host string) bool {
 	ip := net.ParseIP(host)
 	v6 := ip != nil && ip.To4() == nil
-	return listenHost == host || setting.IsUnspecified(listenHost) && (v6 || listenHost != "::") && (!v6 || listenHost != "0.0.0.0")
+	return listenHost == host || configcheck.IsUnspecified(listenHost) && (v6 || listenHost != "::") && (!v6 || listenHost != "0.0.0.0")
 }
 
 func (s *settings) checkLimits() error {

@@ -38,10 +38,10 @@ var layers = []layer{
 	// A package below cluster that has its own row can't import the package cluster, or other packages with such a row.
 	{dir: "cluster/abstain", allowedDirs: []string{"api", "cluster/logstore", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/forward", allowedDirs: []string{"api", "fsm", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/pack", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/setting", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/lease", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/clustertest", "cluster/setting"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/logstore", allowedDirs: []string{"cluster/setting", "internal/files", "internal/boltfile", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/member", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/levels", "cluster/setting", "cluster/workergossip", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
+	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/pack", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/configcheck", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/lease", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/clustertest", "cluster/configcheck"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/logstore", allowedDirs: []string{"cluster/configcheck", "internal/files", "internal/boltfile", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/member", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/levels", "cluster/configcheck", "cluster/workergossip", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
 	{dir: "cluster/propose", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/forward", "cluster/pack", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/raftnet", allowedDirs: []string{"cluster/quorum", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	// The external tests of transport need the explanations of the scheduler.

@@ -17,12 +17,3 @@ func TestMarkedErrorMatchesSentinel(t *testing.T) {
 		t.Errorf("got error %v, want ErrOverloaded with the time to wait", full)
 	}
 }
-
-func TestNilObserverIsIgnored(t *testing.T) {
-	var took time.Duration
-	Observer(nil).Observe(time.Second)
-	Observer(func(d time.Duration) { took = d }).Observe(time.Second)
-	if took != time.Second {
-		t.Errorf("got %v, want 1s", took)
-	}
-}

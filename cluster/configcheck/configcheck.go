@@ -1,5 +1,5 @@
-// Package setting contains the error for invalid node settings, and functions that check settings for several packages.
-package setting
+// Package configcheck contains the error for an invalid field of cluster.Config, and checks that several packages share.
+package configcheck
 
 import (
 	"fmt"

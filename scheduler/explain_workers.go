@@ -177,3 +177,40 @@ func (c *tenantWorkers) bestVerdicts(t *state.TaskRun, limit int) (top []verdict
 	})
 	return top, others
 }
+
+// maxVerdicts limits how many workers are listed in the explanation of a waiting task run.
+const maxVerdicts = 20
+
+const (
+	eligibleVerdict = "eligible"
+	rejectedVerdict = "rejected"
+)
+
+// workerVerdicts reports which workers may take a task run. best lists the eligible workers first, and then those with the
+// fewest objections. rest counts the others by their first objection.
+func workerVerdicts(c *tenantWorkers, t *state.TaskRun) (best []*limpetv1.WorkerVerdict, rest []*limpetv1.VerdictCount) {
+	top, rest := c.bestVerdicts(t, maxVerdicts)
+	for _, x := range top {
+		best = append(best, verdictMessage(c.View, t, x))
+	}
+	return best, rest
+}
+
+func verdictMessage(v state.View, t *state.TaskRun, x verdict) *limpetv1.WorkerVerdict {
+	out := &limpetv1.WorkerVerdict{Id: string(x.worker.ID), Name: x.worker.Name, Verdict: eligibleVerdict, LabelScore: x.score, Load: x.load}
+	for _, why := range x.objections {
+		out.Verdict = rejectedVerdict
+		out.Reasons = append(out.Reasons, &limpetv1.Objection{Code: why.Code.Name(), Text: objectionText(v, x.worker, t, why)})
+	}
+	return out
+}
+
+func addToVerdictCount(list []*limpetv1.VerdictCount, code string) []*limpetv1.VerdictCount {
+	for _, c := range list {
+		if c.GetCode() == code {
+			c.Count++
+			return list
+		}
+	}
+	return append(list, &limpetv1.VerdictCount{Code: code, Count: 1})
+}

@@ -2,9 +2,13 @@ package propose
 
 import (
 	"math"
+	"sync"
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/forward/throttle"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Constants of the load control. DESIGN.md contains the formulas and the reasons.
@@ -29,6 +33,150 @@ const (
 	minBudgetRate              = 16                          // minimum growth of the budget for new runs, in runs per second
 	drainingBudgetShare        = 0.5                         // while too many task runs wait for a slot, each run that ends adds only this part of a run to the budget for new runs
 )
+
+// Load reports the load that the leader has measured. It leaves Refused and Repeats at 0, because the node counts these
+// itself.
+func (p *Proposer) Load() clusterapi.Load { return p.loadControl.currentLoad(time.Now()) }
+
+// loadControl decides which new runs the leader accepts. It measures the load in samples, and [evaluateSample] makes a
+// decision from each sample.
+type loadControl struct {
+	cfg *Config
+
+	mu             sync.Mutex
+	load           loadState
+	decision       decision
+	sample         loadSample            // the current sample
+	sampleStart    time.Time             // when the current sample began
+	lastDiskHealth clusterapi.DiskHealth // statistics at the end of the previous sample
+}
+
+// newLoadControl returns the load control of a new leader. c contains the numbers of runs and task runs at the
+// beginning.
+func newLoadControl(cfg *Config, c state.Counts, now time.Time) *loadControl {
+	a := &loadControl{cfg: cfg, sampleStart: now, sample: loadSample{queuedTasks: c.Queued, assignedTasks: c.Held}}
+	a.load, a.decision = initialLoad(cfg.Saturated)
+	if a.decision.saturated {
+		a.reportSaturation()
+	}
+	return a
+}
+
+// admit reports whether the leader accepts this number of new runs. It always accepts mandatory runs, see countNewRuns,
+// but they use up the budget for other runs too.
+func (a *loadControl) admit(runs int, mandatory bool, now time.Time) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.finishSample(now)
+	a.sample.requestedRuns += runs
+	d := &a.decision
+	if !d.saturated {
+		return true
+	}
+	if !mandatory && d.budget <= 0 {
+		a.sample.refusedRuns += runs
+		if a.cfg.Refused != nil {
+			a.cfg.Refused(runs)
+		}
+		return false
+	}
+	d.budget = max(d.budget-float64(runs), -d.maxBudget)
+	return true
+}
+
+// recordEntry adds a new log entry to the sample. ended is the number of runs that end with the entry. oldest is how
+// long the entry's oldest command was queued. c contains the numbers of runs and task runs after the entry.
+func (a *loadControl) recordEntry(ended int, oldest time.Duration, c state.Counts, now time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	l, d := &a.sample, &a.decision
+	if l.entries == 0 || oldest < l.oldestWait {
+		l.oldestWait = oldest
+	}
+	l.entries++
+	l.inFlight++
+	l.queuedTasks, l.assignedTasks = c.Queued, c.Held
+	l.endedRuns += ended
+	if d.saturated {
+		made := float64(ended)
+		if float64(c.Queued) > d.drainThreshold {
+			made *= drainingBudgetShare
+		}
+		d.budget = min(d.budget+made, d.maxBudget)
+	}
+	a.finishSample(now)
+}
+
+// recordCommit adds a committed entry to the sample. reports is the number of workers' reports in the entry. inside is
+// the time that these reports have spent in the leader, added up.
+func (a *loadControl) recordCommit(reports int, inside time.Duration, now time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.sample.inFlight--
+	a.sample.reports += reports
+	a.sample.totalReportTime += inside
+	a.finishSample(now)
+}
+
+// finishSample evaluates the current sample and begins the next one, if the current sample is long enough. The caller
+// must hold mu.
+func (a *loadControl) finishSample(now time.Time) {
+	l := &a.sample
+	if l.duration = now.Sub(a.sampleStart); l.duration < sampleInterval || l.reports == 0 && l.duration < maxSampleInterval {
+		return
+	}
+	l.meanWriteTime, l.budget = a.meanWriteTime(), a.decision.budget
+	before := a.decision.saturated
+	a.load, a.decision = evaluateSample(a.load, *l)
+	a.sampleStart, a.sample = now, loadSample{inFlight: l.inFlight, queuedTasks: l.queuedTasks, assignedTasks: l.assignedTasks}
+	if a.decision.saturated != before {
+		a.reportSaturation()
+	}
+}
+
+// meanWriteTime returns the mean duration of the log writes since the previous call.
+func (a *loadControl) meanWriteTime() time.Duration {
+	if a.cfg.Disk == nil {
+		return 0
+	}
+	h := a.cfg.Disk()
+	writes, spent := h.Writes-a.lastDiskHealth.Writes, h.Spent-a.lastDiskHealth.Spent
+	a.lastDiskHealth = h
+	if writes == 0 {
+		return 0
+	}
+	return spent / time.Duration(writes)
+}
+
+func (a *loadControl) reportSaturation() {
+	if a.cfg.SaturationChanged != nil {
+		a.cfg.SaturationChanged(a.decision.saturated, a.load.endedPerSecond)
+	}
+}
+
+// retryAfter returns how long refused callers should wait before they try again.
+func (a *loadControl) retryAfter() time.Duration {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.decision.retryAfter
+}
+
+func (a *loadControl) currentLoad(now time.Time) clusterapi.Load {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.finishSample(now)
+	return clusterapi.Load{Leads: true, Saturated: a.decision.saturated, EndsPerSecond: a.load.endedPerSecond}
+}
+
+// endedRuns counts the runs that end with an entry.
+func endedRuns(effects []fsm.Effect) (ended int) {
+	for i := range effects {
+		if effects[i].Kind == fsm.RunFinished {
+			ended++
+		}
+	}
+	return ended
+}
 
 // loadMode determines whether the leader limits new runs.
 type loadMode uint8

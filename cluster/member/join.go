@@ -30,10 +30,10 @@ const (
 	maxMissingEntries = 250
 )
 
-// admission adds nodes to the cluster while this node is the leader. Gossip announces new nodes, but anyone with the
-// gossip key can invent members. So the leader first calls each member at its address, where it must prove its name and
-// the cluster key.
-type admission struct {
+// serverManager adds nodes to the cluster while this node is the leader; see [Nodes.ManageServers]. Gossip announces new
+// nodes, but anyone with the gossip key can invent members. So the leader first calls each member at its address, where
+// it must prove its name and the cluster key.
+type serverManager struct {
 	nodes          *Nodes
 	joiners        map[string]*joiner // members that aren't in the cluster yet, by name
 	verified       chan *joiner       // joiners whose verification has ended
@@ -57,7 +57,7 @@ type joiner struct {
 // cluster's rules. Only the leader may run it. It never removes a node: a dead node may return, and otherwise an
 // operator removes it. It returns the cause when ctx ends.
 func (n *Nodes) ManageServers(ctx context.Context) error {
-	c := &admission{nodes: n, joiners: map[string]*joiner{}, verified: make(chan *joiner, maxVerifications)}
+	c := &serverManager{nodes: n, joiners: map[string]*joiner{}, verified: make(chan *joiner, maxVerifications)}
 	defer c.running.Wait()
 	tick := time.NewTicker(membershipCheckInterval)
 	defer tick.Stop()
@@ -77,7 +77,7 @@ func (n *Nodes) ManageServers(ctx context.Context) error {
 }
 
 // verifyDueMembers starts to verify the members whose retry pause has ended, the longest-waiting first.
-func (c *admission) verifyDueMembers(ctx context.Context) {
+func (c *serverManager) verifyDueMembers(ctx context.Context) {
 	missing := map[string]*joiner{}
 	var due []*joiner
 	now := time.Now()
@@ -116,7 +116,7 @@ func (n *Nodes) canJoin(m Member) bool {
 }
 
 // handleVerified adds a member to the cluster if its verification succeeded, and otherwise schedules a retry.
-func (c *admission) handleVerified(ctx context.Context, v *joiner) {
+func (c *serverManager) handleVerified(ctx context.Context, v *joiner) {
 	c.verifyingCount--
 	v.isVerifying = false
 	if v.err == nil {
@@ -143,7 +143,7 @@ func (n *Nodes) isResponsive(id raft.ServerID) bool {
 }
 
 // promoteVoter makes a new node a voter after it has been healthy for long enough.
-func (c *admission) promoteVoter(ctx context.Context) {
+func (c *serverManager) promoteVoter(ctx context.Context) {
 	n := c.nodes
 	name := c.updateHealth()
 	if name == "" {

@@ -56,13 +56,3 @@ type HistoryStats struct {
 	Dropped int // runs that were lost because the disk did not accept writes for too long
 	Failed  int // failed writes, which are repeated
 }
-
-// Check is the result of a check that a node needs to pass before it can serve calls.
-type Check struct {
-	// Name is a single word.
-	Name string
-	// Wrong describes the problem. It is empty if the check passed.
-	Wrong string
-	// Next describes how to solve the problem.
-	Next string
-}

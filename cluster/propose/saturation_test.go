@@ -13,7 +13,7 @@ import (
 
 // leaderModel simulates the load of a leader that makes a log entry every 50 ms.
 type leaderModel struct {
-	*admission
+	*loadControl
 
 	now                                    time.Time
 	slots, queued, unassignable            int // unassignable: task runs for which no worker exists
@@ -28,7 +28,7 @@ const entryInterval = 50 * time.Millisecond
 
 func newLeaderModel(slots int, cfg Config) *leaderModel {
 	now := time.Unix(1, 0)
-	return &leaderModel{admission: newAdmission(&cfg, state.Counts{}, now), now: now, slots: slots}
+	return &leaderModel{loadControl: newLoadControl(&cfg, state.Counts{}, now), now: now, slots: slots}
 }
 
 // makeEntry requests new runs, and then makes one log entry. ask is the number of requested runs. end is the maximum

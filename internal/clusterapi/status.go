@@ -1,0 +1,109 @@
+package clusterapi
+
+import (
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// StatusDetail determines what the status of the cluster contains.
+type StatusDetail int
+
+const (
+	// WithoutHashes leaves out the hashes of the nodes' states.
+	WithoutHashes StatusDetail = iota
+	// WithHashes includes the hashes. It is expensive, because each node reads its whole state.
+	WithHashes
+)
+
+// ClusterStatus is the status of the cluster and of each of its nodes.
+type ClusterStatus struct {
+	ClusterID string
+	Leader    state.NodeID // empty without a leader
+	// Saturated is true if the leader accepts new runs only as fast as others end. It is the latest
+	// state that the queried node knows.
+	Saturated bool
+	// Level is the version of the rules that the cluster applies. All nodes support it.
+	Level int
+	Nodes []NodeStatus
+}
+
+// StateAbstaining is the state of a voter that may have lost data, and takes no part in elections until it has caught up.
+const StateAbstaining = "abstaining"
+
+// NodeStatus is the status of a node. If the node does not answer, it contains what other nodes
+// know about it.
+type NodeStatus struct {
+	Name      state.NodeID
+	State     string // leader, follower, candidate, joining (gets the log but has no vote yet), [StateAbstaining], or unreachable
+	Voter     bool
+	Gossip    string // alive, dead, left or unknown
+	PeerAddr  string
+	GRPCAddr  string
+	HTTPAddr  string
+	Version   string
+	Level     int // newest version of the rules that the node's program supports; 0 if unknown
+	Term      uint64
+	Commit    uint64 // Raft index
+	Applied   uint64 // Raft index
+	Seq       state.Seq
+	StateHash string        // hexadecimal hash of the state at Seq; nodes with the same Seq must have the same hash
+	Workers   int           // number of workers that are connected to the node; -1 if unknown
+	Since     time.Duration // time since the start of the process
+	Ports     Ports
+	DiskFree  uint64 // free bytes in the file system of the data directory; 0 if unknown
+	DiskSize  uint64
+	DiskFails bool // the last write of the log failed
+	// Limits contains the use of the limits on the memory and the connections of the node.
+	Limits []fsm.LimitUse
+	// Healthy is true if the node follows a leader and its log is nearly complete. Health describes
+	// the state of the node in words, for example the problem of an unhealthy node. It is empty if
+	// the cluster has no leader.
+	Healthy bool
+	Health  string
+	Error   string // reason why the node did not answer
+}
+
+// Ports describes the encryption of the node's ports for clients.
+type Ports struct {
+	// Insecure is true if other machines can connect without TLS, because an operator has allowed
+	// it.
+	Insecure bool
+	// CertificateEnds is the time when the certificate expires. It is zero without TLS.
+	CertificateEnds time.Time
+}
+
+// Standing is what a node knows about the cluster without asking other nodes.
+type Standing struct {
+	Leader state.NodeID // empty without a leader
+	Term   uint64
+	// Behind is the time since the last contact with a leader. It is 0 on the leader.
+	Behind time.Duration
+	// Voters is the number of nodes with a vote. Alive is the number of voters that are alive
+	// according to gossip.
+	Voters, Alive int
+	// Quorum is true if enough voters are alive to elect a leader, and this node has contact with
+	// one.
+	Quorum bool
+	// Saturated is true if the leader accepts new runs only as fast as others end.
+	Saturated bool
+	// Members contains the nodes that this node knows by gossip.
+	Members []Member
+}
+
+// Member is the state of a node in gossip.
+type Member struct {
+	Name  string
+	State string // alive, dead or left
+}
+
+// Check is the result of a check that a node needs to pass before it can serve calls.
+type Check struct {
+	// Name is a single word.
+	Name string
+	// Wrong describes the problem. It is empty if the check passed.
+	Wrong string
+	// Next describes how to solve the problem.
+	Next string
+}
