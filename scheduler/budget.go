@@ -37,13 +37,13 @@ func (b *budget) isExhausted() bool {
 func (d *decider) searchCost(t *state.TaskRun, willPin bool) int {
 	each := 1 + len(d.view.Wishes(t))
 	if d.hasRanking(t) { // the search counts its own steps
-		run, _ := d.view.Run(t.Run)
+		run := d.view.MustRun(t.Run)
 		return taskRunCost + each + len(run.Tasks)
 	}
 	open := d.candidatesForTask(t)
 	cost := taskRunCost + each*len(open.profiles)
 	if v, ok := d.view.Version(t.Version); ok && willPin && v.Sticky != definition.StrategyNone && len(open.profiles) > 0 {
-		run, _ := d.view.Run(t.Run)
+		run := d.view.MustRun(t.Run)
 		cost = 2*cost + open.examinedProfiles + len(run.Tasks)
 		all := d.candidatesForRun(run, t)
 		if v.Sticky == definition.StrategySoft && len(all.profiles) < len(open.profiles) {

@@ -16,33 +16,53 @@ func (d *decider) assignUnpinned(t *state.TaskRun) bool {
 }
 
 // chooseWorker returns the worker for a task run whose run has no pin, and the reason for the choice. The worker is nil
-// if the task run has to wait.
+// if the task run has to wait. Among the workers that can run the task run now, the rules have this order:
+//
+//  1. The preferred worker of the run, such as the worker of its parent.
+//  2. If the assignment pins the run, a worker that has room for all queued task runs of the run, and can run all of
+//     its unfinished tasks. A HARD run requires the latter (see bestWorkerForRun).
+//  3. The highest label score.
+//  4. The lowest [loadRank].
+//
+// The search compares profiles, which are groups of workers with the same actions, labels and slots. So its cost
+// doesn't grow with the number of equal workers. A change of the rules must consider three consequences:
+//
+//   - The worker that stands for a profile has no ID and no used slots. It can only be checked for permanent
+//     objections, such as a missing action.
+//   - leastLoadedWorker takes the first suitable worker of a profile, in the order of the index free of fsm/state.
+//     Another order of workers needs another order of that index.
+//   - If there are many profiles, a pass ranks them once for task runs with the same requirements, unless these ask for
+//     one particular worker (ranking.go). So an assignment must never improve the loadRank of a worker.
 func (d *decider) chooseWorker(t *state.TaskRun) (*state.Worker, string) {
 	run, ok := d.view.Run(t.Run)
 	if !ok {
 		return nil, ""
 	}
-	v, ok := d.view.Version(t.Version)
+	version, ok := d.view.Version(t.Version)
 	if !ok {
 		return nil, ""
 	}
-	hard := v.Sticky == definition.StrategyHard
-	if w, ok := d.view.Worker(run.PreferredWorker); ok && fsm.RejectReason(d.view, w, t) == "" && (!hard || fsm.CanRunAll(d.view, w, t)) {
-		return w, ReasonParent
+	isHard := version.Sticky == definition.StrategyHard
+	if preferred, ok := d.view.Worker(run.PreferredWorker); ok {
+		if fsm.RejectReason(d.view, preferred, t) == "" && (!isHard || fsm.CanRunAll(d.view, preferred, t)) {
+			return preferred, ReasonParent
+		}
 	}
-	some, slots := d.candidatesForTask(t), d.view.Task(t).Slots
-	if len(some.profiles) == 0 {
+	taskCandidates := d.candidatesForTask(t)
+	slots := d.view.Task(t).Slots
+	if len(taskCandidates.profiles) == 0 {
 		return nil, ""
 	}
-	if v.Sticky == definition.StrategyNone {
-		return d.bestWorker(t, some, slots)
+	if version.Sticky == definition.StrategyNone {
+		return d.bestWorker(t, taskCandidates, slots)
 	}
 	// The first assignment pins the run. Choose a worker with room for all queued task runs of the run, so that they
 	// can run in parallel.
 	need := d.slotsOfQueuedTasks(t)
-	w, reason := d.bestWorkerForRun(run, t, need, hard)
-	if w == nil && (hard || t.Overflow || !d.canFitWhenIdle(t, need)) { // a SOFT run first waits a little for a worker with enough room
-		w, reason = d.bestWorkerForRun(run, t, slots, hard)
+	w, reason := d.bestWorkerForRun(run, t, need, isHard)
+	// A SOFT run first waits a little for a worker with enough room.
+	if w == nil && (isHard || t.Overflow || !d.canFitWhenIdle(t, need)) {
+		w, reason = d.bestWorkerForRun(run, t, slots, isHard)
 	}
 	return w, reason
 }
@@ -50,9 +70,11 @@ func (d *decider) chooseWorker(t *state.TaskRun) (*state.Worker, string) {
 // canFitWhenIdle reports whether a connected and active worker could run the task run and has the slots in need,
 // ignoring other task runs that use them now.
 func (d *decider) canFitWhenIdle(t *state.TaskRun, need []definition.Slots) bool {
-	wishes, ranked := d.view.Wishes(t), d.hasRanking(t)
+	wishes := d.view.Wishes(t)
+	isRanked := d.hasRanking(t)
 	for p := range d.view.Profiles(t.Tenant, d.view.Task(t).Action) {
-		if ranked { // otherwise, searchCost includes this loop
+		// Without a ranking, searchCost includes this loop.
+		if isRanked {
 			d.spend(1 + len(wishes))
 		}
 		if p.Serving == 0 || !p.Worker().CouldFit(need) {
@@ -72,15 +94,17 @@ func (d *decider) slotsOfQueuedTasks(t *state.TaskRun) []definition.Slots {
 		return d.view.Task(t).Slots
 	}
 	var sum []definition.Slots
-	waiting := 0
+	queued := 0
 	for _, id := range run.Tasks {
-		o, ok := d.view.TaskRun(id)
-		if !ok || o.Status != state.Queued {
+		sibling, ok := d.view.TaskRun(id)
+		if !ok || sibling.Status != state.Queued {
 			continue
 		}
-		slots := d.view.Task(o).Slots
-		switch waiting++; waiting {
-		case 1: // with a single queued task run, the usual case, the slots need no copy
+		slots := d.view.Task(sibling).Slots
+		queued++
+		switch queued {
+		case 1:
+			// With a single queued task run, the usual case, the slots need no copy.
 			sum = slots
 		case 2:
 			sum = addSlots(slices.Clone(sum), slots)
@@ -93,40 +117,43 @@ func (d *decider) slotsOfQueuedTasks(t *state.TaskRun) []definition.Slots {
 
 // bestWorker returns the best worker for t that has the free slots in need, and the reason for the choice. This is the
 // worker with the highest label score, or the least loaded of several. It returns nil if no worker is eligible.
-// candidateWorkers contains groups of workers with the same actions and labels, so one score for each group is enough.
-func (d *decider) bestWorker(t *state.TaskRun, candidateWorkers *candidates, need []definition.Slots) (*state.Worker, string) {
-	var found *state.Worker
+// among contains groups of workers with the same actions and labels, so one score for each group is enough.
+func (d *decider) bestWorker(t *state.TaskRun, among *candidates, need []definition.Slots) (*state.Worker, string) {
+	var best *state.Worker
 	var score int64
-	if d.usesRanking(t, candidateWorkers) {
-		found, score = d.firstOfRanking(d.rankingFor(t, candidateWorkers, need), t)
+	if d.usesRanking(t, among) {
+		best, score = d.firstOfRanking(d.rankingFor(t, among, need), t)
 	} else {
-		found, score = d.compareAllProfiles(t, candidateWorkers, need)
+		best, score = d.compareAllProfiles(t, among, need)
 	}
 	if score > 0 {
-		return found, ReasonLabels
+		return best, ReasonLabels
 	}
-	return found, ReasonLeastLoaded
+	return best, ReasonLeastLoaded
 }
 
 // compareAllProfiles returns the worker for [decider.bestWorker] and its label score, by looking at each group of equal
 // workers.
-func (d *decider) compareAllProfiles(t *state.TaskRun, candidateWorkers *candidates, need []definition.Slots) (found *state.Worker, score int64) {
+func (d *decider) compareAllProfiles(
+	t *state.TaskRun, among *candidates, need []definition.Slots,
+) (best *state.Worker, bestScore int64) {
 	wishes := d.view.Wishes(t)
-	if d.hasRanking(t) { // otherwise, searchCost includes this loop
-		d.spend((2 + len(wishes)) * len(candidateWorkers.profiles))
+	// Without a ranking, searchCost includes the loop below.
+	if d.hasRanking(t) {
+		d.spend((2 + len(wishes)) * len(among.profiles))
 	}
-	for _, p := range candidateWorkers.profiles {
-		s, ok := labelScore(wishes, p.Labels)
-		if !ok || (found != nil && s < score) {
+	for _, p := range among.profiles {
+		profileScore, ok := labelScore(wishes, p.Labels)
+		if !ok || (best != nil && profileScore < bestScore) {
 			continue
 		}
-		w := d.leastLoadedWorker(p, t, need, candidateWorkers)
-		if w == nil || (found != nil && s == score && !lessLoaded(w, found)) {
+		w := d.leastLoadedWorker(p, t, need, among)
+		if w == nil || (best != nil && profileScore == bestScore && !lessLoaded(w, best)) {
 			continue
 		}
-		found, score = w, s
+		best, bestScore = w, profileScore
 	}
-	return found, score
+	return best, bestScore
 }
 
 // candidates contains the workers that may run a task run, grouped into profiles. All workers of a profile have the
@@ -142,44 +169,47 @@ type candidates struct {
 // candidatesForTask returns the groups of equal workers that have registered the task run's action. It omits groups
 // that had no free slots when this call of Decide first asked for them.
 func (d *decider) candidatesForTask(t *state.TaskRun) *candidates {
-	by := candidatesKey{t.Tenant, d.view.Task(t).Action}
-	if d.lastCandidatesKey == by && d.lastCandidates != nil {
+	key := candidatesKey{t.Tenant, d.view.Task(t).Action}
+	if d.lastCandidatesKey == key && d.lastCandidates != nil {
 		return d.lastCandidates
 	}
-	if o, ok := d.candidatesByAction[by]; ok {
-		d.lastCandidatesKey, d.lastCandidates = by, o
-		return o
+	if found, ok := d.candidatesByAction[key]; ok {
+		d.lastCandidatesKey, d.lastCandidates = key, found
+		return found
 	}
-	o := new(candidates)
-	for p := range d.view.Profiles(by.tenant, by.action) {
-		o.examinedProfiles++
+	found := new(candidates)
+	for p := range d.view.Profiles(key.tenant, key.action) {
+		found.examinedProfiles++
 		if d.view.HasFree(p) {
-			o.profiles = append(o.profiles, p)
+			found.profiles = append(found.profiles, p)
 		}
 	}
 	if d.candidatesByAction == nil {
 		d.candidatesByAction = map[candidatesKey]*candidates{}
 	}
-	d.candidatesByAction[by] = o
-	d.spend(o.examinedProfiles)
-	return o
+	d.candidatesByAction[key] = found
+	d.spend(found.examinedProfiles)
+	return found
 }
 
 // leastLoadedWorker returns the least loaded worker of p, a group of equal workers, that has the free slots in need and
 // may run t. It returns nil if there is none. If a task of the run asks for one particular worker, only a worker that
 // can also run the rest of the run is returned.
-func (d *decider) leastLoadedWorker(p *state.Profile, t *state.TaskRun, need []definition.Slots, open *candidates) *state.Worker {
+func (d *decider) leastLoadedWorker(
+	p *state.Profile, t *state.TaskRun, need []definition.Slots, among *candidates,
+) *state.Worker {
 	if missing, ok := d.missingSlots[p]; ok && slices.Equal(missing, need) {
 		return nil
 	}
-	looked, anyFits := 0, false
-	defer func() { d.spend(looked - 1) }() // the step for the first worker is counted elsewhere
+	examined, anyFits := 0, false
+	// The step for the first worker is counted elsewhere.
+	defer func() { d.spend(examined - 1) }()
 	for _, quiet := range []bool{false, true} {
 		for w := range d.view.FreeWorkers(p, quiet) {
-			looked++
+			examined++
 			fits := w.Fits(need)
 			anyFits = anyFits || fits
-			if fits && fsm.RejectReason(d.view, w, t) == "" && (!open.checkEachWorker || fsm.CanRunAll(d.view, w, t)) {
+			if fits && fsm.RejectReason(d.view, w, t) == "" && (!among.checkEachWorker || fsm.CanRunAll(d.view, w, t)) {
 				return w
 			}
 			if !fits && hasMostFreeSlots(w) {
@@ -187,7 +217,7 @@ func (d *decider) leastLoadedWorker(p *state.Profile, t *state.TaskRun, need []d
 			}
 		}
 	}
-	if !anyFits && looked > 1 {
+	if !anyFits && examined > 1 {
 		if d.missingSlots == nil {
 			d.missingSlots = map[*state.Profile][]definition.Slots{}
 		}

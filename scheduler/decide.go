@@ -51,57 +51,69 @@ func Plan(v state.View) []fsm.Command {
 // do. It calls shouldStop after each step, and stops early if the result is true.
 func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 	questions := draft.View().Questions(MaxAssignments, func(*state.Case) bool { return true })
-	for at := decide(draft, state.Cursor{}, maxDecideSteps, questions); at != (state.Cursor{}) && !shouldStop(); {
-		at = decide(draft, at, maxDecideSteps, nil)
+	cursor := decide(draft, state.Cursor{}, maxDecideSteps, questions)
+	for cursor != (state.Cursor{}) && !shouldStop() {
+		cursor = decide(draft, cursor, maxDecideSteps, nil)
 	}
 }
 
-func decide(draft *fsm.Draft, from state.Cursor, steps int, questions []state.Question) (next state.Cursor) {
-	d := &decider{draft: draft, view: draft.View()}
-	d.evaluateConditions(questions)
-	if !d.view.HasWork() {
-		return state.Cursor{}
-	}
-	queuedAndAdded := d.countQueued() + d.addedCommands
-	var seen [2]bool
-	if !from.Workers.Done {
-		d.remainingSteps = steps
-		next.Workers, seen[0] = d.assignPinned(from.Workers)
-	}
-	if !from.Classes.Done {
-		d.remainingSteps = steps
-		heads, last, end := d.selectClasses(from.Classes.Head)
-		next.Classes, seen[1] = state.CursorPosition{Head: last}, end
-		d.remainingSteps = steps
-		d.assignClasses(heads)
-	}
-	slices.Sort(d.usedWorkers)
-	d.remainingSteps = steps
-	for _, id := range slices.Compact(d.usedWorkers) { // waiting child runs may now be able to use the slots of their parents on these workers
-		if _, all := d.lendSlots(id, state.VisitPosition{}); !all && d.addedCommands > 0 {
-			d.incomplete = true
-		}
-	}
-	// Each assignment removes a task run from the queues. If more are left, an assignment has queued another one, for
-	// example a cleanup run on the worker that a run has left. This call may have passed its queue before.
-	if left := d.countQueued(); left > 0 && left+d.addedCommands > queuedAndAdded {
-		d.incomplete = true
-	}
-	next.Workers, next.Classes = d.nextPosition(from.Workers, next.Workers, seen[0]), d.nextPosition(from.Classes, next.Classes, seen[1])
-	if next.Workers.Done && next.Classes.Done {
-		return state.Cursor{}
-	}
-	return next
-}
-
+// decider makes one pass of the scheduler, which is one call of [Decide]. The leader makes a pass for each log entry,
+// after it has added the commands of callers to the draft of the entry. So a run that finds a free worker is started
+// and assigned in the same entry.
+//
+// # Queues
+//
+// The state keeps task runs that wait only for a worker in two kinds of queues:
+//
+//   - A task run of a pinned run is parked: it waits in the queue of the pinned worker.
+//   - Any other task run waits in the queue of its class. All task runs of a class have the same requirements for a
+//     worker, so if the first one finds no worker, the pass skips the others.
+//
+// A pass doesn't see a class at all while no connected worker has its action and its required labels. A new rule that
+// lets such task runs start must also change isServed in fsm/state/class.go.
+//
+// # Steps of a pass
+//
+//  1. evaluateConditions evaluates cheap expressions, because their results can queue more task runs.
+//  2. assignPinned visits the workers that have parked task runs. These come first, so that new runs can't take the
+//     slots that started runs need.
+//  3. selectClasses reads the first task run of as many classes as the pass can afford.
+//  4. assignClasses serves these classes in the order of the queue. chooseWorker picks the worker for each task run.
+//     If an assignment pins a run, the other queued task runs of the run are parked, and are tried at once.
+//  5. lendSlotsOnUsedWorkers lets child runs use the slots of their waiting parents on the workers that steps 2 and 4
+//     have chosen.
+//
+// Each choice is a command, which the draft applies at once or refuses. So later choices see the earlier ones, and the
+// scheduler can't break a rule of the state machine. fsm/eligible.go and fsm/pin.go decide which workers can run a task
+// run; the scheduler only chooses among them.
+//
+// # Limits, and the cursor
+//
+// The next log entry waits for the pass, so its work is limited, however many task runs wait. A pass adds up to
+// MaxAssignments commands, and each of the steps 2 to 5 has a budget of maxDecideSteps. The budget counts work and not
+// time, because a pass must not read a clock.
+//
+// A pass that reaches a limit returns a [state.Cursor] with its positions in the list of workers and in the list of
+// classes. The proposer starts the next pass there without waiting for a command. If an assignment may have helped a
+// task run that the pass has already skipped, the pass sets incomplete, and later passes read both lists again.
+//
+// # Invariants
+//
+//   - A pass is a function of the state and the cursor. It uses no clock, no random numbers and no order of a Go map.
+//   - A zero cursor as the result means that nothing else can be assigned.
+//   - A search that stops at a limit can continue there. Task runs that can't start never hide a task run that can.
+//   - Workers only get fuller during a pass. The caches below rely on that, so they last for one pass. The exception
+//     is a child that leaves some of its parent's slots free; borrowSlots then asks for another pass.
+//
+// A decider belongs to one goroutine and needs no locks.
 type decider struct {
 	draft         *fsm.Draft
 	view          state.View // the state after the commands of the draft
 	addedCommands int
 	budget
 	// candidatesByAction caches the groups of equal workers in which a worker has free slots, by tenant and action.
-	// During a call of Decide, workers only get fuller, so a group without free slots is not checked again. Otherwise,
-	// many waiting task runs and many groups of workers would delay every log entry.
+	// A group without free slots is not checked again. Otherwise, many waiting task runs and many groups of workers
+	// would delay every log entry.
 	candidatesByAction map[candidatesKey]*candidates
 	// lastCandidatesKey and lastCandidates are the entry of candidatesByAction that was used last, because the next
 	// task run often needs the same one.
@@ -132,10 +144,59 @@ type candidatesKey struct {
 	action string
 }
 
+// decide makes one pass that begins at the cursor from. steps is the budget for each part of the pass.
+func decide(draft *fsm.Draft, from state.Cursor, steps int, questions []state.Question) (next state.Cursor) {
+	d := &decider{draft: draft, view: draft.View()}
+	d.evaluateConditions(questions)
+	if !d.view.HasWork() {
+		return state.Cursor{}
+	}
+	queuedAndAdded := d.countQueued() + d.addedCommands
+
+	var reachedLastWorker, reachedLastClass bool
+	if !from.Workers.Done {
+		d.remainingSteps = steps
+		next.Workers, reachedLastWorker = d.assignPinned(from.Workers)
+	}
+	if !from.Classes.Done {
+		var classes classQueue
+		d.remainingSteps = steps
+		classes, next.Classes.Head, reachedLastClass = d.selectClasses(from.Classes.Head)
+		d.remainingSteps = steps
+		d.assignClasses(classes)
+	}
+	d.remainingSteps = steps
+	d.lendSlotsOnUsedWorkers()
+
+	// Each assignment removes a task run from the queues. If more are left, an assignment has queued another one, for
+	// example a cleanup run on the worker that a run has left. This call may have passed its queue before.
+	if queued := d.countQueued(); queued > 0 && queued+d.addedCommands > queuedAndAdded {
+		d.incomplete = true
+	}
+	next.Workers = d.nextPosition(from.Workers, next.Workers, reachedLastWorker)
+	next.Classes = d.nextPosition(from.Classes, next.Classes, reachedLastClass)
+	if next.Workers.Done && next.Classes.Done {
+		return state.Cursor{}
+	}
+	return next
+}
+
+// lendSlotsOnUsedWorkers assigns waiting child runs to the workers in usedWorkers. The assignments of this pass may
+// have made it possible for them to use the slots of their parents there.
+func (d *decider) lendSlotsOnUsedWorkers() {
+	slices.Sort(d.usedWorkers)
+	for _, id := range slices.Compact(d.usedWorkers) {
+		_, finished := d.lendSlots(id, state.VisitPosition{})
+		if !finished && d.addedCommands > 0 {
+			d.incomplete = true
+		}
+	}
+}
+
 // countQueued returns the number of task runs that wait only for a worker.
 func (d *decider) countQueued() int {
-	n := d.view.Counts()
-	return n.Queued + n.Parked
+	counts := d.view.Counts()
+	return counts.Queued + counts.Parked
 }
 
 func (d *decider) reachedMaxAssignments() bool { return d.addedCommands >= MaxAssignments }
@@ -157,56 +218,64 @@ func (d *decider) assign(t *state.TaskRun, w *state.Worker, reason string) bool 
 	return d.tryCommand(fsm.NewAssign(t, w, reason, reason == ReasonPinMoved))
 }
 
-// selectClasses returns the first task run of each class that this call of Decide can afford to examine. A class
-// contains the task runs with the same requirements. Half of the steps are for the classes with the highest priority,
-// and the other half for the classes after from, where the previous call ended. So classes that find no worker never
-// block the others forever. last is the last class that was read. end is true if no classes follow it.
-func (d *decider) selectClasses(from state.QueueHead) (q classQueue, last state.QueueHead, end bool) {
-	first, half := from == state.QueueHead{}, d.remainingSteps/2
+// selectClasses returns the first task run of each class that this call of Decide can afford to examine. Half of the
+// steps are for the classes with the highest priority, and the other half for the classes after from, where the
+// previous call ended. So classes that find no worker never block the others forever. last is the last class that was
+// read. end is true if no classes follow it.
+func (d *decider) selectClasses(from state.QueueHead) (classes classQueue, last state.QueueHead, end bool) {
+	isAtStart := from == state.QueueHead{}
+	halfOfSteps := d.remainingSteps / 2
 	for {
-		if !first && d.remainingSteps <= half && last.Before(from) {
+		if !isAtStart && d.remainingSteps <= halfOfSteps && last.Before(from) {
 			last = from
 		}
-		if d.remainingSteps <= 0 && (first || from.Before(last)) { // stop only after this call has got further than the previous one
-			return q, last, false
+		// Stop only after this call has got further than the previous one.
+		if d.remainingSteps <= 0 && (isAtStart || from.Before(last)) {
+			return classes, last, false
 		}
-		h, ok := d.view.NextServedClass(last)
+		head, ok := d.view.NextServedClass(last)
 		if !ok {
-			return q, state.QueueHead{}, true
+			return classes, state.QueueHead{}, true
 		}
-		if t, ok := d.view.TaskRun(h.Task); ok {
+		if t, ok := d.view.TaskRun(head.Task); ok {
 			d.spend(d.searchCost(t, true))
 		}
-		q, last = append(q, h), h
+		classes = append(classes, head)
+		last = head
 	}
 }
 
-// assignClasses assigns task runs of the given classes, the class with the highest priority first. All task runs of a
-// class have the same requirements. So if the first one finds no worker, the others of the class are skipped. q is
-// sorted, so it already is a valid heap.
-func (d *decider) assignClasses(q classQueue) {
-	for q.Len() > 0 && !d.reachedMaxAssignments() && !d.isExhausted() {
-		head := q[0]
+// assignClasses assigns task runs of the given classes, the class with the highest priority first. classes is sorted,
+// so it already is a valid heap.
+func (d *decider) assignClasses(classes classQueue) {
+	for classes.Len() > 0 && !d.reachedMaxAssignments() && !d.isExhausted() {
+		head := classes[0]
 		t, ok := d.view.TaskRun(head.Task)
 		if !ok {
-			heap.Pop(&q)
+			heap.Pop(&classes)
 			continue
 		}
-		if _, followed := d.view.Pin(t.Run); !followed { // the task runs of a pinned run wait for its worker, and are not part of a class
+		// The task runs of a pinned run wait for its worker, and are not part of a class.
+		if _, isPinned := d.view.Pin(t.Run); !isPinned {
 			if !d.assignUnpinned(t) {
-				heap.Pop(&q)
+				heap.Pop(&classes)
 				d.abandonClass(t)
 				continue
 			}
-			d.incomplete = d.incomplete || d.abandonedRuns[t.Run] // the run has left the queue of another class that this call had given up, so the next task run there needs another try
-			d.spend(d.searchCost(t, true))                        // counts the search for the next task run; selectClasses has counted the search for the first one of each class
+			if d.abandonedRuns[t.Run] {
+				// The run has left the queue of another class that this call had given up, so the next task run there
+				// needs another try.
+				d.incomplete = true
+			}
+			// Count the search for the next task run. selectClasses has counted the first search of each class.
+			d.spend(d.searchCost(t, true))
 			d.assignSiblings(t)
 		}
 		if next, ok := d.view.Class(head.Class); ok {
-			q[0] = next
-			heap.Fix(&q, 0)
+			classes[0] = next
+			heap.Fix(&classes, 0)
 		} else {
-			heap.Pop(&q)
+			heap.Pop(&classes)
 		}
 	}
 }
@@ -241,7 +310,7 @@ func (q *classQueue) Pop() any {
 // pinned to it and leaves the class. Then the rest of the class needs another try. So abandonClass remembers the run,
 // unless it has only one task.
 func (d *decider) abandonClass(t *state.TaskRun) {
-	if r, _ := d.view.Run(t.Run); len(r.Tasks) < 2 {
+	if len(d.view.MustRun(t.Run).Tasks) < 2 {
 		return
 	}
 	if d.abandonedRuns == nil {

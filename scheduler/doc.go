@@ -1,14 +1,16 @@
-// Package scheduler assigns task runs to workers. It runs on the leader.
+// Package scheduler assigns task runs to workers, and explains why task runs wait. It has no state of its own.
 //
-// [Decide] is a pure function of the replicated state and a draft of the next log entry. It adds commands to the draft.
-// The state machine rejects commands that are invalid when the entry is applied.
+// The leader calls [Decide] while it makes a log entry. Decide is a pure function of the replicated state, and adds its
+// choices as commands to the entry. docs/rules.md describes the results for users.
 //
-// The rules have a fixed order: required labels, the pin of the run, label weight, then the least loaded worker. Task
-// runs of pinned runs come before those of runs without a worker, so that new runs don't take the slots that started
-// runs need. See docs/rules.md.
+// Start reading at the type decider in decide.go, which explains a pass and the terms of this package.
 //
-// The comments use these terms. A pass is one call of Decide. A class is a group of queued task runs of unpinned runs
-// with the same requirements for a worker: if the first one finds no worker, neither do the others. A profile is a
-// group of workers with the same actions, labels and slots. A parked task run waits for the worker that its run is
-// pinned to.
+//	decide.go, budget.go   the steps of a pass, the order of the queue, and the limits on its work
+//	pinned.go              task runs of pinned runs, and slots that parents lend to their children
+//	choose_worker.go       the choice among free workers; ranking.go speeds it up
+//	wholerun.go            runs that need one worker for all their tasks
+//	conditions.go          expressions that are cheap to evaluate
+//	explain*.go            why a task run, run or worker waits (limpet explain)
+//	waitlist.go            all waiting task runs, grouped by reason
+//	predict.go             what would happen to a new run, or to the runs of a drained worker
 package scheduler

@@ -79,7 +79,7 @@ func (Explainer) Run(view state.View, r *state.Run) *limpetv1.Explanation {
 
 // Pin explains why a run is pinned to its worker, and which of its task runs wait there.
 func (x Explainer) Pin(v state.View, p *state.Pin) *limpetv1.Explanation {
-	r, _ := v.Run(p.Run)
+	r := v.MustRun(p.Run)
 	e := x.Run(v, r)
 	e.Kind, e.State, e.Error = kindPin, p.Strategy.String(), ""
 	setStateAge(e, v.Now().Sub(p.Since))

@@ -49,7 +49,7 @@ func reasonTexts(why cause.Reason) (out []string) {
 // parentFacts describes the state of each unfinished parent of a task run. If allUnfinished is true, it describes all
 // other unfinished tasks of the run instead.
 func parentFacts(v state.View, t *state.TaskRun, allUnfinished bool) []string {
-	r, _ := v.Run(t.Run)
+	r := v.MustRun(t.Run)
 	waits := map[int]bool{} // by index of the task; never iterated, because the order of a map is random
 	for _, i := range v.Task(t).Parents {
 		waits[i] = true
@@ -196,7 +196,7 @@ func pinFacts(v state.View, t *state.TaskRun, why cause.Reason) []string {
 	if !ok {
 		return out
 	}
-	r, _ := v.Run(t.Run)
+	r := v.MustRun(t.Run)
 	switch why.Code { //nolint:exhaustive // the code below adds the facts for all other reasons
 	case cause.PinWorkerFull:
 		return append(out, slotHolders(v, w)...)

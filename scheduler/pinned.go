@@ -10,7 +10,8 @@ import (
 
 // The scheduler visits each worker for which pinned task runs wait. It tries the front of the worker's queue in order.
 // If these task runs can't start and the queue is long, it tries the first task run of each group with the same
-// requirements. A visit that runs out of steps continues in the next call of Decide, so no task run is overlooked.
+// requirements (fsm/state/parkedgroup.go). A visit that runs out of steps continues in the next call of Decide, so no
+// task run is overlooked.
 
 // Stages of a visit to a worker, in their order; see [state.VisitPosition].
 const (
@@ -74,8 +75,9 @@ func (d *decider) assignGroups(id state.WorkerID, hard bool, after state.Require
 			all = false
 			break
 		}
-		t, _ := d.view.TaskRun(h.Task())
-		if d.spend(taskRunCost + len(d.view.Wishes(t))); !hard {
+		t := d.view.MustTaskRun(h.Task())
+		d.spend(taskRunCost + len(d.view.Wishes(t)))
+		if !hard {
 			d.spend(d.searchCost(t, true))
 		}
 		heads, last = append(heads, h), h.Requirements()
@@ -85,12 +87,13 @@ func (d *decider) assignGroups(id state.WorkerID, hard bool, after state.Require
 		if d.reachedMaxAssignments() {
 			return after, false
 		}
-		h, ok := d.view.CurrentHead(heads[0]) // an assignment can remove other task runs from the queue too
+		// An assignment can remove other task runs from the queue too.
+		h, ok := d.view.CurrentHead(heads[0])
 		heads = heads[1:]
 		if !ok {
 			continue
 		}
-		if t, _ := d.view.TaskRun(h.Task()); !d.assignParkedTask(t, id, hard) {
+		if !d.assignParkedTask(d.view.MustTaskRun(h.Task()), id, hard) {
 			continue
 		}
 		if d.isExhausted() {
@@ -135,7 +138,7 @@ func (d *decider) lendSlots(id state.WorkerID, at state.VisitPosition) (next sta
 }
 
 func (d *decider) borrowSlots(child, parent *state.TaskRun) {
-	w, _ := d.view.Worker(parent.Worker)
+	w := d.view.MustWorker(parent.Worker)
 	reason := ReasonParent
 	if _, pinned := d.view.Pin(child.Run); pinned {
 		reason = ReasonPinned
@@ -173,13 +176,15 @@ func (d *decider) assignParked(id state.WorkerID, hard bool, skip int) (failed i
 		placed := false
 		looked := 0
 		for t := range d.view.Parked(id, hard) {
-			if looked++; looked <= failed {
+			looked++
+			if looked <= failed {
 				continue
 			}
 			if looked > state.LongQueue {
 				return 0, true
 			}
-			if !hard && d.remainingSteps <= 0 { // HARD task runs are cheap, because only their own worker is considered
+			// HARD task runs are cheap, because only their own worker is considered.
+			if !hard && d.remainingSteps <= 0 {
 				return failed, false
 			}
 			if d.assignParkedTask(t, id, hard) {
@@ -212,7 +217,8 @@ func (d *decider) assignParkedTask(t *state.TaskRun, id state.WorkerID, hard boo
 		return false
 	}
 	if reason == ReasonPinMoved {
-		d.assignSiblings(t) // the scheduler may already have visited the new worker in this call of Decide, and won't return to it
+		// The scheduler may already have visited the new worker in this call of Decide, and won't return to it.
+		d.assignSiblings(t)
 	}
 	return true
 }

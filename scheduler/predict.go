@@ -92,7 +92,7 @@ func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out desti
 // predictDrain predicts what happens to run r if worker w is drained. rank is the index of the outcome in
 // drainOutcomes. known caches the destinations, because all tasks with the same requirements have the same one.
 func predictDrain(v state.View, w *state.Worker, r *state.Run, known map[string]destination) (out *limpetv1.PlannedRun, rank int) {
-	version, _ := v.Version(r.Version)
+	version := v.MustVersion(r.Version)
 	out = &limpetv1.PlannedRun{RunId: string(r.ID), Workflow: version.Name, Strategy: version.Sticky.String(), WithinMs: -1}
 	end := func(outcome int, why string) (*limpetv1.PlannedRun, int) {
 		out.Outcome, out.Why = drainOutcomes[outcome], why
@@ -128,7 +128,7 @@ func predictDrain(v state.View, w *state.Worker, r *state.Run, known map[string]
 // nextTask returns the task run of a run that needs a worker next. It prefers queued task runs to those that wait for
 // their parents. It returns nil if workers already hold all unfinished task runs.
 func nextTask(v state.View, r *state.Run) (next *state.TaskRun) {
-	version, _ := v.Version(r.Version)
+	version := v.MustVersion(r.Version)
 	for i, id := range r.Tasks {
 		t, ok := v.TaskRun(id)
 		if !ok || t.Status.Final() || t.Status.Held() || i == version.OnFailure {
@@ -198,20 +198,19 @@ func (Explainer) PlanRun(v state.View, trigger fsm.Command) (*limpetv1.PlanRunRe
 	if res.Refusal != nil || res.Ignored {
 		return nil, res
 	}
-	run, _ := draft.View().Run(state.RunID(res.IDs[0]))
-	version, _ := draft.View().Version(run.Version)
+	run := draft.View().MustRun(state.RunID(res.IDs[0]))
+	version := draft.View().MustVersion(run.Version)
 	before, passes := newTenantWorkers(m.View(), run.Tenant), 0
 	assignUntilDone(draft, func() bool {
 		passes++
 		return passes == maxPlanPasses || !slices.ContainsFunc(run.Tasks, func(id state.TaskRunID) bool {
-			t, _ := draft.View().TaskRun(id)
-			return t.WantsWorker()
+			return draft.View().MustTaskRun(id).WantsWorker()
 		})
 	})
 	after := newTenantWorkers(m.View(), run.Tenant)
 	out := &limpetv1.PlanRunResponse{Workflow: version.Name, Strategy: version.Sticky.String()}
 	for i, id := range run.Tasks {
-		t, _ := after.TaskRun(id)
+		t := after.MustTaskRun(id)
 		if t.Status == state.Blocked && (t.Waiting > 0 || i == version.OnFailure) {
 			out.Later++
 			continue

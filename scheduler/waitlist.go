@@ -149,7 +149,7 @@ func (l *waitlist) addUnpinnedTaskRuns(workers *tenantWorkers) {
 func (l *waitlist) addWaitingForLimits() {
 	for summary := range l.view.LimitSummaries(max(1, l.maxTaskRuns)) {
 		if t := summary.First[0]; t.Tenant == l.tenant {
-			v, _ := l.view.Version(t.Version)
+			v := l.view.MustVersion(t.Version)
 			g := l.countInGroup(waitGroupKey{cause.Code(fsm.WaitReason(l.view, t).Code.Name()), cmp.Or(summary.Name, v.Name)}, summary.Count)
 			for _, t := range summary.First {
 				l.addExample(g, t)
