@@ -3,5 +3,5 @@
 //
 // A [Forwarder] doesn't depend on Raft, on connections or on elections. Its node tells it how to reach the leader
 // ([Config].Find), which results were applied ([Forwarder.Answer]) and which commands the leader refused
-// ([Forwarder.HandleRefusal]). DESIGN.md describes its invariants.
+// ([Forwarder.HandleRefusal]). Start reading at [Forwarder].
 package forward

@@ -35,7 +35,8 @@ const (
 const (
 	errEmptyCommand   = clusterapi.SentinelError("the command is empty")
 	errTooLarge       = clusterapi.SentinelError("the command is too large")
-	errUnknownCommand = clusterapi.SentinelError("propose: the version of the leader does not support this command: upgrade all nodes")
+	errUnknownCommand = clusterapi.SentinelError(
+		"propose: the version of the leader does not support this command: upgrade all nodes")
 )
 
 // Route is the current way to the leader: the proposer of this node, or a connection to another node. Routes must be
@@ -83,8 +84,51 @@ type Config struct {
 	MaxWaiting int
 }
 
-// Forwarder sends the commands of this node to the leader, and keeps each command until this node has applied it. When
-// the route changes, it sends all of them again. This is safe, because the state machine recognizes the request ids.
+// Forwarder takes the commands of this node's callers to the leader, and returns their results. It keeps each command
+// until this node has applied it, and sends it again whenever it may have been lost. So a change of the leader causes
+// no errors for callers. Repetitions are harmless, because the state machine recognizes request ids.
+//
+//	Propose --> unsent --> Run --> Route --> leader --> log --> this node applies the entry
+//	   ^          ^                            |                              |
+//	   |          +------- HandleRefusal <-----+                              |
+//	   +---------------------------- Answer <---------------------------------+
+//
+// # Steps
+//
+//  1. Propose gives the command a request id, encodes it, and adds it to the pending commands. Callers with the same
+//     request id share one command. The start report of a task is held back briefly; see [reportPairing].
+//  2. Run finds the current route to the leader, and sends the unsent commands in batches.
+//  3. The leader returns only refusals, which HandleRefusal processes. Results don't cross the network.
+//  4. This node applies the entry and calls Answer, which wakes the callers. So callers can read their own writes.
+//
+// A command without a result is sent again when the route changes, when a node refuses it because it isn't the leader
+// or its queue is full, and after Config.ResendAfter. The node also calls ResendAll when the leader ends its duties,
+// and when a snapshot may have skipped results.
+//
+// After a saturated leader has refused a run, the forwarder limits how many new runs it sends (package throttle). It
+// refuses the others itself, so that they don't add to the leader's load. A refusal for lack of memory depends on the
+// size of the command, so it doesn't throttle other calls.
+//
+// # Invariants
+//
+//   - Every caller gets exactly one answer: a result, an error, or a timeout.
+//   - A command is kept until it is answered, or until its last caller has left. During an outage, callers arrive and
+//     expire for hours, and their commands must not use more and more memory.
+//   - ErrOverloaded and ErrClosed mean that the call had no effect. So a refusal for saturation or memory ends a call
+//     only if the command was sent once. Otherwise, an earlier leader may have accepted it.
+//   - If a report was merged into another one, both get the same answer. If the callers of the other report leave, the
+//     merged one is sent. TestMergedReportsAreNeverLost checks this with random orders of events.
+//   - New work may fill three quarters of each limit, so that existing work can finish when the limit is reached.
+//
+// # Goroutines and locks
+//
+// One goroutine (Run) sends all commands, and one timer ends the waits of all callers. A timer or a context for each
+// call would cost more than the rest of the call.
+//
+// mu protects the fields from pending to nextExpiry, and the changing fields of each pendingCommand. The state machine
+// holds its own lock when it calls Answer and ResendAll, so mu comes second and must never be held during a wait.
+// Config.Find and Route.Send are called without mu. Config.WasApplied is called with it, and must not lock the state
+// machine.
 type Forwarder struct {
 	cfg Config
 
@@ -94,8 +138,9 @@ type Forwarder struct {
 	pauseUntil  time.Time // nothing is sent before this time
 	runThrottle throttle.Throttle
 
-	expiryTimer *time.Timer // ends the waits of callers that have waited for their maximum time; nil until it is first needed
-	nextExpiry  time.Time   // when expiryTimer fires; zero if it isn't set
+	// expiryTimer ends the waits of callers that have waited for their maximum time. It is nil until it is needed.
+	expiryTimer *time.Timer
+	nextExpiry  time.Time // when expiryTimer fires; zero if it isn't set
 
 	wake chan struct{} // capacity 1; makes Run check for commands at once
 }
@@ -106,24 +151,24 @@ func New(cfg Config) *Forwarder {
 }
 
 // Propose sends a command to the leader and waits for its result, for at most maxWait. If several callers propose the
-// same request id, they all wait as long as the most patient one. After [clusterapi.ErrUnavailable], the command may still be
-// applied.
+// same request id, they all wait as long as the most patient one. After [clusterapi.ErrUnavailable], the command may
+// still be applied.
 func (f *Forwarder) Propose(ctx context.Context, maxWait time.Duration, cmd fsm.Command) (fsm.Result, error) {
-	w, err := f.register(cmd, maxWait)
+	command, err := f.register(cmd, maxWait)
 	if err != nil {
 		return fsm.Result{}, fmt.Errorf("propose: %w", err)
 	}
 	select {
-	case <-w.done:
-		return w.result, w.err
+	case <-command.done:
+		return command.result, command.err
 	case <-ctx.Done():
 	}
 	f.mu.Lock()
-	f.pending.dropCaller(w)
+	f.pending.dropCaller(command)
 	f.mu.Unlock()
 	select {
-	case <-w.done: // the result arrived at the same time
-		return w.result, w.err
+	case <-command.done: // the result arrived at the same time
+		return command.result, command.err
 	default:
 		return fsm.Result{}, fmt.Errorf("propose: %w: %w", clusterapi.ErrUnavailable, context.Cause(ctx))
 	}
@@ -144,7 +189,8 @@ func (f *Forwarder) register(cmd fsm.Command, maxWait time.Duration) (*pendingCo
 		return nil, fmt.Errorf("encode command: %w", err)
 	}
 	if len(data) > MaxCommandBytes {
-		return nil, clusterapi.Mark(fmt.Errorf("the request has %d bytes, but the limit is %d: split it", len(data), MaxCommandBytes), errTooLarge)
+		err := fmt.Errorf("the request has %d bytes, but the limit is %d: split it", len(data), MaxCommandBytes)
+		return nil, clusterapi.Mark(err, errTooLarge)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -154,27 +200,27 @@ func (f *Forwarder) register(cmd fsm.Command, maxWait time.Duration) (*pendingCo
 	if err := f.checkLimits(cmd, len(data)); err != nil {
 		return nil, err
 	}
-	w, wake := f.pending.add(string(cmd.GetRequestId()), cmd, data, time.Now())
-	f.limitWait(w, maxWait)
+	command, wake := f.pending.add(string(cmd.GetRequestId()), cmd, data, time.Now())
+	f.limitWait(command, maxWait)
 	if wake {
 		f.Wake()
 	}
-	return w, nil
+	return command, nil
 }
 
 // limitWait sets the time at which the caller's wait expires. If several callers wait for the same command, the latest
 // time applies to all. The caller must hold mu.
-func (f *Forwarder) limitWait(w *pendingCommand, maxWait time.Duration) {
-	joined := w.callers > 1
-	if maxWait == Forever || joined && w.expiresAt.IsZero() {
-		w.expiresAt = time.Time{}
+func (f *Forwarder) limitWait(command *pendingCommand, maxWait time.Duration) {
+	hasOtherCallers := command.callers > 1
+	if maxWait == Forever || hasOtherCallers && command.expiresAt.IsZero() {
+		command.expiresAt = time.Time{}
 		return
 	}
-	if until := time.Now().Add(maxWait); until.After(w.expiresAt) {
-		w.expiresAt = until
+	if until := time.Now().Add(maxWait); until.After(command.expiresAt) {
+		command.expiresAt = until
 	}
-	if f.nextExpiry.IsZero() || w.expiresAt.Before(f.nextExpiry) {
-		f.setExpiry(w.expiresAt)
+	if f.nextExpiry.IsZero() || command.expiresAt.Before(f.nextExpiry) {
+		f.setExpiry(command.expiresAt)
 	}
 }
 
@@ -196,11 +242,13 @@ func (f *Forwarder) failTimedOutCalls() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	now := time.Now()
-	if f.nextExpiry = f.pending.removeTimedOutCallers(now, errTimedOut); f.nextExpiry.IsZero() {
+	f.nextExpiry = f.pending.removeTimedOutCallers(now, errTimedOut)
+	if f.nextExpiry.IsZero() {
 		return
 	}
-	if soon := now.Add(expiryInterval); f.nextExpiry.Before(soon) { // this check looks at all callers, so don't repeat it too soon
-		f.nextExpiry = soon
+	// This check looks at all callers, so don't repeat it too soon.
+	if earliest := now.Add(expiryInterval); f.nextExpiry.Before(earliest) {
+		f.nextExpiry = earliest
 	}
 	f.setExpiry(f.nextExpiry)
 }
@@ -215,8 +263,10 @@ func (f *Forwarder) refuseIfThrottled(cmd fsm.Command) error {
 	if !f.runThrottle.Saturated(time.Now()) || f.cfg.WasApplied != nil && f.cfg.WasApplied(cmd) {
 		return nil
 	}
-	if _, ok := f.pending.byID[string(cmd.GetRequestId())]; ok || f.runThrottle.Admit(time.Now()) {
-		return nil // a command that waits already may have been applied, so it must not be refused
+	// A command that waits already may have been applied, so it must not be refused.
+	_, isPending := f.pending.byID[string(cmd.GetRequestId())]
+	if isPending || f.runThrottle.Admit(time.Now()) {
+		return nil
 	}
 	return &clusterapi.SaturatedError{After: f.runThrottle.RetryAfter()}
 }
@@ -233,7 +283,11 @@ func (f *Forwarder) InheritsSaturation() bool {
 func (f *Forwarder) Load() Load {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return Load{Saturated: f.runThrottle.Saturated(time.Now()), Refused: f.runThrottle.Refused(), Repeats: f.pending.repeatCount}
+	return Load{
+		Saturated: f.runThrottle.Saturated(time.Now()),
+		Refused:   f.runThrottle.Refused(),
+		Repeats:   f.pending.repeatCount,
+	}
 }
 
 // NewRequestID returns a random id for a command. The same id connects the command with its result and with its
@@ -248,7 +302,8 @@ func NewRequestID() []byte {
 func (f *Forwarder) Answer(results []fsm.Result) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.runThrottle.CountAccepted(f.pending.deliverResults(results))
+	acceptedCalls := f.pending.deliverResults(results)
+	f.runThrottle.CountAccepted(acceptedCalls)
 }
 
 // ResendAll makes Run send all commands without a result again. It doesn't block.
@@ -277,7 +332,8 @@ func (f *Forwarder) HandleRefusal(r Refusal) {
 		case limpetv1.PeerRefused_UNKNOWN_COMMAND:
 			f.pending.failCommand(id, errUnknownCommand)
 		case limpetv1.PeerRefused_SATURATED:
-			if r.Memory != nil { // the leader may accept a smaller command, so don't throttle
+			if r.Memory != nil {
+				// The leader may accept a smaller command, so don't throttle.
 				f.pending.failIfSentOnce(id, fmt.Errorf("propose: %w", r.Memory))
 				continue
 			}
@@ -290,7 +346,8 @@ func (f *Forwarder) HandleRefusal(r Refusal) {
 			f.pending.resend(id)
 		}
 	}
-	if r.Reason != limpetv1.PeerRefused_SATURATED { // a saturated leader refuses only new runs, so other commands need no pause
+	// A saturated leader refuses only new runs, so other commands need no pause.
+	if r.Reason != limpetv1.PeerRefused_SATURATED {
 		f.pauseUntil = time.Now().Add(refusalPause)
 	}
 }
@@ -312,12 +369,14 @@ func (f *Forwarder) Run(ctx context.Context) {
 	defer tick.Stop()
 	defer pause.Stop()
 	pauseEnds := time.Now().Add(pollInterval) // when the pause timer fires; zero if it has fired
-	var last Route
+	var route Route
 	for {
 		wait := f.timeUntilNextStep()
-		if at := time.Now().Add(wait); wait > 0 && (pauseEnds.IsZero() || at.Before(pauseEnds)) { // reset the timer only if necessary, because that can need a system call
+		waitEnds := time.Now().Add(wait)
+		// Reset the timer only if necessary, because that can need a system call.
+		if wait > 0 && (pauseEnds.IsZero() || waitEnds.Before(pauseEnds)) {
 			pause.Reset(wait)
-			pauseEnds = at
+			pauseEnds = waitEnds
 		}
 		if wait > 0 || wait == neverDue {
 			select {
@@ -333,7 +392,7 @@ func (f *Forwarder) Run(ctx context.Context) {
 		}
 		// Yield, so that other runnable callers can add their commands to the same message.
 		runtime.Gosched()
-		last = f.sendNextBatch(ctx, last)
+		route = f.sendNextBatch(ctx, route)
 	}
 }
 
@@ -347,59 +406,62 @@ func (f *Forwarder) timeUntilNextStep() time.Duration {
 	defer f.mu.Unlock()
 	now, due := time.Now(), time.Duration(0)
 	if len(f.pending.unsent) == 0 {
-		if due = f.pending.reportPairing.timeUntilDue(now); due == neverDue {
+		due = f.pending.reportPairing.timeUntilDue(now)
+		if due == neverDue {
 			return neverDue
 		}
 	}
 	return max(due, f.pauseUntil.Sub(now))
 }
 
-// sendNextBatch sends one batch of commands over the current route to the leader, and returns this route. last is the
-// result of the previous call. If the route has changed since then, all commands without a result are sent again.
-func (f *Forwarder) sendNextBatch(ctx context.Context, last Route) Route {
+// sendNextBatch sends one batch of commands over the current route to the leader, and returns this route. previous is
+// the result of the previous call. If the route has changed since then, all commands without a result are sent again.
+func (f *Forwarder) sendNextBatch(ctx context.Context, previous Route) Route {
 	now := time.Now()
 	f.mu.Lock()
 	f.pending.enqueueUnanswered(now.Add(-f.cfg.ResendAfter))
-	f.pending.enqueueDueReports(now) // needed even without a leader, because it also removes reports whose callers have given up
+	// This is needed even without a leader, because it also removes reports whose callers have given up.
+	f.pending.enqueueDueReports(now)
 	idle := f.pending.clearUnsentIfIdle()
 	f.mu.Unlock()
 	if idle {
-		return last
+		return previous
 	}
-	to := f.cfg.Find(ctx)
-	if to != last {
+	route := f.cfg.Find(ctx)
+	if route != previous {
 		f.mu.Lock()
 		f.pending.resendAll()
 		f.mu.Unlock()
 	}
-	if to == nil {
+	if route == nil {
 		f.pauseSending()
 		return nil
 	}
 	f.mu.Lock()
 	var batch []Offer
-	sent := time.Now()
-	if !sent.Before(f.pauseUntil) {
-		batch = f.pending.nextBatch(maxBatchBytes, sent)
+	sentAt := time.Now()
+	if !sentAt.Before(f.pauseUntil) {
+		batch = f.pending.nextBatch(maxBatchBytes, sentAt)
 	}
 	f.mu.Unlock()
 	if len(batch) == 0 {
-		return to
+		return route
 	}
-	refused, err := to.Send(batch)
+	refusals, err := route.Send(batch)
 	if err != nil {
 		f.pauseSending()
-		return nil // makes the next route count as a new one, so that everything is sent again
+		// nil makes the next route count as a new one, so that everything is sent again.
+		return nil
 	}
-	if now := time.Now(); now.Sub(sent) >= pollInterval {
+	if now := time.Now(); now.Sub(sentAt) >= pollInterval {
 		f.mu.Lock()
-		f.pending.markDelayed(sent, now)
+		f.pending.markDelayed(sentAt, now)
 		f.mu.Unlock()
 	}
-	for _, r := range refused {
+	for _, r := range refusals {
 		f.HandleRefusal(r)
 	}
-	return to
+	return route
 }
 
 // pauseSending stops sending for refusalPause, to avoid a busy loop while no leader can be reached.

@@ -26,10 +26,12 @@ func LimitFor(cmd fsm.Command, limit int) int {
 
 // checkLimits returns an error if this node has no space for another command of size bytes. The caller must hold mu.
 func (f *Forwarder) checkLimits(cmd fsm.Command, size int) error {
-	if len(f.pending.byID) < LimitFor(cmd, f.cfg.MaxWaiting) && f.pending.totalBytes+size <= LimitFor(cmd, maxWaitingBytes) {
+	count, bytes := len(f.pending.byID), f.pending.totalBytes
+	if count < LimitFor(cmd, f.cfg.MaxWaiting) && bytes+size <= LimitFor(cmd, maxWaitingBytes) {
 		return nil
 	}
-	return fmt.Errorf("%w: this node has %d with %d bytes; try again in a second, or use another node", clusterapi.ErrOverloaded, len(f.pending.byID), f.pending.totalBytes)
+	return fmt.Errorf("%w: this node has %d with %d bytes; try again in a second, or use another node",
+		clusterapi.ErrOverloaded, count, bytes)
 }
 
 // startsRootRuns reports whether the command starts only runs without a parent. A node may refuse such commands on

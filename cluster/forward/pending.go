@@ -56,71 +56,73 @@ func newPendingCommands() pendingCommands {
 
 // add registers a command. If a command with the same request id is waiting already, add returns that command, and the
 // caller shares its result. wake reports whether Run must wake up, to send the command or to set a timer for it.
-func (t *pendingCommands) add(id string, cmd fsm.Command, data []byte, now time.Time) (w *pendingCommand, wake bool) {
-	if w, ok := t.byID[id]; ok {
-		w.callers++
-		return w, false
+func (t *pendingCommands) add(id string, cmd fsm.Command, data []byte, now time.Time) (_ *pendingCommand, wake bool) {
+	if command, ok := t.byID[id]; ok {
+		command.callers++
+		return command, false
 	}
-	w = &pendingCommand{id: id, cmd: cmd, encodedCommand: data, done: make(chan struct{}), callers: 1}
-	what, merged := t.reportPairing.pairCommand(w, now)
-	if what == merge {
-		return w, false
+	command := &pendingCommand{id: id, cmd: cmd, encodedCommand: data, done: make(chan struct{}), callers: 1}
+	action, merged := t.reportPairing.pairCommand(command, now)
+	if action == merge {
+		return command, false
 	}
 	t.enqueue(t.reportPairing.releaseStartsBefore(cmd)...)
-	t.register(w)
-	if what == holdBack {
-		return w, len(t.reportPairing.heldStarts) == 1 // if other reports are held already, the forwarder has set its timer
+	t.register(command)
+	if action == holdBack {
+		// If other reports are held already, the forwarder has set its timer.
+		return command, len(t.reportPairing.heldStarts) == 1
 	}
 	if merged != nil {
 		t.unregister(merged)
 	}
-	t.enqueue(w)
-	return w, true
+	t.enqueue(command)
+	return command, true
 }
 
 // enqueue adds commands to the list of commands to send.
 func (t *pendingCommands) enqueue(list ...*pendingCommand) {
-	for _, w := range list {
-		w.isUnsent = true
+	for _, command := range list {
+		command.isUnsent = true
 	}
 	t.unsent = append(t.unsent, list...)
 }
 
-func (t *pendingCommands) register(w *pendingCommand) {
-	t.byID[w.id] = w
-	t.totalBytes += len(w.encodedCommand)
+func (t *pendingCommands) register(command *pendingCommand) {
+	t.byID[command.id] = command
+	t.totalBytes += len(command.encodedCommand)
 }
 
-func (t *pendingCommands) unregister(w *pendingCommand) {
-	delete(t.byID, w.id)
-	t.totalBytes -= len(w.encodedCommand)
+func (t *pendingCommands) unregister(command *pendingCommand) {
+	delete(t.byID, command.id)
+	t.totalBytes -= len(command.encodedCommand)
 }
 
 // dropCaller records that a caller no longer waits for a command. If no caller is left, the command is abandoned.
-func (t *pendingCommands) dropCaller(w *pendingCommand) {
-	if w.callers--; w.callers == 0 && !w.isFinished {
-		t.abandon(w)
+func (t *pendingCommands) dropCaller(command *pendingCommand) {
+	command.callers--
+	if command.callers == 0 && !command.isFinished {
+		t.abandon(command)
 	}
 }
 
 // abandon removes a command without an answer. If another report was merged into the command, that report is sent now.
-func (t *pendingCommands) abandon(w *pendingCommand) {
-	w.isFinished = true
-	r := w.mergedReport
-	if r != nil {
-		r.mergedInto = w.mergedInto
+func (t *pendingCommands) abandon(command *pendingCommand) {
+	command.isFinished = true
+	merged := command.mergedReport
+	if merged != nil {
+		merged.mergedInto = command.mergedInto
 	}
-	if w.mergedInto != nil {
-		w.mergedInto.mergedReport = r
+	if command.mergedInto != nil {
+		command.mergedInto.mergedReport = merged
 		return
 	}
-	t.unregister(w)
-	t.reportPairing.forgetAttempt(w)
-	if r != nil {
-		t.register(r)
-		t.enqueue(r)
+	t.unregister(command)
+	t.reportPairing.forgetAttempt(command)
+	if merged != nil {
+		t.register(merged)
+		t.enqueue(merged)
 	}
-	if w.isUnsent {
+	if command.isUnsent {
 		t.endedUnsent++
 		t.removeEndedUnsent()
 	}
@@ -132,22 +134,23 @@ func (t *pendingCommands) removeEndedUnsent() {
 	if t.endedUnsent*2 < len(t.unsent) {
 		return
 	}
-	t.unsent, t.endedUnsent = slices.DeleteFunc(t.unsent, func(w *pendingCommand) bool { return w.isFinished }), 0
+	t.unsent = slices.DeleteFunc(t.unsent, func(command *pendingCommand) bool { return command.isFinished })
+	t.endedUnsent = 0
 }
 
-// deliverResults passes results to the callers that wait for them. It ignores the results of other nodes' commands. runs
-// is the number of answered commands that start runs, which the leader has therefore accepted.
+// deliverResults passes results to the callers that wait for them. It ignores the results of other nodes' commands.
+// runs is the number of answered commands that start runs, which the leader has therefore accepted.
 func (t *pendingCommands) deliverResults(results []fsm.Result) (runs int) {
 	if len(t.byID) == 0 {
 		return 0
 	}
 	for i := range results {
-		if w, ok := t.byID[results[i].RequestID]; ok {
-			if fsm.TraitsOf(w.cmd).Runs {
+		if command, ok := t.byID[results[i].RequestID]; ok {
+			if fsm.TraitsOf(command.cmd).Runs {
 				runs++
 			}
-			w.result = results[i]
-			t.deliverResult(w)
+			command.result = results[i]
+			t.deliverResult(command)
 		}
 	}
 	return runs
@@ -155,70 +158,70 @@ func (t *pendingCommands) deliverResults(results []fsm.Result) (runs int) {
 
 // failCommand ends the wait for a command that no leader will accept.
 func (t *pendingCommands) failCommand(id string, err error) {
-	if w, ok := t.byID[id]; ok {
-		w.err = err
-		t.deliverResult(w)
+	if command, ok := t.byID[id]; ok {
+		command.err = err
+		t.deliverResult(command)
 	}
 }
 
 // markRefused records that a node did not accept a command that was sent to it. This transmission can't have added the
 // command to the log, so sendCount must not include it.
 func (t *pendingCommands) markRefused(id string) {
-	if w, ok := t.byID[id]; ok {
-		w.sendCount = max(0, w.sendCount-1)
+	if command, ok := t.byID[id]; ok {
+		command.sendCount = max(0, command.sendCount-1)
 	}
 }
 
 // failIfSentOnce ends the wait for a refused command, if the command was sent only once. Otherwise, another leader may
 // have accepted it.
 func (t *pendingCommands) failIfSentOnce(id string, err error) {
-	if w, ok := t.byID[id]; ok && w.sendCount == 1 && !w.isUnsent {
-		w.err = err
-		t.deliverResult(w)
+	if command, ok := t.byID[id]; ok && command.sendCount == 1 && !command.isUnsent {
+		command.err = err
+		t.deliverResult(command)
 	}
 }
 
 // failAll ends all waits with err.
 func (t *pendingCommands) failAll(err error) {
-	for _, w := range t.byID {
-		w.err = err
-		t.deliverResult(w)
+	for _, command := range t.byID {
+		command.err = err
+		t.deliverResult(command)
 	}
 }
 
 // removeTimedOutCallers returns err to the callers whose waiting time is over. next is when the next caller's waiting
 // time ends, or zero if no caller has a limit.
 func (t *pendingCommands) removeTimedOutCallers(now time.Time, err error) (next time.Time) {
-	var ended []*pendingCommand
-	for _, w := range t.byID {
-		for r := w; r != nil; r = r.mergedReport {
+	var timedOut []*pendingCommand
+	for _, command := range t.byID {
+		for waiting := command; waiting != nil; waiting = waiting.mergedReport {
 			switch {
-			case r.expiresAt.IsZero():
-			case r.expiresAt.After(now):
-				if next.IsZero() || r.expiresAt.Before(next) {
-					next = r.expiresAt
+			case waiting.expiresAt.IsZero():
+			case waiting.expiresAt.After(now):
+				if next.IsZero() || waiting.expiresAt.Before(next) {
+					next = waiting.expiresAt
 				}
 			default:
-				ended = append(ended, r)
+				timedOut = append(timedOut, waiting)
 			}
 		}
 	}
-	for _, w := range ended {
-		w.err = err
-		t.abandon(w)
-		close(w.done)
+	for _, command := range timedOut {
+		command.err = err
+		t.abandon(command)
+		close(command.done)
 	}
 	return next
 }
 
 // deliverResult removes a command and passes its result or error to its callers. Reports that were merged into the
 // command get the same result.
-func (t *pendingCommands) deliverResult(w *pendingCommand) {
-	t.unregister(w)
-	t.reportPairing.forgetAttempt(w)
-	for r := w; r != nil; r = r.mergedReport {
-		r.isFinished, r.result, r.err = true, w.result, w.err
-		close(r.done)
+func (t *pendingCommands) deliverResult(command *pendingCommand) {
+	t.unregister(command)
+	t.reportPairing.forgetAttempt(command)
+	for answered := command; answered != nil; answered = answered.mergedReport {
+		answered.isFinished, answered.result, answered.err = true, command.result, command.err
+		close(answered.done)
 	}
 }
 
@@ -226,28 +229,30 @@ func (t *pendingCommands) deliverResult(w *pendingCommand) {
 // one command.
 func (t *pendingCommands) nextBatch(maxBytes int, now time.Time) []Offer {
 	batch := make([]Offer, 0, min(len(t.unsent), initialBatchCapacity))
-	size, n := 0, 0
-	for _, w := range t.unsent {
-		if !w.isFinished {
-			if len(batch) > 0 && size+len(w.encodedCommand) > maxBytes {
+	size, taken := 0, 0
+	for _, command := range t.unsent {
+		if !command.isFinished {
+			if len(batch) > 0 && size+len(command.encodedCommand) > maxBytes {
 				break
 			}
-			size += len(w.encodedCommand)
-			w.isUnsent, w.lastSentAt = false, now
-			batch = append(batch, Offer{Command: w.cmd, Data: w.encodedCommand, Resent: w.sendCount > 0})
-			w.sendCount++
-			t.transmissions = append(t.transmissions, transmission{w, now})
+			size += len(command.encodedCommand)
+			command.isUnsent, command.lastSentAt = false, now
+			offer := Offer{Command: command.cmd, Data: command.encodedCommand, Resent: command.sendCount > 0}
+			batch = append(batch, offer)
+			command.sendCount++
+			t.transmissions = append(t.transmissions, transmission{command, now})
 		}
-		n++
+		taken++
 	}
-	if t.unsent = t.unsent[n:]; len(t.unsent) == 0 {
+	t.unsent = t.unsent[taken:]
+	if len(t.unsent) == 0 {
 		t.unsent, t.endedUnsent = nil, 0
 	}
 	return batch
 }
 
-// clearUnsentIfIdle reports whether no command waits for a result. If so, it also clears the list of commands to send, which
-// can still contain abandoned commands.
+// clearUnsentIfIdle reports whether no command waits for a result. If so, it also clears the list of commands to
+// send, which can still contain abandoned commands.
 func (t *pendingCommands) clearUnsentIfIdle() bool {
 	if len(t.byID) > 0 {
 		return false
@@ -263,21 +268,22 @@ func (t *pendingCommands) enqueueDueReports(now time.Time) {
 
 // resend adds a command that was already sent to the list of commands to send.
 func (t *pendingCommands) resend(id string) {
-	if w, ok := t.byID[id]; ok && !w.isUnsent {
-		t.enqueue(w)
+	if command, ok := t.byID[id]; ok && !command.isUnsent {
+		t.enqueue(command)
 	}
 }
 
 // resendAll enqueues all sent commands without a result, before the unsent ones.
 func (t *pendingCommands) resendAll() {
-	var list []*pendingCommand
+	var unanswered []*pendingCommand
 	for _, sent := range t.transmissions {
-		if w := sent.command; !w.isFinished && !w.isUnsent {
-			w.isUnsent = true
-			list = append(list, w)
+		if command := sent.command; !command.isFinished && !command.isUnsent {
+			command.isUnsent = true
+			unanswered = append(unanswered, command)
 		}
 	}
-	t.unsent, t.transmissions = append(list, t.unsent...), nil
+	t.unsent = append(unanswered, t.unsent...)
+	t.transmissions = nil
 }
 
 // minBytesPerSecond is the lowest speed of a connection between nodes that [pendingCommand.extraResendTime] allows for.
@@ -286,31 +292,33 @@ const minBytesPerSecond = 256 << 10
 // extraResendTime returns how much longer than a small command this one may stay unanswered before it is sent again.
 // The command has to reach the leader and come back in the log. If it were sent again too early, the copies would fill
 // a slow connection.
-func (w *pendingCommand) extraResendTime() time.Duration {
-	return time.Duration(len(w.encodedCommand)/minBytesPerSecond) * time.Second
+func (c *pendingCommand) extraResendTime() time.Duration {
+	return time.Duration(len(c.encodedCommand)/minBytesPerSecond) * time.Second
 }
 
 // enqueueUnanswered enqueues commands that were last sent before the given time and have no result.
 func (t *pendingCommands) enqueueUnanswered(before time.Time) {
-	var later []transmission
+	var notDue []transmission
 	for len(t.transmissions) > 0 {
-		sent, w := t.transmissions[0], t.transmissions[0].command
-		if !w.isFinished && !w.isUnsent && w.lastSentAt.Equal(sent.sentAt) { // false if the command has ended, or was or will be sent again
+		sent := t.transmissions[0]
+		command := sent.command
+		// A transmission doesn't count if its command has ended, or was or will be sent again.
+		if !command.isFinished && !command.isUnsent && command.lastSentAt.Equal(sent.sentAt) {
 			if sent.sentAt.After(before) {
 				break
 			}
-			if sent.sentAt.Add(w.extraResendTime()).After(before) {
-				later = append(later, sent)
+			if sent.sentAt.Add(command.extraResendTime()).After(before) {
+				notDue = append(notDue, sent)
 			} else {
-				t.enqueue(w)
+				t.enqueue(command)
 				t.repeatCount++
 			}
 		}
 		t.transmissions = t.transmissions[1:]
 	}
 	switch {
-	case len(later) > 0:
-		t.transmissions = append(later, t.transmissions...)
+	case len(notDue) > 0:
+		t.transmissions = append(notDue, t.transmissions...)
 	case len(t.transmissions) == 0:
 		t.transmissions = nil
 	}
@@ -320,8 +328,8 @@ func (t *pendingCommands) enqueueUnanswered(before time.Time) {
 // results can't be expected earlier.
 func (t *pendingCommands) markDelayed(sent, now time.Time) {
 	for i := len(t.transmissions) - 1; i >= 0 && t.transmissions[i].sentAt.Equal(sent); i-- {
-		if w := t.transmissions[i].command; w.lastSentAt.Equal(sent) {
-			w.lastSentAt = now
+		if command := t.transmissions[i].command; command.lastSentAt.Equal(sent) {
+			command.lastSentAt = now
 		}
 		t.transmissions[i].sentAt = now
 	}

@@ -33,11 +33,12 @@ func newReportPairing() reportPairing {
 
 // reportedAttempt returns the kind of a report and its attempt. A report without an attempt number (-1) can't be
 // paired, because its attempt is known only when it is applied.
-func reportedAttempt(cmd fsm.Command) (what fsm.Report, attempt fsm.Attempt) {
-	if what, attempt = fsm.ReportOf(cmd); attempt.Number < 0 {
+func reportedAttempt(cmd fsm.Command) (kind fsm.Report, attempt fsm.Attempt) {
+	kind, attempt = fsm.ReportOf(cmd)
+	if attempt.Number < 0 {
 		return fsm.NoReport, fsm.Attempt{}
 	}
-	return what, attempt
+	return kind, attempt
 }
 
 // pairAction determines whether a new command is sent at once, held back, or merged into another command.
@@ -52,34 +53,35 @@ const (
 // pairCommand decides whether a new command is sent now, held back, or merged into another command. If the result is
 // sendNow, the caller must send the command. If the command is the end report of a held start report, pairCommand
 // merges the start report into it and returns the start report too.
-func (p *reportPairing) pairCommand(w *pendingCommand, at time.Time) (pairAction, *pendingCommand) {
-	what, attempt := reportedAttempt(w.cmd)
-	before := p.commandByAttempt[attempt]
+func (p *reportPairing) pairCommand(command *pendingCommand, at time.Time) (pairAction, *pendingCommand) {
+	kind, attempt := reportedAttempt(command.cmd)
+	earlier := p.commandByAttempt[attempt]
 	switch {
-	case what == fsm.Start && before != nil:
-		for before.mergedReport != nil {
-			before = before.mergedReport
+	case kind == fsm.Start && earlier != nil:
+		for earlier.mergedReport != nil {
+			earlier = earlier.mergedReport
 		}
-		before.mergedReport, w.mergedInto = w, before
+		earlier.mergedReport, command.mergedInto = command, earlier
 		return merge, nil
-	case what == fsm.Start:
-		w.isHeld = true
-		p.commandByAttempt[attempt] = w
-		p.heldStarts = append(p.heldStarts, heldStart{w, at.Add(startHoldTime)})
+	case kind == fsm.Start:
+		command.isHeld = true
+		p.commandByAttempt[attempt] = command
+		p.heldStarts = append(p.heldStarts, heldStart{command, at.Add(startHoldTime)})
 		return holdBack, nil
-	case what == fsm.End && before == nil:
-		p.commandByAttempt[attempt] = w
-	case what == fsm.End && before.isHeld:
-		p.commandByAttempt[attempt] = w
-		before.isHeld, before.mergedInto, w.mergedReport = false, w, before
-		return sendNow, before
+	case kind == fsm.End && earlier == nil:
+		p.commandByAttempt[attempt] = command
+	case kind == fsm.End && earlier.isHeld:
+		p.commandByAttempt[attempt] = command
+		earlier.isHeld = false
+		earlier.mergedInto, command.mergedReport = command, earlier
+		return sendNow, earlier
 	}
 	return sendNow, nil
 }
 
 // forgetAttempt removes a command from commandByAttempt, because it has ended or is no longer held back.
-func (p *reportPairing) forgetAttempt(w *pendingCommand) {
-	if _, attempt := reportedAttempt(w.cmd); p.commandByAttempt[attempt] == w {
+func (p *reportPairing) forgetAttempt(command *pendingCommand) {
+	if _, attempt := reportedAttempt(command.cmd); p.commandByAttempt[attempt] == command {
 		delete(p.commandByAttempt, attempt)
 	}
 }
@@ -96,10 +98,13 @@ func (p *reportPairing) timeUntilDue(at time.Time) time.Duration {
 // releaseStartsBefore returns the held start reports that must be sent before a command, and stops holding them back.
 // Subscribers of a run must see the start of a task before its output.
 func (p *reportPairing) releaseStartsBefore(cmd fsm.Command) (list []*pendingCommand) {
-	for _, c := range cmd.GetPutChunks().GetChunks() {
-		for _, w := range p.heldStarts {
-			if s := w.cmd.GetReportStarted(); w.isHeld && !w.isFinished && s.GetTaskRunId() == c.GetTaskRunId() && s.GetTenantId() == cmd.GetPutChunks().GetTenantId() {
-				list = append(list, p.stopHolding(w.pendingCommand))
+	put := cmd.GetPutChunks()
+	for _, chunk := range put.GetChunks() {
+		for _, held := range p.heldStarts {
+			start := held.cmd.GetReportStarted()
+			isSameTask := start.GetTaskRunId() == chunk.GetTaskRunId() && start.GetTenantId() == put.GetTenantId()
+			if held.isHeld && !held.isFinished && isSameTask {
+				list = append(list, p.stopHolding(held.pendingCommand))
 			}
 		}
 	}
@@ -107,18 +112,18 @@ func (p *reportPairing) releaseStartsBefore(cmd fsm.Command) (list []*pendingCom
 }
 
 // stopHolding stops holding back a start report, and returns the report.
-func (p *reportPairing) stopHolding(w *pendingCommand) *pendingCommand {
-	w.isHeld = false
-	p.forgetAttempt(w)
-	return w
+func (p *reportPairing) stopHolding(command *pendingCommand) *pendingCommand {
+	command.isHeld = false
+	p.forgetAttempt(command)
+	return command
 }
 
 // releaseDueStarts returns the start reports that were held back for long enough, and stops holding them back.
 func (p *reportPairing) releaseDueStarts(at time.Time) (list []*pendingCommand) {
 	n := 0
 	for n < len(p.heldStarts) && !p.heldStarts[n].releaseAt.After(at) {
-		if w := p.heldStarts[n].pendingCommand; w.isHeld && !w.isFinished {
-			list = append(list, p.stopHolding(w))
+		if command := p.heldStarts[n].pendingCommand; command.isHeld && !command.isFinished {
+			list = append(list, p.stopHolding(command))
 		}
 		n++
 	}

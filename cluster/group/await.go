@@ -9,7 +9,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// Await waits until future has a result or ctx ends. If Raft shuts down, some of its futures never get a result.
+// Await waits until future has a result or ctx ends. Raft may never complete a future that it accepted just before its
+// shutdown.
 func Await(ctx context.Context, future raft.Future) error {
 	answer := make(chan error, 1)
 	go func() { answer <- future.Error() }()

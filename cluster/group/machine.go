@@ -42,17 +42,68 @@ func (a *Applied) Hash() uint64 {
 	return a.hash
 }
 
-// Machine adapts the [fsm.Machine] to Raft. It decodes and applies entries and publishes the new state. Then it
-// notifies the waiting callers and the sink.
+// Machine applies committed log entries to this node's state. It adapts [fsm.Machine] to Raft, and publishes the state
+// as immutable views, so readers take no lock and never delay an entry.
+//
+// # Steps
+//
+// Raft calls ApplyBatch with committed entries, in the order of the log.
+//
+//  1. applyEntry decodes and executes each entry, or adopts its speculation. Finished runs that leave the state go to
+//     the history.
+//  2. publishState makes the state after the last entry visible, and wakes the reads that wait for it.
+//  3. Host.Answer passes the results to this node's callers.
+//  4. The effects go to the queue of the sink, and to Host.Changed.
+//
+// # Speculation
+//
+// The leader's proposer has executed each entry on its own copy of the state before it proposes the entry. The result
+// is a speculation. The state machine is deterministic, so the leader needn't do the work a second time:
+//
+//	proposer: execute --> storeSpeculation --> Raft commits the entry --> applyEntry
+//	                             |                                            ^
+//	                             +---------------> speculations --------------+
+//
+// applyEntry adopts a speculation if Raft returns the same byte slice that the proposer created, and if the state has
+// the instant from which the speculation started. All other entries are executed: those from the disk, from another
+// leader, or from a leadership that has ended. Nobody sees a speculation before its entry is committed.
+//
+// An adopted speculation contains an immutable view, and leaves the field fsm outdated. mutableMachine forks a new
+// machine from the view only when one is needed. So code must read the state with view, stamp or mutableMachine. With
+// Config.CheckSpeculation, which tests set, the leader executes every entry and compares the two results.
+//
+// # Invariants
+//
+//   - The state is published before callers and the sink are notified, so they find every reported change in it.
+//     Finished runs are in the history before they disappear from the published state.
+//   - The state never goes back in time, so Restore refuses an older snapshot.
+//   - A restored snapshot can skip results. Restore calls Host.Restored, the host sends its commands again, and the
+//     state answers repeated commands by their request ids.
+//   - If an entry can't be decoded, or the comparison fails, the machine calls Host.Fatal. It applies no more entries
+//     and takes no snapshots, because its state would differ from the state of other nodes.
+//
+// # Goroutines and locks
+//
+// Raft calls ApplyBatch, Snapshot and Restore one at a time. The locks are:
+//
+//	mu                the state, and the other fields in its block; a new leader also takes it to copy the state
+//	speculations.mu   the speculations of entries in flight, to which the proposer adds
+//	waitMu            nextPublished
+//	effectQueue.mu    the effects that the sink hasn't taken yet
+//
+// mu comes first. The other three are taken with or without mu, but never with each other. The machine holds mu while
+// it calls the host, so the host's functions must not block or take mu. Only the history may wait, for a limited time.
+// The sink has its own goroutine, so a slow sink doesn't delay entries.
 type Machine struct {
 	cfg         *Config
 	effectQueue *effectQueue
 	restored    chan struct{} // capacity 1: receives a value when a snapshot has replaced the state
 
-	mu                 sync.Mutex // guards the fields below, which Raft changes and a new leader copies
-	fsm                *fsm.Machine
-	adoptedSpeculation *propose.Speculation // the result that this leader had computed in advance for the newest entry; if it is set, fsm is outdated
-	stopReason         error                // the error because of which no more entries are applied; nil if there is none
+	mu  sync.Mutex
+	fsm *fsm.Machine
+	// adoptedSpeculation is the adopted result of the newest entry, or nil. If it is set, fsm is outdated.
+	adoptedSpeculation *propose.Speculation
+	stopReason         error // the error because of which no more entries are applied; nil if there is none
 	// newerSnapshotError is an error if a newer build has written the latest snapshot. Then no snapshot is restored any
 	// more, because an older one would leave a gap before the log.
 	newerSnapshotError error
@@ -71,7 +122,12 @@ type Machine struct {
 // NewMachine returns a machine with an empty state. It uses the fields Now, Contact, CheckSpeculation, Sink and Host of
 // the configuration.
 func NewMachine(cfg *Config) *Machine {
-	f := &Machine{cfg: cfg, effectQueue: newEffectQueue(cfg.Sink), restored: make(chan struct{}, 1), fsm: fsm.NewMachine()}
+	f := &Machine{
+		cfg:         cfg,
+		effectQueue: newEffectQueue(cfg.Sink),
+		restored:    make(chan struct{}, 1),
+		fsm:         fsm.NewMachine(),
+	}
 	f.newest.Store(&Applied{view: f.deferredView(), at: f.now()})
 	return f
 }
@@ -97,55 +153,59 @@ func (f *Machine) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0
 func (f *Machine) ApplyBatch(logs []*raft.Log) []any {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	answers := make([]any, len(logs))
+	responses := make([]any, len(logs))
 	var results []fsm.Result
 	var effects []fsm.Effect
-	var last uint64
-	for i, l := range logs {
-		if l.Type != raft.LogCommand || f.stopReason != nil {
+	var lastIndex uint64
+	for i, entry := range logs {
+		if entry.Type != raft.LogCommand || f.stopReason != nil {
 			continue
 		}
 		began := time.Now()
-		out, err := f.applyEntry(l.Data)
+		outcome, err := f.applyEntry(entry.Data)
 		f.cfg.ApplyTime.Observe(time.Since(began))
 		if err != nil {
-			f.stopReason = fmt.Errorf("entry %d of the log: %w", l.Index, err)
+			f.stopReason = fmt.Errorf("entry %d of the log: %w", entry.Index, err)
 			f.cfg.Fatal(f.stopReason)
 			continue
 		}
-		if f.cfg.Forgotten != nil && len(out.Forgotten) > 0 {
-			f.cfg.Forgotten(out.Forgotten)
+		if f.cfg.Forgotten != nil && len(outcome.Forgotten) > 0 {
+			f.cfg.Forgotten(outcome.Forgotten)
 		}
-		if f.cfg.News != nil && len(out.Waited)+len(out.News) > 0 {
-			f.cfg.News(f.stamp(), out.Waited, out.News)
+		if f.cfg.News != nil && len(outcome.Waited)+len(outcome.News) > 0 {
+			f.cfg.News(f.stamp(), outcome.Waited, outcome.News)
 		}
-		if results == nil { // usually there is only one entry
-			results, effects = out.Results, out.Effects
+		if results == nil {
+			// Usually there is only one entry, whose slices need no copy.
+			results, effects = outcome.Results, outcome.Effects
 		} else {
-			results, effects = append(results, out.Results...), append(effects, out.Effects...)
+			results = append(results, outcome.Results...)
+			effects = append(effects, outcome.Effects...)
 		}
-		last, answers[i] = l.Index, out.LastSeq()
-		f.logSize.addEntry(pack.EntrySize(l.Data))
+		lastIndex = entry.Index
+		responses[i] = outcome.LastSeq()
+		f.logSize.addEntry(pack.EntrySize(entry.Data))
 		if f.cfg.Applied != nil {
-			f.reportApplied(l)
+			f.reportApplied(entry)
 		}
 	}
-	if last == 0 {
-		return answers
+	if lastIndex == 0 {
+		return responses
 	}
-	f.publishState(last)
+	f.publishState(lastIndex)
 	f.cfg.Answer(results)
 	f.effectQueue.push(effects)
 	if f.cfg.Changed != nil {
 		f.cfg.Changed(effects)
 	}
-	return answers
+	return responses
 }
 
 // reportApplied passes an applied entry and the state after it to the host.
-func (f *Machine) reportApplied(l *raft.Log) {
-	if e, err := f.packer.Decode(l.Data); err == nil { // applied entries can always be decoded
-		f.cfg.Applied(l.Index, l.Term, e, f.view())
+func (f *Machine) reportApplied(entry *raft.Log) {
+	// Applied entries can always be decoded.
+	if decoded, err := f.packer.Decode(entry.Data); err == nil {
+		f.cfg.Applied(entry.Index, entry.Term, decoded, f.view())
 	}
 }
 
@@ -160,7 +220,7 @@ func (f *Machine) publishState(index uint64) {
 	}
 }
 
-// newestApplied returns the newest published newestApplied.
+// newestApplied returns the newest published state.
 func (f *Machine) newestApplied() *Applied { return f.newest.Load() }
 
 // clone returns a copy of the state machine, on which a leader executes entries before it proposes them.
@@ -211,27 +271,27 @@ const errOlderSnapshot = clusterapi.SentinelError("the snapshot is older than th
 //
 // Restore refuses a snapshot that is older than the state. Such a snapshot can arrive late from the network, and Raft
 // checks only its term. All applied entries are committed, so every other snapshot is at least as new as the state.
-func (f *Machine) Restore(rc io.ReadCloser) error {
+func (f *Machine) Restore(source io.ReadCloser) error {
 	if err := f.recordNewerSnapshotError(nil); err != nil {
 		return err
 	}
-	in := &countingStream{Reader: pack.ReadSnapshot(rc)}
-	m, err := fsm.ReadSnapshot(in)
+	in := &countingStream{Reader: pack.ReadSnapshot(source)}
+	restored, err := fsm.ReadSnapshot(in)
 	if errors.Is(err, state.ErrNewer) {
 		return f.recordNewerSnapshotError(err)
 	}
 	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
-	if err := rc.Close(); err != nil {
+	if err := source.Close(); err != nil {
 		return fmt.Errorf("close snapshot: %w", err)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if m.Stamp().Instant < f.stamp().Instant {
+	if restored.Stamp().Instant < f.stamp().Instant {
 		return errOlderSnapshot
 	}
-	f.fsm, f.adoptedSpeculation = m, nil
+	f.fsm, f.adoptedSpeculation = restored, nil
 	f.logSize.reset()
 	f.logSize.latestSnapshotSize.Store(in.bytes)
 	f.publishState(0)
@@ -248,7 +308,8 @@ func (f *Machine) recordNewerSnapshotError(err error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.newerSnapshotError == nil && err != nil {
-		if f.newerSnapshotError = fmt.Errorf("restore snapshot: %w", err); f.hasStarted {
+		f.newerSnapshotError = fmt.Errorf("restore snapshot: %w", err)
+		if f.hasStarted {
 			f.cfg.Fatal(f.newerSnapshotError)
 		}
 	}

@@ -20,8 +20,9 @@ import (
 const errProposalsPaused = clusterapi.SentinelError("the leader's proposals are paused")
 
 // Replace replaces the replicated state with the result of next, which gets the current state. The new state must not
-// be older, because the other servers would refuse it. This node must be the leader and the only voter, see DESIGN.md,
-// and the caller must have paused the proposals. dir is a directory for a temporary file with the new state.
+// be older, because the other servers would refuse it. This node must be the leader and the only voter, see
+// cluster/recovery/DESIGN.md, and the caller must have paused the proposals. dir is a directory for a temporary file
+// with the new state.
 func (g *Group) Replace(ctx context.Context, dir string, next func(now state.View) (state.View, error)) error {
 	if err := Await(ctx, g.raft.Barrier(0)); err != nil {
 		return fmt.Errorf("%w: apply committed log entries: %w", clusterapi.ErrUnavailable, err)

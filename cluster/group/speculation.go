@@ -10,11 +10,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// speculations is a queue of the leader's entries in flight, with the state after each one. The leader has already
-// executed each entry speculatively before it proposes it. When the entry is committed and the state is still the
-// expected one, the leader adopts the speculative result instead of applying the entry again. Raft passes the leader
-// the same byte slice that it proposed, so an entry is identified by the address of its bytes. Entries from the disk or
-// from another leader are applied normally.
+// speculations is a queue of the leader's entries in flight, with the state after each one; see [Machine]. Raft passes
+// the leader the same byte slice that it proposed, so an entry is identified by the address of its bytes.
 type speculations struct {
 	mu    sync.Mutex
 	queue []propose.Speculation
@@ -37,41 +34,46 @@ func (f *Machine) forgetSpeculations() {
 
 // takeResult returns the result that the leader computed in advance for an entry. It removes this result and all
 // earlier ones.
-func (g *speculations) takeResult(data []byte) (propose.Speculation, bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for i := range g.queue {
-		if len(data) > 0 && len(g.queue[i].Data) == len(data) && &g.queue[i].Data[0] == &data[0] {
-			s := g.queue[i]
-			g.queue = g.queue[i+1:]
-			return s, true
+func (s *speculations) takeResult(data []byte) (propose.Speculation, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i := range s.queue {
+		if isSameSlice(s.queue[i].Data, data) {
+			found := s.queue[i]
+			s.queue = s.queue[i+1:]
+			return found, true
 		}
 	}
 	return propose.Speculation{}, false
 }
 
+// isSameSlice reports whether a and b are the same bytes in memory, and not empty.
+func isSameSlice(a, b []byte) bool { return len(a) > 0 && len(a) == len(b) && &a[0] == &b[0] }
+
 // errNotDeterministic means that applying an entry had another result than the leader had computed in advance.
-var errNotDeterministic = errors.New("an applied entry had another result than its speculative execution: the state machine is not deterministic")
+var errNotDeterministic = errors.New(
+	"an applied entry had another result than its speculative execution: the state machine is not deterministic")
 
 // applyEntry applies an entry, or adopts the result that the leader computed in advance. The caller must hold mu.
 func (f *Machine) applyEntry(data []byte) (fsm.Outcome, error) {
-	s, ok := f.speculations.takeResult(data)
-	ok = ok && s.From == f.stamp().Instant
-	if ok && !f.cfg.CheckSpeculation {
-		f.adoptedSpeculation = &s
-		return s.Outcome, nil
+	speculation, canAdopt := f.speculations.takeResult(data)
+	canAdopt = canAdopt && speculation.From == f.stamp().Instant
+	if canAdopt && !f.cfg.CheckSpeculation {
+		f.adoptedSpeculation = &speculation
+		return speculation.Outcome, nil
 	}
-	e, err := f.packer.Decode(data)
+	entry, err := f.packer.Decode(data)
 	if err != nil {
 		return fsm.Outcome{}, err
 	}
-	out := f.mutableMachine().Apply(e)
-	if ok {
-		if got, want := f.fsm.View().Hash(), s.View.Hash(); got != want || len(out.Effects) != len(s.Outcome.Effects) {
+	outcome := f.mutableMachine().Apply(entry)
+	if canAdopt {
+		got, want := f.fsm.View().Hash(), speculation.View.Hash()
+		if got != want || len(outcome.Effects) != len(speculation.Outcome.Effects) {
 			return fsm.Outcome{}, fmt.Errorf("%w: hash %x, not %x", errNotDeterministic, got, want)
 		}
 	}
-	return out, nil
+	return outcome, nil
 }
 
 // mutableMachine returns a state machine with the newest state, which the caller may change. The caller must hold mu.

@@ -14,8 +14,56 @@ import (
 // proposeRetryPause is the pause before the checker proposes a command again that had no effect.
 const proposeRetryPause = 2 * time.Second
 
-// checker compares the leases of workers with their heartbeats. Each leadership has a new checker. During its first
-// TTL, the checker ends no lease because of silence. It doesn't read a clock: callers pass the time.
+// checker decides on the leader when a worker has lost its lease. Heartbeats are too frequent for the log, so only the
+// leader collects them, in memory, and only its conclusions become commands. The state machine stores the leases, and
+// alone changes them (fsm/lease.go). Each leadership has a new checker.
+//
+//	worker --heartbeat--> its node --Batch--> checker --LoseLease, SuspectSessions--> log
+//	                                           ^   ^
+//	        gossip about nodes and workers ----+   +---- probes: all nodes ping the worker's process
+//
+// # Steps
+//
+// Every node sends the heartbeats of its workers to the leader in batches ([Heartbeats]). [Watch.Run] calls checkLeases
+// at each [Tick], when a worker loses its stream, and when a probe ends. For each worker that has a lease, checkLeases
+// does the following:
+//
+//  1. If the worker has a stream to a node that is absent, it proposes to mark all sessions of that node as suspect,
+//     and skips the other steps. A node is absent if it has left, or if it is dead or unknown in gossip and has also
+//     stopped sending batches. Living nodes send batches even if these are empty.
+//  2. It asks for a probe if the worker has no stream, or if the worker is silent and gossip reports it as gone.
+//  3. It proposes the loss of the lease if a row of the following table applies.
+//
+// # When a lease ends
+//
+//	a probe found the process gone, and no heartbeat came since    at once
+//	the worker has a stream                                        TTL without a heartbeat
+//	its stream has ended, and no heartbeat came since              Grace
+//	its stream has ended, but a heartbeat came since               TTL without a heartbeat
+//	its node is gone, or it never had a stream                     TTL without a heartbeat
+//	it has no stream, even if it sends heartbeats                  2 * TTL
+//
+// # Invariants
+//
+//   - In the first TTL of a leadership, only the first row of the table applies. A new leader has no earlier
+//     heartbeats, and workers that lost their node together with the old leader need time to return. A leadership also
+//     starts again after a pause of the proposals, such as for raising the level, because heartbeats were missed.
+//   - Gossip can be wrong, so it never ends a lease on its own. A probe ends a lease only if the process has said
+//     goodbye, or if no living node can reach it; see [probe].
+//   - The result of a probe applies to the lease as it was when the probe started. A change of the lease or a later
+//     heartbeat outweighs it.
+//   - If a command has no effect, a later check proposes it again. So a lost command causes a delay of two seconds.
+//   - The checker never waits for the network. Up to maxProbes probes run in the background, and other suspect workers
+//     are probed after a later check.
+//   - The checker reads no clock. Callers pass the time of a clock that excludes pauses of the process, because a
+//     paused leader has received no heartbeats, although the workers may be alive.
+//
+// # Goroutines and locks
+//
+// The goroutine of Watch.Run makes all checks, and owns leases and suspectProposedAt. Probes return their results to it
+// through a channel. mu protects lastHeartbeats and lastBatches, because batches arrive on other goroutines. Watch.mu
+// protects the list of changed workers, to which the state machine adds while it holds its own lock. No other lock is
+// taken while one of these two is held.
 type checker struct {
 	cfg     Config
 	ownName state.NodeID
@@ -26,25 +74,27 @@ type checker struct {
 	lastBatches    map[state.NodeID]time.Time   // time of each node's latest batch of heartbeats
 
 	// The fields below are used only by the goroutine that calls checkLeases.
-	leases            map[state.WorkerID]*trackedLease
-	suspectProposedAt map[state.NodeID]time.Time // when the checker last proposed to record that a node's worker sessions have ended
+	leases map[state.WorkerID]*trackedLease
+	// suspectProposedAt is when the checker last proposed to record that a node's worker sessions have ended.
+	suspectProposedAt map[state.NodeID]time.Time
 }
 
 // trackedLease describes the lease of a worker since the lease last changed. After the next change, the checker creates
 // a new trackedLease.
 type trackedLease struct {
-	state              state.LeaseState
-	epoch              int64
-	session            state.SessionID
-	stateSince         state.Instant
-	node               state.NodeID
-	cause              cause.Lease
-	reason             *cause.Reason
-	seenAt             time.Time     // when the checker first saw this state
-	lossProposedAt     time.Time     // when the loss of the lease was last proposed
-	probedAt           time.Time     // when the worker's process was last probed
-	goneReason         *cause.Reason // why the worker's process is gone, if a probe has found that; nil otherwise
-	seenInCurrentCheck bool          // whether the running check has found the worker; workers that it doesn't find were deleted
+	state          state.LeaseState
+	epoch          int64
+	session        state.SessionID
+	stateSince     state.Instant
+	node           state.NodeID
+	cause          cause.Lease
+	reason         *cause.Reason
+	seenAt         time.Time     // when the checker first saw this state
+	lossProposedAt time.Time     // when the loss of the lease was last proposed
+	probedAt       time.Time     // when the worker's process was last probed
+	goneReason     *cause.Reason // why the worker's process is gone, if a probe has found that; nil otherwise
+	// seenInCurrentCheck is true if the running check has found the worker. Workers that it doesn't find were deleted.
+	seenInCurrentCheck bool
 }
 
 // probeCandidate is a worker whose process all nodes should ping, to find out whether it is alive.
@@ -91,39 +141,43 @@ func (c *checker) lastHeartbeat(worker state.WorkerID) time.Time {
 
 // checkLeases compares all leases with the heartbeats. It returns commands to propose, and workers to probe. If a
 // command has no effect, a later check returns it again.
-func (c *checker) checkLeases(now time.Time, workers iter.Seq[*state.Worker], gossip Gossip) (cmds []fsm.Command, suspects []probeCandidate) {
-	absent := map[state.NodeID]bool{} // whether each node is absent, for the nodes checked so far
+func (c *checker) checkLeases(
+	now time.Time, workers iter.Seq[*state.Worker], gossip Gossip,
+) (cmds []fsm.Command, suspects []probeCandidate) {
+	// absentNodes records whether each node is absent, for the nodes checked so far.
+	absentNodes := map[state.NodeID]bool{}
 	for w := range workers {
-		t := c.trackLease(w, now)
+		lease := c.trackLease(w, now)
 		if w.Lease.State == state.LeaseLost {
 			continue
 		}
 		if w.Lease.State == state.LeaseLive {
 			node := w.Lease.Node
-			away, known := absent[node]
-			if !known {
-				var how cause.Code
-				how, away = c.isAbsent(node, gossip.NodeState(node), now)
-				absent[node] = away
-				if away && now.Sub(c.suspectProposedAt[node]) >= proposeRetryPause {
+			isAbsent, isChecked := absentNodes[node]
+			if !isChecked {
+				var code cause.Code
+				code, isAbsent = c.isAbsent(node, gossip.NodeState(node), now)
+				absentNodes[node] = isAbsent
+				if isAbsent && now.Sub(c.suspectProposedAt[node]) >= proposeRetryPause {
 					c.suspectProposedAt[node] = now
-					cmds = append(cmds, newSuspectSessionsCommand(node, how, ""))
+					cmds = append(cmds, newSuspectSessionsCommand(node, code, ""))
 				}
 			}
-			if away {
-				continue // the proposed command records that the worker's session has ended
+			if isAbsent {
+				// The proposed command records that the worker's session has ended.
+				continue
 			}
 		}
-		heard := c.lastHeartbeat(w.ID)
-		if c.shouldProbe(w, t, heard, now, gossip) {
-			suspects = append(suspects, probeCandidate{w.ID, w.Member, t})
+		heardAt := c.lastHeartbeat(w.ID)
+		if c.shouldProbe(w, lease, heardAt, now, gossip) {
+			suspects = append(suspects, probeCandidate{w.ID, w.Member, lease})
 		}
-		why, seen := c.leaseLossCause(t, heard, now)
-		if why == cause.LeaseNone || now.Sub(t.lossProposedAt) < proposeRetryPause {
+		loss, reason := c.leaseLossCause(lease, heardAt, now)
+		if loss == cause.LeaseNone || now.Sub(lease.lossProposedAt) < proposeRetryPause {
 			continue
 		}
-		t.lossProposedAt = now
-		cmds = append(cmds, newLoseLeaseCommand(w, why, seen))
+		lease.lossProposedAt = now
+		cmds = append(cmds, newLoseLeaseCommand(w, loss, reason))
 	}
 	c.removeDeleted()
 	return cmds, suspects
@@ -131,39 +185,49 @@ func (c *checker) checkLeases(now time.Time, workers iter.Seq[*state.Worker], go
 
 // trackLease returns the trackedLease of a worker. If the worker's lease has changed, it creates a new one.
 func (c *checker) trackLease(w *state.Worker, now time.Time) *trackedLease {
-	t := c.leases[w.ID]
-	if t == nil || t.state != w.Lease.State || t.epoch != w.Lease.Epoch || t.session != w.Lease.Session || t.stateSince != w.Lease.Since {
-		t = &trackedLease{
+	lease := c.leases[w.ID]
+	if lease == nil || !lease.describes(&w.Lease) {
+		lease = &trackedLease{
 			state: w.Lease.State, epoch: w.Lease.Epoch, session: w.Lease.Session, stateSince: w.Lease.Since,
 			node: w.Lease.Node, cause: w.Lease.Cause, reason: w.Lease.Because(), seenAt: now,
 		}
-		c.leases[w.ID] = t
+		c.leases[w.ID] = lease
 	}
-	t.seenInCurrentCheck = true
-	return t
+	lease.seenInCurrentCheck = true
+	return lease
+}
+
+// describes reports whether the lease is unchanged since t was created.
+func (t *trackedLease) describes(lease *state.Lease) bool {
+	return t.state == lease.State && t.epoch == lease.Epoch && t.session == lease.Session && t.stateSince == lease.Since
 }
 
 // removeDeleted forgets workers that no longer exist.
 func (c *checker) removeDeleted() {
-	for id, t := range c.leases {
-		if !t.seenInCurrentCheck {
+	for id, lease := range c.leases {
+		if !lease.seenInCurrentCheck {
 			delete(c.leases, id)
 			c.mu.Lock()
 			delete(c.lastHeartbeats, id)
 			c.mu.Unlock()
 			continue
 		}
-		t.seenInCurrentCheck = false
+		lease.seenInCurrentCheck = false
 	}
 }
 
 // shouldProbe reports whether to probe a worker's process. This is the case if its stream has ended, or if gossip
 // reports it as dead and it sends no heartbeats.
-func (c *checker) shouldProbe(w *state.Worker, t *trackedLease, heard, now time.Time, gossip Gossip) bool {
-	if w.Member == "" || t.goneReason != nil || !t.probedAt.IsZero() && now.Sub(t.probedAt) < probeRetryPause {
+func (c *checker) shouldProbe(w *state.Worker, lease *trackedLease, heardAt, now time.Time, gossip Gossip) bool {
+	wasProbedRecently := !lease.probedAt.IsZero() && now.Sub(lease.probedAt) < probeRetryPause
+	if w.Member == "" || lease.goneReason != nil || wasProbedRecently {
 		return false
 	}
-	return t.state != state.LeaseLive || now.Sub(laterTime(heard, t.seenAt)) >= c.cfg.Grace && gossip.IsGone(w.Member)
+	if lease.state != state.LeaseLive {
+		return true
+	}
+	silent := now.Sub(laterTime(heardAt, lease.seenAt))
+	return silent >= c.cfg.Grace && gossip.IsGone(w.Member)
 }
 
 // recordProbe records that a probe has found a process gone. It ignores the result if the lease has changed or a
@@ -175,70 +239,73 @@ func (c *checker) recordProbe(r probeResult) {
 	r.lease.goneReason = r.reason
 }
 
-func newLoseLeaseCommand(w *state.Worker, why cause.Lease, seen cause.Reason) fsm.Command {
+func newLoseLeaseCommand(w *state.Worker, loss cause.Lease, reason cause.Reason) fsm.Command {
 	return &limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
-		WorkerId: string(w.ID), Epoch: w.Lease.Epoch, Session: string(w.Lease.Session), Cause: limpetv1.LeaseCause(why), Why: fsm.ReasonToProto(seen),
+		WorkerId: string(w.ID), Epoch: w.Lease.Epoch, Session: string(w.Lease.Session),
+		Cause: limpetv1.LeaseCause(loss), Why: fsm.ReasonToProto(reason),
 	}}}
 }
 
-func newSuspectSessionsCommand(node state.NodeID, how cause.Code, keepPrefix string) fsm.Command {
+func newSuspectSessionsCommand(node state.NodeID, code cause.Code, keepPrefix string) fsm.Command {
 	return &limpetv1.Command{Kind: &limpetv1.Command_SuspectSessions{SuspectSessions: &limpetv1.SuspectSessions{
-		Node: string(node), KeepPrefix: keepPrefix, Why: fsm.ReasonToProto(cause.Because(how, string(node))),
+		Node: string(node), KeepPrefix: keepPrefix, Why: fsm.ReasonToProto(cause.Because(code, string(node))),
 	}}}
 }
 
-// leaseLossCause returns why a worker has lost its lease, with an explanation, or [cause.LeaseNone] if it hasn't. If a
-// probe has found the process gone, the lease ends at once. If the worker is only silent, the lease ends only after
-// this leader has been leading for a TTL, because a new leader hasn't received earlier heartbeats.
-func (c *checker) leaseLossCause(t *trackedLease, heard, now time.Time) (why cause.Lease, seen cause.Reason) {
-	if t.goneReason != nil && !heard.After(t.probedAt) {
-		before := cause.Because(cause.SilentNow)
-		if t.state != state.LeaseLive {
-			before = t.streamEndReason()
+// leaseLossCause returns why a worker has lost its lease, with an explanation, or [cause.LeaseNone] if it hasn't.
+// heardAt is the time of the worker's latest heartbeat.
+func (c *checker) leaseLossCause(lease *trackedLease, heardAt, now time.Time) (loss cause.Lease, reason cause.Reason) {
+	if lease.goneReason != nil && !heardAt.After(lease.probedAt) {
+		earlierReason := cause.Because(cause.SilentNow)
+		if lease.state != state.LeaseLive {
+			earlierReason = lease.streamEndReason()
 		}
-		return cause.ProcessGone, t.goneReason.From(before)
+		return cause.ProcessGone, lease.goneReason.From(earlierReason)
 	}
 	if now.Sub(c.began) < c.cfg.TTL {
-		return cause.LeaseNone, seen
+		return cause.LeaseNone, reason
 	}
-	since := t.seenAt
-	if t.cause == cause.NodeGone {
+	silentSince := lease.seenAt
+	if lease.cause == cause.NodeGone {
 		// The node's death was noticed late. The worker has had no node since the node sent its last report.
-		if died := c.lastBatchTime(t.node); died.Before(since) {
-			since = died
+		if lastBatchAt := c.lastBatchTime(lease.node); lastBatchAt.Before(silentSince) {
+			silentSince = lastBatchAt
 		}
 	}
-	silent := now.Sub(laterTime(heard, since))
-	switch t.state {
+	silent := now.Sub(laterTime(heardAt, silentSince))
+	switch lease.state {
 	case state.LeaseLive:
 		if silent >= c.cfg.TTL {
 			return cause.Silent, cause.Because(cause.SilentFor, c.cfg.TTL.String())
 		}
 	case state.LeaseSuspect:
-		return c.leaseLossWithoutStream(t, heard, silent, now)
+		return c.leaseLossWithoutStream(lease, heardAt, silent, now)
 	case state.LeaseLost:
 	}
-	return cause.LeaseNone, seen
+	return cause.LeaseNone, reason
 }
 
 // leaseLossWithoutStream does the same as leaseLossCause, for a worker without a stream. silent is the time since the
 // worker's last heartbeat, or since its stream ended if that was later.
-func (c *checker) leaseLossWithoutStream(t *trackedLease, heard time.Time, silent time.Duration, now time.Time) (why cause.Lease, seen cause.Reason) {
+func (c *checker) leaseLossWithoutStream(
+	lease *trackedLease, heardAt time.Time, silent time.Duration, now time.Time,
+) (loss cause.Lease, reason cause.Reason) {
 	ttl, grace := c.cfg.TTL, c.cfg.Grace
-	streamless := now.Sub(t.seenAt)
+	withoutStream := now.Sub(lease.seenAt)
 	switch {
-	case streamless >= 2*ttl:
+	case withoutStream >= 2*ttl:
 		return cause.NoStream, cause.Because(cause.NoStreamFor, (2 * ttl).String())
-	case t.session == "" && silent >= ttl:
+	case lease.session == "" && silent >= ttl:
 		return cause.Silent, cause.Because(cause.NeverAttached, ttl.String())
-	case t.session == "" || heard.After(t.seenAt) || t.cause == cause.NodeGone:
+	case lease.session == "" || heardAt.After(lease.seenAt) || lease.cause == cause.NodeGone:
 		if silent >= ttl {
-			return cause.Silent, cause.Because(cause.SilentEverywhere, ttl.String()).From(t.streamEndReason())
+			return cause.Silent, cause.Because(cause.SilentEverywhere, ttl.String()).From(lease.streamEndReason())
 		}
-	case streamless >= grace:
-		return cause.SilentAfterStream, cause.Because(cause.SilentSinceStream, grace.String()).From(t.streamEndReason())
+	case withoutStream >= grace:
+		reason = cause.Because(cause.SilentSinceStream, grace.String())
+		return cause.SilentAfterStream, reason.From(lease.streamEndReason())
 	}
-	return cause.LeaseNone, seen
+	return cause.LeaseNone, reason
 }
 
 // streamEndReason returns why the worker has no stream.
@@ -286,7 +353,7 @@ const (
 
 // isAbsent reports whether the sessions of a node have ended because the node is dead or has left, and returns the
 // reason. reported is the node's state in gossip. A node counts as dead only if it also reports no heartbeats.
-func (c *checker) isAbsent(node state.NodeID, reported NodeState, now time.Time) (how cause.Code, away bool) {
+func (c *checker) isAbsent(node state.NodeID, reported NodeState, now time.Time) (code cause.Code, absent bool) {
 	if node == c.ownName {
 		return "", false
 	}
@@ -296,14 +363,14 @@ func (c *checker) isAbsent(node state.NodeID, reported NodeState, now time.Time)
 	case NodeLeft:
 		return cause.NodeLeft, true
 	case NodeDead:
-		how = cause.NodeDead
+		code = cause.NodeDead
 	case NodeUnknown:
 		if now.Sub(c.began) < unknownNodeTimeout {
 			return "", false
 		}
-		how = cause.NodeNotInCluster
+		code = cause.NodeNotInCluster
 	}
-	return how, c.isSilent(node, now)
+	return code, c.isSilent(node, now)
 }
 
 // isSilent reports whether a node has reported no heartbeats for so long that it may be dead. A living node sends

@@ -55,14 +55,14 @@ type Nodes interface {
 // all living nodes answer, none reaches it, and one of them has reached it before or knows that it left gossip.
 // Otherwise, or if the living nodes have no majority of the voters, the finding is Unsure. isDead reports whether a
 // node is certainly dead.
-func probe(ctx context.Context, nodes Nodes, isDead func(state.NodeID) bool, member string) (finding Finding, seen *cause.Reason) {
+func probe(ctx context.Context, nodes Nodes, isDead func(state.NodeID) bool, member string) (Finding, *cause.Reason) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	servers := nodes.Servers()
 	answers := make(chan *limpetv1.ProbeAnswer, len(servers))
-	asked, voters, votes := 0, 0, 0
+	asked, voters, askedVoters := 0, 0, 0
 	for _, s := range servers {
 		if s.Voter {
 			voters++
@@ -70,37 +70,38 @@ func probe(ctx context.Context, nodes Nodes, isDead func(state.NodeID) bool, mem
 		if isDead(s.Name) {
 			continue
 		}
-		if asked++; s.Voter {
-			votes++
+		asked++
+		if s.Voter {
+			askedVoters++
 		}
 		asking.Go(func() { answers <- nodes.Probe(ctx, s, member) })
 	}
-	if votes < voters/2+1 {
+	if askedVoters < voters/2+1 {
 		return Unsure, nil
 	}
-	missing, silent, left := 0, 0, 0
+	unanswered, silent, left := 0, 0, 0
 	for range asked {
-		a := <-answers
+		answer := <-answers
 		switch {
-		case a == nil:
-			missing++
-		case a.GetVerdict() == limpetv1.ProbeAnswer_ALIVE:
+		case answer == nil:
+			unanswered++
+		case answer.GetVerdict() == limpetv1.ProbeAnswer_ALIVE:
 			return Alive, nil
-		case a.GetVerdict() == limpetv1.ProbeAnswer_SILENT:
+		case answer.GetVerdict() == limpetv1.ProbeAnswer_SILENT:
 			silent++
-		case a.GetVerdict() == limpetv1.ProbeAnswer_LEFT:
+		case answer.GetVerdict() == limpetv1.ProbeAnswer_LEFT:
 			left++
 		}
 	}
 	switch {
-	case missing > 0:
+	case unanswered > 0:
 		return Unsure, nil
 	case left > 0:
-		why := cause.Because(cause.ProcessSaidGoodbye)
-		return Gone, &why
+		reason := cause.Because(cause.ProcessSaidGoodbye)
+		return Gone, &reason
 	case silent > 0:
-		why := cause.Because(cause.ProcessAnswersNobody, strconv.Itoa(asked))
-		return Gone, &why
+		reason := cause.Because(cause.ProcessAnswersNobody, strconv.Itoa(asked))
+		return Gone, &reason
 	}
 	return Unsure, nil
 }

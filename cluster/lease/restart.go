@@ -50,7 +50,8 @@ func SuspectOldSessions(ctx context.Context, node RestartedNode, log hclog.Logge
 
 func hasOldSession(node RestartedNode) bool {
 	for w := range node.View().Workers() {
-		if w.Lease.State == state.LeaseLive && w.Lease.Node == node.Name() && !strings.HasPrefix(string(w.Lease.Session), node.Incarnation()) {
+		isConnectedHere := w.Lease.State == state.LeaseLive && w.Lease.Node == node.Name()
+		if isConnectedHere && !strings.HasPrefix(string(w.Lease.Session), node.Incarnation()) {
 			return true
 		}
 	}

@@ -34,7 +34,7 @@ type Leader struct {
 	Probes *Probes
 }
 
-// Watch checks all leases for the duration of one leadership. Its methods are safe for concurrent use.
+// Watch runs a [checker] and its probes for the duration of one leadership. Its methods are safe for concurrent use.
 type Watch struct {
 	leader     Leader
 	checker    *checker
@@ -77,16 +77,16 @@ func (w *Watch) SettlingTime() time.Duration { return w.checker.timeUntilSilence
 // So a broken stream is handled immediately, and not at the next tick. HandleEffects is called while entries are
 // applied, and doesn't block.
 func (w *Watch) HandleEffects(effects []fsm.Effect) {
-	found := false
+	anyWorkerChanged := false
 	w.mu.Lock()
 	for _, e := range effects {
 		if e.Kind == fsm.WorkerChanged {
 			w.changedWorkers[state.WorkerID(e.ID)] = struct{}{}
-			found = true
+			anyWorkerChanged = true
 		}
 	}
 	w.mu.Unlock()
-	if !found {
+	if !anyWorkerChanged {
 		return
 	}
 	select {
@@ -122,7 +122,8 @@ func (w *Watch) Run(ctx context.Context) error {
 		case <-tick.C:
 		case r := <-w.results:
 			w.checker.recordProbe(r)
-			for range len(w.results) { // one check for all results, because each check visits every worker
+			// One check serves all results, because each check visits every worker.
+			for range len(w.results) {
 				w.checker.recordProbe(<-w.results)
 			}
 		case <-w.wake:
@@ -140,20 +141,20 @@ func (w *Watch) Run(ctx context.Context) error {
 
 // probeSuspects probes suspect workers in the background, because the checker must never wait for the network.
 func (w *Watch) probeSuspects(ctx context.Context, suspects []probeCandidate) {
-	for _, s := range suspects {
+	for _, suspect := range suspects {
 		select {
 		case w.probeSlots <- struct{}{}:
 		default:
 			return // the other suspects are probed after a later check
 		}
-		now := w.leader.Now()
-		s.lease.probedAt = now
+		startedAt := w.leader.Now()
+		suspect.lease.probedAt = startedAt
 		w.leader.Go(func() {
 			defer func() { <-w.probeSlots }()
-			finding, seen := w.Probe(ctx, s.member)
+			finding, reason := w.Probe(ctx, suspect.member)
 			w.leader.Probes[finding].Add(1)
 			select {
-			case w.results <- probeResult{s.worker, s.lease, now, finding, seen}:
+			case w.results <- probeResult{suspect.worker, suspect.lease, startedAt, finding, reason}:
 			case <-ctx.Done():
 			}
 		})
@@ -161,7 +162,7 @@ func (w *Watch) probeSuspects(ctx context.Context, suspects []probeCandidate) {
 }
 
 // Probe asks all nodes about the process of a worker. member is the worker's name in gossip. Probe takes at most 1.5 s.
-func (w *Watch) Probe(ctx context.Context, member string) (finding Finding, seen *cause.Reason) {
+func (w *Watch) Probe(ctx context.Context, member string) (finding Finding, reason *cause.Reason) {
 	return probe(ctx, w.leader.Nodes, w.isNodeDead, member)
 }
 

@@ -2,5 +2,6 @@
 // entries, and refuses new runs while the leader is saturated.
 //
 // A [Proposer] serves one leadership, until its first error. It does not depend on Raft, on connections or on the node:
-// [Config] provides the log, the initial state and callbacks. DESIGN.md describes the invariants and the load control.
+// [Config] provides the log, the initial state and callbacks. Start reading at [Proposer]. saturation.go explains the
+// load control, and memory.go the refusals while a node is short of memory.
 package propose

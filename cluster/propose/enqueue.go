@@ -13,25 +13,27 @@ import (
 // it, new runs while the leader is saturated, and any command that does not fit into the queue.
 func (p *Proposer) Enqueue(offers []forward.Offer) (refusals []forward.Refusal) {
 	now := time.Now()
-	taken := make([]forward.Offer, 0, len(offers))
+	accepted := make([]forward.Offer, 0, len(offers))
 	saturationRefusal := forward.Refusal{Reason: limpetv1.PeerRefused_SATURATED}
-	memoryRefusal, acceptedBytes := saturationRefusal, 0
-	for _, o := range offers {
-		id := string(o.Command.GetRequestId())
-		if err := p.refuseForMemory(&o, acceptedBytes); err != nil {
-			memoryRefusal.IDs, memoryRefusal.Memory, memoryRefusal.After = append(memoryRefusal.IDs, id), err, err.After
+	memoryRefusal := forward.Refusal{Reason: limpetv1.PeerRefused_SATURATED}
+	acceptedBytes := 0
+	for _, offer := range offers {
+		id := string(offer.Command.GetRequestId())
+		if err := p.refuseForMemory(&offer, acceptedBytes); err != nil {
+			memoryRefusal.IDs = append(memoryRefusal.IDs, id)
+			memoryRefusal.Memory, memoryRefusal.After = err, err.After
 			continue
 		}
 		// A command that is queued or applied already starts no additional runs.
-		if fsm.TraitsOf(o.Command).Runs && !p.queue.has(id) && !fsm.WasApplied(p.cfg.Applied(), o.Command) {
-			runs, mandatory := countNewRuns(o.Command, p.cfg.Applied)
-			if !p.loadControl.admit(runs, mandatory || o.Resent, now) {
+		if fsm.TraitsOf(offer.Command).Runs && !p.queue.has(id) && !fsm.WasApplied(p.cfg.Applied(), offer.Command) {
+			runs, mandatory := countNewRuns(offer.Command, p.cfg.Applied)
+			if !p.loadControl.admit(runs, mandatory || offer.Resent, now) {
 				saturationRefusal.IDs = append(saturationRefusal.IDs, id)
 				continue
 			}
 		}
-		taken = append(taken, o)
-		acceptedBytes += len(o.Data)
+		accepted = append(accepted, offer)
+		acceptedBytes += len(offer.Data)
 	}
 	if len(memoryRefusal.IDs) > 0 {
 		refusals = append(refusals, memoryRefusal)
@@ -40,8 +42,8 @@ func (p *Proposer) Enqueue(offers []forward.Offer) (refusals []forward.Refusal) 
 		saturationRefusal.After = p.loadControl.retryAfter()
 		refusals = append(refusals, saturationRefusal)
 	}
-	if full := p.queue.put(taken); len(full) > 0 {
-		refusals = append(refusals, forward.Refusal{Reason: limpetv1.PeerRefused_OVERLOADED, IDs: full})
+	if withoutSpace := p.queue.put(accepted); len(withoutSpace) > 0 {
+		refusals = append(refusals, forward.Refusal{Reason: limpetv1.PeerRefused_OVERLOADED, IDs: withoutSpace})
 	}
 	return refusals
 }
@@ -50,15 +52,15 @@ func (p *Proposer) Enqueue(offers []forward.Offer) (refusals []forward.Refusal) 
 // of running tasks, because their parents wait for them. It must also accept events that start no runs, because tasks
 // may wait for them.
 func countNewRuns(cmd fsm.Command, view func() state.View) (runs int, mandatory bool) {
-	d := fsm.DemandOf(cmd)
-	if len(d.Events) > 0 {
+	demand := fsm.DemandOf(cmd)
+	if len(demand.Events) > 0 {
 		v, tenant := view(), state.TenantID(cmd.GetPushEvents().GetTenantId())
-		for _, e := range d.Events {
-			d.Roots += v.CountStartedWorkflows(tenant, e.GetKey())
-			for _, x := range e.GetVerdicts() {
-				d.Roots += len(x.GetMatches())
+		for _, event := range demand.Events {
+			demand.Roots += v.CountStartedWorkflows(tenant, event.GetKey())
+			for _, verdict := range event.GetVerdicts() {
+				demand.Roots += len(verdict.GetMatches())
 			}
 		}
 	}
-	return d.Roots + d.Children, d.Roots == 0
+	return demand.Roots + demand.Children, demand.Roots == 0
 }

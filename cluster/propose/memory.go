@@ -28,7 +28,8 @@ const (
 )
 
 // maxUsedPercent limits the memory use of every node after a command is accepted, as a percentage of the node's limit.
-// The rest is for garbage, for copies of a command on its way into the log, and for reading a snapshot.
+// The rest is for garbage, for copies of a command on its way into the log, and for a second state while a follower
+// reads a snapshot.
 var maxUsedPercent = [...]uint64{reserveNone: 100, reserveSmall: 80, reserveLarge: 70} //nolint:gochecknoglobals // a table that is never changed
 
 // MaxMemoryForNewWork returns the memory use above which a node with the given limit makes the leader refuse new work.
@@ -38,8 +39,8 @@ const (
 	// Smaller commands than largeCommandBytes, in bytes, are accepted without free memory, unless they start runs or
 	// contain outputs. The limit on the data of unfinished runs isn't checked for them either.
 	largeCommandBytes = 64 << 10
-	// maxMemoryReportAge is how long the leader uses a memory report of another node. A stopped node sends no new reports,
-	// and may use less memory after its restart.
+	// maxMemoryReportAge is how long the leader uses a memory report of another node. A stopped node sends no new
+	// reports, and may use less memory after its restart.
 	maxMemoryReportAge = 5 * time.Second
 	// memoryRetryAfter is the time after which refused callers should try again.
 	memoryRetryAfter = 2 * time.Second
@@ -97,8 +98,24 @@ func StateBytes(v state.View) int {
 	return v.PayloadBytes() + v.OutputBytes() + c.Definitions + c.Registrations + taskRun*c.TaskRuns
 }
 
-// memoryGuard stores the memory use and the limit of each node. All nodes apply the same log, so the node with the
-// least free memory determines which commands are accepted.
+// memoryGuard refuses work while a node is short of memory. All nodes apply the same log, so the node with the least
+// free memory limits the cluster. The leader refuses work before it gets into the log, because the effect of an entry
+// must not depend on a machine.
+//
+// Each node measures its memory use (internal/memlimit), and sends it to the leader with its limit and its heartbeats,
+// every half second. The leader uses a report for 5 s. It adds the growth of the state since the report, and the queued
+// commands. The result for each node decides which commands are accepted:
+//
+//   - Up to 70 % of the limit: new runs, replays, events and schedules that start runs, and new workflow definitions,
+//     schedules, filters and webhooks of 64 KiB or more.
+//   - Up to 80 %: commands that running work needs to finish. These are children of a running task, events that tasks
+//     may wait for, log lines, chunks of streams, and workers.
+//   - Always: reports, cancellations, registrations that the state contains already, and all other commands.
+//
+// Finished runs are removed from the state only when an entry is applied. So while the leader refuses work, it makes an
+// entry without commands every 250 ms. Otherwise, memory would never become free.
+//
+// Nodes of older versions send no reports, and treat a refusal for lack of memory like one by a saturated leader.
 type memoryGuard struct {
 	ownMemory func() clusterapi.Memory // memory of the leader's node; nil if unknown
 
@@ -145,7 +162,8 @@ func (m *memoryGuard) checkFreeMemory(keep memoryReserve, addedBytes, stateBytes
 			continue
 		}
 		n := r.Memory
-		if n.Used += uint64(max(0, stateBytes-r.stateBytes)); short(n) {
+		n.Used += uint64(max(0, stateBytes-r.stateBytes))
+		if short(n) {
 			return &clusterapi.MemoryError{Memory: n, After: memoryRetryAfter}
 		}
 	}
@@ -194,8 +212,10 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *cluster
 	addedBytes, stateBytes := p.queue.size()+acceptedBytes+len(o.Data), StateBytes(view)
 	// full means that a large input would exceed the limit on the data of unfinished runs. The state machine refuses
 	// such inputs too, but only after they are in the log of every node.
-	full := p.memory.ownMemory != nil && len(o.Data) >= largeCommandBytes && !hasIdempotencyKey(o.Command) && view.PayloadBytes()+addedBytes > view.MaxLiveBytes()
-	if o.Resent || !full && p.memory.checkFreeMemory(reserveLarge, addedBytes, stateBytes, now) == nil { // a resent command may be committed already, so it isn't refused here
+	full := p.memory.ownMemory != nil && len(o.Data) >= largeCommandBytes && !hasIdempotencyKey(o.Command) &&
+		view.PayloadBytes()+addedBytes > view.MaxLiveBytes()
+	// A resent command may be committed already, so it isn't refused here.
+	if o.Resent || !full && p.memory.checkFreeMemory(reserveLarge, addedBytes, stateBytes, now) == nil {
 		return nil
 	}
 	keep := reserveFor(o.Command, len(o.Data), p.cfg.Applied)
@@ -205,7 +225,8 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *cluster
 	err := p.memory.checkFreeMemory(keep, addedBytes, stateBytes, now)
 	if err == nil && full && keep == reserveLarge && o.Command.GetTriggerRuns() != nil {
 		err = &clusterapi.MemoryError{
-			Memory: p.memory.smallestMemory(), After: memoryRetryAfter, Payloads: uint64(view.PayloadBytes()), MaxPayloads: uint64(view.MaxLiveBytes()),
+			Memory: p.memory.smallestMemory(), After: memoryRetryAfter,
+			Payloads: uint64(view.PayloadBytes()), MaxPayloads: uint64(view.MaxLiveBytes()),
 		}
 	}
 	if err != nil && p.memory.allowEmptyEntry(now) {
@@ -218,7 +239,8 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *cluster
 // hasIdempotencyKey reports whether a command starts a run with an idempotency key. If a run with this key exists, the
 // command adds nothing to the state.
 func hasIdempotencyKey(cmd fsm.Command) bool {
-	return slices.ContainsFunc(cmd.GetTriggerRuns().GetRuns(), func(r *limpetv1.RunSpec) bool { return r.GetVerdict().GetKey() != "" })
+	hasKey := func(r *limpetv1.RunSpec) bool { return r.GetVerdict().GetKey() != "" }
+	return slices.ContainsFunc(cmd.GetTriggerRuns().GetRuns(), hasKey)
 }
 
 // allowEmptyEntry reports whether emptyEntryInterval has passed since the last time it returned true.

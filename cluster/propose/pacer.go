@@ -29,7 +29,7 @@ const (
 //
 // Only one goroutine may call batchTarget and recordWait. Another one may call recordCommit.
 type pacer struct {
-	activeCallers     float64      // number of active callers, estimated from the commands that were committed or queued at each commit
+	activeCallers     float64      // number of active callers, estimated from latestCommands
 	confidence        float64      // estimated part of the active callers whose next commands come in time, from 0 to 1
 	averageCommitTime atomic.Int64 // average time from proposal to commit in nanoseconds
 	latestCommands    atomic.Int64 // number of commands that were committed or queued at the latest commit
@@ -55,7 +55,8 @@ func (p *pacer) batchTarget() (commands int, wait time.Duration) {
 	p.activeCallers = max(seen, p.activeCallers+averageWeight*(seen-p.activeCallers))
 	n := int(p.activeCallers * gatherShare * p.confidence)
 	if n < minGathered {
-		p.confidence = min(1, p.confidence*confidenceGain) // grows slowly, because entries that don't wait can't show whether the callers are back
+		// The confidence grows slowly, because entries that don't wait can't show whether the callers are back.
+		p.confidence = min(1, p.confidence*confidenceGain)
 		return 0, 0
 	}
 	return n, min(maxGatherTime, time.Duration(gatherTimeFactor*float64(p.averageCommitTime.Load())))

@@ -84,12 +84,48 @@ type Config struct {
 	Refused func(runs int)
 }
 
-// Proposer is the only writer of the log during one leadership. It combines queued commands into an entry and applies
-// them to its own copy of the state, the head, which is ahead of the log. Decide adds the commands that follow from
-// them. Then the proposer appends the entry to the log, without waiting for the entries before it.
+// Proposer is the only writer of the log during one leadership. It combines the commands of all nodes into entries, and
+// executes each entry before it proposes it. For that, it has its own copy of the state, the head, which is ahead of
+// the committed state by the entries in flight. So the scheduler sees the effects of commands that aren't committed
+// yet, and a new run and its first assignment fit into one entry.
 //
-// After an error, the outcome of an entry is unknown, so the head may be wrong. Run and Collect return, and the next
-// leadership needs a new Proposer.
+//	Enqueue --> queue --> Run --> Log.Append --> inFlight --> Collect
+//	                       |                                     |
+//	                       +<------- the entry is committed -----+
+//
+// # Steps
+//
+//  1. Enqueue refuses work for which a node has no memory ([memoryGuard]), and new runs beyond the budget of a
+//     saturated leader ([loadControl]). It puts the other commands into the queue.
+//  2. Run waits until there is work: a queued command, a due timer, an unfinished pass of the scheduler, or a request
+//     for an empty entry. Then it waits for the right moment; see waitBeforeNextEntry and [pacer].
+//  3. Run takes a batch from the queue and applies it to the head. Config.Decide adds the commands that follow from the
+//     new state, such as assignments.
+//  4. Run passes the result to Config.Speculated, so that this node needn't execute the entry a second time. It appends
+//     the entry to the log, and doesn't wait for the commit.
+//  5. Collect waits for the commits in the order of the log. It reports the times to the pacer and to the load control,
+//     and makes room for the next entry.
+//
+// The proposer answers no callers. Each node answers its own callers when it applies the entry.
+//
+// Each entry costs every node a disk write, whatever its size. With 64 callers, four small entries in flight used 1.7
+// times the processor time of one. So only large entries are proposed while another entry is in flight.
+//
+// # Invariants
+//
+//   - The committed state after an entry equals the head after that entry. Collect checks this with LastSeq.
+//   - After an error, the outcome of an entry is unknown, so the head may be wrong. The caller must stop both Run and
+//     Collect, and the next leadership needs a new Proposer with a new head.
+//   - A request id is queued or in flight at most once. A duplicate is dropped, and uses no budget.
+//   - A refused command has no effects. So saturation and lack of memory never refuse a command that may be committed
+//     already: a queued one, a resent one, or one whose request id is in the state.
+//   - Stamps increase strictly, so an instant identifies an entry.
+//
+// # Goroutines and locks
+//
+// Run and Collect each need a goroutine. Only Run uses head, view, cursor, packer and Config.Clock. Any goroutine may
+// call the other exported methods. queue, loadControl and memory each have a mutex for their own fields, and no
+// goroutine holds two of them at once.
 type Proposer struct {
 	cfg         Config
 	queue       *queue
@@ -126,8 +162,14 @@ const errSpeculation = clusterapi.SentinelError("a committed entry had another r
 // New creates the proposer for a new leadership. It proposes nothing before Run is called.
 func New(cfg Config) *Proposer {
 	p := &Proposer{
-		cfg: cfg, queue: newQueue(cfg.MaxWaiting), head: cfg.Head, view: cfg.Head.Peek(), pacer: newPacer(),
-		inFlightSlots: make(chan struct{}, maxInFlight), slotFreed: make(chan struct{}, 1), inFlight: make(chan proposal, maxInFlight),
+		cfg:           cfg,
+		queue:         newQueue(cfg.MaxWaiting),
+		head:          cfg.Head,
+		view:          cfg.Head.Peek(),
+		pacer:         newPacer(),
+		inFlightSlots: make(chan struct{}, maxInFlight),
+		slotFreed:     make(chan struct{}, 1),
+		inFlight:      make(chan proposal, maxInFlight),
 	}
 	p.memory.ownMemory = cfg.Memory
 	p.loadControl = newLoadControl(&p.cfg, p.view.Counts(), time.Now())
@@ -160,7 +202,8 @@ func (p *Proposer) Run(ctx context.Context) error {
 		if err := p.waitBeforeNextEntry(ctx); err != nil {
 			return err
 		}
-		p.inFlightSlots <- struct{}{} // never blocks, because only this goroutine sends to inFlightSlots, and waitBeforeNextEntry has waited for space
+		// The send never blocks: only this goroutine sends, and waitBeforeNextEntry has waited for space.
+		p.inFlightSlots <- struct{}{}
 		var err error
 		if undecided, err = p.proposeNext(undecided); err != nil {
 			return err
@@ -211,20 +254,20 @@ func (p *Proposer) waitBeforeNextEntry(ctx context.Context) error {
 // awaitMoreCommands lets the next entry wait until most callers have sent their next commands. The pacer determines the
 // number of commands and the maximum time.
 func (p *Proposer) awaitMoreCommands(ctx context.Context) error {
-	want, wait := p.pacer.batchTarget()
-	if want == 0 || len(p.inFlightSlots) > 0 || p.queue.empty() {
+	wantedCommands, maxWait := p.pacer.batchTarget()
+	if wantedCommands == 0 || len(p.inFlightSlots) > 0 || p.queue.empty() {
 		return nil
 	}
-	var over <-chan time.Time
-	for p.queue.len() < want {
-		if over == nil {
-			timer := time.NewTimer(wait)
+	var timeout <-chan time.Time
+	for p.queue.len() < wantedCommands {
+		if timeout == nil {
+			timer := time.NewTimer(maxWait)
 			defer timer.Stop()
-			over = timer.C
+			timeout = timer.C
 		}
 		select {
 		case <-p.queue.wake:
-		case <-over:
+		case <-timeout:
 			p.pacer.recordWait(false)
 			return nil
 		case <-ctx.Done():
@@ -239,16 +282,16 @@ func (p *Proposer) awaitMoreCommands(ctx context.Context) error {
 // to propose, proposeNext only removes this element. undecided means that Decide must be called even if no command is
 // queued. If more is true, Decide has not finished, and the caller must call proposeNext again at once.
 func (p *Proposer) proposeNext(undecided bool) (more bool, err error) {
-	b := p.queue.takeBatch()
+	batch := p.queue.takeBatch()
 	emptyEntryWanted := p.emptyEntryRequested.Swap(false)
-	if len(b.cmds) == 0 && !emptyEntryWanted && !p.isTimerDue() && (!undecided || !p.hasDecision()) {
+	if len(batch.cmds) == 0 && !emptyEntryWanted && !p.isTimerDue() && (!undecided || !p.hasDecision()) {
 		<-p.inFlightSlots
 		return p.cursor != state.Cursor{}, nil
 	}
 	from := p.head.Stamp().Instant
 	stamp := p.cfg.Clock.Stamp()
 	draft := p.head.Draft(stamp)
-	p.addCommands(draft, &b)
+	p.addCommands(draft, &batch)
 	if p.cfg.Decide != nil {
 		p.cursor = p.cfg.Decide(draft, p.cursor.AfterChange())
 	}
@@ -256,14 +299,15 @@ func (p *Proposer) proposeNext(undecided bool) (more bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("propose %d commands: %w", draft.Len(), err)
 	}
-	b.data = nil // the commands are in the encoded entry now
-	out := draft.Outcome()
-	p.loadControl.recordEntry(endedRuns(out.Effects), b.oldestWait, p.view.Counts(), time.Now())
+	batch.data = nil // the commands are in the encoded entry now
+	outcome := draft.Outcome()
+	p.loadControl.recordEntry(endedRuns(outcome.Effects), batch.oldestWait, p.view.Counts(), time.Now())
 	if p.cfg.Speculated != nil {
-		p.cfg.Speculated(Speculation{Data: data, From: from, View: p.head.View(), Outcome: out})
+		p.cfg.Speculated(Speculation{Data: data, From: from, View: p.head.View(), Outcome: outcome})
 	}
 	p.newestInstant.Store(int64(stamp.Instant))
-	p.inFlight <- proposal{Pending: p.cfg.Log.Append(data), batch: b, lastSeq: out.LastSeq(), proposedAt: time.Now()}
+	pending := p.cfg.Log.Append(data)
+	p.inFlight <- proposal{Pending: pending, batch: batch, lastSeq: outcome.LastSeq(), proposedAt: time.Now()}
 	return p.cursor != state.Cursor{}, nil
 }
 
@@ -276,43 +320,48 @@ const (
 	commandsPerTimeCheck = 8
 )
 
-// addCommands adds the commands of a batch to the entry. If the time limit is reached, the remaining commands return to
-// the front of the queue.
-func (p *Proposer) addCommands(draft *fsm.Draft, b *commandBatch) {
-	add := func(from, to int) int {
-		began := time.Now()
-		for at := from; at < to; {
-			if at > from && time.Since(began) > maxDraftTime {
-				return at
-			}
-			next := p.completeSettings(b, at, min(at+commandsPerTimeCheck, to))
-			draft.AddEncoded(b.cmds[at:next], b.data[at:next])
-			at = next
+// addCommands adds the commands of a batch to the entry. If the time limit is reached, the remaining commands leave the
+// batch and return to the front of the queue. At the back, newer commands would overtake them again and again.
+func (p *Proposer) addCommands(draft *fsm.Draft, batch *commandBatch) {
+	firstNewRun, end := batch.ordinaryCount, len(batch.cmds)
+	ordinaryAddedEnd := p.addUntilTimeLimit(draft, batch, 0, firstNewRun)
+	newRunsAddedEnd := p.addUntilTimeLimit(draft, batch, firstNewRun, end)
+	p.queue.putBack(&p.queue.newRuns, batch, newRunsAddedEnd, end)
+	p.queue.putBack(&p.queue.ordinaryCommands, batch, ordinaryAddedEnd, firstNewRun)
+	batch.cmds = slices.Delete(batch.cmds[:newRunsAddedEnd], ordinaryAddedEnd, firstNewRun)
+}
+
+// addUntilTimeLimit adds batch.cmds[from:to] to the entry, but stops after maxDraftTime. It returns the end of the
+// range that it has added.
+func (p *Proposer) addUntilTimeLimit(draft *fsm.Draft, batch *commandBatch, from, to int) (end int) {
+	began := time.Now()
+	for at := from; at < to; {
+		if at > from && time.Since(began) > maxDraftTime {
+			return at
 		}
-		return to
+		next := p.completeSettings(batch, at, min(at+commandsPerTimeCheck, to))
+		draft.AddEncoded(batch.cmds[at:next], batch.data[at:next])
+		at = next
 	}
-	ordinary, end := b.ordinaryCount, len(b.cmds)
-	done, last := add(0, ordinary), add(ordinary, end)
-	p.queue.putBack(&p.queue.newRuns, b, last, end)
-	p.queue.putBack(&p.queue.ordinaryCommands, b, done, ordinary)
-	b.cmds = slices.Delete(b.cmds[:last], done, ordinary)
+	return to
 }
 
 // completeSettings returns the end of the range of commands, beginning at from, that can be added to the entry in one
 // step. A command that changes only some settings needs the current values of the others, and the commands before it
 // may change them. So such a command must be the first in its step. completeSettings fills in the values that it needs.
-func (p *Proposer) completeSettings(b *commandBatch, from, to int) (end int) {
+func (p *Proposer) completeSettings(batch *commandBatch, from, to int) (end int) {
 	for i := from; i < to; i++ {
-		put := b.cmds[i].GetPutSettings()
+		put := batch.cmds[i].GetPutSettings()
 		if len(put.GetChanged()) == 0 {
 			continue
 		}
 		if i > from {
 			return i
 		}
-		have, whole := p.view.Settings(), proto.CloneOf(b.cmds[i])
-		whole.Kind = &limpetv1.Command_PutSettings{PutSettings: have.Complete(put)}
-		b.cmds[i], b.data[i] = whole, nil
+		current := p.view.Settings()
+		completed := proto.CloneOf(batch.cmds[i])
+		completed.Kind = &limpetv1.Command_PutSettings{PutSettings: current.Complete(put)}
+		batch.cmds[i], batch.data[i] = completed, nil
 	}
 	return to
 }
@@ -344,24 +393,34 @@ func (p *Proposer) Collect(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case e := <-p.inFlight:
-			if err := e.Wait(ctx); err != nil {
+		case entry := <-p.inFlight:
+			if err := entry.Wait(ctx); err != nil {
 				return fmt.Errorf("commit an entry: %w", err)
 			}
-			if seq, ok := e.LastSeq(); ok && seq != e.lastSeq {
-				return fmt.Errorf("%w: seq %d, not %d", errSpeculation, seq, e.lastSeq)
+			if seq, ok := entry.LastSeq(); ok && seq != entry.lastSeq {
+				return fmt.Errorf("%w: seq %d, not %d", errSpeculation, seq, entry.lastSeq)
 			}
-			if p.cfg.Committed != nil && len(p.inFlight) == 0 {
-				p.cfg.Committed(e.Index())
-			}
-			took := time.Since(e.proposedAt)
-			p.cfg.CommitTime.Observe(took)
-			p.pacer.recordCommit(len(e.batch.cmds), p.queue.len(), took)
-			p.queue.forgetRequestIDs(e.batch.cmds)
-			now := time.Now()
-			p.loadControl.recordCommit(e.batch.reports, e.batch.totalReportWait+time.Duration(e.batch.reports)*now.Sub(e.batch.takenAt), now)
-			<-p.inFlightSlots
-			signal(p.slotFreed)
+			p.finishEntry(&entry)
 		}
 	}
+}
+
+// finishEntry reports the commit of an entry, and makes room for the next entry.
+func (p *Proposer) finishEntry(entry *proposal) {
+	if p.cfg.Committed != nil && len(p.inFlight) == 0 {
+		p.cfg.Committed(entry.Index())
+	}
+	batch := &entry.batch
+	commitTime := time.Since(entry.proposedAt)
+	p.cfg.CommitTime.Observe(commitTime)
+	p.pacer.recordCommit(len(batch.cmds), p.queue.len(), commitTime)
+	p.queue.forgetRequestIDs(batch.cmds)
+
+	// Each report has spent its own time in the queue, and then the same time in the entry.
+	now := time.Now()
+	totalReportTime := batch.totalReportWait + time.Duration(batch.reports)*now.Sub(batch.takenAt)
+	p.loadControl.recordCommit(batch.reports, totalReportTime, now)
+
+	<-p.inFlightSlots
+	signal(p.slotFreed)
 }

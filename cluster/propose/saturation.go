@@ -11,35 +11,105 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
-// Constants of the load control. DESIGN.md contains the formulas and the reasons.
+// Constants of the load control. The comment of [loadControl] has the formulas that use them.
 const (
-	sampleInterval    = 250 * time.Millisecond // the load is measured for at least this time before the leader decides again which new runs it accepts
-	maxSampleInterval = time.Second            // the load is measured for at most this time if no report of a worker is committed
+	// A sample lasts at least sampleInterval. While no report of a worker is committed, it lasts maxSampleInterval.
+	sampleInterval    = 250 * time.Millisecond
+	maxSampleInterval = time.Second
 
-	minSlowReportTime          = 20 * time.Millisecond  // reports of workers never count as slow if they spend less than this time in the leader, on average
-	slowReportFactor           = 3                      // reports are slow if their mean time in the leader is at least this multiple of fastestReport
-	initialReportTime          = 10 * time.Millisecond  // first value of fastestReport if task runs already wait for a slot when the leader starts
-	fastestReportGrowthDivisor = 512                    // with each sample, fastestReport can grow by one part in this number
-	lateEntryWait              = 250 * time.Millisecond // entries are late if the oldest command of each entry was queued for this long
+	// Reports are slow if their mean time is at least minSlowReportTime and at least slowReportFactor * fastestReport.
+	minSlowReportTime = 20 * time.Millisecond
+	slowReportFactor  = 3
+	// initialReportTime is the first value of fastestReport if task runs already wait for a slot at that time.
+	initialReportTime = 10 * time.Millisecond
+	// With each sample, fastestReport can grow by one part in fastestReportGrowthDivisor.
+	fastestReportGrowthDivisor = 512
+	// Entries are late if the oldest command of each entry was queued for lateEntryWait.
+	lateEntryWait = 250 * time.Millisecond
 
-	overloadedDelayedShare     = 0.12                        // the leader is overloaded if reports are slow and at least this share of the workers' task runs waits for it
-	relievedDelayedShare       = 0.04                        // the leader no longer delays workers if less than this share of their task runs waits for it
-	relievedDelayedShareIfSlow = 0.01                        // replaces relievedDelayedShare while reports are slow
-	minTimeWithoutOverload     = 3 * throttle.SaturationTime // a saturation ends after this time without refused runs or without delayed workers
-	baselineSamples            = 32                          // if more task runs wait for a slot than usual, their number counts as usual after about this number of samples
-	maxFutileSamples           = 8                           // after this number of successive samples in which refusing runs was futile, the current number of waiting task runs counts as usual
-	minDrainShare              = 0.125                       // refusing runs is futile if the number of waiting task runs falls by less than this for each run that ends
-	minBudgetLimit             = 2048                        // the budget for new runs can always grow to at least this number of runs
-	minBudgetRate              = 16                          // minimum growth of the budget for new runs, in runs per second
-	drainingBudgetShare        = 0.5                         // while too many task runs wait for a slot, each run that ends adds only this part of a run to the budget for new runs
+	// overloadedDelayedShare is the delayed share from which slow reports mean an overload.
+	overloadedDelayedShare = 0.12
+	// Below relievedDelayedShare, the leader doesn't delay workers. relievedDelayedShareIfSlow replaces it while
+	// reports are slow.
+	relievedDelayedShare       = 0.04
+	relievedDelayedShareIfSlow = 0.01
+	// minTimeWithoutOverload is how long the leader must be relieved before a saturation ends.
+	minTimeWithoutOverload = 3 * throttle.SaturationTime
+
+	// A longer backlog counts as usual after about baselineSamples samples.
+	baselineSamples = 32
+	// Draining is futile if the backlog shrinks by less than minDrainShare for each run that ends. After
+	// maxFutileSamples such samples in a row, the backlog counts as usual.
+	minDrainShare    = 0.125
+	maxFutileSamples = 8
+
+	// The budget can always grow to minBudgetLimit runs, and grows by at least minBudgetRate runs per second.
+	minBudgetLimit = 2048
+	minBudgetRate  = 16
+	// drainingBudgetShare is the growth of the budget for each run that ends while the leader drains the backlog.
+	drainingBudgetShare = 0.5
 )
 
 // Load reports the load that the leader has measured. It leaves Refused and Repeats at 0, because the node counts these
 // itself.
 func (p *Proposer) Load() clusterapi.Load { return p.loadControl.currentLoad(time.Now()) }
 
-// loadControl decides which new runs the leader accepts. It measures the load in samples, and [evaluateSample] makes a
-// decision from each sample.
+// loadControl decides which new runs the leader accepts. Starting a run is cheaper for the leader than finishing it, so
+// a leader that accepted every new run would finish fewer and fewer.
+//
+// loadControl measures the load in samples. After each sample, [evaluateSample] computes the next [decision] as a pure
+// function of the previous [loadState] and the [loadSample]. There are three modes:
+//
+//	         overloaded                overloaded
+//	normal -------------> suspected -------------> saturated
+//	  ^ ^                     |                        |
+//	  | +--- not overloaded --+                        |
+//	  +------------------ relieved for 3 s ------------+
+//
+// A normal or suspected leader accepts every new run. A saturated leader accepts a new run while its budget is
+// positive. A new leader starts normal, or saturated if the previous leader was.
+//
+// # Measurements
+//
+//   - A sample lasts 0.25 s. While no report of a worker is committed, it lasts up to 1 s, because a leader with very
+//     slow entries makes few of them. A single sample is short, so an average is (old + new) / 2.
+//   - The rate is the average number of runs that end per second.
+//   - The backlog is the number of task runs that wait for a slot. The baseline is the usual backlog. It follows a
+//     longer backlog by 1/32 per sample, and a shorter one at once.
+//   - The report time is the mean time that reports spent in the leader, minus two log writes. A report waits for the
+//     write of the previous entry and for its own, and their duration depends on the disk.
+//   - The fastest report is the lowest report time while the leader isn't saturated, or 10 ms if the leader began with
+//     a backlog. It grows by 1/512 per sample, because machines differ and change.
+//   - Reports are slow if the report time is at least 20 ms and at least 3 * the fastest report.
+//   - The delayed share is the average of (time that reports spent in the leader, per second) / (task runs at workers).
+//     By Little's law, this is the part of the workers' task runs that waits for the leader.
+//
+// # Changes of the mode
+//
+// The leader is overloaded if there is a backlog, and either reports are slow and the delayed share is at least 0.12,
+// or each entry contained a command that was queued for at least 0.25 s. A backlog alone is no sign, because workers
+// can be few or slow.
+//
+// The leader is relieved if it has refused no run. It is also relieved if the delayed share is below 0.04 (0.01 if
+// reports are slow), entries wait for less than 0.25 s, and entries get into the log. Fast reports alone are no reason
+// to accept more runs, because refusing runs makes reports fast. The relief must last for 3 s, to which a sample adds
+// 1 s at most: after a refusal, nodes refuse runs themselves for 1 s, and request few at first.
+//
+// # The budget
+//
+//   - The maximum is 2,048 runs, or the runs that end in 0.5 s if these are more. So a client that starts a run only
+//     when another one has ended is never refused.
+//   - A saturation begins with maximum - (backlog - baseline), but at least 0. A leader that follows a saturated one
+//     begins with 0.
+//   - The budget grows by 1 for each run that ends. It also grows by 16 per second, which prevents a deadlock.
+//   - While runs are refused and backlog > baseline + rate, the leader drains the backlog: a run that ends adds only
+//     0.5. If 8 samples in a row don't shrink the backlog by 1/8 of the runs that ended, the backlog becomes the
+//     baseline. Such a backlog waits for slow or missing workers, and must not block new runs.
+//   - Refused callers are told to wait for the average of (requested runs / accepted runs) seconds, from 1 to 10. So
+//     they return at about the rate that the leader accepts.
+//
+// loadControl has no goroutine or timer: the first call after the end of a sample evaluates it. mu protects all fields
+// below it. Config.Disk, Config.Refused and Config.SaturationChanged are called while mu is held.
 type loadControl struct {
 	cfg *Config
 
@@ -51,121 +121,123 @@ type loadControl struct {
 	lastDiskHealth clusterapi.DiskHealth // statistics at the end of the previous sample
 }
 
-// newLoadControl returns the load control of a new leader. c contains the numbers of runs and task runs at the
+// newLoadControl returns the load control of a new leader. counts contains the numbers of runs and task runs at the
 // beginning.
-func newLoadControl(cfg *Config, c state.Counts, now time.Time) *loadControl {
-	a := &loadControl{cfg: cfg, sampleStart: now, sample: loadSample{queuedTasks: c.Queued, assignedTasks: c.Held}}
-	a.load, a.decision = initialLoad(cfg.Saturated)
-	if a.decision.saturated {
-		a.reportSaturation()
+func newLoadControl(cfg *Config, counts state.Counts, now time.Time) *loadControl {
+	c := &loadControl{cfg: cfg, sampleStart: now}
+	c.sample = loadSample{queuedTasks: counts.Queued, assignedTasks: counts.Held}
+	c.load, c.decision = initialLoad(cfg.Saturated)
+	if c.decision.saturated {
+		c.reportSaturation()
 	}
-	return a
+	return c
 }
 
 // admit reports whether the leader accepts this number of new runs. It always accepts mandatory runs, see countNewRuns,
 // but they use up the budget for other runs too.
-func (a *loadControl) admit(runs int, mandatory bool, now time.Time) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.finishSample(now)
-	a.sample.requestedRuns += runs
-	d := &a.decision
-	if !d.saturated {
+func (c *loadControl) admit(runs int, mandatory bool, now time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.finishSample(now)
+	c.sample.requestedRuns += runs
+	if !c.decision.saturated {
 		return true
 	}
-	if !mandatory && d.budget <= 0 {
-		a.sample.refusedRuns += runs
-		if a.cfg.Refused != nil {
-			a.cfg.Refused(runs)
+	if !mandatory && c.decision.budget <= 0 {
+		c.sample.refusedRuns += runs
+		if c.cfg.Refused != nil {
+			c.cfg.Refused(runs)
 		}
 		return false
 	}
-	d.budget = max(d.budget-float64(runs), -d.maxBudget)
+	c.decision.budget = max(c.decision.budget-float64(runs), -c.decision.maxBudget)
 	return true
 }
 
-// recordEntry adds a new log entry to the sample. ended is the number of runs that end with the entry. oldest is how
-// long the entry's oldest command was queued. c contains the numbers of runs and task runs after the entry.
-func (a *loadControl) recordEntry(ended int, oldest time.Duration, c state.Counts, now time.Time) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	l, d := &a.sample, &a.decision
-	if l.entries == 0 || oldest < l.oldestWait {
-		l.oldestWait = oldest
+// recordEntry adds a new log entry to the sample. ended is the number of runs that end with the entry. oldestWait is
+// how long the entry's oldest command was queued. counts contains the numbers of runs and task runs after the entry.
+func (c *loadControl) recordEntry(ended int, oldestWait time.Duration, counts state.Counts, now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.sample.entries == 0 || oldestWait < c.sample.oldestWait {
+		c.sample.oldestWait = oldestWait
 	}
-	l.entries++
-	l.inFlight++
-	l.queuedTasks, l.assignedTasks = c.Queued, c.Held
-	l.endedRuns += ended
-	if d.saturated {
-		made := float64(ended)
-		if float64(c.Queued) > d.drainThreshold {
-			made *= drainingBudgetShare
+	c.sample.entries++
+	c.sample.inFlight++
+	c.sample.queuedTasks, c.sample.assignedTasks = counts.Queued, counts.Held
+	c.sample.endedRuns += ended
+	if c.decision.saturated {
+		growth := float64(ended)
+		if float64(counts.Queued) > c.decision.drainThreshold {
+			growth *= drainingBudgetShare
 		}
-		d.budget = min(d.budget+made, d.maxBudget)
+		c.decision.budget = min(c.decision.budget+growth, c.decision.maxBudget)
 	}
-	a.finishSample(now)
+	c.finishSample(now)
 }
 
-// recordCommit adds a committed entry to the sample. reports is the number of workers' reports in the entry. inside is
-// the time that these reports have spent in the leader, added up.
-func (a *loadControl) recordCommit(reports int, inside time.Duration, now time.Time) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.sample.inFlight--
-	a.sample.reports += reports
-	a.sample.totalReportTime += inside
-	a.finishSample(now)
+// recordCommit adds a committed entry to the sample. reports is the number of workers' reports in the entry. totalTime
+// is the time that these reports have spent in the leader, added up.
+func (c *loadControl) recordCommit(reports int, totalTime time.Duration, now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.sample.inFlight--
+	c.sample.reports += reports
+	c.sample.totalReportTime += totalTime
+	c.finishSample(now)
 }
 
 // finishSample evaluates the current sample and begins the next one, if the current sample is long enough. The caller
 // must hold mu.
-func (a *loadControl) finishSample(now time.Time) {
-	l := &a.sample
-	if l.duration = now.Sub(a.sampleStart); l.duration < sampleInterval || l.reports == 0 && l.duration < maxSampleInterval {
+func (c *loadControl) finishSample(now time.Time) {
+	sample := &c.sample
+	sample.duration = now.Sub(c.sampleStart)
+	if sample.duration < sampleInterval || sample.reports == 0 && sample.duration < maxSampleInterval {
 		return
 	}
-	l.meanWriteTime, l.budget = a.meanWriteTime(), a.decision.budget
-	before := a.decision.saturated
-	a.load, a.decision = evaluateSample(a.load, *l)
-	a.sampleStart, a.sample = now, loadSample{inFlight: l.inFlight, queuedTasks: l.queuedTasks, assignedTasks: l.assignedTasks}
-	if a.decision.saturated != before {
-		a.reportSaturation()
+	sample.meanWriteTime = c.meanWriteTime()
+	sample.budget = c.decision.budget
+	wasSaturated := c.decision.saturated
+	c.load, c.decision = evaluateSample(c.load, *sample)
+	c.sampleStart = now
+	c.sample = loadSample{inFlight: sample.inFlight, queuedTasks: sample.queuedTasks, assignedTasks: sample.assignedTasks}
+	if c.decision.saturated != wasSaturated {
+		c.reportSaturation()
 	}
 }
 
 // meanWriteTime returns the mean duration of the log writes since the previous call.
-func (a *loadControl) meanWriteTime() time.Duration {
-	if a.cfg.Disk == nil {
+func (c *loadControl) meanWriteTime() time.Duration {
+	if c.cfg.Disk == nil {
 		return 0
 	}
-	h := a.cfg.Disk()
-	writes, spent := h.Writes-a.lastDiskHealth.Writes, h.Spent-a.lastDiskHealth.Spent
-	a.lastDiskHealth = h
+	health := c.cfg.Disk()
+	writes, spent := health.Writes-c.lastDiskHealth.Writes, health.Spent-c.lastDiskHealth.Spent
+	c.lastDiskHealth = health
 	if writes == 0 {
 		return 0
 	}
 	return spent / time.Duration(writes)
 }
 
-func (a *loadControl) reportSaturation() {
-	if a.cfg.SaturationChanged != nil {
-		a.cfg.SaturationChanged(a.decision.saturated, a.load.endedPerSecond)
+func (c *loadControl) reportSaturation() {
+	if c.cfg.SaturationChanged != nil {
+		c.cfg.SaturationChanged(c.decision.saturated, c.load.endedPerSecond)
 	}
 }
 
 // retryAfter returns how long refused callers should wait before they try again.
-func (a *loadControl) retryAfter() time.Duration {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.decision.retryAfter
+func (c *loadControl) retryAfter() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.decision.retryAfter
 }
 
-func (a *loadControl) currentLoad(now time.Time) clusterapi.Load {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.finishSample(now)
-	return clusterapi.Load{Leads: true, Saturated: a.decision.saturated, EndsPerSecond: a.load.endedPerSecond}
+func (c *loadControl) currentLoad(now time.Time) clusterapi.Load {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.finishSample(now)
+	return clusterapi.Load{Leads: true, Saturated: c.decision.saturated, EndsPerSecond: c.load.endedPerSecond}
 }
 
 // endedRuns counts the runs that end with an entry.
@@ -191,7 +263,7 @@ const (
 type loadState struct {
 	mode           loadMode
 	endedPerSecond float64       // runs that end per second, averaged
-	delayedShare   float64       // part of the workers' task runs that wait for the leader to process their report, averaged
+	delayedShare   float64       // part of the workers' task runs that wait for the leader, averaged
 	fastestReport  time.Duration // lowest mean time of a report while the leader was not saturated; 0 if unknown
 	baseline       float64       // number of task runs that usually wait for a slot
 
@@ -237,28 +309,38 @@ type decision struct {
 }
 
 // evaluateSample returns the new state of the load control after a sample, and the decision that follows from it.
-func evaluateSample(s loadState, l loadSample) (loadState, decision) {
-	updateAverage(&s.endedPerSecond, float64(l.endedRuns)/l.duration.Seconds())
-	updateAverage(&s.delayedShare, l.totalReportTime.Seconds()/l.duration.Seconds()/float64(max(1, l.assignedTasks)))
-	slow := s.updateFastestReport(&l)
-	overloaded := l.queuedTasks > 0 && (slow && s.delayedShare >= overloadedDelayedShare || l.oldestWait >= lateEntryWait)
-	budget := l.budget
+func evaluateSample(s loadState, sample loadSample) (loadState, decision) {
+	seconds := sample.duration.Seconds()
+	backlog := float64(sample.queuedTasks)
+	updateAverage(&s.endedPerSecond, float64(sample.endedRuns)/seconds)
+	updateAverage(&s.delayedShare, sample.totalReportTime.Seconds()/seconds/float64(max(1, sample.assignedTasks)))
+	slow := s.updateFastestReport(&sample)
+	delaysWorkers := slow && s.delayedShare >= overloadedDelayedShare
+	overloaded := backlog > 0 && (delaysWorkers || sample.oldestWait >= lateEntryWait)
+	budget := sample.budget
 	switch {
 	case s.mode == modeSaturated:
-		budget = min(budget+minBudgetRate*l.duration.Seconds(), s.maxBudget())
-		updateAverage(&s.requestRatio, float64(l.requestedRuns)/float64(max(1, l.requestedRuns-l.refusedRuns)))
-		s.updateBaseline(&l)
-		if s.updateTimeWithoutOverload(&l, slow); s.timeWithoutOverload >= minTimeWithoutOverload {
+		budget = min(budget+minBudgetRate*seconds, s.maxBudget())
+		acceptedRuns := sample.requestedRuns - sample.refusedRuns
+		updateAverage(&s.requestRatio, float64(sample.requestedRuns)/float64(max(1, acceptedRuns)))
+		s.updateBaseline(&sample)
+		s.updateTimeWithoutOverload(&sample, slow)
+		if s.timeWithoutOverload >= minTimeWithoutOverload {
 			s.mode = modeNormal
 		}
 	case !overloaded:
 		s.mode = modeNormal
-		s.baseline = min(s.baseline+max(0, (float64(l.queuedTasks)-s.baseline)/baselineSamples), float64(l.queuedTasks))
+		s.baseline = min(s.baseline+max(0, (backlog-s.baseline)/baselineSamples), backlog)
 	case s.mode == modeNormal:
 		s.mode = modeSuspected
 	default:
-		s.mode, s.requestRatio, s.timeWithoutOverload, s.refusedRuns, s.backlog, s.futileSamples = modeSaturated, 1, 0, true, l.queuedTasks, 0
-		budget = max(0, s.maxBudget()-(float64(l.queuedTasks)-s.baseline))
+		s.mode = modeSaturated
+		s.requestRatio = 1
+		s.timeWithoutOverload = 0
+		s.refusedRuns = true
+		s.backlog = sample.queuedTasks
+		s.futileSamples = 0
+		budget = max(0, s.maxBudget()-(backlog-s.baseline))
 	}
 	return s, s.decide(budget)
 }
@@ -279,8 +361,11 @@ func initialLoad(previousSaturated bool) (loadState, decision) {
 
 func (s *loadState) decide(budget float64) decision {
 	return decision{
-		saturated: s.mode == modeSaturated, budget: budget, maxBudget: s.maxBudget(), drainThreshold: s.drainThreshold(),
-		retryAfter: min(max(time.Duration(s.requestRatio)*time.Second, time.Second), throttle.MaxRetryAfter),
+		saturated:      s.mode == modeSaturated,
+		budget:         budget,
+		maxBudget:      s.maxBudget(),
+		drainThreshold: s.drainThreshold(),
+		retryAfter:     min(max(time.Duration(s.requestRatio)*time.Second, time.Second), throttle.MaxRetryAfter),
 	}
 }
 
@@ -294,16 +379,15 @@ func (s *loadState) drainThreshold() float64 {
 	return s.baseline + s.endedPerSecond
 }
 
-// updateFastestReport reports whether reports were slow in this sample, compared with fastestReport, and then updates
-// fastestReport. Each report also waits for two log writes: that of the previous entry and its own. Their duration
-// depends on the disk, so it is subtracted.
-func (s *loadState) updateFastestReport(l *loadSample) (slow bool) {
-	if l.reports == 0 {
+// updateFastestReport reports whether reports were slow in this sample, and then updates fastestReport.
+func (s *loadState) updateFastestReport(sample *loadSample) (slow bool) {
+	if sample.reports == 0 {
 		return false
 	}
-	mean := max(0, l.totalReportTime/time.Duration(l.reports)-2*l.meanWriteTime)
+	mean := max(0, sample.totalReportTime/time.Duration(sample.reports)-2*sample.meanWriteTime)
 	if s.fastestReport == 0 {
-		if s.fastestReport = initialReportTime; l.queuedTasks == 0 {
+		s.fastestReport = initialReportTime
+		if sample.queuedTasks == 0 {
 			s.fastestReport = mean
 		}
 	}
@@ -314,29 +398,31 @@ func (s *loadState) updateFastestReport(l *loadSample) (slow bool) {
 	return slow
 }
 
-// updateBaseline checks whether refusing runs shortens the backlog of waiting task runs. If it doesn't, the task runs
-// probably wait for slow or missing workers. Then the backlog counts as usual, and becomes the baseline, so that new
-// runs are not refused forever.
-func (s *loadState) updateBaseline(l *loadSample) {
+// updateBaseline checks whether refusing runs shrinks the backlog. If it has long been futile, the backlog becomes the
+// baseline.
+func (s *loadState) updateBaseline(sample *loadSample) {
+	isDraining := float64(sample.queuedTasks) > s.drainThreshold()
+	hasShrunk := float64(s.backlog-sample.queuedTasks) >= max(1, minDrainShare*float64(sample.endedRuns))
 	switch {
-	case float64(l.queuedTasks) <= s.drainThreshold(), float64(s.backlog-l.queuedTasks) >= max(1, minDrainShare*float64(l.endedRuns)):
+	case !isDraining, hasShrunk:
 		s.futileSamples = 0
-	case l.endedRuns > 0:
-		if s.futileSamples++; s.futileSamples >= maxFutileSamples {
-			s.baseline, s.futileSamples = float64(l.queuedTasks), 0
+	case sample.endedRuns > 0:
+		s.futileSamples++
+		if s.futileSamples >= maxFutileSamples {
+			s.baseline, s.futileSamples = float64(sample.queuedTasks), 0
 		}
 	}
-	s.refusedRuns, s.backlog = l.refusedRuns > 0, l.queuedTasks
+	s.refusedRuns, s.backlog = sample.refusedRuns > 0, sample.queuedTasks
 }
 
-// updateTimeWithoutOverload counts how long the leader has refused no run, or has not delayed workers.
-// Fast reports alone are no proof, because refusing runs makes reports fast. While no entry gets into the log, the load
-// is unknown, so refusals continue.
-func (s *loadState) updateTimeWithoutOverload(l *loadSample, slow bool) {
-	stalled := l.entries == 0 && l.inFlight > 0
-	if l.refusedRuns > 0 && (stalled || s.delayedShare >= relievedDelayedShare || slow && s.delayedShare >= relievedDelayedShareIfSlow || l.oldestWait >= lateEntryWait) {
+// updateTimeWithoutOverload counts how long the leader has been relieved. While no entry gets into the log, the load is
+// unknown, so refusals continue.
+func (s *loadState) updateTimeWithoutOverload(sample *loadSample, slow bool) {
+	stalled := sample.entries == 0 && sample.inFlight > 0
+	delaysWorkers := s.delayedShare >= relievedDelayedShare || slow && s.delayedShare >= relievedDelayedShareIfSlow
+	if sample.refusedRuns > 0 && (stalled || delaysWorkers || sample.oldestWait >= lateEntryWait) {
 		s.timeWithoutOverload = 0
 		return
 	}
-	s.timeWithoutOverload += min(l.duration, maxSampleInterval)
+	s.timeWithoutOverload += min(sample.duration, maxSampleInterval)
 }

@@ -21,7 +21,7 @@ func overloadedLoad(m loadMode) loadState {
 	return loadState{mode: m, delayedShare: overloadedDelayedShare, fastestReport: 5 * ms, requestRatio: 1}
 }
 
-// The cases are the transitions of the diagram in DESIGN.md, with values on both sides of each threshold.
+// The cases are the transitions of the diagram above loadControl, with values on both sides of each threshold.
 func TestSampleChangesTheMode(t *testing.T) {
 	for name, c := range map[string]struct {
 		from, want loadMode
