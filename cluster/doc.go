@@ -17,5 +17,5 @@
 //  4. [Node.Close] stops a node that will restart, and [Node.Leave] removes it from
 //     the cluster permanently.
 //
-// DESIGN.md explains the design, and GOROUTINES.md how goroutines end.
+// DESIGN.md explains the design, and the comment of [Node] how goroutines end.
 package cluster

@@ -34,6 +34,28 @@ import (
 )
 
 // Node is a coordinator node. Its methods are safe for concurrent use.
+//
+// # Goroutines
+//
+// Close waits for the goroutines of a node, either with wg or through another goroutine that waits for them. The tests
+// of this package fail if a goroutine is left behind. A new goroutine should live as long as one of the following:
+//
+//   - The node, like the forwarder and the reports of heartbeats. start starts it, and it returns when ctx ends.
+//   - A leadership, like the proposer and the checks of leases. Group.runDuties starts it, cancels it when the
+//     leadership ends, and waits. Work that a duty starts and doesn't wait for, such as a probe, is added to wg.
+//   - A connection to another node. It returns when the connection closes. Port.Shutdown and Calls.Close close all
+//     connections, and wait for the goroutines that serve them.
+//   - A request to several nodes, such as for their status. The caller waits for all goroutines, with a timeout.
+//   - A store, like the writers of the journal and of the history. The store's Close waits.
+//   - The caller's context, like conditions.Run and schedules.Run. The program that opened the node cancels them.
+//
+// These goroutines can outlive Close:
+//
+//   - [group.Await] waits for a future of Raft, which may never complete after Raft's shutdown.
+//   - A write, or the closing of a store, never returns if the disk hangs. The node gives the disk up after a deadline
+//     (logstore/guard.go). Close then doesn't wait for wg either.
+//   - Package raftnet doesn't wait for its goroutines. They return soon after the transport and its connections close.
+//   - memberlist doesn't wait for its own periodic tasks.
 type Node struct {
 	cfg         Config
 	log         hclog.Logger
@@ -162,7 +184,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	return nil
 }
 
-// start starts the goroutines of the node. GOROUTINES.md says how they end.
+// start starts the goroutines of the node. The comment of [Node] says how they end.
 func (n *Node) start() {
 	n.peerPort.SetCluster(n.nodes.ClusterID()) // after an interrupted recovery, only the snapshot contains the cluster's new id
 	n.voter.Start(voterHost{n})
