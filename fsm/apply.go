@@ -31,30 +31,6 @@ func (m *Machine) applyCommand(c Command) Result {
 	return r
 }
 
-// finishCommand does the work that a command or timer has left for its end. It gives free places at limits to waiting
-// runs, then requests places for the runs that the command has created, and then starts cleanup runs.
-func (m *Machine) finishCommand() {
-	m.handlePendingChanges()
-	for m.limits.StartNextRun() {
-		m.handlePendingChanges()
-	}
-	m.startCleanups()
-}
-
-// handlePendingChanges restores evicted task runs, applies the policies for lost workers, and admits runs that wait at
-// limits. Each of these can cause the others, so it repeats them until no work is left.
-func (m *Machine) handlePendingChanges() {
-	for {
-		for len(m.tasksToRestore)+len(m.tasksOfLostWorkers) > 0 {
-			m.restoreTasks()
-			m.applyOnLostPolicies()
-		}
-		if !m.limits.HandleNextChange() {
-			return
-		}
-	}
-}
-
 func (m *Machine) bootstrap(c *limpetv1.Bootstrap) (Result, *Refusal) {
 	s := m.st
 	if id := s.ClusterID(); id != "" {

@@ -92,14 +92,11 @@ func (m *Machine) scheduleCleanup(r *state.Run, worker state.WorkerID, reason st
 // scheduleCleanupAtEnd calls scheduleCleanup for a run that has ended. worker is the worker that the run was pinned to,
 // or from which it was released before its end.
 func (m *Machine) scheduleCleanupAtEnd(r *state.Run, worker state.WorkerID) {
-	if m.st.CleanupOf(r) != "" { // most runs have no cleanup workflow, so don't build the reason for them
+	// Most runs have no cleanup workflow, so don't build the reason for them.
+	if m.st.CleanupOf(r) != "" {
 		m.scheduleCleanup(r, worker, strings.ToLower(r.Status.String()))
 	}
-	if r.ReleasedFrom != "" {
-		n := *r
-		n.ReleasedFrom = ""
-		m.st.SetRun(&n)
-	}
+	m.forgetReleasedWorker(r)
 }
 
 // scheduleCleanupAfterRelease is called when the pin p of a run is removed. The run may be pinned to the same worker
@@ -117,63 +114,57 @@ func (m *Machine) scheduleCleanupAfterRelease(r *state.Run, p *state.Pin) {
 	r.ReleasedFrom = p.Worker
 }
 
-// scheduleCleanupAfterPinChange is called when an assignment has pinned a run to another worker than before, or again
-// after its pin was removed. If the run has left a worker, a cleanup run starts there at the end of the command. If the
+// scheduleCleanupAfterMove is called when the pin of a run has moved, or when the run was pinned again after its pin was
+// removed. p is the new pin. If the run has left a worker, a cleanup run starts there at the end of the command. If the
 // run has returned to a worker, its cleanup run there is cancelled.
-func (m *Machine) scheduleCleanupAfterPinChange(p *state.Pin) {
-	r, _ := m.st.Run(p.Run)
+func (m *Machine) scheduleCleanupAfterMove(p *state.Pin) {
+	r := m.st.MustRun(p.Run)
+	if p.Cause == state.PinOperator {
+		m.scheduleCleanup(r, p.From, cleanupReasonMoved)
+		m.cancelCleanup(p.Run, p.Worker)
+		return
+	}
 	if m.st.CleanupOf(r) == "" {
 		return
 	}
-	from := r.ReleasedFrom
-	if p.Cause == state.PinMoved {
-		from = p.From
+	// Only HARD runs have cleanup runs, and an assignment pins a HARD run only after its pin was removed.
+	if r.ReleasedFrom != "" && r.ReleasedFrom != p.Worker {
+		m.scheduleCleanup(r, r.ReleasedFrom, cleanupReasonMoved)
 	}
-	if from != "" && from != p.Worker {
-		m.scheduleCleanup(r, from, cleanupReasonMoved)
-	}
-	if r.ReleasedFrom != "" {
-		n := *r
-		n.ReleasedFrom = ""
-		m.st.SetRun(&n)
-	}
+	m.forgetReleasedWorker(r)
 	m.cancelCleanup(p.Run, p.Worker)
+}
+
+// forgetReleasedWorker is called when it is decided whether the worker from which a run was released needs a cleanup run.
+func (m *Machine) forgetReleasedWorker(r *state.Run) {
+	if r.ReleasedFrom != "" {
+		next := *r
+		next.ReleasedFrom = ""
+		m.st.SetRun(&next)
+	}
 }
 
 // cancelCleanup is called when a run returns to a worker that it had left, for example because it is replayed. The run
 // needs its state there again, so cancelCleanup cancels the cleanup run, unless the worker already has it.
 func (m *Machine) cancelCleanup(id state.RunID, worker state.WorkerID) {
 	s := m.st
-	r, _ := s.Run(id)
+	r := s.MustRun(id)
 	if r.CleanupRun == "" {
 		return
 	}
 	if p, ok := s.Pin(r.CleanupRun); !ok || p.Worker != worker {
 		return
 	}
-	c, _ := s.Run(r.CleanupRun)
+	c := s.MustRun(r.CleanupRun)
 	if t, ok := s.TaskRun(c.Tasks[0]); ok && !t.Status.Final() && !t.Status.Held() {
 		m.endTaskRun(t, state.Cancelled, m.newStoredEndReason(cause.CancelRequested, cause.Because(cause.StateStillUsed, string(id))))
 	}
 }
 
-// startCleanups starts a cleanup run for each run that has left its worker since the last call.
-func (m *Machine) startCleanups() {
-	for len(m.pendingCleanups) > 0 {
-		d := m.pendingCleanups[0]
-		m.startCleanup(d)
-		m.pendingCleanups = m.pendingCleanups[1:] // must come first, because endLeaseIfDrained keeps the leases of workers in this list
-		m.endLeaseIfDrained(d.worker)
-		if len(m.pendingCleanups) == 0 {
-			m.pendingCleanups = nil
-			m.handlePendingChanges() // this can end other runs, because of the limits of the cleanup workflow
-		}
-	}
-}
-
+// startCleanup starts a cleanup run, unless the worker or the tenant is gone.
 func (m *Machine) startCleanup(d pendingCleanup) {
 	s := m.st
-	r, _ := s.Run(d.run)
+	r := s.MustRun(d.run)
 	w, ok := s.Worker(d.worker)
 	if _, lives := s.LiveTenant(r.Tenant); !ok || !lives || !w.MayHaveState() {
 		return
@@ -223,7 +214,7 @@ func (m *Machine) hasPendingCleanup(worker state.WorkerID) bool {
 // waitsForWorkerToReturn reports whether a task run waits until its lost worker returns, although the on_lost policy of
 // its run is "fail". Only cleanup runs do this, see [state.Worker.MayHaveState].
 func (m *Machine) waitsForWorkerToReturn(t *state.TaskRun, w *state.Worker) bool {
-	r, _ := m.st.Run(t.Run)
+	r := m.st.MustRun(t.Run)
 	return r.Cleanup && w.MayHaveState()
 }
 

@@ -157,7 +157,7 @@ func setConditionState(s *state.State, id state.TaskRunID, cond int, to state.Co
 // 6, the record of the event lists the run as one that the event has woken.
 func markConditionMet(s *state.State, id state.TaskRunID, cond int, event string, payload []byte) {
 	if setConditionState(s, id, cond, state.CondMet, payload) && event != "" && s.Has(feature.WokenRuns) {
-		t, _ := s.TaskRun(id)
+		t := s.MustTaskRun(id)
 		s.AddWokenRun(event, t.Run)
 	}
 }

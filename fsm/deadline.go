@@ -16,8 +16,7 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 	s, now := m.st, m.st.Now()
 	switch t.Status {
 	case state.Backoff:
-		n := *t
-		m.enqueue(&n)
+		m.enqueue(new(*t))
 	case state.Queued:
 		if t.Paused {
 			m.handlePauseDeadline(t)
@@ -44,6 +43,23 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 		n.Deadline = 0
 		s.SetTaskRun(&n)
 	}
+}
+
+// nextDeadline returns the next time at which something must happen to a queued task run. This is its schedule timeout,
+// or, if it is earlier, the end of the wait for its batch or for the pinned worker of its SOFT run. The wait for the
+// worker starts when all limits allow the task run to start.
+func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
+	s, deadline := m.st, t.ScheduleBy
+	if t.HeldByLimit {
+		return deadline
+	}
+	if t.Batch != nil && t.Batch.WaitsUntil != 0 {
+		deadline = min(deadline, t.Batch.WaitsUntil)
+	}
+	if s.MustVersion(t.Version).Sticky == definition.StrategySoft && (t.Batch == nil || !t.Overflow) {
+		deadline = min(deadline, s.Now().Add(s.Settings().SoftPatience))
+	}
+	return deadline
 }
 
 // executionTimeoutReason returns the reason for the failure of an attempt that took too long. For a durable task, it names
@@ -91,7 +107,7 @@ func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 		workers = s.UsageOf(t.Tenant).Workers
 	}
 	why := []cause.Reason{cause.Because(cause.NoWorkerFree, itoa(workers))}
-	v, _ := s.Version(t.Version)
+	v := s.MustVersion(t.Version)
 	pin, pinned := s.Pin(t.Run)
 	fewWorkers := workers <= maxExplainedWorkers && workers*len(v.Tasks) <= 10*maxExplainedWorkers
 	switch {

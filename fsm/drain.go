@@ -28,43 +28,53 @@ func (m *Machine) setWorkerMode(c *limpetv1.SetWorkerMode) (Result, *Refusal) {
 	if c.GetByWorker() && !w.OwnMode && mode < w.Mode {
 		return Result{}, refuse(CodeConflict, "mode", mode.String(), cause.OperatorSetMode, w.Mode.String())
 	}
-	n := *w
-	if mode != w.Mode {
-		n.DrainBy, n.Drained = 0, false
+	changesMode := mode != w.Mode
+	next := *w
+	next.Mode = mode
+	if changesMode {
+		next.DrainBy, next.Drained = 0, false
 	}
 	// If an operator has paused or drained the worker, and the worker then asks for the same mode, the mode still
 	// counts as set by the operator. Such a mode doesn't end with the process.
-	n.Mode, n.OwnMode = mode, c.GetByWorker() && (mode != w.Mode || w.OwnMode)
-	n.Paused = n.OwnMode && (w.Paused || w.Mode == state.ModePaused && !w.OwnMode)
-	if by := m.st.Now().Add(time.Duration(c.GetDeadline())); mode == state.ModeDraining && c.GetDeadline() > 0 && !n.Drained && (n.DrainBy == 0 || by < n.DrainBy) {
-		n.DrainBy = by
+	next.OwnMode = c.GetByWorker() && (changesMode || w.OwnMode)
+	next.Paused = next.OwnMode && isPausedByOperator(w)
+	if mode == state.ModeDraining && c.GetDeadline() > 0 && !next.Drained {
+		deadline := m.st.Now().Add(time.Duration(c.GetDeadline()))
+		if next.DrainBy == 0 || deadline < next.DrainBy {
+			next.DrainBy = deadline
+		}
 	}
-	if mode != w.Mode && !c.GetByWorker() {
+	if changesMode && !c.GetByWorker() {
 		m.addAuditRecord(&state.Audit{
 			Tenant: w.Tenant, Actor: c.GetActor(), Action: "worker " + mode.Verb(), Target: string(w.ID),
 			From: w.Mode.String(), To: mode.String(), Reason: c.GetReason(),
 		})
 	}
-	m.st.SetWorker(&n)
-	m.addEffect(WorkerChanged, string(n.ID))
-	m.endLeaseIfDrained(n.ID)
-	return Result{IDs: []string{string(n.ID)}}, nil
+	m.storeWorker(&next)
+	m.endLeaseIfDrained(w.ID)
+	return Result{IDs: []string{string(w.ID)}}, nil
+}
+
+// isPausedByOperator reports whether an operator has paused a worker, even if the worker has begun a drain since then.
+func isPausedByOperator(w *state.Worker) bool {
+	return w.Paused || w.Mode == state.ModePaused && !w.OwnMode
 }
 
 // endLeaseIfDrained ends the lease of a draining worker that has no tasks left and needs no cleanup run. If the worker
 // hasn't unsubscribed, the lease also stays while unfinished runs are pinned HARD to it.
 func (m *Machine) endLeaseIfDrained(id state.WorkerID) {
 	w, ok := m.st.Worker(id)
+	isDraining := ok && w.Mode == state.ModeDraining && !w.Drained && w.Lease.State != state.LeaseLost
+	if !isDraining || m.hasPendingCleanup(id) || m.st.HoldsAny(id) {
+		return
+	}
 	switch {
-	case !ok || w.Mode != state.ModeDraining || w.Drained || w.Lease.State == state.LeaseLost || m.hasPendingCleanup(id):
 	case w.HasUnsubscribed():
-		if !m.st.HoldsAny(id) {
-			m.endLease(w, m.newLeaseEndReason(cause.Unsubscribed))
-		}
-	case !m.st.HoldsAny(id) && !m.st.MustOutlastAny(id):
-		n := *w
-		n.Drained, n.DrainBy = true, 0
-		m.endLease(&n, m.newLeaseEndReason(cause.Drained))
+		m.endLease(w, m.newLeaseEndReason(cause.Unsubscribed))
+	case !m.st.MustOutlastAny(id):
+		drained := *w
+		drained.Drained, drained.DrainBy = true, 0
+		m.endLease(&drained, m.newLeaseEndReason(cause.Drained))
 	}
 }
 
@@ -126,7 +136,7 @@ func DrainOf(v state.View, w *state.Worker, limit int) Drain {
 		}
 	}
 	for t := range v.Assignments(w.ID) {
-		r, _ := v.Run(t.Run)
+		r := v.MustRun(t.Run)
 		busy[t.Run] = true
 		b := Blocker{Run: r, Task: t, EndsIn: -1}
 		if p, ok := v.Pin(t.Run); t.Status == state.Running && (!ok || p.Strategy != definition.StrategyHard || r.Open == 1) {

@@ -162,6 +162,12 @@ func (m *Machine) takeAgain(l *state.DurableLog, old *state.DurableStep) {
 	m.st.SetDurableStep(l, &n)
 }
 
+// hasDurableLog reports whether a task run has taken a step or was evicted.
+func (m *Machine) hasDurableLog(t *state.TaskRun) bool {
+	_, ok := m.st.DurableLog(t.ID)
+	return ok
+}
+
 // markTaskStarted marks a task run as running, if the worker's report about its start has not arrived yet.
 func (m *Machine) markTaskStarted(id state.TaskRunID) {
 	if t, ok := m.st.TaskRun(id); ok && t.Status == state.Assigned {
@@ -172,7 +178,7 @@ func (m *Machine) markTaskStarted(id state.TaskRunID) {
 // endStep ends a wait or a child run. The caller must own x. If the task was evicted, it is queued again.
 func (m *Machine) endStep(x *state.DurableStep, as state.StepState) {
 	s := m.st
-	old, _ := s.DurableLog(x.Task)
+	old := s.MustDurableLog(x.Task)
 	l := *old
 	l.Ended++
 	x.State, x.Order, x.EndWall = as, l.Ended, s.Wall()

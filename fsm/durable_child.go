@@ -66,7 +66,7 @@ func (m *Machine) addChildren(c *limpetv1.AddChildren) (Result, *Refusal) {
 // it earlier with the same key, or because a concurrency limit has cancelled it at once.
 func (m *Machine) addChildStep(x *state.DurableStep) {
 	s := m.st
-	old, _ := s.DurableLog(x.Task)
+	old := s.MustDurableLog(x.Task)
 	l := *old
 	l.Node = x.Node
 	earlier := m.findChildStep(x.Task, x.Child)
@@ -174,7 +174,7 @@ func (m *Machine) endChildSteps(r *state.Run) {
 		x, as := *old, state.StepFailed
 		if r.Status == state.Completed {
 			results, size := m.resultsOf(r)
-			l, _ := s.DurableLog(x.Task)
+			l := s.MustDurableLog(x.Task)
 			if x.Why = checkResultSize(l, 0, size); x.Why == nil {
 				x.Results, as = results, state.StepDone
 			}

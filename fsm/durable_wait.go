@@ -82,7 +82,7 @@ func (m *Machine) endStepSleeps(x *state.DurableStep) {
 			c.State = state.CondMet
 		}
 	}
-	old, _ := m.st.DurableLog(x.Task)
+	old := m.st.MustDurableLog(x.Task)
 	l := *old
 	m.st.SetDurableStep(&l, &n)
 	m.checkWait(x)
@@ -155,7 +155,7 @@ func (m *Machine) offerEarlierEvents(tenant state.TenantID, x *state.DurableStep
 // offerEarlierEvents.
 func (m *Machine) offerEventBefore(update *waitUpdate, x *state.DurableStep, cond int, rejected *state.Event) {
 	c := &x.Conds[cond]
-	t, _ := m.st.TaskRun(x.Task)
+	t := m.st.MustTaskRun(x.Task)
 	if e, ok := m.st.NewestEventBefore(t.Tenant, rejected.Seq, func(e *state.Event) bool {
 		return e.Key == c.EventKey && e.Scope == c.Scope && e.Wall >= c.Since
 	}); ok {
@@ -183,7 +183,7 @@ func (m *Machine) loadWait(update *waitUpdate, x *state.DurableStep) bool {
 	if !ok || now.State != state.StepOpen {
 		return false
 	}
-	l, _ := m.st.DurableLog(x.Task)
+	l := m.st.MustDurableLog(x.Task)
 	n := *now
 	n.Conds = slices.Clone(now.Conds)
 	*update = waitUpdate{step: &n, log: *l, resultSize: n.ResultSize(), unmetGroups: unmetGroups(&n)}
@@ -193,7 +193,7 @@ func (m *Machine) loadWait(update *waitUpdate, x *state.DurableStep) bool {
 // storeWait stores the wait of an update, if there is one, and empties the update.
 func (m *Machine) storeWait(update *waitUpdate) {
 	if x := update.step; x != nil {
-		old, _ := m.st.DurableLog(x.Task)
+		old := m.st.MustDurableLog(x.Task)
 		l := *old
 		m.st.SetDurableStep(&l, x)
 	}

@@ -200,7 +200,7 @@ func (m *Machine) startEventRuns(e *state.Event, pushed *limpetv1.Event) {
 			continue
 		}
 		w, _ := s.WorkflowByID(x.Workflow)
-		v, _ := s.Version(w.Latest)
+		v := s.MustVersion(w.Latest)
 		f, _ := s.Filter(x.Filter)
 		key, _ := m.idempotencyKey(v, m.findVerdict(v, pushed.GetVerdicts())) // this can't fail, because planEventStarts has checked the key
 		m.startRun(e.Tenant, &runPlan{version: v, event: e, filter: f, idempotencyKey: key, spec: &limpetv1.RunSpec{

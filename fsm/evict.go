@@ -17,7 +17,8 @@ func (m *Machine) evictTask(c *limpetv1.EvictTask) (Result, *Refusal) {
 	s, id := m.st, state.TaskRunID(c.GetTaskRunId())
 	if t, ok := s.TaskRun(id); ok && string(t.Tenant) == c.GetTenantId() {
 		if l, ok := s.DurableLog(id); ok && l.Evictions > 0 && l.EvictedAttempt == c.GetAttempt() && t.Attempt > c.GetAttempt() {
-			return Result{IDs: []string{string(id)}, Ignored: true}, nil // the worker has not received the answer to its first request
+			// The worker has not received the answer to its first request.
+			return Result{IDs: []string{string(id)}, Ignored: true}, nil
 		}
 	}
 	_, l, refusal := m.findStepTask(c)
@@ -25,22 +26,11 @@ func (m *Machine) evictTask(c *limpetv1.EvictTask) (Result, *Refusal) {
 		return Result{}, refusal
 	}
 	m.markTaskStarted(id)
-	t, _ := s.TaskRun(id)
-	n := *t
-	s.NextAttempt(&n, taskevent.Event{Kind: taskevent.Evicted, Worker: string(t.Worker), Text: c.GetReason()})
-	m.releaseTaskSlots(t)
-	m.limits.TaskEvicted(t)
+	t := s.MustTaskRun(id)
 	l.Evictions, l.EvictedAttempt = l.Evictions+1, t.Attempt
 	s.SetDurableLog(l)
-	if c.GetUnsure() || l.Ended > c.GetEndedSteps() || !m.awaitsStep(l) {
-		m.enqueue(&n)
-	} else {
-		n.Status, n.Deadline, n.ScheduleBy, n.ExecuteBy = state.Evicted, 0, 0, 0
-		n.Released, n.LentTo, n.Lender, n.Batch = false, "", "", nil
-		s.SetTaskRun(&n)
-		m.addRunChangedEffect(&n)
-	}
-	m.endLeaseIfDrained(t.Worker)
+	hasMissedAnEnd := c.GetUnsure() || l.Ended > c.GetEndedSteps()
+	m.evictTaskRun(t, c.GetReason(), !hasMissedAnEnd && m.awaitsStep(l))
 	return Result{IDs: []string{string(id)}}, nil
 }
 
@@ -66,8 +56,7 @@ func (m *Machine) restoreTask(c *limpetv1.RestoreTask) (Result, *Refusal) {
 	if t.Status != state.Evicted {
 		return Result{IDs: []string{string(t.ID)}, Ignored: true}, nil
 	}
-	n := *t
-	m.enqueue(&n)
+	m.enqueue(new(*t))
 	res := Result{IDs: []string{string(t.ID)}}
 	m.addBatchAuditRecord(c.GetTenantId(), c.GetActor(), "task restore", res.IDs, "", res)
 	return res, nil

@@ -53,14 +53,12 @@ func (m *Machine) replaceProcess(w, n *state.Worker, same bool) {
 		// The previous process has no task runs left, because its lease is lost or it never opened a stream. The new
 		// epoch makes the machine refuse assignments that were meant for the previous process.
 		back.Lease.Epoch++
-		back.Lease.State = state.LeaseSuspect
-		m.newRegisteredAgainReason().storeIn(&back.Lease)
 		back.Lease.Node, back.Lease.Session = "", ""
-		back.Lease.Since, back.Lease.SinceWall = s.Now(), s.Wall()
+		m.setLeaseState(&back.Lease, state.LeaseSuspect, m.newRegisteredAgainReason())
 	}
-	s.SetWorker(&back)
-	m.addEffect(WorkerChanged, string(back.ID))
-	m.markTasksOfLostWorker(back.ID) // the new process may lack an action that pinned runs need
+	m.storeWorker(&back)
+	// The new process may lack an action that pinned runs need.
+	m.markTasksOfLostWorker(back.ID)
 	m.endLeaseIfDrained(back.ID)
 }
 
@@ -74,8 +72,7 @@ func (m *Machine) supersedeWorker(w *state.Worker, generation string) {
 	}
 	n := *w
 	why.storeIn(&n.Lease)
-	m.st.SetWorker(&n)
-	m.addEffect(WorkerChanged, string(n.ID))
+	m.storeWorker(&n)
 	m.markTasksOfLostWorker(n.ID)
 }
 

@@ -13,6 +13,39 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
+// A lease ([state.Lease]) allows a worker to hold task runs. This file contains its transitions. The state machine never
+// sees a heartbeat, because heartbeats would fill the log. The leader watches them (package cluster/lease), and the
+// log contains only its conclusions.
+//
+//	              attachSession          detachSession, suspectSessions, removeWorker
+//	Suspect ----------------------> Live --------------------------------------------> Suspect
+//	(registered)                    ^  ^                                                |   |
+//	                                |  +----------------- attachSession ----------------+   |
+//	                                |                                                       |
+//	                                +--- attachSession, epoch + 1 --- Lost <--- endLease ---+
+//	                                                                          (also from Live)
+//
+//	state     task runs of the worker            new task runs   its pins
+//	Live      stay                               yes             stay
+//	Suspect   stay                               no              stay
+//	Lost      are queued again, without a retry  no              SOFT pins move; on_lost decides about HARD pins
+//
+// The suspect state lets a worker change its node, or survive a short outage, without losing work or its pins.
+//
+// endLease has four reasons: the leader finds the worker silent or dead (loseLease), its agent reports the exit of the
+// process (reportExit), its drain is complete or has reached its deadline (drain.go), or a process with its identity has
+// lost the local state (identity.go).
+//
+// # Invariants
+//
+//   - A worker with a lost lease holds no task run.
+//   - The epoch increases when a lost worker returns, and when a new process replaces the old one. An assignment names
+//     the epoch, so a decision about the earlier process is refused. Late reports are refused by their attempt number.
+//   - detachSession and loseLease name the session that they are about. So they can't end the lease of a worker that has
+//     opened a new stream in the meantime.
+//   - Between commands, no draining worker waits for nothing. So each command that changes the mode, the stream or the
+//     process of a worker ends with endLeaseIfDrained. transition.go calls it when a task run or a pin leaves the worker.
+
 func (m *Machine) registerWorker(c *limpetv1.RegisterWorker) (Result, *Refusal) {
 	s, id := m.st, state.WorkerID(c.GetWorkerId())
 	if !ids.Valid(string(id)) {
@@ -32,29 +65,27 @@ func (m *Machine) registerWorker(c *limpetv1.RegisterWorker) (Result, *Refusal) 
 		}
 		used[i].Units = 0
 	}
-	n := &state.Worker{
+	w := &state.Worker{
 		ID: id, Tenant: state.TenantID(c.GetTenantId()), Name: c.GetName(), Actions: c.GetActions(),
-		Slots: slots, Used: used, Labels: label.All(c.GetLabels()),
-		Lease: state.Lease{
-			Epoch: 1, State: state.LeaseSuspect, Since: s.Now(), SinceWall: s.Wall(),
-		},
+		Slots: slots, Used: used, Labels: label.All(c.GetLabels()), Lease: state.Lease{Epoch: 1},
 		SDK: c.GetSdk(), SDKVersion: c.GetSdkVersion(), LanguageVersion: c.GetLanguageVersion(), OS: c.GetOs(),
 		RegisteredAt: s.Now(), RegisteredWall: s.Wall(),
-		Identity: c.GetIdentity(), Incarnation: c.GetIncarnation(), Token: c.GetToken(), Generation: c.GetGeneration(), Member: c.GetMember(),
+		Identity: c.GetIdentity(), Incarnation: c.GetIncarnation(), Generation: c.GetGeneration(),
+		Token: c.GetToken(), Member: c.GetMember(),
 	}
-	m.newLeaseEndReason(cause.Registered).storeIn(&n.Lease)
-	old, _ := s.WorkerWithIdentity(n.Tenant, n.Identity)
-	if old != nil && old.Generation != n.Generation {
-		old = nil // the process becomes a new worker, and the state keeps the old one too
+	m.setLeaseState(&w.Lease, state.LeaseSuspect, m.newLeaseEndReason(cause.Registered))
+	// A process with another generation replaces no worker: it becomes a new one, and the state keeps the old one too.
+	replaced, ok := s.WorkerWithIdentity(w.Tenant, w.Identity)
+	if !ok || replaced.Generation != w.Generation {
+		replaced = nil
 	}
-	if refusal := checkRoomForWorker(s.View, n, old); refusal != nil {
+	if refusal := checkRoomForWorker(s.View, w, replaced); refusal != nil {
 		return Result{}, refusal
 	}
-	if res, refusal, done := m.reuseWorker(n); done {
+	if res, refusal, done := m.reuseWorker(w); done {
 		return res, refusal
 	}
-	s.SetWorker(n)
-	m.addEffect(WorkerChanged, string(id))
+	m.storeWorker(w)
 	return Result{IDs: []string{string(id)}}, nil
 }
 
@@ -67,27 +98,24 @@ func (m *Machine) attachSession(c *limpetv1.AttachSession) (Result, *Refusal) {
 	if refusal := CheckStream(w, newCaller(c)); refusal != nil {
 		return Result{}, refusal
 	}
-	n := *w
-	if n.HasUnsubscribed() && n.OwnMode {
-		// The worker had unsubscribed, which drains it, and has now returned. So the drain ends.
-		n.EndOwnMode()
+	next := *w
+	// The worker had unsubscribed, which drains it, and has now returned. So the drain ends.
+	if next.HasUnsubscribed() && next.OwnMode {
+		next.EndOwnMode()
 	}
-	if n.Lease.State == state.LeaseLost {
-		n.Lease.Epoch++
+	if next.Lease.State == state.LeaseLost {
+		next.Lease.Epoch++
 	}
-	n.Lease.State = state.LeaseLive
-	leaseEndReason{}.storeIn(&n.Lease)
-	n.Lease.Node, n.Lease.Session = state.NodeID(c.GetNode()), state.SessionID(c.GetSession())
-	n.Lease.Since, n.Lease.SinceWall = s.Now(), s.Wall()
-	s.SetWorker(&n)
+	next.Lease.Node, next.Lease.Session = state.NodeID(c.GetNode()), state.SessionID(c.GetSession())
+	m.setLeaseState(&next.Lease, state.LeaseLive, leaseEndReason{})
+	m.storeWorker(&next)
 	if w.Lease.State != state.LeaseLive {
-		m.addLeaseNews(LeaseLive, &n)
+		m.addLeaseNews(LeaseLive, &next)
 	}
-	m.addEffect(WorkerChanged, string(n.ID))
 	// The last task of a draining worker may have ended while the lease was lost. Then the drain is complete, and the
 	// new lease ends at once.
-	m.endLeaseIfDrained(n.ID)
-	return Result{IDs: []string{string(n.ID)}}, nil
+	m.endLeaseIfDrained(w.ID)
+	return Result{IDs: []string{string(w.ID)}}, nil
 }
 
 func (m *Machine) detachSession(c *limpetv1.DetachSession) (Result, *Refusal) {
@@ -102,8 +130,8 @@ func (m *Machine) detachSession(c *limpetv1.DetachSession) (Result, *Refusal) {
 func (m *Machine) suspectSessions(c *limpetv1.SuspectSessions) (Result, *Refusal) {
 	var found []*state.Worker
 	for w := range m.st.Workers() {
-		if w.Lease.State == state.LeaseLive && string(w.Lease.Node) == c.GetNode() &&
-			(c.GetKeepPrefix() == "" || !strings.HasPrefix(string(w.Lease.Session), c.GetKeepPrefix())) {
+		isKept := c.GetKeepPrefix() != "" && strings.HasPrefix(string(w.Lease.Session), c.GetKeepPrefix())
+		if w.Lease.State == state.LeaseLive && string(w.Lease.Node) == c.GetNode() && !isKept {
 			found = append(found, w)
 		}
 	}
@@ -117,13 +145,10 @@ func (m *Machine) suspectSessions(c *limpetv1.SuspectSessions) (Result, *Refusal
 
 // markLeaseSuspect marks a lease as suspect. The worker keeps its task runs, and has some time to open a new stream.
 func (m *Machine) markLeaseSuspect(w *state.Worker, why leaseEndReason) {
-	n := *w
-	n.Lease.State = state.LeaseSuspect
-	why.storeIn(&n.Lease)
-	n.Lease.Since, n.Lease.SinceWall = m.st.Now(), m.st.Wall()
-	m.st.SetWorker(&n)
-	m.addLeaseNews(LeaseSuspect, &n)
-	m.addEffect(WorkerChanged, string(n.ID))
+	next := *w
+	m.setLeaseState(&next.Lease, state.LeaseSuspect, why)
+	m.storeWorker(&next)
+	m.addLeaseNews(LeaseSuspect, &next)
 }
 
 func (m *Machine) loseLease(c *limpetv1.LoseLease) (Result, *Refusal) {
@@ -145,24 +170,34 @@ func (m *Machine) loseLease(c *limpetv1.LoseLease) (Result, *Refusal) {
 // endLease ends the lease of a worker, and queues its task runs again.
 func (m *Machine) endLease(w *state.Worker, why leaseEndReason) {
 	s := m.st
-	n := *w
-	n.Lease.State = state.LeaseLost
+	next := *w
 	why.text = truncate(why.text, maxTextBytes)
-	why.storeIn(&n.Lease)
-	n.Lease.Since, n.Lease.SinceWall = s.Now(), s.Wall()
-	if n.Mode != state.ModeDraining {
-		countLeaseLoss(&n, s.Now())
+	m.setLeaseState(&next.Lease, state.LeaseLost, why)
+	if next.Mode != state.ModeDraining {
+		countLeaseLoss(&next, s.Now())
 	}
-	s.SetWorker(&n)
-	m.addLeaseNews(LeaseLost, &n)
-	m.addEffect(WorkerChanged, string(n.ID))
-	held := slices.Collect(s.Assignments(n.ID))
-	lost := m.newEndReasonWithDetail(cause.LeaseLost, leaseReason(s.View, &n), truncate(n.Name, maxQuotedValue), string(n.ID))
+	m.storeWorker(&next)
+	m.addLeaseNews(LeaseLost, &next)
+	held := slices.Collect(s.Assignments(w.ID))
+	name := truncate(w.Name, maxQuotedValue)
+	lost := m.newEndReasonWithDetail(cause.LeaseLost, leaseReason(s.View, &next), name, string(w.ID))
 	for _, t := range held {
-		t, _ = s.TaskRun(t.ID) // read it again: if the previous task run had borrowed slots from this one, it has returned them
-		m.requeue(t, lost)
+		// Read the task run again: if an earlier one had borrowed its slots, it has returned them.
+		m.requeue(s.MustTaskRun(t.ID), lost)
 	}
-	m.markTasksOfLostWorker(n.ID)
+	m.markTasksOfLostWorker(w.ID)
+}
+
+// setLeaseState changes the state of a lease that the caller owns, together with its time and its reason.
+func (m *Machine) setLeaseState(l *state.Lease, to state.LeaseState, why leaseEndReason) {
+	l.State, l.Since, l.SinceWall = to, m.st.Now(), m.st.Wall()
+	why.storeIn(l)
+}
+
+// storeWorker stores a worker, and wakes its session.
+func (m *Machine) storeWorker(w *state.Worker) {
+	m.st.SetWorker(w)
+	m.addEffect(WorkerChanged, string(w.ID))
 }
 
 const (
@@ -210,12 +245,13 @@ func (m *Machine) removeWorker(c *limpetv1.RemoveWorker) (Result, *Refusal) {
 	}
 	// Some SDKs finish their tasks and report the results after they have unsubscribed. So the lease ends after the
 	// last task, or when no more heartbeats arrive.
-	n := *w
-	n.OwnMode, n.Paused = w.OwnMode || w.Mode != state.ModeDraining, w.Paused || w.Mode == state.ModePaused && !w.OwnMode
-	n.Mode = state.ModeDraining
-	m.markLeaseSuspect(&n, m.newLeaseEndReason(cause.Unsubscribed))
-	m.endLeaseIfDrained(n.ID)
-	return Result{IDs: []string{string(n.ID)}}, nil
+	next := *w
+	next.OwnMode = w.OwnMode || w.Mode != state.ModeDraining
+	next.Paused = isPausedByOperator(w)
+	next.Mode = state.ModeDraining
+	m.markLeaseSuspect(&next, m.newLeaseEndReason(cause.Unsubscribed))
+	m.endLeaseIfDrained(w.ID)
+	return Result{IDs: []string{string(w.ID)}}, nil
 }
 
 func (m *Machine) putWorkerLabels(c *limpetv1.PutWorkerLabels) (Result, *Refusal) {
@@ -226,17 +262,17 @@ func (m *Machine) putWorkerLabels(c *limpetv1.PutWorkerLabels) (Result, *Refusal
 	if refusal := CheckProcess(w, newCaller(c)); refusal != nil {
 		return Result{}, refusal
 	}
-	if refusal := checkSizeLimits(cause.LabelsTooMany, sizeLimit{"labels.length", len(c.GetLabels()), maxLabels}); refusal != nil {
+	count := sizeLimit{"labels.length", len(c.GetLabels()), maxLabels}
+	if refusal := checkSizeLimits(cause.LabelsTooMany, count); refusal != nil {
 		return Result{}, refusal
 	}
-	n := w.WithLabels(label.All(c.GetLabels()))
-	if refusal := checkRoomForWorker(m.st.View, n, w); refusal != nil {
+	next := w.WithLabels(label.All(c.GetLabels()))
+	if refusal := checkRoomForWorker(m.st.View, next, w); refusal != nil {
 		return Result{}, refusal
 	}
-	m.st.SetWorker(n)
-	m.addEffect(WorkerChanged, string(n.ID))
-	m.markTasksOfLostWorker(n.ID)
-	return Result{IDs: []string{string(n.ID)}}, nil
+	m.storeWorker(next)
+	m.markTasksOfLostWorker(w.ID)
+	return Result{IDs: []string{string(w.ID)}}, nil
 }
 
 func (m *Machine) findWorker(tenant, id string) (*state.Worker, *Refusal) {
@@ -249,4 +285,10 @@ func (m *Machine) findWorker(tenant, id string) (*state.Worker, *Refusal) {
 
 func refuseUnknownWorker(field, id string) *Refusal {
 	return refuse(CodeNotFound, field, id, cause.WorkerUnknown)
+}
+
+// isWorkerLost reports whether a worker has lost its lease, or was deleted after that.
+func isWorkerLost(s state.View, id state.WorkerID) bool {
+	w, known := s.Worker(id)
+	return !known || w.Lease.State == state.LeaseLost
 }

@@ -10,17 +10,13 @@ import (
 type limitsHost struct{ m *Machine }
 
 func (h limitsHost) StartRootTasks(r *state.Run) {
-	v, _ := h.m.st.Version(r.Version)
+	v := h.m.st.MustVersion(r.Version)
 	h.m.startRootTasks(r, v)
 }
 
 func (h limitsHost) Enqueue(t *state.TaskRun) { h.m.enqueue(new(*t)) }
 
-func (h limitsHost) Block(t *state.TaskRun) {
-	t.Status, t.Deadline = state.Blocked, 0
-	h.m.st.SetTaskRun(t)
-	h.m.addRunChangedEffect(t)
-}
+func (h limitsHost) Block(t *state.TaskRun) { h.m.blockForKeys(t) }
 
 func (h limitsHost) EndTaskRuns(tasks []*state.TaskRun, status state.Status, end cause.End, why cause.Reason) {
 	reason := h.m.newStoredEndReason(end, why)

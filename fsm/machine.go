@@ -27,6 +27,27 @@ const (
 )
 
 // Machine is the replicated state machine. The package documentation lists the rules for its callers.
+//
+// # The steps of an entry
+//
+//  1. [Machine.Begin] sets the cluster time, fires the timers that are due (timer.go), and removes old objects
+//     (retention.go).
+//  2. Each command gets the next sequence number. If it repeats a request whose result is stored, this result is its
+//     answer. Otherwise, commandTable names its rule.
+//  3. The rule makes all checks first, so that a refusal has changed nothing. Then it calls the transitions in
+//     transition.go and lease.go.
+//  4. After each command and each timer, finishCommand does the work that the transitions have noted for later.
+//
+// # Invariants
+//
+//   - Between two commands, everything that a rule can read is in the state. The lists of noted work are empty, so a
+//     copy or a snapshot of the state continues exactly like the machine itself.
+//   - Commands have the same outcome whether they are applied together or one by one. The leader depends on this: it
+//     applies each command to a copy while it still builds the entry; see [Draft].
+//   - Effects and news only inform other parts of the node. No rule reads them.
+//
+// The machine has no locks, because one goroutine owns it. Other goroutines read a [state.View], which shares the stored
+// objects with the machine. That is why rules never change an object, and store a changed copy instead.
 type Machine struct {
 	st             *state.State
 	format1Machine *format1.Machine // set while entries of log format 1 are replayed; it then contains the current state, and st is outdated

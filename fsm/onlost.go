@@ -69,6 +69,23 @@ func (m *Machine) markForOnLostPolicy(t *state.TaskRun) {
 	}
 }
 
+// markForOnLostPolicyAfterLastActiveTask is called when the task run t gives up its slots. If no worker runs another task
+// of its run, it marks the queued task runs of the run again. applyOnLostPolicies has skipped them while t was active.
+func (m *Machine) markForOnLostPolicyAfterLastActiveTask(t *state.TaskRun) {
+	s := m.st
+	if !s.AnyAffectedByLoss() {
+		return
+	}
+	r := s.MustRun(t.Run)
+	_, isPinned := s.Pin(r.ID)
+	if !isPinned || s.OnLost(r) == definition.OnLostWait || hasActiveTask(s.View, r, t.ID) {
+		return
+	}
+	for _, id := range r.Tasks {
+		m.markForOnLostPolicy(s.MustTaskRun(id))
+	}
+}
+
 // findPinToLostWorker returns the pin of the run that t belongs to, if the run is pinned HARD to a worker that is lost,
 // drained or no longer able to run t. Then the on_lost policy of the run decides what happens. Otherwise,
 // findPinToLostWorker returns nil. It also returns nil if a cleanup run waits for its lost worker, or if the policy is
@@ -84,7 +101,7 @@ func (m *Machine) findPinToLostWorker(t *state.TaskRun) *state.Pin {
 		return p
 	}
 	// A worker that has returned without the task's action or a required label can't continue the run either.
-	r, _ := m.st.Run(t.Run)
+	r := m.st.MustRun(t.Run)
 	if m.st.OnLost(r) == definition.OnLostWait || permanentObjection(m.st.View, w, m.st.Task(t), r).code == "" {
 		return nil
 	}
@@ -107,9 +124,10 @@ func (m *Machine) applyOnLostPolicies() {
 		if p == nil {
 			continue
 		}
-		r, _ := m.st.Run(t.Run)
+		r := m.st.MustRun(t.Run)
+		// Wait until no worker runs a task of the run. The end of the last one marks this task run again.
 		if r.ID != idle && hasActiveTask(m.st.View, r, "") {
-			continue // wait until no worker runs a task of the run; releaseTaskSlots then marks this task run again
+			continue
 		}
 		idle = r.ID
 		waits := *t
@@ -141,8 +159,8 @@ func (m *Machine) releasePinToLostWorker(r *state.Run, p *state.Pin, why cause.R
 // reason why t waits.
 func (m *Machine) restartRun(t *state.TaskRun, p *state.Pin, why cause.Reason) {
 	s := m.st
-	r, _ := s.Run(t.Run)
-	v, _ := s.Version(r.Version)
+	r := s.MustRun(t.Run)
+	v := s.MustVersion(r.Version)
 	loss := why
 	if w, ok := s.Worker(p.Worker); ok && w.Lease.State == state.LeaseLost { // keep only the loss of the worker, because why also explains how the worker could return
 		loss = cause.LeaseLost.Because(truncate(w.Name, maxQuotedValue), string(w.ID)).From(leaseReason(s.View, w))
@@ -173,10 +191,13 @@ func (m *Machine) restartRun(t *state.TaskRun, p *state.Pin, why cause.Reason) {
 // hasFinishedWork reports whether a task run has done work that another attempt would not repeat: it has completed, or it
 // is durable and has started a child run or a memo.
 func (m *Machine) hasFinishedWork(id state.TaskRunID) bool {
-	if t, _ := m.st.TaskRun(id); t.Status == state.Completed {
+	if m.st.MustTaskRun(id).Status == state.Completed {
 		return true
 	}
-	l, _ := m.st.DurableLog(id)
+	l, hasLog := m.st.DurableLog(id)
+	if !hasLog {
+		return false
+	}
 	for x := range m.st.DurableSteps(id) {
 		if x.Kind != state.StepWait && l.Contains(x) {
 			return true

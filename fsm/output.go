@@ -38,7 +38,7 @@ func (m *Machine) putChunks(c *limpetv1.PutChunks) (Result, *Refusal) {
 		}
 	}
 	for _, p := range c.GetChunks() {
-		t, _ := s.TaskRun(state.TaskRunID(p.GetTaskRunId()))
+		t := s.MustTaskRun(state.TaskRunID(p.GetTaskRunId()))
 		x := &state.Chunk{Task: t.ID, Run: t.Run, Attempt: t.Attempt, Index: p.GetIndex(), Wall: p.GetWall(), Message: p.GetMessage()}
 		if x.Index < 0 {
 			x.Index = s.NextChunk(t)

@@ -6,57 +6,108 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
 
-// pinAfterAssignment checks whether the pin of a run allows the assignment of its task run t to a worker. pin is the
-// changed pin of the run, or nil if it stays the same. moved is true if the run gets a pin, or if its pin moves to this
-// worker. move is true if the scheduler expects that the pin of a SOFT run moves. If it can't move, the assignment is
-// refused.
-func pinAfterAssignment(s state.View, w *state.Worker, t *state.TaskRun, move bool) (pin *state.Pin, moved bool, refusal *Refusal) {
-	v, _ := s.Version(t.Version)
+// A pin ([state.Pin]) binds a run to the worker that has its local state. This file decides which workers a pin allows,
+// and how an assignment changes the pin. transition.go stores the change, and pin_operator.go has the commands of
+// operators.
+//
+// # Steps
+//
+//  1. A run whose workflow has a sticky strategy gets its pin from its trigger, or else from its first assignment. A HARD
+//     run is pinned only to a worker that can run all of its unfinished tasks, because it can't leave this worker.
+//
+//  2. Each later assignment is checked against the pin:
+//
+//     pinned worker       task of a HARD run   task of a SOFT run                        pin of a SOFT run
+//     has a free slot     runs there           runs there                                stays
+//     is full             waits                waits for soft-patience, then overflows   stays
+//     is suspect          waits                waits, because the worker may return      stays
+//     is paused           waits                overflows at once                         stays
+//     is draining         runs there           takes another worker                      moves
+//     is lost             on_lost decides      takes another worker                      moves
+//
+//     To overflow is to run one task on another worker. The deadline of the task run measures the wait; see
+//     endWaitForPinnedWorker.
+//
+//  3. An operator, an on_lost policy or a replay can remove the pin, and the next assignment sets a new one. An operator
+//     can also move it.
+//
+//  4. The pin outlasts the end of the run, so that a replay returns to the same worker. It is deleted with the run.
+//
+// # Invariants
+//
+//   - A run has at most one pin, and all its task runs follow it.
+//   - The pin is stored by the same command as the assignment. So no log entry has one without the other, and a new
+//     leader knows every pin.
+//   - A task run of a HARD run is assigned only to the pinned worker, and no assignment moves a HARD pin.
+//   - Operators and on_lost policies change a pin only while no worker holds a task of the run; see hasActiveTask.
+//     Otherwise, two workers could run tasks of a HARD run at the same time.
+//
+// The scheduler chooses workers with the same checks, but the state machine repeats them. The state may have changed
+// since the scheduler's decision, and a mistake in the scheduler must not break a pin.
+
+// pinAfterAssignment checks whether the pin of a run allows the assignment of its task run t to a worker. It returns the
+// pin after the assignment, or nil if the pin doesn't change. If the task run overflows, this pin still names the other
+// worker. If mustMove is true, the assignment of a SOFT run is refused unless its pin moves.
+func pinAfterAssignment(s state.View, w *state.Worker, t *state.TaskRun, mustMove bool) (*state.Pin, *Refusal) {
+	v := s.MustVersion(t.Version)
 	if v.Sticky == definition.StrategyNone {
-		return nil, false, nil
+		return nil, nil
 	}
-	p, ok := s.Pin(t.Run)
-	if ok && p.Worker == w.ID {
-		return nil, false, nil
+	p, isPinned := s.Pin(t.Run)
+	if isPinned && p.Worker == w.ID {
+		return nil, nil
 	}
-	r, _ := s.Run(t.Run)
-	c := candidate{view: s, worker: w, run: r, taskRun: t}
-	if !ok {
+	c := candidate{view: s, worker: w, run: s.MustRun(t.Run), taskRun: t}
+	if !isPinned {
 		if o := c.checkAllTasks(v); o.code != "" {
-			return nil, false, refuseWithReason(CodeStale, "worker_id", string(w.ID), o.reason())
+			return nil, refuseWithReason(CodeStale, "worker_id", string(w.ID), o.reason())
 		}
-		n := &state.Pin{
-			Run: t.Run, Tenant: t.Tenant, Strategy: v.Sticky, Worker: w.ID, Cause: state.PinFirst,
-			Seq: s.Seq(), Since: s.Now(), Wall: s.Wall(),
-		}
-		if r.Unpinned > 0 {
-			n.Cause, n.From, n.Moves = state.PinAgain, r.UnpinnedFrom, r.Unpinned
-		}
-		return n, true, nil
+		return newPin(s, c.run, v.Sticky, w.ID, state.PinFirst), nil
 	}
-	gone := p.Strategy == definition.StrategySoft && c.canMovePin(p)
-	if move && !gone && p.Strategy == definition.StrategySoft {
-		return nil, false, refuse(CodeStale, "move_pin", string(w.ID), cause.PinNotLoose)
+	isSoft := p.Strategy == definition.StrategySoft
+	canMove := isSoft && canMoveSoftPin(s, p)
+	if mustMove && isSoft && !canMove {
+		return nil, refuse(CodeStale, "move_pin", string(w.ID), cause.PinNotLoose)
 	}
 	if o := c.checkPinnedWorker(p); o.code != "" {
-		return nil, false, refuseWithReason(CodeStale, "worker_id", string(w.ID), o.reason())
+		return nil, refuseWithReason(CodeStale, "worker_id", string(w.ID), o.reason())
 	}
-	n := *p
-	if gone {
-		n.From, n.Worker, n.Cause, n.Moves = p.Worker, w.ID, state.PinMoved, p.Moves+1
-		n.Seq, n.Since, n.Wall = s.Seq(), s.Now(), s.Wall()
-	} else {
-		n.Overflows++
+	if canMove {
+		return movedPin(s, p, w.ID, state.PinMoved), nil
 	}
-	return &n, gone, nil
+	overflowed := *p
+	overflowed.Overflows++
+	return &overflowed, nil
+}
+
+// newPin returns a pin for a run that has none. If the run had a pin before, the cause is PinAgain instead of why.
+func newPin(s state.View, r *state.Run, strategy definition.Strategy, to state.WorkerID, why state.PinCause) *state.Pin {
+	p := &state.Pin{
+		Run: r.ID, Tenant: r.Tenant, Strategy: strategy, Worker: to, Cause: why,
+		Seq: s.Seq(), Since: s.Now(), Wall: s.Wall(),
+	}
+	if r.Unpinned > 0 {
+		p.Cause, p.From, p.Moves = state.PinAgain, r.UnpinnedFrom, r.Unpinned
+	}
+	return p
+}
+
+// movedPin returns a copy of p that names another worker.
+func movedPin(s state.View, p *state.Pin, to state.WorkerID, why state.PinCause) *state.Pin {
+	moved := *p
+	moved.From, moved.Worker, moved.Cause = p.Worker, to, why
+	moved.Moves++
+	moved.Seq, moved.Since, moved.Wall = s.Seq(), s.Now(), s.Wall()
+	return &moved
 }
 
 // checkPin returns an objection if the task run must wait for another worker, because its run is pinned to that worker.
 // If a HARD run has no pin yet, it returns an objection if the worker can't run all tasks of the run.
 func checkPin(c candidate) objection {
-	v, _ := c.view.Version(c.taskRun.Version)
+	v := c.view.MustVersion(c.taskRun.Version)
 	if v.Sticky == definition.StrategyNone {
 		return objection{}
 	}
@@ -81,61 +132,56 @@ func (c candidate) checkPinnedWorker(p *state.Pin) objection {
 	case p.Worker == c.worker.ID:
 	case p.Strategy == definition.StrategyHard:
 		return objection{cause.PinnedElsewhere, string(p.Worker)}
-	case c.taskRun.Overflow || c.canMovePin(p):
-	default:
-		if holder, _ := c.view.Worker(p.Worker); holder.Mode == state.ModeActive {
-			return objection{code: cause.PatienceNotOver}
-		}
+	case c.taskRun.Overflow || canMoveSoftPin(c.view, p):
+	case c.view.MustWorker(p.Worker).Mode == state.ModeActive:
+		return objection{code: cause.PatienceNotOver}
 	}
 	return objection{}
 }
 
-// canMovePin reports whether the pinned worker of a SOFT run will accept no more tasks of the run. If so, the next
+// canMoveSoftPin reports whether the pinned worker of a SOFT run will accept no more tasks of the run. If so, the next
 // assignment moves the pin to another worker.
-func (c candidate) canMovePin(p *state.Pin) bool {
-	holder, known := c.view.Worker(p.Worker)
-	return !known || holder.Lease.State == state.LeaseLost || holder.Mode == state.ModeDraining
+func canMoveSoftPin(s state.View, p *state.Pin) bool {
+	w, known := s.Worker(p.Worker)
+	return !known || w.Lease.State == state.LeaseLost || w.Mode == state.ModeDraining
 }
 
 // restartWaitForPinnedWorker restarts the time for which the queued task runs of a SOFT run wait for the pinned worker.
 // It is called when the run gets a pin, or when its pin moves.
 func (m *Machine) restartWaitForPinnedWorker(run state.RunID) {
 	s := m.st
-	r, _ := s.Run(run)
-	v, _ := s.Version(r.Version)
-	if v.Sticky != definition.StrategySoft {
-		return
-	}
-	for _, id := range r.Tasks {
-		if o, ok := s.TaskRun(id); ok && o.WantsWorker() {
-			n := *o
-			n.Overflow, n.Deadline = false, m.nextDeadline(o)
-			s.SetTaskRun(&n)
+	for _, id := range s.MustRun(run).Tasks {
+		// A run that is pinned by its trigger has no task runs yet.
+		if t, ok := s.TaskRun(id); ok && t.WantsWorker() {
+			next := *t
+			next.Overflow, next.Deadline = false, m.nextDeadline(t)
+			s.SetTaskRun(&next)
 		}
 	}
 }
 
-// hasActiveTask reports whether a worker holds any task run of r, except for the task run other. It ignores task runs
+// pinMovedEvent returns the entry for the history of a task run whose run has got the pin p instead of another one.
+func pinMovedEvent(p *state.Pin) taskevent.Event {
+	return taskevent.Event{Kind: taskevent.PinMoved, Worker: string(p.Worker), Text: string(p.From)}
+}
+
+// addEventToQueuedTasks adds an event to the history of each queued task run of a run.
+func (m *Machine) addEventToQueuedTasks(run state.RunID, e taskevent.Event) {
+	s := m.st
+	for _, id := range s.MustRun(run).Tasks {
+		if t := s.MustTaskRun(id); t.Status == state.Queued {
+			next := *t
+			s.AddTaskEvents(&next, e)
+			s.SetTaskRun(&next)
+		}
+	}
+}
+
+// hasActiveTask reports whether a worker holds any task run of r, apart from the task run except. It ignores task runs
 // at lost workers.
-func hasActiveTask(s state.View, r *state.Run, other state.TaskRunID) bool {
+func hasActiveTask(s state.View, r *state.Run, except state.TaskRunID) bool {
 	return slices.ContainsFunc(r.Tasks, func(id state.TaskRunID) bool {
 		t, ok := s.TaskRun(id)
-		if !ok || !t.Status.Held() || id == other {
-			return false
-		}
-		w, known := s.Worker(t.Worker)
-		return known && w.Lease.State != state.LeaseLost
+		return ok && t.Status.Held() && id != except && !isWorkerLost(s, t.Worker)
 	})
-}
-
-// clearPin removes the pin of a run. The run stores which worker it was pinned to, for its history.
-func (m *Machine) clearPin(r *state.Run, p *state.Pin) {
-	n := *r
-	n.Unpinned, n.UnpinnedFrom = max(r.Unpinned, p.Moves)+1, p.Worker
-	m.scheduleCleanupAfterRelease(&n, p)
-	m.st.SetRun(&n)
-	m.st.SetPin(r.ID, nil)
-	m.addPinNews(PinReleased, p, p.Worker)
-	m.addEffect(RunChanged, string(r.ID))
-	m.endLeaseIfDrained(p.Worker)
 }

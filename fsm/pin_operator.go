@@ -4,7 +4,6 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
 
 // This file contains the commands with which operators change pins. Each command must contain a reason, which is
@@ -39,27 +38,11 @@ func (m *Machine) movePin(c *limpetv1.MovePin) (Result, *Refusal) {
 	if refusal := checkMoveTarget(s.View, r, w); refusal != nil {
 		return Result{}, refusal
 	}
-	n := *p
-	n.From, n.Worker, n.Cause, n.Moves = p.Worker, w.ID, state.PinOperator, p.Moves+1
-	n.Seq, n.Since, n.Wall = s.Seq(), s.Now(), s.Wall()
-	s.SetPin(r.ID, &n)
-	m.addPinNews(PinMoved, &n, p.Worker)
-	m.scheduleCleanup(r, p.Worker, cleanupReasonMoved)
-	m.cancelCleanup(r.ID, w.ID)
-	for _, id := range r.Tasks {
-		if t, _ := s.TaskRun(id); t.Status == state.Queued {
-			waits := *t
-			s.AddTaskEvents(&waits, taskevent.Event{Kind: taskevent.PinMoved, Worker: string(w.ID), Text: string(p.Worker)})
-			s.SetTaskRun(&waits)
-		}
-	}
-	m.restartWaitForPinnedWorker(r.ID)
 	m.addAuditRecord(&state.Audit{
 		Tenant: r.Tenant, Actor: c.GetActor(), Action: "pin move", Target: string(r.ID),
 		From: string(p.Worker), To: string(w.ID), Reason: c.GetReason(),
 	})
-	m.addEffect(RunChanged, string(r.ID))
-	m.endLeaseIfDrained(p.Worker)
+	m.pinRun(movedPin(s.View, p, w.ID, state.PinOperator))
 	return Result{IDs: []string{string(r.ID), string(w.ID)}}, nil
 }
 
@@ -71,7 +54,7 @@ func checkMoveTarget(s state.View, r *state.Run, w *state.Worker) *Refusal {
 	case w.Mode != state.ModeActive:
 		return refuse(CodeConflict, "worker_id", string(w.ID), cause.TargetWorkerInactive, w.Mode.String())
 	}
-	v, _ := s.Version(r.Version)
+	v := s.MustVersion(r.Version)
 	if gaps := runObjections(s, w, v, r, 1); len(gaps) > 0 {
 		return refuseWithReason(CodeConflict, "worker_id", string(w.ID), cause.Because(cause.TargetWorkerUnfit).From(gaps[0].reason()))
 	}

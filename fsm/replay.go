@@ -51,7 +51,7 @@ func (m *Machine) replayTasks(c *limpetv1.ReplayTasks) (Result, *Refusal) {
 func (m *Machine) checkRoomForReplays(tenant state.TenantID, runs []state.RunID) *Refusal {
 	more := requestedRunCounts{field: "external_ids"}
 	for _, id := range runs {
-		if r, _ := m.st.Run(id); r.Status.Final() {
+		if r := m.st.MustRun(id); r.Status.Final() {
 			more.runs, more.bytes = more.runs+1, more.bytes+len(r.Input)+len(r.Metadata)
 		}
 	}
@@ -66,7 +66,7 @@ func findRunAndTaskIndexes(s state.View, tenant, id string) (*state.Run, []int) 
 		return r, allTaskIndexes(r)
 	}
 	if t, ok := s.TaskRun(state.TaskRunID(id)); ok && string(t.Tenant) == tenant {
-		r, _ := s.Run(t.Run)
+		r := s.MustRun(t.Run)
 		return r, []int{t.Index}
 	}
 	return nil, nil
@@ -81,52 +81,45 @@ func allTaskIndexes(r *state.Run) []int {
 	return all
 }
 
-// replayRun replays the task runs with the given indexes, and all task runs that depend on them. It adds the event why
+// replayRun replays the task runs with the chosen indexes, and all task runs that depend on them. It adds the event why
 // to the history of those that a worker holds or that have ended. It returns the IDs of the replayed task runs.
-func (m *Machine) replayRun(id state.RunID, replayedTasks []int, why taskevent.Event) []string {
+func (m *Machine) replayRun(id state.RunID, chosen []int, why taskevent.Event) (replayed []string) {
 	s := m.st
-	r, _ := s.Run(id)
-	v, _ := s.Version(r.Version)
-	again := withDependentTasks(v, replayedTasks)
-	var ids []string
-	for _, i := range again {
-		t, _ := s.TaskRun(r.Tasks[i])
-		m.resetTaskRun(t, why)
-		if i != v.OnFailure || slices.Contains(replayedTasks, i) && len(replayedTasks) < len(r.Tasks) { // the on-failure task is always replayed, but reported only if the caller has chosen it and not the whole run
-			ids = append(ids, string(t.ID))
+	r := s.MustRun(id)
+	v := s.MustVersion(r.Version)
+	indexes := withDependentTasks(v, chosen)
+	// The on-failure task is always replayed, but reported only if the caller has chosen it and not the whole run.
+	reportsOnFailure := slices.Contains(chosen, v.OnFailure) && len(chosen) < len(r.Tasks)
+	for _, i := range indexes {
+		m.resetTaskRun(s.MustTaskRun(r.Tasks[i]), why)
+		if i != v.OnFailure || reportsOnFailure {
+			replayed = append(replayed, string(r.Tasks[i]))
 		}
 	}
-	m.reopenRun(r)
-	m.clearPinToLostWorker(id)
-	if p, ok := s.Pin(id); ok {
-		m.cancelCleanup(id, p.Worker)
-	}
-	needsKeys := m.limits.RunReplayed(r, v)
+	needsKeys := m.reopenRun(r, v)
 	var ready []state.TaskRunID
-	for _, i := range again {
-		t, _ := s.TaskRun(r.Tasks[i])
-		n := *t
-		for _, p := range v.Tasks[i].Parents {
-			if parent, _ := s.TaskRun(r.Tasks[p]); !parent.Status.Final() {
-				n.Waiting++
+	for _, i := range indexes {
+		t := *s.MustTaskRun(r.Tasks[i])
+		for _, parent := range v.Tasks[i].Parents {
+			if !s.MustTaskRun(r.Tasks[parent]).Status.Final() {
+				t.Waiting++
 			}
 		}
-		s.SetTaskRun(&n)
-		if n.Waiting == 0 && i != v.OnFailure && !needsKeys { // if the limits of the run must be evaluated first, its task runs start after that
-			ready = append(ready, n.ID)
+		s.SetTaskRun(&t)
+		if t.Waiting == 0 && i != v.OnFailure && !needsKeys {
+			ready = append(ready, t.ID)
 		}
 	}
-	for _, id := range ready {
-		if t, _ := s.TaskRun(id); t.Status == state.Blocked {
-			n := *t
-			m.applyPlannedEnd(m.unblock(&n))
+	for _, task := range ready {
+		if t := s.MustTaskRun(task); t.Status == state.Blocked {
+			m.applyPlannedEnd(m.unblock(new(*t)))
 		}
 	}
-	if f, status := m.queueOnFailureTask(id); f != nil {
-		m.endTaskRun(f, status, endReason{cause: cause.NotNeeded})
+	if unneeded := m.queueOnFailureTask(id); unneeded != nil {
+		m.endTaskRun(unneeded, state.Skipped, endReason{cause: cause.NotNeeded})
 	}
 	m.addEffect(RunChanged, string(id))
-	return ids
+	return replayed
 }
 
 // withDependentTasks returns the indexes of the given tasks, of all tasks that depend on them, and of the on-failure task,
@@ -147,61 +140,4 @@ func withDependentTasks(v *state.Version, from []int) (out []int) {
 	}
 	slices.Sort(out)
 	return out
-}
-
-// resetTaskRun resets a task run, so that it waits for its parents again. Its attempt numbers continue, because a
-// worker may still run the last attempt. The event why is added to the history of this attempt.
-func (m *Machine) resetTaskRun(t *state.TaskRun, why taskevent.Event) {
-	s := m.st
-	m.releaseTaskSlots(t)
-	t, _ = s.TaskRun(t.ID)
-	old := *t
-	if t.Status.Held() || t.Status.Final() {
-		s.NextAttempt(&old, why)
-	}
-	n := &state.TaskRun{
-		ID: t.ID, Run: t.Run, Tenant: t.Tenant, Version: t.Version, Index: t.Index, Status: state.Blocked,
-		Attempt: old.Attempt, Worker: t.Worker, Epoch: t.Epoch, Past: old.Past.Before(old.Attempt),
-	}
-	s.DeleteCases(t.ID)                             // conditions of the last attempt may still wait for the leader's evaluation
-	if _, durable := s.DurableLog(t.ID); !durable { // a durable task continues with the child runs in its log
-		s.DeleteChildKeys(t.ID, nil)
-	}
-	s.SetTaskRun(n)
-	m.limits.TaskEnded(n, t.StartedWall != 0)
-	if t.Worker != "" {
-		m.endLeaseIfDrained(t.Worker)
-	}
-}
-
-// reopenRun marks a run as unfinished because some of its tasks are replayed, and counts its unfinished task runs.
-func (m *Machine) reopenRun(r *state.Run) {
-	s := m.st
-	n := *r
-	n.Open, n.Status = 0, state.Queued
-	n.StartedWall, n.FinishedAt, n.FinishedWall = 0, 0, 0
-	if r.Status.Final() { // an operator or a client replays the run, so it may start again as often as a new run
-		n.Restarts, n.RestartWhy = 0, nil
-	}
-	for _, id := range r.Tasks {
-		if t, _ := s.TaskRun(id); t.Status.Simple() == state.Running { // this task run isn't replayed, and continues
-			n.Open, n.Status, n.StartedWall = n.Open+1, state.Running, r.StartedWall
-		} else if !t.Status.Final() {
-			n.Open++
-		}
-	}
-	s.SetRun(&n)
-}
-
-// clearPinToLostWorker removes the pin of a run if the pinned worker has lost its lease.
-func (m *Machine) clearPinToLostWorker(id state.RunID) {
-	s := m.st
-	p, ok := s.Pin(id)
-	if !ok {
-		return
-	}
-	if w, known := s.Worker(p.Worker); !known || w.Lease.State == state.LeaseLost {
-		r, _ := s.Run(id)
-		m.clearPin(r, p)
-	}
 }

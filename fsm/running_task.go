@@ -8,19 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
-
-// startExecutionTimeout marks a task run as running, and sets its deadline. The caller must own t.
-func (m *Machine) startExecutionTimeout(t *state.TaskRun) {
-	s := m.st
-	timeout := cmp.Or(s.Task(t).ExecutionTimeout, s.Settings().ExecutionTimeout)
-	t.Status, t.StartedWall, t.ExecuteBy = state.Running, s.Wall(), s.Now().Add(timeout)
-	t.Deadline = t.ExecuteBy
-	if s.Has(feature.AppliedTimeouts) {
-		t.Timeout = timeout
-	}
-}
 
 // executionTimeout returns how long the running attempt of a task run may take in total.
 func executionTimeout(v state.View, t *state.TaskRun) time.Duration {
@@ -38,25 +26,22 @@ func (m *Machine) refreshTimeout(c *limpetv1.RefreshTimeout) (Result, *Refusal) 
 	if refusal != nil {
 		return Result{}, refusal
 	}
-	n := *t
-	if t.Status == state.Assigned { // a task that asks for more time has started, even if the report about its start has not arrived
-		m.startExecutionTimeout(&n)
-		m.markRunStarted(n.Run)
-	}
+	// A task that asks for more time has started, even if the report about its start has not arrived.
+	m.markTaskStarted(t.ID)
+	n := *s.MustTaskRun(t.ID)
 	if s.Has(feature.AppliedTimeouts) {
-		n.Timeout = time.Duration(state.Instant(executionTimeout(s.View, &n)).Add(by)) // Add doesn't overflow
+		// Unlike the sum of two durations, Add doesn't overflow.
+		n.Timeout = time.Duration(state.Instant(executionTimeout(s.View, &n)).Add(by))
 	}
 	n.ExecuteBy = n.ExecuteBy.Add(by)
 	n.Deadline = n.ExecuteBy
-	s.SetTaskRun(&n)
-	m.addRunChangedEffect(&n)
+	m.storeTaskRun(&n)
 	return Result{IDs: []string{string(n.ID)}}, nil
 }
 
 // releaseSlot frees the slots of a task run while the task continues. The task run stays at its worker and keeps its
 // timeouts.
 func (m *Machine) releaseSlot(c *limpetv1.ReleaseSlot) (Result, *Refusal) {
-	s := m.st
 	t, refusal := m.findHeldTask(c.GetTenantId(), c.GetTaskRunId(), newCaller(c))
 	if refusal != nil {
 		return Result{}, refusal
@@ -64,13 +49,8 @@ func (m *Machine) releaseSlot(c *limpetv1.ReleaseSlot) (Result, *Refusal) {
 	if t.Released {
 		return Result{IDs: []string{string(t.ID)}, Ignored: true}, nil
 	}
-	m.releaseTaskSlots(t)
-	t, _ = s.TaskRun(t.ID)
-	n := *t
-	n.Released, n.LentTo, n.Lender = true, "", ""
-	s.AddTaskEvents(&n, taskevent.Event{Kind: taskevent.SlotReleased, Worker: string(n.Worker)})
-	s.SetTaskRun(&n)
-	return Result{IDs: []string{string(n.ID)}}, nil
+	m.releaseSlotsEarly(t)
+	return Result{IDs: []string{string(t.ID)}}, nil
 }
 
 // findHeldTask returns the task run with an ID. It refuses the call if the calling worker doesn't hold the task run.

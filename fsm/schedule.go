@@ -245,7 +245,7 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 	if !ok {
 		return "", cause.Unserved, nil
 	}
-	v, _ := s.Version(w.Latest)
+	v := s.MustVersion(w.Latest)
 	if len(s.Unserved(v)) > 0 {
 		return "", cause.Unserved, nil
 	}

@@ -52,7 +52,8 @@ func FindBorrower(v state.View, parent *state.TaskRun, after state.Requirements)
 		if !isOlder || findSlotLender(v, child, w) == nil || RejectReason(v, room, child) != "" || RejectReason(v, w, child) == "" {
 			continue
 		}
-		if _, _, refusal := pinAfterAssignment(v, w, child, false); refusal == nil { // check the pin last, because this may check all tasks of a workflow
+		// Check the pin last, because this may check all tasks of a workflow.
+		if _, refusal := pinAfterAssignment(v, w, child, false); refusal == nil {
 			found = child
 		}
 	}

@@ -105,7 +105,7 @@ func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPla
 	if !ok {
 		return p, refuse(CodeNotFound, "name", spec.GetWorkflow(), cause.TriggerUnknown)
 	}
-	p.version, _ = s.Version(w.Latest)
+	p.version = s.MustVersion(w.Latest)
 	if missing := s.Unserved(p.version); len(missing) > 0 {
 		return p, refuse(CodeUnsupported, "name", spec.GetWorkflow(), cause.WorkflowNotServed, strings.Join(missing, ", "))
 	}
@@ -198,37 +198,16 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 		s.AddChildKey(p.childKey, r.ID)
 	}
 	if p.desiredWorker != nil {
-		s.SetPin(r.ID, &state.Pin{
-			Run: r.ID, Tenant: tenant, Strategy: v.Sticky, Worker: p.desiredWorker.ID, Cause: state.PinDesired,
-			Seq: s.Seq(), Since: s.Now(), Wall: s.Wall(),
-		})
+		m.pinRun(newPin(s.View, r, v.Sticky, p.desiredWorker.ID, state.PinDesired))
 	}
-	for i := range v.Tasks {
-		t := &state.TaskRun{
-			ID: r.Tasks[i], Run: r.ID, Tenant: tenant, Version: v.ID, Index: i, Status: state.Blocked,
-			Waiting: int32(len(v.Tasks[i].Parents)),
-		}
-		if !v.Conditional && len(v.Limits) == 0 && t.Waiting == 0 && i != v.OnFailure {
-			m.enqueue(t) // if the workflow has neither conditions nor limits, tasks without parents can be queued at once
-		} else {
-			s.SetTaskRun(t)
-		}
-	}
-	switch {
-	case len(v.Limits) > 0:
-		// The task runs are queued later, when the expressions of the workflow's limits have been evaluated.
-		m.limits.RunCreated(r, v, spec.GetVerdict())
-	case v.Conditional:
-		m.startRootTasks(r, v)
-	}
-	m.addEffect(RunChanged, string(r.ID))
+	m.createTaskRuns(r, v, spec.GetVerdict())
 }
 
 // startRootTasks starts the task runs that have no parents. All task runs of the run must exist before, because
 // conditions can end some of them at once, and then also others that depend on them.
 func (m *Machine) startRootTasks(r *state.Run, v *state.Version) {
 	for i, id := range r.Tasks {
-		if t, _ := m.st.TaskRun(id); t.Status == state.Blocked && t.Waiting == 0 && len(t.Conds) == 0 && i != v.OnFailure {
+		if t := m.st.MustTaskRun(id); t.Status == state.Blocked && t.Waiting == 0 && len(t.Conds) == 0 && i != v.OnFailure {
 			n := *t
 			m.applyPlannedEnd(m.unblock(&n))
 		}

@@ -72,7 +72,7 @@ func WaitCode(t *state.TaskRun) cause.Code {
 
 // pauseReason returns the reason why a task run of a paused workflow waits.
 func pauseReason(v state.View, t *state.TaskRun) cause.Reason {
-	version, _ := v.Version(t.Version)
+	version := v.MustVersion(t.Version)
 	if t.Deadline == 0 {
 		return cause.Because(cause.WorkflowPaused, version.Name)
 	}
@@ -85,7 +85,7 @@ func unqueuedReason(v state.View, t *state.TaskRun) cause.Reason {
 	case cause.ParentsPending:
 		return cause.Because(code, itoa(t.Waiting))
 	case cause.FailurePending:
-		r, _ := v.Run(t.Run)
+		r := v.MustRun(t.Run)
 		return cause.Because(code, itoa(r.Open-1)) // the number of unfinished tasks, without the on-failure task itself
 	case cause.ConditionsPending:
 		return cause.Because(code, describeMissingEvent(v, t)...).From(openConditionReasons(v, t)...)
@@ -188,10 +188,10 @@ func describeMissingEvent(v state.View, t *state.TaskRun) []string {
 // conditionsStartedAt returns the time from which events count for the conditions of a task run: the end of its last
 // parent, or the creation of the run.
 func conditionsStartedAt(v state.View, t *state.TaskRun) int64 {
-	r, _ := v.Run(t.Run)
+	r := v.MustRun(t.Run)
 	wall := r.CreatedWall
 	for _, i := range v.Task(t).Parents {
-		parent, _ := v.TaskRun(r.Tasks[i])
+		parent := v.MustTaskRun(r.Tasks[i])
 		wall = max(wall, parent.FinishedWall)
 	}
 	return wall
@@ -203,7 +203,7 @@ func pinReasons(v state.View, t *state.TaskRun, p *state.Pin) (out []cause.Reaso
 	if !ok {
 		return []cause.Reason{cause.Because(cause.PinWorkerForgotten, p.Strategy.String(), string(p.Worker))}
 	}
-	r, _ := v.Run(t.Run)
+	r := v.MustRun(t.Run)
 	against := collectObjections(candidate{view: v, worker: w, task: v.Task(t), run: r})
 	add := func(code cause.Code, more ...string) *cause.Reason {
 		out = append(out, cause.Because(code, append([]string{p.Strategy.String(), truncate(w.Name, maxQuotedValue), string(w.ID), string(p.Run)}, more...)...))
@@ -327,8 +327,8 @@ func GroupWorkers(workers []*state.Worker) []WorkerGroup {
 // NeedsSpecificWorker reports whether a task of the run asks for labels that identify a single worker. Then workers of
 // the same group are not equal, because they differ in these labels.
 func NeedsSpecificWorker(v state.View, t *state.TaskRun) bool {
-	r, _ := v.Run(t.Run)
-	version, _ := v.Version(t.Version)
+	r := v.MustRun(t.Run)
+	version := v.MustVersion(t.Version)
 	for i := range version.Tasks {
 		if slices.ContainsFunc(v.WishesOf(&version.Tasks[i], r), func(w state.LabelWish) bool { return strings.HasPrefix(w.Label.Key, state.IdentityPrefix) }) {
 			return true
@@ -417,8 +417,8 @@ func (s *workerCounts) addIncapableWorkers(alike []*state.Worker, gaps []objecti
 
 // unpinnedReasons is called for a task run that may run on any worker. It returns the reasons why the task run waits.
 func unpinnedReasons(v state.View, t *state.TaskRun, workers []WorkerGroup) (out []cause.Reason) {
-	r, _ := v.Run(t.Run)
-	version, _ := v.Version(t.Version)
+	r := v.MustRun(t.Run)
+	version := v.MustVersion(t.Version)
 	c := candidate{view: v, task: v.Task(t), run: r}
 	var s workerCounts
 	if workers == nil || NeedsSpecificWorker(v, t) {
@@ -458,7 +458,7 @@ func unpinnedReasons(v state.View, t *state.TaskRun, workers []WorkerGroup) (out
 // capacityReason returns the reason why a task run waits although some workers could run it: they are busy, they have
 // no room for the other waiting tasks of a SOFT run, or the task run is among the next to be assigned.
 func (s *workerCounts) capacityReason(v state.View, t *state.TaskRun) cause.Reason {
-	switch version, _ := v.Version(t.Version); {
+	switch version := v.MustVersion(t.Version); {
 	case s.withFreeSlots == 0 || !v.Has(feature.FullWaitReasons):
 		return cause.Because(cause.SlotsFull, itoa(s.largeEnough))
 	case version.Sticky == definition.StrategySoft && !t.Overflow:

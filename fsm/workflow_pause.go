@@ -84,32 +84,6 @@ func (m *Machine) continueWorkflowPause(w *state.Workflow) {
 	s.SetWorkflow(&n)
 }
 
-// pauseRun removes the queued task runs of a run from the queue.
-func (m *Machine) pauseRun(r *state.Run, p *state.Pause) {
-	s := m.st
-	for _, id := range r.Tasks {
-		t, ok := s.TaskRun(id)
-		if !ok || t.Status != state.Queued || t.Paused && t.Deadline == p.Until(t.QueuedAt) {
-			continue
-		}
-		n := *t
-		m.pauseTask(&n, p)
-		m.limits.TaskPaused(t)
-	}
-	m.limits.RunPaused(r.ID)
-}
-
-// pauseTask changes a queued task run so that it waits outside the queue until its workflow is unpaused. t must be a
-// copy that the caller owns.
-func (m *Machine) pauseTask(t *state.TaskRun, p *state.Pause) {
-	t.Paused, t.HeldByLimit, t.Overflow, t.Batch = true, false, false, nil
-	t.Deadline = p.Until(t.QueuedAt)
-	t.ScheduleBy = t.Deadline
-	m.st.SetTaskRun(t)
-	m.addRunChangedEffect(t)
-	m.markForOnLostPolicy(t)
-}
-
 // unpauseTask returns a task run to the queue after a pause. If its workflow was deleted meanwhile, the task run is
 // cancelled, because nobody can unpause it.
 func (m *Machine) unpauseTask(id state.TaskRunID) {
@@ -118,11 +92,9 @@ func (m *Machine) unpauseTask(id state.TaskRunID) {
 	if !ok || t.Status != state.Queued || !t.Paused {
 		return // a concurrency limit has cancelled the task run
 	}
-	if v, _ := s.Version(t.Version); v != nil {
-		if w, gone := s.RetiredWorkflow(v.Workflow); gone {
-			m.endTaskRun(t, state.Cancelled, m.newEndReason(cause.WorkflowDeleted, w.Name))
-			return
-		}
+	if w, isDeleted := s.RetiredWorkflow(s.MustVersion(t.Version).Workflow); isDeleted {
+		m.endTaskRun(t, state.Cancelled, m.newEndReason(cause.WorkflowDeleted, w.Name))
+		return
 	}
 	n := *t
 	n.Paused = false

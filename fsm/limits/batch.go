@@ -39,10 +39,10 @@ func (l *Limiter) newBatchMember(t *state.TaskRun, def *definition.Task) *limits
 
 // messageBytes returns an upper estimate of the bytes that a task run adds to the message that assigns its batch.
 func (l *Limiter) messageBytes(t *state.TaskRun, def *definition.Task) int64 {
-	r, _ := l.st.Run(t.Run)
+	r := l.st.MustRun(t.Run)
 	bytes := batchMemberOverhead + len(r.Input) + len(r.FilterPayload) + len(def.UserData) + t.CondBytes()
 	for _, i := range def.Parents {
-		parent, _ := l.st.TaskRun(r.Tasks[i])
+		parent := l.st.MustTaskRun(r.Tasks[i])
 		bytes += len(l.st.Task(parent).Name) + len(parent.Output)
 	}
 	return int64(bytes)
@@ -81,7 +81,7 @@ func (l *Limiter) shouldUseAnyWorker(t *state.TaskRun) bool {
 }
 
 func (l *Limiter) isSoft(t *state.TaskRun) bool {
-	v, _ := l.st.Version(t.Version)
+	v := l.st.MustVersion(t.Version)
 	return v.Sticky == definition.StrategySoft
 }
 

@@ -149,8 +149,8 @@ func (l *Limiter) fail(c *limitstate.Claim, end cause.End, why cause.Reason) {
 // include the on-failure task only if withOnFailure is true.
 func (l *Limiter) taskRunsToEnd(c *limitstate.Claim, withOnFailure bool) (tasks []*state.TaskRun) {
 	s := l.st
-	r, _ := s.Run(c.Run)
-	v, _ := s.Version(r.Version)
+	r := s.MustRun(c.Run)
+	v := s.MustVersion(r.Version)
 	for i, id := range r.Tasks {
 		if t, ok := s.TaskRun(id); ok && (c.Task == id || c.Task == "" && (withOnFailure || i != v.OnFailure)) {
 			tasks = append(tasks, t)
@@ -284,7 +284,7 @@ func (l *Limiter) updateHeldByLimit(c *limitstate.Claim) {
 		if own, ok := s.Claim(limitstate.TaskRunClaim(id)); ok && c.Task == "" && runBlocked != (own.Stage == limitstate.Idle) && !l.requestAgain(own, true) {
 			continue // a limit has cancelled the task run
 		}
-		t, _ = s.TaskRun(id)
+		t = s.MustTaskRun(id)
 		if held := s.BlockingClaim(t) != nil; held != t.HeldByLimit {
 			task := *t
 			task.HeldByLimit, task.Overflow = held, false
@@ -315,6 +315,6 @@ func (l *Limiter) taskRunIDs(c *limitstate.Claim) []state.TaskRunID {
 	if c.Task != "" {
 		return []state.TaskRunID{c.Task}
 	}
-	r, _ := l.st.Run(c.Run)
+	r := l.st.MustRun(c.Run)
 	return r.Tasks
 }

@@ -1,7 +1,7 @@
 // Package limits decides when a task run may get a worker under concurrency limits, rate limits and batching. It is a
 // part of the replicated state machine, so it must be as deterministic as package fsm.
 //
-// Package fsm calls the [Limiter] at each step in the life of a task run, and the limiter calls back through [Host].
+// fsm/transition.go calls the [Limiter] at each step in the life of a task run, and the limiter calls back through [Host].
 // The records are in package limitstate and their indexes in package state, because snapshots contain the records.
 //
 // # Words

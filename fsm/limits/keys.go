@@ -81,7 +81,7 @@ func (l *Limiter) KeyEvaluated(question *state.Case, result *limpetv1.JudgeCondi
 		l.failForBrokenExpression(c, limit, result)
 		return
 	}
-	r, _ := s.Run(c.Run)
+	r := s.MustRun(c.Run)
 	task := ""
 	if t, ok := s.TaskRun(c.Task); ok {
 		task = s.Task(t).Name
@@ -184,7 +184,7 @@ func (l *Limiter) startWithKeys(r *state.Run, c *limitstate.Claim) {
 		if !l.advance(c, l.hasQueuedTask(c)) {
 			return
 		}
-		r, _ = s.Run(c.Run)
+		r = s.MustRun(c.Run)
 		l.host.StartRootTasks(r)
 	} else if t, ok := s.TaskRun(c.Task); ok && t.Status == state.Blocked {
 		l.host.Enqueue(t)
@@ -230,7 +230,7 @@ func (l *Limiter) findAncestorHolder(r *state.Run, key string) limitstate.ClaimI
 				return id
 			}
 		}
-		r, _ = s.Run(parent.Run)
+		r = s.MustRun(parent.Run)
 	}
 	return ""
 }

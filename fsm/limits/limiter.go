@@ -72,7 +72,7 @@ func (l *Limiter) RunReplayed(r *state.Run, v *state.Version) (needsKeys bool) {
 // the caller owns.
 func (l *Limiter) RequestPlaces(t *state.TaskRun, def *definition.Task, paused bool) bool {
 	s := l.st
-	r, _ := s.Run(t.Run)
+	r := s.MustRun(t.Run)
 	c, hasClaim := s.Claim(limitstate.TaskRunClaim(t.ID))
 	if len(def.Limits) > 0 && !hasClaim && !hasExpression(def.Limits) {
 		l.createClaim(r, t, def.Limits, r.Seq, nil)
@@ -219,8 +219,8 @@ func (l *Limiter) StartNextRun() bool {
 		if !ok || c.Stage != limitstate.NeedsKeys {
 			continue // a limit has cancelled this run because of an earlier run in the list
 		}
-		r, _ := s.Run(next.id)
-		v, _ := s.Version(r.Version)
+		r := s.MustRun(next.id)
+		v := s.MustVersion(r.Version)
 		claim := *c
 		claim.Keys = slices.Clone(c.Keys)
 		for i := range claim.Keys {

@@ -5,12 +5,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
-// LeaseState is the state of a worker's lease. LoseLease can also end a live lease.
-//
-//	           attach                    detach, node gone
-//	Suspect ───────────> Live ────────────────────────────> Suspect
-//	(registered)          ^                                    │ LoseLease
-//	                      └──────── attach, epoch + 1 ── Lost <┘
+// LeaseState is the state of a worker's lease. fsm/lease.go has the diagram of its changes.
 type LeaseState uint8
 
 // The states of a lease. The worker's Mode (paused or draining) is independent of them.

@@ -40,7 +40,7 @@ func (p PinCause) String() string {
 	return "none"
 }
 
-// Pin binds a run to a worker. A run has at most one pin.
+// Pin binds a run to a worker. A run has at most one pin. fsm/pin.go explains its rules.
 type Pin struct {
 	Run      RunID
 	Tenant   TenantID

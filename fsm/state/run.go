@@ -6,14 +6,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
-// Status is the state of a run or of a task run.
-//
-//	Blocked ─> Queued ─> Assigned ─> Running ─> Completed | Failed
-//	   │          ^ │        │          │
-//	   │          │ └────────┴──────────┴─> Failed (timeouts), Cancelled
-//	   │        Backoff <── failed, retries left
-//	   │        Evicted <── a waiting durable task
-//	   └─> Skipped, Cancelled (parents)
+// Status is the state of a run or of a task run. fsm/transition.go has the diagram of its changes.
 type Status uint8
 
 // The states of runs and task runs. Runs only use Queued (no task has started), Running and the final states.

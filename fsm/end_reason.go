@@ -6,6 +6,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
 
 // endReason is the reason why an attempt or a task run ends. Rules read only the cause. text and detail are for people:
@@ -68,6 +69,11 @@ func truncateReason(r cause.Reason) cause.Reason {
 
 // lastEndReason returns the reason why the latest attempt of a task run ended.
 func lastEndReason(t *state.TaskRun) endReason { return endReason{t.Cause, t.Error, t.Why} }
+
+// event returns the entry for the history of a task run whose attempt at a worker has ended for this reason.
+func (e endReason) event(kind taskevent.Kind, worker state.WorkerID) taskevent.Event {
+	return taskevent.Event{Kind: kind, Cause: e.cause, Worker: string(worker), Text: e.text, Why: e.detail}
+}
 
 func (e endReason) reason() cause.Reason {
 	switch {

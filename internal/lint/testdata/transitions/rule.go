@@ -1,0 +1,14 @@
+// Package transitions contains statements that only the file of transitions can have.
+package transitions
+
+func (m *Machine) rule(t *TaskRun, w *Worker) {
+	t.Deadline, t.Status = 0, Failed // want "a status is changed"
+	m.st.SetPin(t.Run, nil)          // want "SetPin"
+	m.st.UpdateUsedSlots(w, nil, -1) // want "UpdateUsedSlots"
+	m.st.NextAttempt(t)              // want "NextAttempt"
+	m.limits.TaskEnded(t, true)      // want "TaskEnded"
+	m.limits.BatchTimerFired(t)
+	if t.Status == Failed {
+		m.endTaskRun(t)
+	}
+}
