@@ -301,29 +301,39 @@ ui-load: build web/node_modules/.package-lock.json ## test the dashboard with 10
 # Directories with .proto files. Their imports are relative to api/, and the generated code is in the same directories.
 PROTO_DIRS := api/compat api/compat/v1 api/limpet/v1
 PROTOS = $(patsubst api/%,%,$(wildcard $(addsuffix /*.proto,$(PROTO_DIRS))))
-PROTO_OUT ?= api
+# The root of the generated files. check-generated uses another one.
+GENERATE_INTO ?= .
+
+# The dashboard gets only types, and they describe the JSON of encodeJSON in transport/dashboard: 64-bit numbers and
+# enums are strings, and only messages and optional fields can be absent.
+TS_TYPES := web/src/api
+TS_OPTIONS := onlyTypes=true,useJsonName=true,forceLong=string,useOptionals=messages,useAsyncIterable=true
+TS_OPTIONS := $(TS_OPTIONS),stringEnums=true,enumsAsLiterals=true,unrecognizedEnum=false
+TS_OPTIONS := $(TS_OPTIONS),exportCommonSymbols=false,annotateFilesWithVersion=false
 
 .PHONY: generate
-generate: $(TOOLS)/protoc-gen-go@$(PROTOC_GEN_GO) $(TOOLS)/protoc-gen-go-grpc@$(PROTOC_GEN_GO_GRPC) ## generate the Go code of api/**/*.proto
+generate: $(TOOLS)/protoc-gen-go@$(PROTOC_GEN_GO) $(TOOLS)/protoc-gen-go-grpc@$(PROTOC_GEN_GO_GRPC) web/node_modules/.package-lock.json ## generate the Go code and the types of the dashboard from api/**/*.proto
 	@if [ "$$(protoc --version 2>/dev/null)" != "libprotoc $(PROTOC)" ]; then
 		echo "protoc $(PROTOC) is needed (Debian: protobuf-compiler); found: $$(protoc --version 2>&1 || true)" >&2
 		exit 1
 	fi
+	mkdir -p $(GENERATE_INTO)/api $(GENERATE_INTO)/$(TS_TYPES)
 	protoc -I api --plugin=$(BIN)/protoc-gen-go --plugin=$(BIN)/protoc-gen-go-grpc \
-		--go_out=$(PROTO_OUT) --go_opt=paths=source_relative \
-		--go-grpc_out=$(PROTO_OUT) --go-grpc_opt=paths=source_relative $(PROTOS)
+		--go_out=$(GENERATE_INTO)/api --go_opt=paths=source_relative \
+		--go-grpc_out=$(GENERATE_INTO)/api --go-grpc_opt=paths=source_relative $(PROTOS)
+	protoc -I api --plugin=web/node_modules/.bin/protoc-gen-ts_proto \
+		--ts_proto_out=$(GENERATE_INTO)/$(TS_TYPES) --ts_proto_opt=$(TS_OPTIONS) limpet/v1/admin.proto
 
 .PHONY: check-generated
 check-generated: ## check that the committed generated code is up to date
 	@rm -rf $(CACHE)/generated
-	mkdir -p $(CACHE)/generated
-	$(MAKE) --no-print-directory generate PROTO_OUT=$(CACHE)/generated
+	$(MAKE) --no-print-directory generate GENERATE_INTO=$(CACHE)/generated
 	status=0
-	for f in $$(cd $(CACHE)/generated && find . -name '*.go'); do
-		diff -u "api/$$f" "$(CACHE)/generated/$$f" || status=1
+	for f in $$(cd $(CACHE)/generated && find . -type f); do
+		diff -u "$$f" "$(CACHE)/generated/$$f" || status=1
 	done
-	for f in $$(find api -name '*.pb.go'); do
-		[ -e "$(CACHE)/generated/$${f#api/}" ] || { echo "$$f: no contract makes it"; status=1; }
+	for f in $$(find api -name '*.pb.go') $$(find $(TS_TYPES) -type f); do
+		[ -e "$(CACHE)/generated/$$f" ] || { echo "$$f: no contract makes it"; status=1; }
 	done
 	exit $$status
 

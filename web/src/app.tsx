@@ -6,7 +6,6 @@ import { Search } from './frame/search';
 import { Banner, peers, Strip } from './frame/header';
 import { call, CallError, loadSession, session } from './lib/api';
 import { link, refusal, reopen, startLive } from './lib/live';
-import type { Overview as Cluster } from './lib/overview';
 import { startTheme } from './lib/prefs';
 import { href, route, startRouter } from './lib/route';
 import { AskDialog } from './ui/dialog';
@@ -76,7 +75,7 @@ function App() {
 // Stores the addresses of the other nodes, which the page needs if this node fails.
 async function lookAround(): Promise<void> {
   if (!session.value || document.hidden) return;
-  const { nodes } = await call<Cluster>('GetOverview');
+  const { nodes } = await call('GetOverview');
   peers.value = nodes.map(({ name, http }) => ({ name, http }));
 }
 

@@ -10,7 +10,7 @@ import { elections } from '../src/lib/overview';
 import { columns, orphaned, skew } from '../src/lib/pins';
 import { href, parse } from '../src/lib/route';
 import { attempts, lanes, scale } from '../src/lib/timeline';
-import type { PinInfo, TaskEvent, TaskRun, WorkerInfo } from '../src/lib/types';
+import type { PinInfo, SeriesPoint, TaskEventInfo, TaskRunInfo, WorkerInfo } from '../src/lib/types';
 
 test('durations show their two largest units', () => {
   const want: [number, string][] = [[0, '0ms'], [-5, '0ms'], [999, '999ms'], [1000, '1s'], [1500, '1.5s'], [59_400, '59s'], [60_000, '1m'], [200_000, '3m 20s'], [3_600_000, '1h'], [7_440_000, '2h 4m'], [90_000_000, '1d 1h'], [NaN, '–']];
@@ -87,9 +87,9 @@ test('a command line can be pasted into a shell', () => {
   assert.equal(quote('$(x)'), "'$(x)'");
 });
 
-const task = (name: string, events: [number, string, number?, string?][], status = 'COMPLETED'): TaskRun => ({
-  id: name, name, status, events: events.map(([atMs, code, attempt = 0, worker = '']) => ({ atMs, code, attempt, worker, workerName: worker, cause: '', text: '', error: '' }) satisfies TaskEvent),
-}) as unknown as TaskRun;
+const task = (name: string, events: [number, string, number?, string?][], status = 'COMPLETED'): TaskRunInfo => ({
+  id: name, name, status, events: events.map(([atMs, code, attempt = 0, worker = '']) => ({ atMs: String(atMs), code, attempt, worker, workerName: worker, cause: '', text: '', error: '' }) satisfies TaskEventInfo),
+}) as unknown as TaskRunInfo;
 
 test('attempts are divided into phases', () => {
   const list = attempts(task('a', [[0, 'QUEUED'], [10, 'ASSIGNED', 0, 'w1'], [20, 'STARTED', 0, 'w1'], [50, 'FAILED', 0, 'w1'], [50, 'RETRYING'], [60, 'QUEUED', 1], [70, 'ASSIGNED', 1, 'w2'], [80, 'STARTED', 1, 'w2']], 'RUNNING'), 200);
@@ -133,7 +133,7 @@ test('the graph places steps after their parents, and ignores unknown parents', 
   assert.ok(down.boxes[1].y > down.boxes[0].y + 40);
 });
 
-const worker = (id: string, pins: number, used: number, more = {}): WorkerInfo => ({ id, name: id, lease: 'live', mode: 'active', pins, slots: [{ type: '', used, total: 10 }], ...more }) as WorkerInfo;
+const worker = (id: string, pins: number, used: number, more = {}): WorkerInfo => ({ id, name: id, lease: 'live', mode: 'active', pins: String(pins), slots: [{ type: '', used, total: 10 }], ...more }) as WorkerInfo;
 const pin = (runId: string, w: string, more = {}): PinInfo => ({ runId, worker: w, workerName: w, strategy: 'HARD', lease: 'live', whyCode: '', waitingTask: '', ...more }) as PinInfo;
 
 test('idle slots count as stranded only while a HARD run waits for another worker', () => {
@@ -157,6 +157,6 @@ test('the fault lab distinguishes moved HARD runs from finished runs', () => {
 });
 
 test('a higher term marks an election', () => {
-  const p = (atMs: number, term: number) => ({ atMs, term, enqueued: 0, assigned: 0, assignP99Ms: 0, oldestWaitMs: 0, pins: 0 });
+  const p = (atMs: number, term: number) => ({ atMs: String(atMs), term: String(term) }) as SeriesPoint;
   assert.deepEqual(elections([p(1, 0), p(2, 3), p(3, 3), p(4, 5)]), [{ at: 4, text: 'term 5' }]);
 });

@@ -71,9 +71,9 @@ async function find(text: string): Promise<Found[]> {
   const none = <T,>(value: T) => () => value;
   const id = /^[0-9a-f-]{2,36}$/i.test(text);
   const [workers, workflows, runs] = await Promise.all([
-    call<{ workers: WorkerInfo[] }>('ListWorkers', { name: text, limit: 6 }).catch(none({ workers: [] as WorkerInfo[] })),
-    call<{ workflows: WorkflowInfo[] }>('ListWorkflows').catch(none({ workflows: [] as WorkflowInfo[] })),
-    id ? call<{ runs: RunInfo[] }>('ListRuns', { idPrefix: text.toLowerCase(), limit: 6 }).catch(none({ runs: [] as RunInfo[] })) : { runs: [] as RunInfo[] },
+    call('ListWorkers', { name: text, limit: 6 }).catch(none({ workers: [] as WorkerInfo[] })),
+    call('ListWorkflows').catch(none({ workflows: [] as WorkflowInfo[] })),
+    id ? call('ListRuns', { idPrefix: text.toLowerCase(), limit: 6 }).catch(none({ runs: [] as RunInfo[] })) : { runs: [] as RunInfo[] },
   ]);
   return [
     ...runs.runs.map((r): Found => ({ icon: 'runs', title: r.workflow, note: `${shortId(r.id)} ${r.status.toLowerCase()}`, to: href(['runs', r.id]) })),

@@ -1,6 +1,19 @@
 // Calls of the admin API with the session cookie.
 import { signal } from '@preact/signals';
-import type { Session } from './types';
+import type { Method, RequestOf, ResponseOf } from './types';
+
+/** The fields of sessionInfo in transport/dashboard that the page uses. */
+export interface Session {
+  role: string;
+  name: string;
+  tenant: string;
+  tenantName: string;
+  node: string;
+  cluster: string;
+  dev: boolean;
+  version: string;
+  oidc: boolean;
+}
 
 /** The session. It is undefined until the node has responded, and null if the user is not logged in. */
 export const session = signal<Session | null | undefined>(undefined);
@@ -47,9 +60,9 @@ async function post(path: string, body: unknown): Promise<Response> {
   return res;
 }
 
-export async function call<T>(method: string, request: object = {}): Promise<T> {
+export async function call<M extends Method>(method: M, request: RequestOf<M> = {}): Promise<ResponseOf<M>> {
   try {
-    return (await (await post(`call/${method}`, request)).json()) as T;
+    return (await (await post(`call/${method}`, request)).json()) as ResponseOf<M>;
   } catch (e) {
     if (e instanceof CallError && e.status === 401) session.value = null;
     throw e;

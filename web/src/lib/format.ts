@@ -1,5 +1,7 @@
 // Formats numbers and times.
-import type { Int64 } from './types';
+
+/** A number. The node sends 64-bit numbers as strings. */
+type Int64 = string | number;
 
 export const num = (x: Int64 | undefined | null): number => Number(x ?? 0) || 0;
 

@@ -3,7 +3,21 @@
 import { effect, signal, type Signal } from '@preact/signals';
 import { useEffect, useState } from 'preact/hooks';
 import { call, CallError, loadSession, sentence, session, whyNoStream, type Fault } from './api';
-import type { NodeState } from './types';
+import type { Method, RequestOf, ResponseOf } from './types';
+
+/** The status that a node sends every second: nodeStatus in transport/dashboard. */
+export interface NodeState {
+  node: string;
+  leader: string;
+  term: number;
+  seq: number;
+  behindMs: number;
+  quorum: boolean;
+  voters: number;
+  alive: number;
+  saturated: boolean;
+  oldestWaitMs: number;
+}
 
 export interface Feed<T> {
   data?: T;
@@ -14,7 +28,7 @@ export interface Feed<T> {
 
 interface Query {
   id: string;
-  call: string;
+  call: Method;
   request: object;
   feed: Signal<Feed<unknown>>;
   users: number;
@@ -43,7 +57,7 @@ let serial = 0;
 /**
  * Returns the response of a call, and updates it while the component is mounted. If request is null, there is no call.
  */
-export function useLive<T>(call: string, request: object | null): Feed<T> {
+export function useLive<M extends Method>(call: M, request: RequestOf<M> | null): Feed<ResponseOf<M>> {
   const key = request ? `${call} ${JSON.stringify(request)}` : '';
   const query = key ? find(key, call, request as object) : undefined;
   useEffect(() => {
@@ -55,17 +69,17 @@ export function useLive<T>(call: string, request: object | null): Feed<T> {
       if (query.users === 0) reopen();
     };
   }, [query]);
-  return (query?.feed.value ?? none) as Feed<T>;
+  return (query?.feed.value ?? none) as Feed<ResponseOf<M>>;
 }
 
 /**
  * Returns the response of a call that is expensive for all nodes. The call is made when the component is mounted, and
  * repeated after the given number of seconds.
  */
-export function useSeldom<T>(method: string, seconds: number): Feed<T> {
-  const [feed, setFeed] = useState<Feed<T>>(none);
+export function useSeldom<M extends Method>(method: M, seconds: number): Feed<ResponseOf<M>> {
+  const [feed, setFeed] = useState<Feed<ResponseOf<M>>>(none);
   useEffect(() => {
-    const look = (): void => void call<T>(method).then(
+    const look = (): void => void call(method).then(
       (data) => setFeed({ data, at: Date.now() }),
       (e: unknown) => setFeed((was) => ({ ...was, error: e instanceof Error ? e.message : String(e) })),
     );
@@ -76,7 +90,7 @@ export function useSeldom<T>(method: string, seconds: number): Feed<T> {
   return feed;
 }
 
-function find(key: string, call: string, request: object): Query {
+function find(key: string, call: Method, request: object): Query {
   const known = queries.get(key);
   if (known) {
     queries.delete(key); // insert it again at the end, because the oldest queries are removed first

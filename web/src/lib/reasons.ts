@@ -57,7 +57,7 @@ export function mergeGroups(groups: WaitingGroup[]): WaitingGroup[] {
   const byCode = new Map<string, WaitingGroup[]>();
   for (const g of groups) byCode.set(g.code, [...(byCode.get(g.code) ?? []), g]);
   return [...byCode.values()].map((same) => (same.length === 1 ? same[0] : {
-    ...same[0], detail: `${same[0].detail} and ${same.length - 1} more`, count: same.reduce((n, g) => n + num(g.count), 0),
-    atLeast: same.some((g) => g.atLeast), oldestMs: Math.max(...same.map((g) => num(g.oldestMs))),
+    ...same[0], detail: `${same[0].detail} and ${same.length - 1} more`, count: String(same.reduce((n, g) => n + num(g.count), 0)),
+    atLeast: same.some((g) => g.atLeast), oldestMs: String(Math.max(...same.map((g) => num(g.oldestMs)))),
   }));
 }

@@ -1,11 +1,11 @@
 // Calculates the timeline of a run: the phases of its attempts, and a time scale that can shorten long idle periods.
 import { duration, num } from './format';
-import type { TaskRun } from './types';
+import type { TaskRunInfo } from './types';
 
 export interface Phase { kind: 'wait' | 'sent' | 'run'; from: number; to: number }
 
 export interface Attempt {
-  task: TaskRun;
+  task: TaskRunInfo;
   attempt: number;
   worker: string;
   workerName: string;
@@ -22,7 +22,7 @@ const ends = new Set(['COMPLETED', 'FAILED', 'CANCELLED', 'SKIPPED', 'TIMED_OUT'
 const begins: Record<string, Phase['kind']> = { QUEUED: 'wait', ASSIGNED: 'sent', STARTED: 'run' };
 
 /** Returns the attempts of a task run. Without events, they are calculated from the times of the task run. */
-export function attempts(task: TaskRun, now: number): Attempt[] {
+export function attempts(task: TaskRunInfo, now: number): Attempt[] {
   const events = task.events?.length ? task.events : ownTimes(task);
   const out: Attempt[] = [];
   let cur: Attempt | undefined;
@@ -52,9 +52,9 @@ export function attempts(task: TaskRun, now: number): Attempt[] {
   return out.filter((a) => a.phases.length > 0);
 }
 
-function ownTimes(t: TaskRun): TaskRun['events'] {
-  const at = (code: string, atMs: number): TaskRun['events'] =>
-    atMs ? [{ atMs, code, attempt: t.attempt, cause: '', text: '', error: '', worker: t.worker, workerName: t.workerName }] : [];
+function ownTimes(t: TaskRunInfo): TaskRunInfo['events'] {
+  const at = (code: string, atMs: number): TaskRunInfo['events'] =>
+    atMs ? [{ atMs: String(atMs), code, attempt: t.attempt, cause: '', text: '', error: '', worker: t.worker, workerName: t.workerName }] : [];
   return [
     ...at('QUEUED', num(t.queuedMs)), ...at('ASSIGNED', num(t.assignedMs)), ...at('STARTED', num(t.startedMs)),
     ...at(t.status, num(t.finishedMs)),

@@ -2,14 +2,14 @@
 import { count, duration, num, words } from '../lib/format';
 import { useLive } from '../lib/live';
 import { reasonLabel } from '../lib/reasons';
-import type { Explanation, Reason } from '../lib/types';
+import type { ExplainedReason, Explanation } from '../lib/types';
 import { Icon } from './icons';
 import { Command, Lasting, Left, Pending } from './parts';
 import { Status } from './status';
 import { WorkerName } from './worker';
 
 export function Why({ id, kind }: { id: string; kind: string }) {
-  const { data, error, at } = useLive<Explanation>('Explain', { id, kind });
+  const { data, error, at } = useLive('Explain', { id, kind });
   if (!data) return <Pending error={error} />;
   return <Explained e={data} at={at} />;
 }
@@ -68,7 +68,7 @@ function ahead(q: NonNullable<Explanation['queue']>): string {
   return said.length ? `: ${said.join(', ')}` : '';
 }
 
-function OneReason({ r }: { r: Reason }) {
+function OneReason({ r }: { r: ExplainedReason }) {
   return (
     <div class={`reason ${r.class}`}>
       <div class="reason-head"><Status value={r.class} bare /><code>{r.code}</code></div>

@@ -2,15 +2,15 @@ import { call, may } from '../lib/api';
 import { duration, errorText, num, plural, pretty, shortId } from '../lib/format';
 import { now, useLive } from '../lib/live';
 import { href } from '../lib/route';
-import type { RunInfo, StepInfo, TaskRun } from '../lib/types';
+import type { RunInfo, StepInfo, TaskRunInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
 import { Icon } from '../ui/icons';
 import { Card, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
 
 /** The steps of a durable task: what it waits for, its child runs, and the values that it remembers. */
-export function DurableSteps({ run, t }: { run: RunInfo; t: TaskRun }) {
-  const { data, error } = useLive<{ steps: StepInfo[]; next: string }>('ListSteps', { id: run.id, task: t.id, limit: 500 });
+export function DurableSteps({ run, t }: { run: RunInfo; t: TaskRunInfo }) {
+  const { data, error } = useLive('ListSteps', { id: run.id, task: t.id, limit: 500 });
   if (!data) return <Pending error={error} />;
   const current = data.steps.filter((s) => !s.replaced).sort((a, b) => num(a.number) - num(b.number));
   const replaced = data.steps.filter((s) => s.replaced);
@@ -63,7 +63,7 @@ function branch(run: RunInfo, s: StepInfo): void {
 }
 
 /** Asks whether an evicted task should return to a worker before its wait ends. */
-export function restore(run: string, t: TaskRun): void {
+export function restore(run: string, t: TaskRunInfo): void {
   ask({
     title: 'Restore this task?', act: 'Restore',
     text: 'The task returns to a worker now, receives the results of its earlier steps, and continues to wait there.',

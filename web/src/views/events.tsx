@@ -3,19 +3,11 @@ import { cli } from '../lib/cli';
 import { clock, count, num, shortId, stamp, words } from '../lib/format';
 import { useLive } from '../lib/live';
 import { href, route, setQuery } from '../lib/route';
-import type { AuditInfo, Int64 } from '../lib/types';
+import type { AuditInfo, ClusterEvent, EventEffect } from '../lib/types';
 import { Icon, type IconName } from '../ui/icons';
 import { Ago, Card, Empty, Head, Pending, Tabs } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Table, type Column } from '../ui/table';
-
-/** An event of the cluster, from ListEvents. */
-export interface ClusterEvent {
-  seq: Int64; atMs: Int64; type: string; code: string; text: string; kind: string; subject: string; payload?: string; effects?: EventEffect[];
-}
-
-/** What a pushed event did to a workflow or run. The outcome is STARTED, WOKE, or the reason why no run started. */
-interface EventEffect { outcome: string; workflow: string; run: string; status: string; text: string }
 
 /** Labels of events whose codes use words that only the code explains. */
 const labels: Record<string, string> = { LEASE_LIVE: 'worker connected', LEASE_SUSPECT: 'worker disconnected', LEASE_LOST: 'worker lost' };
@@ -58,7 +50,7 @@ function Effect({ x }: { x: EventEffect }) {
 
 /** The events that clients and webhooks have sent, with the runs that they started or woke. */
 function Pushed() {
-  const { data, error } = useLive<{ events: ClusterEvent[] }>('ListEvents', { types: ['push'], limit: 100 });
+  const { data, error } = useLive('ListEvents', { types: ['push'], limit: 100 });
   return (
     <>
       <Head title="Events" sub="Events from clients and webhooks, with the runs that they started or woke." cli={cli('events', [], { type: 'push' })} json={data}><Views value="pushed" /></Head>
@@ -71,7 +63,7 @@ function Pushed() {
 }
 
 function Log({ type }: { type: string }) {
-  const { data, error } = useLive<{ events: ClusterEvent[] }>('ListEvents', { types: type ? [type] : [], limit: 200 });
+  const { data, error } = useLive('ListEvents', { types: type ? [type] : [], limit: 200 });
   return (
     <>
       <Head title="Events" sub="Elections, workers, pins and operator actions, newest first." cli={cli('events', [], { type })} json={data}><Views value="cluster" /></Head>
@@ -110,7 +102,7 @@ const columns: Column<AuditInfo>[] = [
 ];
 
 function Audit() {
-  const { data, error } = useLive<{ acts: AuditInfo[] }>('ListAudit', { limit: 200 });
+  const { data, error } = useLive('ListAudit', { limit: 200 });
   return (
     <>
       <Head title="Audit log" sub="Changes made by operators, newest first." cli={cli('audit')} json={data}><Views value="audit" /></Head>

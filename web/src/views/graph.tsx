@@ -4,7 +4,7 @@ import { place, type Step } from '../lib/dag';
 import { duration, hue, num, plural } from '../lib/format';
 import { isPlanned, reasonLabel } from '../lib/reasons';
 import { isFinal } from '../lib/runs';
-import type { TaskRun, WorkflowTask } from '../lib/types';
+import type { TaskRunInfo, WorkflowTask } from '../lib/types';
 import { useFade } from '../ui/fade';
 import { Status, toneOf } from '../ui/status';
 
@@ -47,7 +47,7 @@ function Graph({ steps, box, current, onPick }: Props) {
 }
 
 /** The graph of a run's tasks. The stripe of a task has the colour of its worker. */
-export function RunGraph({ tasks, current, onPick }: { tasks: TaskRun[]; current: string; onPick: (t: TaskRun) => void }) {
+export function RunGraph({ tasks, current, onPick }: { tasks: TaskRunInfo[]; current: string; onPick: (t: TaskRunInfo) => void }) {
   const box = (i: number): Box => {
     const t = tasks[i];
     return { tone: toneOf(isAwaiting(t) ? 'QUEUED' : t.status), stripe: t.workerName ? `hue${hue(t.workerName)}` : '', name: <><TaskStatus t={t} bare /><span>{t.name}</span></>, note: note(t, tasks) };
@@ -56,16 +56,16 @@ export function RunGraph({ tasks, current, onPick }: { tasks: TaskRun[]; current
 }
 
 // A task that waits for an event may need attention. A task that waits only for its parents needs none.
-const isAwaiting = (t: TaskRun): boolean => t.status === 'BLOCKED' && Boolean(t.whyCode) && !isPlanned(t.whyCode);
+const isAwaiting = (t: TaskRunInfo): boolean => t.status === 'BLOCKED' && Boolean(t.whyCode) && !isPlanned(t.whyCode);
 
-export function TaskStatus({ t, bare }: { t: TaskRun; bare?: boolean }) {
+export function TaskStatus({ t, bare }: { t: TaskRunInfo; bare?: boolean }) {
   return isAwaiting(t) ? <Status value="QUEUED" label="waiting" bare={bare} /> : <Status value={t.status} bare={bare} />;
 }
 
 /** Returns the names of the parents that a task still waits for. */
-export const openParents = (t: TaskRun, tasks: TaskRun[]): string[] => tasks.filter((p) => (t.parents?.includes(p.id) || t.parents?.includes(p.name)) && !isFinal(p.status)).map((p) => p.name);
+export const openParents = (t: TaskRunInfo, tasks: TaskRunInfo[]): string[] => tasks.filter((p) => (t.parents?.includes(p.id) || t.parents?.includes(p.name)) && !isFinal(p.status)).map((p) => p.name);
 
-function note(t: TaskRun, tasks: TaskRun[]): string {
+function note(t: TaskRunInfo, tasks: TaskRunInfo[]): string {
   if (t.status === 'QUEUED' || t.status === 'BACKOFF' || t.status === 'BLOCKED' || t.status === 'EVICTED') {
     const code = t.whyCode || 'PARENTS_PENDING';
     if (isPlanned(code)) return t.parents?.length ? `after ${openParents(t, tasks).join(', ') || 'its parents'}` : 'if a task fails';

@@ -4,8 +4,8 @@ import { call, lab, type LabProcess, type LabState } from '../lib/api';
 import { clock, count, num, plural } from '../lib/format';
 import { compare } from '../lib/lab';
 import { node as standing, useLive, useSeldom } from '../lib/live';
-import { column, elections, type Overview } from '../lib/overview';
-import type { ClusterStatus, PinInfo } from '../lib/types';
+import { column, elections } from '../lib/overview';
+import type { GetClusterStatusResponse, PinInfo } from '../lib/types';
 import { Chart } from '../ui/chart';
 import { say } from '../ui/dialog';
 import { Icon } from '../ui/icons';
@@ -25,7 +25,7 @@ const done: Record<string, string> = { kill: 'killed', pause: 'frozen', resume: 
 async function act(verb: string, name: string): Promise<void> {
   busy.value = name;
   try {
-    const { pins } = await call<{ pins: PinInfo[] }>('ListPins', { limit: 1000 }).catch(() => ({ pins: before.value?.pins ?? [] }));
+    const { pins } = await call('ListPins', { limit: 1000 }).catch(() => ({ pins: before.value?.pins ?? [] }));
     before.value = { at: Date.now(), what: `${name} was ${done[verb]}`, pins };
     status.value = await lab(verb, name);
   } catch (e) {
@@ -36,7 +36,7 @@ async function act(verb: string, name: string): Promise<void> {
 
 /** The fault lab, which stops processes of a development cluster and checks the guarantees. */
 export function Lab() {
-  const o = useLive<Overview>('GetOverview', {}).data;
+  const o = useLive('GetOverview', {}).data;
   useEffect(() => {
     const look = (): void => void lab().then((s) => { status.value = s; }, () => undefined);
     look();
@@ -108,8 +108,8 @@ type Row = [holds: boolean, what: string, note: string];
 
 /** The guarantees of the cluster, with the results of their checks. */
 function Board() {
-  const pins = useLive<{ pins: PinInfo[] }>('ListPins', { limit: 1000 }).data?.pins;
-  const cluster = useSeldom<ClusterStatus>('GetClusterStatus', 5).data;
+  const pins = useLive('ListPins', { limit: 1000 }).data?.pins;
+  const cluster = useSeldom('GetClusterStatus', 5).data;
   const b = before.value;
   const rows: Row[] = [...ofCluster(cluster), ...(b && pins ? ofPins(b.pins, pins) : []), ...ofDemo(status.value?.invariants ?? [])];
   return (
@@ -121,7 +121,7 @@ function Board() {
   );
 }
 
-function ofCluster(c?: ClusterStatus): Row[] {
+function ofCluster(c?: GetClusterStatusResponse): Row[] {
   const n = standing.value;
   const hashes = new Map<string, Set<string>>();
   for (const m of c?.nodes ?? []) if (!m.error && m.stateHash) hashes.set(String(m.seq), (hashes.get(String(m.seq)) ?? new Set()).add(m.stateHash));

@@ -83,7 +83,7 @@ function drop(l: RateLimitInfo): void {
 /** The screen with the rate limits: the units per time window, and the remaining units. */
 export function Limits() {
   const { search } = route.value.query;
-  const { data, error } = useLive<{ rateLimits: RateLimitInfo[]; more: boolean }>('ListRateLimits', { search, limit: 200 });
+  const { data, error } = useLive('ListRateLimits', { search, limit: 200 });
   return (
     <>
       <Head title="Rate limits" sub="Units that tasks may use per time window." cli={cli('rate-limit list', [], { search })} json={data}>

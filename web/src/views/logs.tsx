@@ -1,14 +1,11 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { clock, num } from '../lib/format';
 import { useLive } from '../lib/live';
-import type { Int64 } from '../lib/types';
 import { Card, Empty, Pending } from '../ui/parts';
-
-interface Line { atMs: Int64; task: string; taskRunId: string; attempt: number; level: string; message: string }
 
 /** The latest log lines of a run. The list follows new lines, unless the user has scrolled up. */
 export function Logs({ run }: { run: string }) {
-  const { data, error } = useLive<{ lines: Line[] }>('ListLogs', { run, limit: 1000 });
+  const { data, error } = useLive('ListLogs', { run, limit: 1000 });
   const [search, setSearch] = useState('');
   const box = useRef<HTMLOListElement>(null);
   const follow = useRef(true);

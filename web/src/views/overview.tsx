@@ -1,21 +1,21 @@
 import { cli } from '../lib/cli';
 import { brief, count, duration, errorText, num, plural } from '../lib/format';
 import { node as standing, useLive } from '../lib/live';
-import { column, type Docked, type FailedRun, type Overview as Answer, type OverviewNode, type RunPoint } from '../lib/overview';
+import { column } from '../lib/overview';
 import { isPlanned, mergeGroups, reasonLabel } from '../lib/reasons';
 import { href } from '../lib/route';
-import type { WaitingGroup } from '../lib/types';
+import type { DockedWorker, FailedRun, GetOverviewResponse, NodeOverview, RunPoint, WaitingGroup } from '../lib/types';
 import { Chart, Spark } from '../ui/chart';
 import { Icon } from '../ui/icons';
 import { Ago, Card, Empty, Figure, Head, Pending, Slots } from '../ui/parts';
 import { Status } from '../ui/status';
 import { WorkerName } from '../ui/worker';
-import { EventList, type ClusterEvent } from './events';
+import { EventList } from './events';
 import { NoWorkers, stateOf } from './workers';
 
 export function Overview() {
-  const { data: o, error } = useLive<Answer>('GetOverview', {});
-  const events = useLive<{ events: ClusterEvent[] }>('ListEvents', { limit: 6 }).data?.events ?? [];
+  const { data: o, error } = useLive('GetOverview', {});
+  const events = useLive('ListEvents', { limit: 6 }).data?.events ?? [];
   if (!o) return <><Head title="Overview" cli={cli('cluster status')} /><Pending error={error} /></>;
   const waiting = mergeGroups(o.waiting.filter((g) => !isPlanned(g.code) && g.code !== 'DISPATCHED_NOT_STARTED'));
   return (
@@ -42,7 +42,7 @@ export function Overview() {
   );
 }
 
-function Figures({ o }: { o: Answer }) {
+function Figures({ o }: { o: GetOverviewResponse }) {
   const now = o.runSeries.at(-1);
   const sum = (f: (p: RunPoint) => number): number => o.runSeries.reduce((n, p) => n + f(p), 0);
   const failed = sum((p) => p.failed);
@@ -96,7 +96,7 @@ function Failure({ r }: { r: FailedRun }) {
 }
 
 /** A node on the map of the cluster, with its workers. */
-function Node({ n, top }: { n: OverviewNode; top: number }) {
+function Node({ n, top }: { n: NodeOverview; top: number }) {
   const leads = n.state.toLowerCase() === 'leader';
   const behind = top - num(n.seq);
   const gone = Boolean(n.error);
@@ -120,7 +120,7 @@ function Node({ n, top }: { n: OverviewNode; top: number }) {
   );
 }
 
-function Dock({ w }: { w: Docked }) {
+function Dock({ w }: { w: DockedWorker }) {
   const state = stateOf(w);
   return (
     <li>

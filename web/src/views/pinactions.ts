@@ -1,5 +1,5 @@
 import { call } from '../lib/api';
-import type { PinInfo, WorkerInfo } from '../lib/types';
+import type { PinInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
 
 const reason = { name: 'reason', label: 'Reason', required: true, hint: 'Stored in the audit log with the name of your token' };
@@ -14,7 +14,7 @@ export function releasePin(p: PinInfo): void {
 
 export async function movePin(p: PinInfo): Promise<void> {
   const few = 50;
-  const found = await call<{ workers: WorkerInfo[]; more: boolean }>('ListWorkers', { state: 'live', limit: few }).catch(() => ({ workers: [], more: true }));
+  const found = await call('ListWorkers', { state: 'live', limit: few }).catch(() => ({ workers: [], more: true }));
   const names = found.workers.filter((w) => w.mode === 'active' && w.id !== p.worker).map((w) => w.name);
   // Offer a list of workers only if it is complete and no name occurs twice. Otherwise, the user types a name or an ID.
   const options = found.more || !names.length || new Set(names).size < names.length ? undefined : names.sort();

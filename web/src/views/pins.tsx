@@ -14,16 +14,14 @@ import { Pages, Table } from '../ui/table';
 import { WorkerName } from '../ui/worker';
 import { movePin, releasePin } from './pinactions';
 import { pinColumns } from './pinlist';
-import { stateOf, type WorkerPage } from './workers';
-
-interface PinPage { pins: PinInfo[]; more: boolean; next?: string }
+import { stateOf } from './workers';
 
 const cells = 60;
 
 export function Pins() {
   const { view = 'map', worker, strategy } = route.value.query;
-  const workers = useLive<WorkerPage>('ListWorkers', { limit: 200 }).data?.workers ?? [];
-  const { data, error, at } = useLive<PinPage>('ListPins', { limit: 500 });
+  const workers = useLive('ListWorkers', { limit: 200 }).data?.workers ?? [];
+  const { data, error, at } = useLive('ListPins', { limit: 500 });
   const line = cli('pin list', [], { worker });
   const pins = data?.pins ?? [];
   return (
@@ -108,7 +106,7 @@ function Map({ list }: { list: Column[] }) {
 function List({ worker, strategy }: { worker?: string; strategy?: string }) {
   const [cursors, setCursors] = useState<string[]>([]);
   useEffect(() => setCursors([]), [worker, strategy]);
-  const { data, error, at } = useLive<PinPage>('ListPins', { worker, strategy, limit: 100, cursor: cursors.at(-1) });
+  const { data, error, at } = useLive('ListPins', { worker, strategy, limit: 100, cursor: cursors.at(-1) });
   return (
     <>
       <div class="filters"><div class="row">

@@ -9,8 +9,6 @@ import { Status } from '../ui/status';
 import { Table, type Column } from '../ui/table';
 import { sentence, Why } from '../ui/why';
 
-export interface Waiting { groups: WaitingGroup[]; tasks: WaitingTask[]; more: boolean }
-
 const columns: Column<WaitingTask>[] = [
   { title: 'Task', class: 'main', cell: (t) => <><a href={href(['runs', t.runId], { step: t.task })}>{t.task}</a><small class="muted">{t.workflow}</small></> },
   { title: 'Reason', from: 'medium', class: 'text', cell: (t) => <span class="clamp" title={t.why}>{sentence(t.why)}</span> },
@@ -21,9 +19,9 @@ const columns: Column<WaitingTask>[] = [
 /** The screen with the waiting tasks, grouped by the reason for which they wait. */
 export function Queue() {
   const { code = '', task } = route.value.query;
-  const { data, error } = useLive<Waiting>('ListWaiting', { code, limit: 100 });
+  const { data, error } = useLive('ListWaiting', { code, limit: 100 });
   // If no reason is selected, this is the same call, and the node makes it only once.
-  const every = useLive<Waiting>('ListWaiting', { code: '', limit: 100 }).data ?? data;
+  const every = useLive('ListWaiting', { code: '', limit: 100 }).data ?? data;
   // Tasks that wait only for their parents are no problem, and there can be many of them.
   const all = mergeGroups(every?.groups.filter((g) => !isPlanned(g.code)) ?? []);
   const tasks = data?.tasks.filter((t) => !isPlanned(t.code)) ?? [];

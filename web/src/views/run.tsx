@@ -2,11 +2,11 @@ import { useMemo } from 'preact/hooks';
 import { call, may } from '../lib/api';
 import { cli } from '../lib/cli';
 import { clock, duration, errorText, num, plural, pretty, shortId, stamp } from '../lib/format';
-import { useLive } from '../lib/live';
+import { useLive, type Feed } from '../lib/live';
 import { workerStatusOf } from '../lib/pins';
 import { isLoss, isPlanned } from '../lib/reasons';
 import { go, href, route, setQuery } from '../lib/route';
-import type { RunDetails, RunInfo, TaskRun, WorkerInfo } from '../lib/types';
+import type { GetRunResponse, RunInfo, TaskRunInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
 import { Icon } from '../ui/icons';
 import { Ago, Card, Copy, Empty, Facts, Head, Pending, Tabs } from '../ui/parts';
@@ -25,8 +25,11 @@ const tabs = [
   { id: 'data', title: 'Input & output' }, { id: 'pin', title: 'Pin' },
 ];
 
+/** A response of GetRun, which always contains the run. */
+type RunDetails = GetRunResponse & { run: RunInfo };
+
 export function Run({ id }: { id: string }) {
-  const { data, error } = useLive<RunDetails>('GetRun', { id, events: true });
+  const { data, error } = useLive('GetRun', { id, events: true }) as Feed<RunDetails>;
   const tab = route.value.query.tab ?? 'steps';
   if (!data) return <><Head title="Run" sub={<code>{shortId(id)}</code>} cli={cli('run get', [id])} /><Pending error={error} /></>;
   const { run, tasks } = data;
@@ -49,7 +52,7 @@ export function Run({ id }: { id: string }) {
   );
 }
 
-function Sub({ run, tasks }: { run: RunInfo; tasks: TaskRun[] }) {
+function Sub({ run, tasks }: { run: RunInfo; tasks: TaskRunInfo[] }) {
   return (
     <>
       <span class="nowrap"><code title={run.id}>{shortId(run.id)}</code><Copy text={run.id} label="Copy ID" /></span>
@@ -67,7 +70,7 @@ const lossEnds = new Set(['PIN_LOST', 'LEASE_LOST', 'REQUEUES']);
 function Lost({ data: { run, pin, tasks } }: { data: RunDetails }) {
   const failed = run.status === 'FAILED' && tasks.some((t) => t.status === 'FAILED' && (lossEnds.has(t.events.at(-1)?.cause ?? '') || isLoss(t.whyCode)));
   const lost = !num(run.finishedMs) && pin && /^(lost|unknown)/.test(pin.lease) ? pin : null;
-  const worker = useLive<{ worker: WorkerInfo }>('GetWorker', lost?.strategy === 'HARD' ? { worker: lost.worker } : null).data?.worker;
+  const worker = useLive('GetWorker', lost?.strategy === 'HARD' ? { worker: lost.worker } : null).data?.worker;
   if (!failed && !lost) return null;
   const name = lost && (lost.workerName || shortId(lost.worker));
   const hard = lost?.strategy === 'HARD';
@@ -115,7 +118,7 @@ function replay(run: RunInfo): void {
   ask({
     title: 'Replay this run?', text: 'All tasks run again with the same input. If the run is pinned to a lost worker, the pin is removed.', act: 'Replay',
     run: async () => {
-      const { newRun } = await call<{ newRun: string }>('ReplayRun', { id: run.id });
+      const { newRun } = await call('ReplayRun', { id: run.id });
       if (!newRun) return 'The run starts again.';
       go(['runs', newRun]);
       return 'The run had moved to the history, so a new run was started with the same input.';
@@ -144,7 +147,7 @@ function Acts({ data }: { data: RunDetails }) {
 }
 
 // Returns the task that people most likely look for when they open the run.
-function first(tasks: TaskRun[]): TaskRun | undefined {
+function first(tasks: TaskRunInfo[]): TaskRunInfo | undefined {
   for (const s of ['FAILED', 'QUEUED', 'BACKOFF', 'EVICTED', 'RUNNING', 'ASSIGNED']) {
     const t = tasks.find((x) => x.status === s);
     if (t) return t;
@@ -155,7 +158,7 @@ function first(tasks: TaskRun[]): TaskRun | undefined {
 function Steps({ data }: { data: RunDetails }) {
   const asked = route.value.query.step;
   const step = data.tasks.find((t) => t.id === asked || t.name === asked) ?? first(data.tasks);
-  const pick = (t: TaskRun): void => setQuery({ step: t.name });
+  const pick = (t: TaskRunInfo): void => setQuery({ step: t.name });
   if (!step) return <Empty icon="runs" title="This run has no tasks" />;
   return (
     <div class="split">
@@ -169,7 +172,7 @@ function Steps({ data }: { data: RunDetails }) {
   );
 }
 
-function StepPanel({ run, t, tasks }: { run: string; t: TaskRun; tasks: TaskRun[] }) {
+function StepPanel({ run, t, tasks }: { run: string; t: TaskRunInfo; tasks: TaskRunInfo[] }) {
   const parents = openParents(t, tasks);
   const ran = num(t.startedMs) && num(t.finishedMs) ? num(t.finishedMs) - num(t.startedMs) : 0;
   const tries = t.attempt + 1 - (t.evictions ?? 0); // the cluster also counts the attempts after evictions
@@ -203,7 +206,7 @@ function StepPanel({ run, t, tasks }: { run: string; t: TaskRun; tasks: TaskRun[
   );
 }
 
-function Events({ tasks }: { tasks: TaskRun[] }) {
+function Events({ tasks }: { tasks: TaskRunInfo[] }) {
   const all = useMemo(
     () => tasks.flatMap((t) => t.events.map((e) => ({ t, e }))).sort((a, b) => num(a.e.atMs) - num(b.e.atMs)).slice(-1000),
     [tasks],

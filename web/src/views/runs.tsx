@@ -7,7 +7,7 @@ import { savedFilters } from '../lib/prefs';
 import { isLoss, isPlanned, waitText } from '../lib/reasons';
 import { href, route, setQuery } from '../lib/route';
 import { runTime } from '../lib/runs';
-import type { RunInfo, WorkflowInfo } from '../lib/types';
+import type { RunInfo } from '../lib/types';
 import { ask, say } from '../ui/dialog';
 import { Icon } from '../ui/icons';
 import { Ago, Card, Empty, Head, Pending, Tabs } from '../ui/parts';
@@ -15,8 +15,6 @@ import { Status, Sticky } from '../ui/status';
 import { Pages, Table, type Column } from '../ui/table';
 import { WorkerName } from '../ui/worker';
 import { startRun } from './start';
-
-export interface RunPage { runs: RunInfo[]; more: boolean; next?: string }
 
 const states = ['', 'RUNNING', 'WAITING', 'FAILED', 'COMPLETED', 'CANCELLED'];
 const titles: Record<string, string> = { '': 'All', RUNNING: 'Running', WAITING: 'Waiting', FAILED: 'Failed', COMPLETED: 'Completed', CANCELLED: 'Cancelled' };
@@ -67,11 +65,12 @@ export function Runs() {
     setCursors([]);
     setPicked(new Set());
   }, [asked]);
+  const age = ages[q.since ?? ''];
   const request = {
     status: q.status, workflow: q.workflow, worker: q.worker, metadata: q.metadata, idPrefix: q.id,
-    sinceSeconds: ages[q.since ?? ''] || undefined, limit: 100, cursor: cursors.at(-1),
+    sinceSeconds: age ? String(age) : undefined, limit: 100, cursor: cursors.at(-1),
   };
-  const { data, error } = useLive<RunPage>('ListRuns', request);
+  const { data, error } = useLive('ListRuns', request);
   const filtered = Object.keys(q).length > 0;
   const line = cli('run list', [], { status: q.status?.toLowerCase(), workflow: q.workflow, worker: q.worker, label: q.metadata, since: q.since === '7d' ? '168h' : q.since });
   return (
@@ -95,7 +94,7 @@ export function Runs() {
 
 function Filters() {
   const q = route.value.query;
-  const workflows = useLive<{ workflows: WorkflowInfo[] }>('ListWorkflows', {}).data?.workflows ?? [];
+  const workflows = useLive('ListWorkflows', {}).data?.workflows ?? [];
   const known = savedFilters.value.some((f) => JSON.stringify(f.query) === JSON.stringify(q));
   const save = (): void => ask({
     title: 'Save this filter', act: 'Save', fields: [{ name: 'name', label: 'Name', required: true }],
@@ -130,7 +129,7 @@ function Filters() {
 }
 
 function Bulk({ picked, clear }: { picked: Set<string>; clear: () => void }) {
-  const each = async (method: string, done: string): Promise<void> => {
+  const each = async (method: 'CancelRun' | 'ReplayRun', done: string): Promise<void> => {
     const results = await Promise.allSettled([...picked].map((id) => call(method, { id })));
     const bad = results.filter((r): r is PromiseRejectedResult => r.status === 'rejected');
     clear();

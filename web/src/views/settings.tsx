@@ -2,10 +2,9 @@ import { call, logout, may, session } from '../lib/api';
 import { cli } from '../lib/cli';
 import { bytes, count, duration, num, shortId, stamp } from '../lib/format';
 import { node as standing, useLive, useSeldom } from '../lib/live';
-import type { Overview } from '../lib/overview';
 import { singleKeys, theme, type Theme } from '../lib/prefs';
 import { route, setQuery } from '../lib/route';
-import type { ClusterStatus, NodeInfo, TokenInfo } from '../lib/types';
+import type { GetClusterStatusResponse, NodeInfo, TokenInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
 import { Icon } from '../ui/icons';
 import { Card, Empty, Facts, Head, Pending, Tabs } from '../ui/parts';
@@ -16,7 +15,7 @@ import { showToken } from './newtoken';
 export function Settings() {
   const tab = route.value.query.tab ?? 'members';
   const tabs = [{ id: 'members', title: 'Nodes' }, ...(may('admin') ? [{ id: 'tokens', title: 'Tokens' }] : []), { id: 'about', title: 'Preferences' }];
-  const status = useSeldom<ClusterStatus>('GetClusterStatus', 30);
+  const status = useSeldom('GetClusterStatus', 30);
   return (
     <>
       <Head title="Settings" cli={tab === 'tokens' ? cli('token list') : cli('cluster status')} json={status.data} />
@@ -63,14 +62,17 @@ function remove(n: NodeInfo): void {
   });
 }
 
-const unseen = { gossip: '', commit: 0, applied: 0, stateHash: '', grpc: '', diskFree: 0, diskSize: 0, diskFails: false };
+const unseen = {
+  gossip: '', commit: '0', applied: '0', stateHash: '', grpc: '', peer: '', level: 0, insecure: false,
+  certificateEndsMs: '0', diskFree: '0', diskSize: '0', diskFails: false, healthy: false, health: '',
+};
 
 /**
  * The list of nodes. Their number and state are as current as the overview. The other columns come from the latest
  * cluster status.
  */
-function Members({ c }: { c: ClusterStatus }) {
-  const there = useLive<Overview>('GetOverview', {}).data?.nodes.filter((n) => n.state) ?? [];
+function Members({ c }: { c: GetClusterStatusResponse }) {
+  const there = useLive('GetOverview', {}).data?.nodes.filter((n) => n.state) ?? [];
   const rows = there.length ? there.map((n) => ({ ...unseen, ...c.nodes.find((x) => x.name === n.name), ...n })) : c.nodes;
   return <Card class="flush"><Table label="Nodes" columns={members(standing.value?.leader || c.leader)} rows={rows} id={(n) => n.name} /></Card>;
 }
@@ -90,7 +92,7 @@ const tokens: Column<TokenInfo>[] = [
 ];
 
 function Tokens() {
-  const { data, error } = useLive<{ tokens: TokenInfo[] }>('ListTokens', {});
+  const { data, error } = useLive('ListTokens', {});
   const make = (): void => ask({
     title: 'Create a token', act: 'Create',
     fields: [
@@ -99,7 +101,7 @@ function Tokens() {
       { name: 'days', label: 'Expires after (days)', hint: 'Leave empty for the default of the cluster' },
     ],
     run: async (v) => {
-      const made = await call<{ token: string }>('CreateToken', { name: v.name, role: v.role, ttlSeconds: String(Math.round(num(v.days) * 86400)) });
+      const made = await call('CreateToken', { name: v.name, role: v.role, ttlSeconds: String(Math.round(num(v.days) * 86400)) });
       showToken(made.token);
     },
   });
@@ -115,7 +117,7 @@ function Tokens() {
 
 const themes: [Theme, string][] = [['system', 'System'], ['light', 'Light'], ['dark', 'Dark']];
 
-function About({ c }: { c?: ClusterStatus }) {
+function About({ c }: { c?: GetClusterStatusResponse }) {
   const s = session.value;
   return (
     <div class="grid two">

@@ -1,11 +1,10 @@
 import { call } from '../lib/api';
 import { go } from '../lib/route';
-import type { WorkflowInfo } from '../lib/types';
 import { ask, say } from '../ui/dialog';
 
 /** Opens a dialog that asks for a workflow and its input, and starts a run. */
 export function startRun(workflow = ''): void {
-  call<{ workflows: WorkflowInfo[] }>('ListWorkflows').then(({ workflows }) => {
+  call('ListWorkflows').then(({ workflows }) => {
     if (!workflows.length) {
       say('No worker has registered a workflow yet.', true);
       return;
@@ -18,7 +17,7 @@ export function startRun(workflow = ''): void {
         { name: 'desiredWorker', label: 'Worker', hint: 'Optional. The run of a sticky workflow is pinned to this worker. Name or start of the ID.' },
       ],
       run: async (values) => {
-        const { id } = await call<{ id: string }>('TriggerRun', values);
+        const { id } = await call('TriggerRun', values);
         go(['runs', id]);
       },
     });

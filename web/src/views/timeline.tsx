@@ -3,12 +3,12 @@ import { duration, hue, plural } from '../lib/format';
 import { now } from '../lib/live';
 import { isFinal } from '../lib/runs';
 import { attempts, lanes, scale, type Attempt, type Phase, type Scale } from '../lib/timeline';
-import type { TaskRun } from '../lib/types';
+import type { TaskRunInfo } from '../lib/types';
 import { Card, Empty, Tabs } from '../ui/parts';
 import { Status } from '../ui/status';
 import { WorkerName } from '../ui/worker';
 
-interface Props { tasks: TaskRun[]; current: string; onPick: (t: TaskRun) => void }
+interface Props { tasks: TaskRunInfo[]; current: string; onPick: (t: TaskRunInfo) => void }
 
 const percent = (x: number): string => `${(x * 100).toFixed(3)}%`;
 const most = 200;

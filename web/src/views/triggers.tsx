@@ -90,7 +90,7 @@ function newSchedule(workflow = ''): void {
 }
 
 function Schedules({ workflow, children }: ViewProps) {
-  const { data, error } = useLive<{ schedules: ScheduleInfo[]; more: boolean }>('ListSchedules', { workflow, limit: 200 });
+  const { data, error } = useLive('ListSchedules', { workflow, limit: 200 });
   return (
     <>
       <Head title="Triggers" sub="Schedules that start runs." cli={cli('schedule list', [], { workflow })} json={data}>
@@ -138,7 +138,7 @@ function newFilter(workflow = ''): void {
 }
 
 function Filters({ workflow, children }: ViewProps) {
-  const { data, error } = useLive<{ filters: FilterInfo[]; more: boolean }>('ListFilters', { workflow, limit: 200 });
+  const { data, error } = useLive('ListFilters', { workflow, limit: 200 });
   return (
     <>
       <Head title="Triggers" sub="Conditions that decide which events start runs." cli={cli('filter list', [], { workflow })} json={data}>
@@ -198,7 +198,8 @@ function newWebhook(): void {
     ],
     run: async ({ service, ...v }) => {
       const source = sourceOf({ service });
-      const { webhook } = await call<{ webhook: WebhookInfo }>('CreateWebhook', { authType: 'HMAC', header: senders[source].header, algorithm: 'SHA256', encoding: 'HEX', ...v, source });
+      const { webhook } = await call('CreateWebhook', { authType: 'HMAC', header: senders[source].header, algorithm: 'SHA256', encoding: 'HEX', ...v, source });
+      if (!webhook) return;
       showOnce({
         title: `Webhook ${webhook.name} created`, text: `Enter this URL in the settings of ${source === 'GENERIC' ? 'the service' : service}. Any node of the cluster accepts the requests.`,
         values: [['URL', new URL(webhook.path, location.origin).href], ...(v.secret === own ? [['Secret', own] as [string, string]] : [])],
@@ -215,7 +216,7 @@ function dropWebhook(w: WebhookInfo): void {
 }
 
 function Webhooks({ children }: ViewProps) {
-  const { data, error } = useLive<{ webhooks: WebhookInfo[]; more: boolean }>('ListWebhooks', { limit: 200 });
+  const { data, error } = useLive('ListWebhooks', { limit: 200 });
   return (
     <>
       <Head title="Triggers" sub="HTTP requests from other services that become events." cli={cli('webhook list')} json={data}>

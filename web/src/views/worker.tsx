@@ -4,7 +4,7 @@ import { cli } from '../lib/cli';
 import { count, duration, num, plural, shortId, words } from '../lib/format';
 import { useLive } from '../lib/live';
 import { href } from '../lib/route';
-import type { Int64, PinInfo, WorkerInfo } from '../lib/types';
+import type { DrainInfo, PlanDrainResponse, SetModeRequest, WorkerInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
 import { Icon } from '../ui/icons';
 import { Card, Copy, Facts, Head, Lasting, Left, Pending, Slots } from '../ui/parts';
@@ -12,17 +12,13 @@ import { Status } from '../ui/status';
 import { Table } from '../ui/table';
 import { Why } from '../ui/why';
 import { pinColumns } from './pinlist';
-import { runColumns, type RunPage } from './runs';
+import { runColumns } from './runs';
 import { nodeOf, stateOf } from './workers';
 
-interface Blocker { runId: string; workflow: string; taskRunId: string; task: string; status: string; endsInSeconds: number }
-interface Drain { drained: boolean; deadlineSeconds: number; etaSeconds: number; blockers: Blocker[]; hardPins: Int64; softPins: Int64 }
-interface Answer { worker: WorkerInfo; drain: Drain | null; pins: PinInfo[]; morePins: boolean }
-
 export function Worker({ id }: { id: string }) {
-  const { data, error, at } = useLive<Answer>('GetWorker', { worker: id });
-  const runs = useLive<RunPage>('ListRuns', { worker: id, limit: 20 });
-  if (!data) return <><Head title="Worker" sub={<code>{shortId(id)}</code>} cli={cli('worker get', [id])} /><Pending error={error} /></>;
+  const { data, error, at } = useLive('GetWorker', { worker: id });
+  const runs = useLive('ListRuns', { worker: id, limit: 20 });
+  if (!data?.worker) return <><Head title="Worker" sub={<code>{shortId(id)}</code>} cli={cli('worker get', [id])} /><Pending error={error} /></>;
   const w = data.worker;
   return (
     <>
@@ -65,7 +61,7 @@ export function Worker({ id }: { id: string }) {
 }
 
 function Acts({ w }: { w: WorkerInfo }) {
-  const set = async (mode: string, more: object = {}): Promise<void> => { await call('SetMode', { worker: w.id, mode: `WORKER_MODE_${mode}`, ...more }); };
+  const set = async (mode: 'ACTIVE' | 'PAUSED' | 'DRAINING', more: Partial<SetModeRequest> = {}): Promise<void> => { await call('SetMode', { worker: w.id, mode: `WORKER_MODE_${mode}`, ...more }); };
   if (w.status === 'stopped' && !w.identity) return null; // it never returns
   if (w.mode !== 'active') {
     return <button type="button" class="primary" onClick={() => ask({ title: `Resume ${w.name}?`, text: 'The worker gets new tasks again.', act: 'Resume', run: () => set('ACTIVE') })}><Icon name="play" size={14} /> Resume</button>;
@@ -85,8 +81,6 @@ function Acts({ w }: { w: WorkerInfo }) {
   );
 }
 
-interface DrainPlan { outcomes: { code: string; count: string }[]; onlyHere: { workflow: string; task: string; why: string }[] }
-
 const outcomes: Record<string, [one: string, many: string]> = {
   finishes: ['finishes on this worker', 'finish on this worker'], moves: ['moves to another worker', 'move to another worker'],
   waits: ['waits for a free slot on another worker', 'wait for a free slot on another worker'], times_out: ['fails: no other worker can take it', 'fail: no other worker can take them'],
@@ -94,9 +88,9 @@ const outcomes: Record<string, [one: string, many: string]> = {
 
 /** Predicts what would happen if the worker were drained now. */
 function Plan({ worker }: { worker: string }) {
-  const [plan, setPlan] = useState<DrainPlan | null>(null);
+  const [plan, setPlan] = useState<PlanDrainResponse | null>(null);
   useEffect(() => {
-    call<DrainPlan>('PlanDrain', { worker }).then(setPlan, () => undefined);
+    call('PlanDrain', { worker }).then(setPlan, () => undefined);
   }, [worker]);
   return (
     <>
@@ -119,7 +113,7 @@ function Drained({ hard, soft }: { hard: number; soft: number }) {
   );
 }
 
-function DrainPanel({ d, at }: { d: Drain; at: number }) {
+function DrainPanel({ d, at }: { d: DrainInfo; at: number }) {
   return (
     <Card title="Drain" note={d.drained ? 'finished' : d.etaSeconds >= 0 ? `finishes within ${duration(d.etaSeconds * 1000)}` : ''}>
       {d.drained ? <Drained hard={num(d.hardPins)} soft={num(d.softPins)} /> : (

@@ -4,20 +4,18 @@ import { count, num, plural } from '../lib/format';
 import { useLive } from '../lib/live';
 import { ofSlots } from '../lib/pins';
 import { href, route, setQuery } from '../lib/route';
-import type { WorkerInfo } from '../lib/types';
+import type { DockedWorker, WorkerInfo } from '../lib/types';
 import { Card, Empty, Head, Pending, Slots, Tabs } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Pages, Table, type Column } from '../ui/table';
 import { WorkerName } from '../ui/worker';
 
-export interface WorkerPage { workers: WorkerInfo[]; more?: boolean; next?: string }
-
 /**
  * Returns the state of a worker in one word: its mode if an operator has paused or drained it, and otherwise its
  * status.
  */
-export function stateOf(w: Pick<WorkerInfo, 'lease' | 'status' | 'mode' | 'drained'>): string {
-  if (w.lease === 'lost' && w.status) return w.status;
+export function stateOf(w: WorkerInfo | DockedWorker): string {
+  if (w.lease === 'lost' && 'status' in w && w.status) return w.status;
   return w.drained ? 'drained' : w.lease === 'live' && w.mode !== 'active' ? w.mode : w.lease;
 }
 
@@ -44,7 +42,7 @@ export function Workers() {
   const { name, state } = route.value.query;
   const [cursors, setCursors] = useState<string[]>([]);
   useEffect(() => setCursors([]), [name, state]);
-  const { data, error } = useLive<WorkerPage>('ListWorkers', { name, state, limit: 100, cursor: cursors.at(-1) });
+  const { data, error } = useLive('ListWorkers', { name, state, limit: 100, cursor: cursors.at(-1) });
   const busy = (data?.workers ?? []).reduce((s, w) => s + num(w.running), 0);
   return (
     <>

@@ -3,20 +3,18 @@ import { count, duration, num, plural, shortId, stamp } from '../lib/format';
 import { useLive } from '../lib/live';
 import { href } from '../lib/route';
 import { runTime } from '../lib/runs';
-import type { RunInfo, WorkflowInfo } from '../lib/types';
+import type { RunInfo, WorkflowVersion } from '../lib/types';
 import { Ago, Card, Empty, Facts, Figure, Head, Pending } from '../ui/parts';
 import { Sticky, toneOf } from '../ui/status';
 import { Table, type Column } from '../ui/table';
 import { WorkflowGraph } from './graph';
-import { runColumns, type RunPage } from './runs';
+import { runColumns } from './runs';
 import { onLost, WorkflowActs } from './workflows';
 
 /** The number of runs from which the failure rate is calculated. */
 const looked = 200;
 
-type Version = NonNullable<WorkflowInfo['history']>[number];
-
-const versionColumns: Column<Version>[] = [
+const versionColumns: Column<WorkflowVersion>[] = [
   { title: 'Version', class: 'main', cell: (v) => <>{count(v.number)}<small class="muted"><code>{shortId(v.id)}</code></small></> },
   { title: 'Tasks', right: true, cell: (v) => v.tasks },
   { title: 'Recent runs', right: true, cell: (v) => count(v.runs) },
@@ -25,8 +23,8 @@ const versionColumns: Column<Version>[] = [
 
 /** The page of a workflow: its graph, its latest runs and their failure rate, and its versions. */
 export function Workflow({ name }: { name: string }) {
-  const { data, error } = useLive<{ workflows: WorkflowInfo[] }>('ListWorkflows', { name });
-  const runs = useLive<RunPage>('ListRuns', { workflow: name, limit: looked }).data?.runs;
+  const { data, error } = useLive('ListWorkflows', { name });
+  const runs = useLive('ListRuns', { workflow: name, limit: looked }).data?.runs;
   const w = data?.workflows[0];
   const line = cli('run list', [], { workflow: name });
   if (!w) return <><Head title={name} cli={line} />{data ? <Empty icon="workflows" title="Workflow not found"><a href={href(['workflows'])}>Show all workflows</a></Empty> : <Pending error={error} />}</>;

@@ -68,7 +68,7 @@ function unpause(w: WorkflowInfo): void {
 }
 
 export function Workflows() {
-  const { data, error } = useLive<{ workflows: WorkflowInfo[] }>('ListWorkflows', {});
+  const { data, error } = useLive('ListWorkflows', {});
   return (
     <>
       <Head title="Workflows" cli={cli('workflow list')} json={data} />
