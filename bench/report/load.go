@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/limpet-dev/limpet/bench"
+	"github.com/limpet-dev/limpet/internal/chart"
 )
 
 // Results maps workloads to their results, sorted by batch size, runs in flight and rate.
@@ -86,7 +87,7 @@ func (r Results) WritePlots(dir string) ([]string, error) {
 	var names []string
 	for _, p := range r.plots() {
 		name := filepath.Join(dir, p.name)
-		errs = append(errs, os.WriteFile(name, []byte(SVG(p.charts...)), 0o644)) //nolint:gosec // charts are for everybody
+		errs = append(errs, os.WriteFile(name, []byte(chart.SVG(p.charts...)), 0o644)) //nolint:gosec // charts are for everybody
 		names = append(names, name)
 	}
 	return names, errors.Join(errs...)

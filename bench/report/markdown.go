@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/bench"
+	"github.com/limpet-dev/limpet/internal/chart"
 )
 
 // Lines before and after the part of a Markdown file that [Insert] replaces.
@@ -135,13 +136,13 @@ func formatSeconds(v float64) string {
 func (r Results) writeOneTask(b *strings.Builder) {
 	var rows [][]string
 	row := func(name string, x *bench.Result, share string) {
-		rows = append(rows, slices.Concat([]string{name, shortNumber(numericParam(x, "outstanding")), withCommas(x.RunsPerSecond)}, formatPercentiles(&x.Figures),
+		rows = append(rows, slices.Concat([]string{name, chart.ShortNumber(numericParam(x, "outstanding")), withCommas(x.RunsPerSecond)}, formatPercentiles(&x.Figures),
 			[]string{formatSeconds(x.NodesCPU), formatSeconds(x.ClientCPU), share}))
 	}
 	for _, x := range slices.Concat(r["throughput"], r["bulk"]) {
 		name := "one run in a call"
 		if batch := numericParam(x, "batch"); batch > 0 {
-			name = shortNumber(batch) + " runs in a call"
+			name = chart.ShortNumber(batch) + " runs in a call"
 		}
 		share := ""
 		if c := r.ceilingFor(x); c != nil && c.RunsPerSecond > 0 && numericParam(x, "outstanding") >= numericParam(c, "outstanding") {
@@ -153,11 +154,11 @@ func (r Results) writeOneTask(b *strings.Builder) {
 	for _, c := range r["ceiling"] {
 		name := "ceiling, one run in a call"
 		if batch := numericParam(c, "batch"); batch > 1 {
-			name = "ceiling, " + shortNumber(batch) + " runs in a call"
+			name = "ceiling, " + chart.ShortNumber(batch) + " runs in a call"
 		}
 		row(name, c, "")
 		log = fmt.Sprintf("The ceiling is what the machine can do if the server has no logic, see [Method](#method). Without a replicated log, it is %s runs/s. The log alone commits %s commands/s of %s bytes, in %s entries/s.",
-			withCommas(c.Extra["stub_runs_per_second"]), withCommas(c.CommandsPerSecond), shortNumber(numericParam(c, "command_bytes")), withCommas(c.Extra["log_entries_per_second"]))
+			withCommas(c.Extra["stub_runs_per_second"]), withCommas(c.CommandsPerSecond), chart.ShortNumber(numericParam(c, "command_bytes")), withCommas(c.Extra["log_entries_per_second"]))
 	}
 	writeTable(b, "One-task runs", log, []string{
 		"trigger", "runs in flight", "runs/s", "p50 ms", "p90 ms", "p99 ms", "p99.9 ms", "CPU seconds per 1,000 runs: nodes", "client", "share of the ceiling",
@@ -170,13 +171,13 @@ func (r Results) writeOtherWorkloads(b *strings.Builder) {
 		rows = append(rows, slices.Concat([]string{name, withCommas(x.RunsPerSecond)}, formatPercentiles(&x.Figures), []string{formatSeconds(x.NodesCPU)}))
 	}
 	for _, x := range r["latency"] {
-		row("one-task runs at a fixed rate of "+shortNumber(numericParam(x, "rate"))+"/s", x)
+		row("one-task runs at a fixed rate of "+chart.ShortNumber(numericParam(x, "rate"))+"/s", x)
 	}
 	for _, x := range r["dag"] {
-		row(fmt.Sprintf("two parallel tasks and a third that needs both, %s; %s runs in flight", strings.ToUpper(fmt.Sprint(x.Params["sticky"])), shortNumber(numericParam(x, "outstanding"))), x)
+		row(fmt.Sprintf("two parallel tasks and a third that needs both, %s; %s runs in flight", strings.ToUpper(fmt.Sprint(x.Params["sticky"])), chart.ShortNumber(numericParam(x, "outstanding"))), x)
 	}
 	for _, x := range r["fanout"] {
-		row(fmt.Sprintf("a parent with %s sticky children; %s parents in flight", shortNumber(numericParam(x, "children")), shortNumber(numericParam(x, "outstanding"))), x)
+		row(fmt.Sprintf("a parent with %s sticky children; %s parents in flight", chart.ShortNumber(numericParam(x, "children")), chart.ShortNumber(numericParam(x, "outstanding"))), x)
 	}
 	writeTable(b, "Other workloads", "", []string{"workload", "runs/s", "p50 ms", "p90 ms", "p99 ms", "p99.9 ms", "CPU seconds per 1,000 runs: nodes"}, rows)
 }
@@ -218,7 +219,7 @@ func describeTurns(x *bench.Result) string {
 		return ""
 	}
 	return fmt.Sprintf(" Each row has its own cluster and is measured in turns with the first row (%s turns after a warm-up turn). "+
-		"The ratios compare a row with the first row: median [minimum, maximum].", shortNumber(numericParam(x, "turns")))
+		"The ratios compare a row with the first row: median [minimum, maximum].", chart.ShortNumber(numericParam(x, "turns")))
 }
 
 // formatRatio formats the ratio between a figure of this phase and the same figure of the first phase. It returns "" for
@@ -251,7 +252,7 @@ func (r Results) writeFailover(b *strings.Builder) {
 		errs += n
 	}
 	about := fmt.Sprintf("%s leaders killed (SIGKILL) under %s runs/s: %s runs, %s lost, %s tasks executed twice, %s failed, %s never accepted; %s calls failed and were repeated.",
-		shortNumber(numericParam(x, "kills")), shortNumber(numericParam(x, "rate")), withCommas(float64(x.Runs)), withCommas(x.Extra["lost_runs"]), withCommas(x.Extra["doubled_tasks"]),
+		chart.ShortNumber(numericParam(x, "kills")), chart.ShortNumber(numericParam(x, "rate")), withCommas(float64(x.Runs)), withCommas(x.Extra["lost_runs"]), withCommas(x.Extra["doubled_tasks"]),
 		withCommas(float64(x.Failed)), withCommas(x.Extra["not_accepted_runs"]), withCommas(float64(errs)))
 	writeTable(b, "Failover", about, []string{"ms", "p50", "p90", "p99", "max"}, rows)
 }
@@ -279,6 +280,6 @@ func (r Results) writeOverload(b *strings.Builder) {
 		rows = append(rows, []string{c.name, withCommas(x.Extra[c.key] / c.unit)})
 	}
 	rows = append(rows, []string{"time until the throughput is normal again, s", fmt.Sprintf("%.1f", x.Extra["recovery_seconds"])})
-	about := fmt.Sprintf("%s times as many calls as the cluster can handle, for %s s.", shortNumber(numericParam(x, "factor")), shortNumber(numericParam(x, "seconds")))
+	about := fmt.Sprintf("%s times as many calls as the cluster can handle, for %s s.", chart.ShortNumber(numericParam(x, "factor")), chart.ShortNumber(numericParam(x, "seconds")))
 	writeTable(b, "Overload", about, []string{"", ""}, rows)
 }

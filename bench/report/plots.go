@@ -6,17 +6,18 @@ import (
 	"strconv"
 
 	"github.com/limpet-dev/limpet/bench"
+	"github.com/limpet-dev/limpet/internal/chart"
 )
 
 type plot struct {
 	name    string
 	caption string
-	charts  []Chart
+	charts  []chart.Chart
 }
 
 // plots returns the plots for which there are results, in the order of the documentation.
 func (r Results) plots() (out []plot) {
-	add := func(name, about string, charts ...Chart) {
+	add := func(name, about string, charts ...chart.Chart) {
 		for _, c := range charts {
 			if len(c.Lines) == 0 {
 				return
@@ -43,60 +44,58 @@ func (r Results) plots() (out []plot) {
 }
 
 // throughputCharts returns two charts: how the throughput and the latency depend on the number of runs in flight.
-func (r Results) throughputCharts() []Chart {
+func (r Results) throughputCharts() []chart.Chart {
 	list := r["throughput"]
-	rate := Chart{Title: "One-task runs per second", XLabel: "runs in flight"}
-	times := Chart{Title: "Latency, ms", XLabel: "runs in flight"}
-	runs, top := Line{Name: "three nodes"}, Line{Name: "ceiling of the machine"}
-	p50, p99 := Line{Name: "p50"}, Line{Name: "p99"}
+	rate := chart.Chart{Title: "One-task runs per second", XLabel: "runs in flight"}
+	times := chart.Chart{Title: "Latency, ms", XLabel: "runs in flight"}
+	runs, top := chart.Line{Name: "three nodes"}, chart.Line{Name: "ceiling of the machine"}
+	p50, p99 := chart.Line{Name: "p50"}, chart.Line{Name: "p99"}
 	for i, m := range list {
 		at := float64(i)
-		place := shortNumber(numericParam(m, "outstanding"))
+		place := chart.ShortNumber(numericParam(m, "outstanding"))
 		rate.Categories, times.Categories = append(rate.Categories, place), append(times.Categories, place)
-		runs.add(at, m.RunsPerSecond)
-		p50.add(at, m.P50)
-		p99.add(at, m.P99)
+		runs.Add(at, m.RunsPerSecond)
+		p50.Add(at, m.P50)
+		p99.Add(at, m.P99)
 		if c := r.ceilingFor(m); c != nil {
-			top.add(at, c.RunsPerSecond)
+			top.Add(at, c.RunsPerSecond)
 		}
 	}
-	rate.Lines = []Line{runs}
+	rate.Lines = []chart.Line{runs}
 	if len(top.Y) > 0 {
 		rate.Lines = append(rate.Lines, top)
 	}
-	times.Lines = []Line{p50, p99}
-	return []Chart{rate, times}
+	times.Lines = []chart.Line{p50, p99}
+	return []chart.Chart{rate, times}
 }
-
-func (l *Line) add(x, y float64) { l.X, l.Y = append(l.X, x), append(l.Y, y) }
 
 // phaseCharts returns charts of the throughput, the latency and the processor time in each phase of a workload. The
 // parameter label describes the x axis.
-func phaseCharts(r *bench.Result, label string) []Chart {
-	rate := Chart{Title: "Runs per second", XLabel: label}
-	times := Chart{Title: "Latency, ms", XLabel: label}
-	cost := Chart{Title: "CPU seconds of the nodes per 1,000 runs", XLabel: label}
-	var runs, p50, p99, cpu Line
+func phaseCharts(r *bench.Result, label string) []chart.Chart {
+	rate := chart.Chart{Title: "Runs per second", XLabel: label}
+	times := chart.Chart{Title: "Latency, ms", XLabel: label}
+	cost := chart.Chart{Title: "CPU seconds of the nodes per 1,000 runs", XLabel: label}
+	var runs, p50, p99, cpu chart.Line
 	for i, p := range r.Phases {
 		at := float64(i)
-		for _, c := range []*Chart{&rate, &times, &cost} {
-			c.Categories = append(c.Categories, shortNumber(p.X))
+		for _, c := range []*chart.Chart{&rate, &times, &cost} {
+			c.Categories = append(c.Categories, chart.ShortNumber(p.X))
 		}
-		runs.add(at, p.RunsPerSecond)
-		p50.add(at, p.P50)
-		p99.add(at, p.P99)
-		cpu.add(at, p.NodesCPU)
+		runs.Add(at, p.RunsPerSecond)
+		p50.Add(at, p.P50)
+		p99.Add(at, p.P99)
+		cpu.Add(at, p.NodesCPU)
 	}
 	runs.Name, p50.Name, p99.Name, cpu.Name = "runs per second", "p50", "p99", "all nodes"
-	rate.Lines, times.Lines, cost.Lines = []Line{runs}, []Line{p50, p99}, []Line{cpu}
+	rate.Lines, times.Lines, cost.Lines = []chart.Line{runs}, []chart.Line{p50, p99}, []chart.Line{cpu}
 	if slices.Max(cpu.Y) == 0 {
-		return []Chart{rate, times}
+		return []chart.Chart{rate, times}
 	}
-	return []Chart{rate, times, cost}
+	return []chart.Chart{rate, times, cost}
 }
 
-func killsChart(r *bench.Result) Chart {
-	gap, first := Line{Name: "longest time without an assignment", Dots: true}, Line{Name: "from the kill to the first assignment of a newer run", Dots: true}
+func killsChart(r *bench.Result) chart.Chart {
+	gap, first := chart.Line{Name: "longest time without an assignment", Dots: true}, chart.Line{Name: "from the kill to the first assignment of a newer run", Dots: true}
 	var gaps, firsts []float64
 	for _, p := range r.Series {
 		gaps, firsts = append(gaps, p.GapMS), append(firsts, p.FirstMS)
@@ -104,27 +103,27 @@ func killsChart(r *bench.Result) Chart {
 	slices.Sort(gaps)
 	slices.Sort(firsts)
 	for i := range gaps {
-		gap.add(float64(i+1), gaps[i])
-		first.add(float64(i+1), firsts[i])
+		gap.Add(float64(i+1), gaps[i])
+		first.Add(float64(i+1), firsts[i])
 	}
-	return Chart{Title: strconv.Itoa(len(gaps)) + " leaders killed: ms", XLabel: "kills, sorted", Lines: []Line{gap, first}}
+	return chart.Chart{Title: strconv.Itoa(len(gaps)) + " leaders killed: ms", XLabel: "kills, sorted", Lines: []chart.Line{gap, first}}
 }
 
-func overloadCharts(r *bench.Result) []Chart {
+func overloadCharts(r *bench.Result) []chart.Chart {
 	const mib = 1 << 20
-	rate := Chart{Title: "Per second", XLabel: "seconds"}
-	memory := Chart{Title: "Memory of the nodes, MiB", XLabel: "seconds"}
-	sent, done, refused, rss := Line{Name: "calls sent"}, Line{Name: "runs finished"}, Line{Name: "calls refused"}, Line{Name: "all nodes"}
+	rate := chart.Chart{Title: "Per second", XLabel: "seconds"}
+	memory := chart.Chart{Title: "Memory of the nodes, MiB", XLabel: "seconds"}
+	sent, done, refused, rss := chart.Line{Name: "calls sent"}, chart.Line{Name: "runs finished"}, chart.Line{Name: "calls refused"}, chart.Line{Name: "all nodes"}
 	for _, p := range r.Series {
-		sent.add(p.Second, p.Sent)
-		done.add(p.Second, p.Runs)
-		refused.add(p.Second, p.Refused)
-		rss.add(p.Second, float64(p.RSS)/mib)
+		sent.Add(p.Second, p.Sent)
+		done.Add(p.Second, p.Runs)
+		refused.Add(p.Second, p.Refused)
+		rss.Add(p.Second, float64(p.RSS)/mib)
 	}
 	if len(sent.Y) == 0 {
-		return []Chart{{}}
+		return []chart.Chart{{}}
 	}
-	rate.Title = fmt.Sprintf("Calls and runs per second, at %s times the capacity", shortNumber(numericParam(r, "factor")))
-	rate.Lines, memory.Lines = []Line{sent, done, refused}, []Line{rss}
-	return []Chart{rate, memory}
+	rate.Title = fmt.Sprintf("Calls and runs per second, at %s times the capacity", chart.ShortNumber(numericParam(r, "factor")))
+	rate.Lines, memory.Lines = []chart.Line{sent, done, refused}, []chart.Line{rss}
+	return []chart.Chart{rate, memory}
 }

@@ -114,6 +114,7 @@ func TestLoadFailsWithoutResults(t *testing.T) {
 }
 
 func TestPlotsAreValidAndInsideFrame(t *testing.T) {
+	const left, right, top, bottom = 70, 700, 56, 236 // the area between the axes, in pixels
 	r, err := Load(writeSampleResults(t))
 	if err != nil {
 		t.Fatal(err)
@@ -146,8 +147,8 @@ func TestPlotsAreValidAndInsideFrame(t *testing.T) {
 			for _, a := range el.Attr {
 				v, err := strconv.ParseFloat(a.Value, 64)
 				switch {
-				case a.Name.Local == "cx" && (err != nil || v < leftMargin || v > chartWidth-rightMargin),
-					a.Name.Local == "cy" && (err != nil || v < topMargin || v > chartHeight-bottomMargin):
+				case a.Name.Local == "cx" && (err != nil || v < left || v > right),
+					a.Name.Local == "cy" && (err != nil || v < top || v > bottom):
 					t.Errorf("%s: a point has %s = %s, which is outside of the chart", name, a.Name.Local, a.Value)
 				}
 			}
@@ -158,23 +159,10 @@ func TestPlotsAreValidAndInsideFrame(t *testing.T) {
 	}
 }
 
-func TestAxisSteps(t *testing.T) {
-	for most, want := range map[float64]float64{1: 0.2, 9: 2, 100: 20, 8000: 2000, 0.04: 0.01, 12: 5} {
-		if got := tickStep(most); got < 0.999*want || got > 1.001*want {
-			t.Errorf("step for %v is %v, want %v", most, got, want)
-		}
-	}
-}
-
 func TestNumberFormats(t *testing.T) {
 	for v, want := range map[float64]string{0: "0", 12: "12", 999: "999", 1000: "1,000", 1234567: "1,234,567", -1234: "-1,234"} {
 		if got := withCommas(v); got != want {
 			t.Errorf("withCommas(%v) is %q, want %q", v, got, want)
-		}
-	}
-	for v, want := range map[float64]string{0.2: "0.2", 64: "64", 1000: "1000", 10_000: "10 k", 1_000_000: "1 M", 2_500_000: "2.5 M"} {
-		if got := shortNumber(v); got != want {
-			t.Errorf("shortNumber(%v) is %q, want %q", v, got, want)
 		}
 	}
 }

@@ -4,31 +4,24 @@ import (
 	"bytes"
 	"fmt"
 	"html"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
-)
 
-// Sizes of the timeline in pixels.
-const (
-	labelWidth = 170
-	chartWidth = 1000
-	rowHeight  = 18
-	plotHeight = 90
+	"github.com/limpet-dev/limpet/internal/chart"
 )
 
 func itoa[T ~int | ~int64 | ~uint64](n T) string { return strconv.FormatInt(int64(n), 10) }
 
-const pageCSS = `:root{color-scheme:light dark;--bg:#fff;--fg:#1b1f24;--soft:#5b6570;--line:#d9dee3;--up:#b9dcc4;--leads:#2f7d4f;--frozen:#8fb3e0;--fault:#e0913c;--bad:#c62f2f;--a:#3f76c4;--b:#2f7d4f}
-@media(prefers-color-scheme:dark){:root{--bg:#15181c;--fg:#e4e8ec;--soft:#98a2ad;--line:#343b43;--up:#2d4a38;--leads:#5cb883;--frozen:#446a9c;--fault:#c07a2c;--bad:#f06a6a;--a:#6b9fe6;--b:#5cb883}}
+const pageCSS = `:root{color-scheme:light dark;--bg:#fff;--fg:#1b1f24;--soft:#5b6570;--line:#d9dee3;--up:#b9dcc4;--leads:#2f7d4f;--frozen:#8fb3e0;--fault:#e0913c;--bad:#c62f2f}
+@media(prefers-color-scheme:dark){:root{--bg:#15181c;--fg:#e4e8ec;--soft:#98a2ad;--line:#343b43;--up:#2d4a38;--leads:#5cb883;--frozen:#446a9c;--fault:#c07a2c;--bad:#f06a6a}}
 body{font:15px/1.45 system-ui,sans-serif;background:var(--bg);color:var(--fg);max-width:1220px;margin:24px auto;padding:0 16px}
 h1{font-size:22px;margin:0 0 4px}h2{font-size:16px;margin:24px 0 8px}p{margin:4px 0}.soft{color:var(--soft)}
 .kept{color:var(--leads);font-weight:600}.broken{color:var(--bad);font-weight:600}
 .figures{display:flex;flex-wrap:wrap;gap:8px 28px;margin:14px 0}.figures div b{display:block;font-size:20px}
-.wide{overflow-x:auto}svg{display:block}svg text{fill:var(--fg);font:12px system-ui,sans-serif}svg .soft{fill:var(--soft)}
-.up{fill:var(--up)}.leads{fill:var(--leads)}.frozen{fill:var(--frozen)}.fault{fill:var(--fault)}.exit{fill:var(--fg)}.grid{stroke:var(--line)}
-.pa{fill:none;stroke:var(--a);stroke-width:1.5}.pb{fill:none;stroke:var(--b);stroke-width:1.5}.mark{stroke:var(--bad);stroke-width:2}
+.wide{overflow-x:auto}svg{display:block}
+.up{fill:var(--up)}.leads{fill:var(--leads)}.frozen{fill:var(--frozen)}.fault{fill:var(--fault)}.exit{fill:var(--fg)}
+.calm{stroke:var(--soft);stroke-dasharray:4 3}.mark{stroke:var(--bad);stroke-width:2}
 table{border-collapse:collapse}td,th{text-align:left;padding:3px 16px 3px 0;border-bottom:1px solid var(--line);vertical-align:top}td.n{text-align:right}
 .cols{display:flex;flex-wrap:wrap;gap:8px 48px}.key span{display:inline-block;width:12px;height:12px;margin:0 4px 0 14px;vertical-align:-1px}`
 
@@ -86,7 +79,7 @@ func htmlPage(r *Report) []byte {
 	r.writeProblems(&b)
 	b.WriteString("<h2>Timeline</h2>" +
 		`<p class="key soft"><span style="background:var(--up)"></span>runs<span style="background:var(--leads)"></span>leads<span style="background:var(--frozen)"></span>frozen<span style="background:var(--fault)"></span>fault<span style="background:var(--fg)"></span>end of a process<span style="background:var(--bad)"></span>violation</p>`)
-	r.chart.svg(&b)
+	b.WriteString(`<div class="wide">` + chart.SVG(r.timeline) + "</div>")
 	b.WriteString(`<h2>Counts</h2><div class="cols">`)
 	for _, t := range []struct {
 		title  string
@@ -116,69 +109,4 @@ func (r *Report) writeProblems(b *bytes.Buffer) {
 		fmt.Fprintf(b, "<tr><td>run<td><td>%s", html.EscapeString(text))
 	}
 	b.WriteString("</table>")
-}
-
-// svg writes the timeline as an SVG image.
-func (c *chart) svg(b *bytes.Buffer) {
-	height := plotHeight + 30 + rowHeight*len(c.rows) + 24*3 + 20
-	scale := chartWidth / max(1, c.seconds)
-	x := func(s float64) float64 { return labelWidth + s*scale }
-	fmt.Fprintf(b, `<div class="wide"><svg width="%d" height="%d" role="img" aria-label="timeline">`, labelWidth+chartWidth+20, height)
-	step := float64(gridStep(c.seconds))
-	for s := 0.0; s <= c.seconds; s += step {
-		fmt.Fprintf(b, `<line class="grid" x1="%.1f" y1="14" x2="%.1f" y2="%d"/><text class="soft" x="%.1f" y="10">%.0f s</text>`, x(s), x(s), height, x(s)+2, s)
-	}
-	if c.faultsEndedAt > 0 {
-		fmt.Fprintf(b, `<line class="grid" x1="%.1f" y1="14" x2="%.1f" y2="%d" stroke-dasharray="4 3"/><text class="soft" x="%.1f" y="26">faults ended</text>`, x(c.faultsEndedAt), x(c.faultsEndedAt), height, x(c.faultsEndedAt)+3)
-	}
-	c.plot(b, x)
-	y := plotHeight + 30
-	group := ""
-	for _, r := range c.rows {
-		if r.group != group {
-			group = r.group
-			y += 20
-			fmt.Fprintf(b, `<text class="soft" x="0" y="%d">%s</text>`, y-4, group)
-		}
-		fmt.Fprintf(b, `<text x="8" y="%d">%s</text>`, y+12, html.EscapeString(r.name))
-		for _, bar := range r.bars {
-			top, tall := y+2, rowHeight-5
-			if bar.class == "leads" || bar.class == "frozen" {
-				top, tall = y+5, rowHeight-11
-			}
-			fmt.Fprintf(b, `<rect class="%s" x="%.1f" y="%d" width="%.1f" height="%d"><title>%.1f to %.1f s: %s</title></rect>`,
-				bar.class, x(bar.from), top, max(2, (bar.to-bar.from)*scale), tall, bar.from, bar.to, html.EscapeString(bar.text))
-		}
-		y += rowHeight
-	}
-	for _, m := range c.violationMarks {
-		fmt.Fprintf(b, `<line class="mark" x1="%.1f" y1="14" x2="%.1f" y2="%d"><title>%s</title></line>`, x(m.at), x(m.at), height, html.EscapeString(m.text))
-	}
-	b.WriteString("</svg></div>")
-}
-
-// plot draws how many runs started and finished in each second.
-func (c *chart) plot(b *bytes.Buffer, x func(float64) float64) {
-	top := max(1, slices.Max(append(slices.Clone(c.started), c.finished...)))
-	line := func(class string, counts []int) {
-		var d strings.Builder
-		for s, n := range counts {
-			fmt.Fprintf(&d, "%.1f,%.1f ", x(float64(s)+0.5), 20+float64(plotHeight)*(1-float64(n)/float64(top)))
-		}
-		fmt.Fprintf(b, `<polyline class="%s" points="%s"/>`, class, d.String())
-	}
-	line("pa", c.started)
-	line("pb", c.finished)
-	fmt.Fprintf(b, `<text class="soft" x="0" y="26">runs per second</text><text class="soft" x="%d" y="30" text-anchor="end">%d</text>`, labelWidth-6, top)
-	fmt.Fprintf(b, `<text x="8" y="50" style="fill:var(--a)">started</text><text x="8" y="66" style="fill:var(--b)">finished</text>`)
-}
-
-// gridStep returns the time between two vertical lines of the timeline in seconds.
-func gridStep(seconds float64) int {
-	for _, t := range []int{1, 2, 5, 10, 30, 60, 300} {
-		if seconds/float64(t) <= 16 {
-			return t
-		}
-	}
-	return 600
 }

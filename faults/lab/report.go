@@ -10,6 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/faults/check"
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/internal/chart"
 )
 
 // Report is the result of a run of the lab.
@@ -57,7 +58,7 @@ type Report struct {
 	// Errors contains errors of the scenario and of the lab.
 	Errors []string `json:"broken,omitempty"`
 
-	chart chart
+	timeline chart.Chart
 }
 
 // OK reports whether there are no violations and no errors.
@@ -83,7 +84,7 @@ func (l *Lab) newReport(s Scenario, h history.History, violations []check.Violat
 		r.TotalFaults += n
 	}
 	r.count(h)
-	r.chart = newChart(l, h, violations)
+	r.timeline = newTimeline(l, h, violations)
 	return r
 }
 

@@ -71,7 +71,7 @@ var layers = []layer{
 	{dir: "tests/liveness", allowedDirs: []string{"faults/lab"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// The benchmark can measure any server with the same API, so it imports only the API.
 	// bench/ceiling compares it with a plain replicated log.
-	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "internal/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
+	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "internal/chart", "internal/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
 	{dir: "bench/ceiling", allowedDirs: []string{"api"}, deniedLibs: []string{memberlistLib}, testOnlyDirs: []string{"bench"}},
 	{dir: "cmd", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "bench", "faults/lab"}, deniedLibs: []string{raftLib, metricsLib}},
 	{dir: "faults", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "cmd"}},
