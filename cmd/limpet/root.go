@@ -20,12 +20,6 @@ type stdio struct {
 	out, err io.Writer
 }
 
-// newRoot returns the root command with all its subcommands.
-func newRoot(io stdio) *cobra.Command {
-	root, _ := newCommandTree(io)
-	return root
-}
-
 // newCommandTree returns the root command, and the client that its subcommands share.
 func newCommandTree(io stdio) (*cobra.Command, *client) {
 	root := &cobra.Command{

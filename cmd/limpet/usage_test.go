@@ -5,6 +5,7 @@ import (
 	"io"
 	"testing"
 
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 )
 
@@ -25,4 +26,10 @@ func TestExpectedValue(t *testing.T) {
 			t.Errorf("%s: %v, want %q", c.arg, e, c.want)
 		}
 	}
+}
+
+// newRoot returns the root command with all its subcommands.
+func newRoot(io stdio) *cobra.Command {
+	root, _ := newCommandTree(io)
+	return root
 }

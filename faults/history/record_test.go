@@ -2,8 +2,8 @@ package history_test
 
 import (
 	"bytes"
+	"encoding/json"
 	"reflect"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -12,10 +12,9 @@ import (
 	"github.com/limpet-dev/limpet/faults/history"
 )
 
-func TestReadReturnsWrittenEvents(t *testing.T) {
+func TestWriteWritesOneLineForEachRecordedEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var file bytes.Buffer
-		r := history.NewRecorder(&file)
+		r := history.NewRecorder()
 		var wg sync.WaitGroup
 		for range 20 {
 			wg.Go(func() { r.Add(history.Event{Kind: history.TaskBegin, Worker: "w", Attempt: 2, Epoch: 3}) })
@@ -23,35 +22,26 @@ func TestReadReturnsWrittenEvents(t *testing.T) {
 		wg.Wait()
 		time.Sleep(time.Second)
 		r.Add(history.Event{Kind: history.DeadlineExpired, Since: time.Second, Limit: time.Minute})
-		if err := r.Err(); err != nil {
-			t.Fatal(err)
-		}
 		want := r.History()
 		if len(want) != 21 || want[20].At != time.Second {
 			t.Fatalf("got %d events, the last at %v; want 21 and 1s", len(want), want[len(want)-1].At)
 		}
-		got, err := history.Read(&file)
-		if err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("Read returned %v, %v; want %v", got, err, want)
-		}
-		var again bytes.Buffer
-		if err := history.Write(&again, want); err != nil {
+		var file bytes.Buffer
+		if err := history.Write(&file, want); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := history.Read(&again); err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("after Write, Read returned %v, %v; want %v", got, err, want)
+		var got history.History
+		for line := range bytes.Lines(file.Bytes()) {
+			var e history.Event
+			if err := json.Unmarshal(line, &e); err != nil {
+				t.Fatal(err)
+			}
+			got = append(got, e)
+		}
+		if !reflect.DeepEqual(got, want) {
+			t.Errorf("the file contains %v, want %v", got, want)
 		}
 	})
-}
-
-func TestReadIgnoresIncompleteLastLine(t *testing.T) {
-	h, err := history.Read(strings.NewReader("{\"at\":5,\"kind\":\"worker.begin\"}\n{\"at\":6,\"ki"))
-	if err != nil || len(h) != 1 || h[0].At != 5 {
-		t.Errorf("Read returned %v, %v; want only the first event", h, err)
-	}
-	if _, err := history.Read(strings.NewReader("{}\nnothing\n{}\n")); err == nil || !strings.Contains(err.Error(), "line 2") {
-		t.Errorf("with a bad line in the middle, Read returned the error %v, want one that names line 2", err)
-	}
 }
 
 func TestSortKeepsOrderOfEqualTimes(t *testing.T) {

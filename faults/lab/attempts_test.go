@@ -48,7 +48,7 @@ func TestRepeatedCallIsNotCountedAsRefused(t *testing.T) {
 			compat.RegisterWorkflowServiceServer(server, &fakeWorkflowServer{codes: c.codes})
 			go func() { _ = server.Serve(ln) }()
 			t.Cleanup(server.Stop)
-			l := &Lab{history: history.NewRecorder(nil), token: "h." + base64.RawURLEncoding.EncodeToString([]byte(`{"sub":"707d0855-80ab-4e1f-a156-f1c4546cbf52"}`)) + ".s", nodes: []*node{{grpc: ln.Addr().String()}}}
+			l := &Lab{history: history.NewRecorder(), token: "h." + base64.RawURLEncoding.EncodeToString([]byte(`{"sub":"707d0855-80ab-4e1f-a156-f1c4546cbf52"}`)) + ".s", nodes: []*node{{grpc: ln.Addr().String()}}}
 			caller, err := l.newClient("c", l.token, 1)
 			if err != nil {
 				t.Fatal(err)

@@ -26,7 +26,7 @@ func TestLostLeaseIsComparedWithLatestLeaderStart(t *testing.T) {
 		{"long after the second start", 70 * s, 50 * s, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := newReplayer(history.NewRecorder(nil))
+			r := newReplayer(history.NewRecorder())
 			r.indexRecords(history.History{
 				{Kind: history.Leader, Term: 3, At: 50 * s}, {Kind: history.Leader, Term: 3, At: 10 * s}, {Kind: history.Leader, Term: 4, At: 20 * s},
 			}, nil)

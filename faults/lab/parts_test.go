@@ -146,7 +146,7 @@ func TestJournalsOfAllNodesMakeOneLog(t *testing.T) {
 	if err != nil || len(log) != 2 || len(hashes) != 2 {
 		t.Fatalf("the journals contain %d entries and %d hashes (error: %v), want 2 of each", len(log), len(hashes), err)
 	}
-	h := history.NewRecorder(nil)
+	h := history.NewRecorder()
 	if err := newReplayer(h).replayLog(log); err != nil {
 		t.Fatal(err)
 	}
@@ -188,7 +188,7 @@ func TestRunsThatLeftTheStateAreKept(t *testing.T) {
 		}
 		log = append(log, logRecord{index: uint64(i) + 1, term: 1, data: data})
 	}
-	h := history.NewRecorder(nil)
+	h := history.NewRecorder()
 	r := newReplayer(h)
 	if err := r.replayLog(log); err != nil {
 		t.Fatal(err)
@@ -224,7 +224,7 @@ func TestThePageShowsErrors(t *testing.T) {
 		{At: 2 * time.Second, Kind: history.NodeStop, Node: "node-1", Detail: "exit -1", Cause: syscall.SIGKILL.String()},
 		{At: 5 * time.Second, Kind: history.FaultEnd, Op: "node <killed>", Call: "f1"},
 	}
-	l := &Lab{history: history.NewRecorder(nil), nodes: []*node{{name: "node-1"}}}
+	l := &Lab{history: history.NewRecorder(), nodes: []*node{{name: "node-1"}}}
 	r := l.newReport(Scenario{Name: "random"}, h, nil)
 	if text := string(htmlPage(r)); !strings.Contains(text, "nothing was violated") || strings.Contains(text, "<killed>") || !strings.Contains(text, "leads in term 2") ||
 		!strings.Contains(text, "exit -1, stopped by the lab") {

@@ -253,7 +253,7 @@ func (l *Lab) prepare(useLoopback error) error {
 	for _, f := range old {
 		_ = os.Remove(f)
 	}
-	l.history = history.NewRecorder(nil)
+	l.history = history.NewRecorder()
 	l.recordedTasks = &taskRecords{dir: filepath.Join(dir, "evidence"), offsets: map[string]int64{}}
 	if useLoopback == nil {
 		l.links = newLinkFaults(l.cfg.Seed)
@@ -404,6 +404,3 @@ func (l *Lab) close() {
 	}
 	l.hostNetwork.close()
 }
-
-// Namespaces returns the reason why this process can't create network namespaces, or nil.
-func Namespaces() error { return namespacesError() }

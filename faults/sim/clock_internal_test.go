@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"io"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,7 +15,7 @@ import (
 // command to the log. The observer must not report that the schedule fired early.
 func TestTickOfPreviousLeaderIsNotEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		observer := newObserver(history.NewRecorder(io.Discard), cluster.LeaseConfig{}, t.Fatalf)
+		observer := newObserver(history.NewRecorder(), cluster.LeaseConfig{}, t.Fatalf)
 		observer.setClock("behind", -time.Hour, 0)
 		observer.recordWrite("right", &raft.Log{Index: 1, Term: 1})
 		time.Sleep(10 * time.Second)

@@ -55,7 +55,7 @@ type world struct {
 func newWorld(p *Plan, log io.Writer) *world {
 	normal := nettest.Quality{Delay: 200 * time.Microsecond, Jitter: 300 * time.Microsecond}
 	w := &world{
-		plan: p, recorder: history.NewRecorder(nil), log: log, processes: map[string]*nodeProcess{}, disks: map[string]*disk{}, nodeLocks: map[string]chan struct{}{}, applyDelays: map[string]time.Duration{}, oldBuilds: map[string]bool{},
+		plan: p, recorder: history.NewRecorder(), log: log, processes: map[string]*nodeProcess{}, disks: map[string]*disk{}, nodeLocks: map[string]chan struct{}{}, applyDelays: map[string]time.Duration{}, oldBuilds: map[string]bool{},
 		rng: rand.New(rand.NewPCG(p.Seed, 1)), net: nettest.New(rand.New(rand.NewPCG(p.Seed, 2)), normal), metrics: metrics.New("sim"), //nolint:gosec // repeatable on purpose
 	}
 	for i := range p.Nodes {

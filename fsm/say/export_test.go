@@ -1,6 +1,7 @@
 package say
 
 import (
+	"cmp"
 	"iter"
 	"maps"
 	"slices"
@@ -13,3 +14,23 @@ func AllGuides() iter.Seq[cause.Code] { return maps.Keys(guides) }
 
 // AllStored returns the codes that have a stored text, sorted.
 func AllStored() []cause.Code { return slices.Sorted(maps.Keys(storedSentences)) }
+
+// Known describes one code, for the list of all codes in the documentation.
+type Known struct {
+	Code  string
+	Class Class
+	About string
+}
+
+// AllKnown returns all codes with a description, sorted by class and name.
+func AllKnown() (out []Known) {
+	for code, g := range guides { //det:ok they are sorted below
+		if g.reasonsPageText != "" {
+			out = append(out, Known{code.Name(), g.class, g.reasonsPageText})
+		}
+	}
+	slices.SortFunc(out, func(a, b Known) int {
+		return cmp.Or(cmp.Compare(a.Class.Rank(), b.Class.Rank()), cmp.Compare(a.Code, b.Code), cmp.Compare(a.About, b.About))
+	})
+	return out
+}

@@ -303,23 +303,3 @@ func GuideTo(r cause.Reason, run, worker string) Guide {
 
 // ClassOf returns the class of the reason with the code c.
 func ClassOf(c cause.Code) Class { return cmp.Or(guides[c].class, Wait) }
-
-// Known describes one code, for the list of all codes in the documentation.
-type Known struct {
-	Code  string
-	Class Class
-	About string
-}
-
-// AllKnown returns all codes with a description, sorted by class and name.
-func AllKnown() (out []Known) {
-	for code, g := range guides { //det:ok they are sorted below
-		if g.reasonsPageText != "" {
-			out = append(out, Known{code.Name(), g.class, g.reasonsPageText})
-		}
-	}
-	slices.SortFunc(out, func(a, b Known) int {
-		return cmp.Or(cmp.Compare(a.Class.Rank(), b.Class.Rank()), cmp.Compare(a.Code, b.Code), cmp.Compare(a.About, b.About))
-	})
-	return out
-}

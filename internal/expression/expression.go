@@ -108,9 +108,6 @@ type Evaluator struct {
 	filter   cachedJSON
 }
 
-// New returns an evaluator for [Conditions].
-func New() (*Evaluator, error) { return NewFor(Conditions) }
-
 // NewFor returns an evaluator for a scope.
 func NewFor(scope Scope) (*Evaluator, error) {
 	env, err := environments[scope]()

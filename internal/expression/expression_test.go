@@ -15,7 +15,7 @@ import (
 
 func newEvaluator(tb testing.TB) *expression.Evaluator {
 	tb.Helper()
-	e, err := expression.New()
+	e, err := expression.NewFor(expression.Conditions)
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -211,7 +211,7 @@ func TestRandomExpressionsStayWithinTheirSteps(t *testing.T) {
 			t.Skip("no expression")
 		}
 		const steps = 5000
-		e, err := expression.New()
+		e, err := expression.NewFor(expression.Conditions)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -76,17 +76,6 @@ func InvalidBecause(field, value string, err error, hint string) error {
 	return invalid
 }
 
-// AddFieldPrefix adds a prefix to the field if err is an [*Error]. Callers use it to add the position of a
-// list element, for example.
-func AddFieldPrefix(prefix string, err error) error {
-	if e, ok := errors.AsType[*Error](err); ok {
-		under := *e
-		under.Field = prefix + e.Field
-		return &under
-	}
-	return err
-}
-
 // Cut returns the beginning of a text, up to the given number of bytes. It does not cut inside of a
 // character.
 func Cut(text string, limit int) string {

@@ -230,13 +230,10 @@ func TestNumbers(t *testing.T) {
 func TestErrorContainsPositionAndShortValue(t *testing.T) {
 	const most = 200
 	for value, want := range map[string]string{strings.Repeat("x", most): strings.Repeat("x", most), strings.Repeat("x", most+1): strings.Repeat("x", most) + "..."} {
-		err := input.AddFieldPrefix("tasks[2].", input.Invalid("name", value, "must be short", "cut it"))
+		err := input.Invalid("tasks[2].name", value, "must be short", "cut it")
 		if got := `tasks[2].name "` + want + `": must be short; cut it`; err.Error() != got {
 			t.Errorf("got %s, want %s", err, got)
 		}
-	}
-	if other := errors.New("no field"); !errors.Is(input.AddFieldPrefix("x.", other), other) {
-		t.Error("Under changed an error that has no field")
 	}
 }
 

@@ -1,0 +1,4 @@
+package lab
+
+// Namespaces returns the reason why this process can't create network namespaces, or nil.
+func Namespaces() error { return namespacesError() }
