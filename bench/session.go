@@ -4,10 +4,13 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/google/uuid"
+
+	"github.com/limpet-dev/limpet/internal/choice"
 )
 
 // Options contains the options that all workloads have.
@@ -40,7 +43,7 @@ func (o *Options) Check() error {
 		{o.Warmup < 0, "warmup", o.Warmup, "0s or more"},
 		{o.Runs < 0, "runs", o.Runs, "0 or more; 0 uses --duration"},
 		{o.Outstanding < 1 || o.Outstanding > maxOutstanding, "outstanding", o.Outstanding, fmt.Sprintf("1 to %d", maxOutstanding)},
-		{o.Sticky != "none" && o.Sticky != "soft" && o.Sticky != "hard", "sticky", o.Sticky, "none, soft or hard"},
+		{!slices.Contains(StickyStrategies(), o.Sticky), "sticky", o.Sticky, choice.Or(StickyStrategies())},
 	} {
 		if c.bad {
 			return &OptionError{c.name, fmt.Sprint(c.got), c.want}
@@ -150,3 +153,6 @@ func (s *targetSession) close(ctx context.Context) {
 	}
 	s.conns.Close()
 }
+
+// StickyStrategies returns the allowed values of Options.Sticky.
+func StickyStrategies() []string { return []string{"none", "soft", "hard"} }

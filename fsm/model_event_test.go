@@ -27,7 +27,7 @@ func (m *model) pushRandomEvent() {
 	e := modelEvent{
 		id: m.nextID(), key: rapid.SampledFrom([]string{"go", "gone", "stop"}).Draw(m.rt, "event"),
 		scope: rapid.SampledFrom([]string{"", "s1", "s2"}).Draw(m.rt, "scope"), team: rapid.SampledFrom([]string{"", "red", "blue"}).Draw(m.rt, "team"),
-		priority: int32(m.draw(0, 3, "priority")), onLost: definition.OnLost(m.draw(0, 4, "on lost")),
+		priority: int32(m.draw(0, 3, "priority")), onLost: definition.OnLost(m.draw(0, len(definition.OnLostNames()), "on lost")),
 	}
 	p := &limpetv1.Event{Id: e.id, Key: e.key, Scope: e.scope, Payload: []byte(`{}`), Priority: e.priority, OnLost: limpetv1.OnLost(e.onLost)}
 	if e.team != "" {

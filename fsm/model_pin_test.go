@@ -188,7 +188,7 @@ func (m *model) registerModelVersion(v *modelVersion) {
 }
 
 func (m *model) setRandomWorkflowPolicy() {
-	f, word := pick(m, m.flows, "workflow"), definition.OnLost(m.draw(0, 4, "on lost"))
+	f, word := pick(m, m.flows, "workflow"), definition.OnLost(m.draw(0, len(definition.OnLostNames()), "on lost"))
 	c := &limpetv1.SetWorkflow{TenantId: testTenant, Workflow: f.name, OnLost: limpetv1.OnLost(word), Actor: "ops"}
 	m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: c}}, func() modelAnswer {
 		switch {

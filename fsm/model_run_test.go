@@ -31,7 +31,7 @@ type modelSpec struct {
 }
 
 func (m *model) drawSpec() modelSpec {
-	s := modelSpec{id: m.nextID(), flow: pick(m, m.flows, "workflow"), priority: int32(m.draw(0, 3, "priority")), onLost: definition.OnLost(m.draw(0, 4, "on lost"))}
+	s := modelSpec{id: m.nextID(), flow: pick(m, m.flows, "workflow"), priority: int32(m.draw(0, 3, "priority")), onLost: definition.OnLost(m.draw(0, len(definition.OnLostNames()), "on lost"))}
 	if m.oneIn(20, "no such priority") {
 		s.priority = 4
 	}

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
@@ -113,7 +114,7 @@ func (l *randomCommands) applyRandomCommand() {
 }
 
 func (l *randomCommands) triggerRandomRun() {
-	spec := &limpetv1.RunSpec{RunId: l.newID(), Workflow: fmt.Sprint("w", l.drawIndex("workflow", 3)), Input: []byte(`{}`), Priority: int32(l.drawIndex("priority", 4)), OnLost: limpetv1.OnLost(l.drawIndex("on lost", 5))}
+	spec := &limpetv1.RunSpec{RunId: l.newID(), Workflow: fmt.Sprint("w", l.drawIndex("workflow", 3)), Input: []byte(`{}`), Priority: int32(l.drawIndex("priority", 4)), OnLost: limpetv1.OnLost(l.drawIndex("on lost", 1+len(definition.OnLostNames())))}
 	if held := l.drawHeldTaskRun(); held != nil && rapid.Bool().Draw(l.r, "child") {
 		spec.ParentRunId, spec.ParentTaskRunId, spec.ChildKey = string(held.Run), string(held.ID), fmt.Sprint(l.drawIndex("key", 3))
 	}

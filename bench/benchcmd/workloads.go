@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/limpet-dev/limpet/bench"
+	"github.com/limpet-dev/limpet/internal/choice"
 )
 
 // simpleWorkload is a workload that doesn't kill or restart nodes.
@@ -98,7 +99,7 @@ func (c *command) addFaultWorkloads(root *cobra.Command) {
 			cmd.Flags().DurationVar(&p.Spread, "spread", 0, "time from the end of the first sleep to the end of the last one")
 			cmd.Flags().BoolVar(&p.Kill, "kill", false, "kill the leader in the middle of --spread (needs --self-cluster)")
 			outstanding := cmd.Flags().Int("outstanding", 512, "maximum number of tasks that the workers execute at a time")
-			sticky := cmd.Flags().String("sticky", "none", "sticky strategy of the workflow: none, soft or hard")
+			sticky := stickyFlag(cmd, "none")
 			return workload{func(o *bench.Options) { o.Outstanding, o.Sticky = *outstanding, *sticky }, func(ctx context.Context, o *bench.Options, n bench.Cluster) (*bench.Result, error) {
 				return bench.Sleep(ctx, o, n, *p)
 			}}
@@ -117,7 +118,7 @@ func (c *command) addFaultWorkloads(root *cobra.Command) {
 // openLoopFlags adds the flags of workloads that start runs at a fixed rate. The returned function copies their values
 // to the benchmark options.
 func openLoopFlags(cmd *cobra.Command) func(*bench.Options) {
-	s := cmd.Flags().String("sticky", "none", "sticky strategy of the workflow: none, soft or hard")
+	s := stickyFlag(cmd, "none")
 	return func(o *bench.Options) { o.Outstanding, o.Sticky = 256, *s }
 }
 
@@ -126,6 +127,11 @@ func openLoopFlags(cmd *cobra.Command) func(*bench.Options) {
 func closedLoopFlags(cmd *cobra.Command, outstanding int, sticky string) func(*bench.Options) {
 	n := cmd.Flags().Int("outstanding", outstanding, "maximum number of unfinished runs at a time")
 	runs := cmd.Flags().Int("runs", 0, "number of runs to measure, instead of --duration")
-	s := cmd.Flags().String("sticky", sticky, "sticky strategy of the workflow: none, soft or hard")
+	s := stickyFlag(cmd, sticky)
 	return func(o *bench.Options) { o.Outstanding, o.Runs, o.Sticky = *n, *runs, *s }
+}
+
+// stickyFlag defines the flag --sticky with the given default value.
+func stickyFlag(cmd *cobra.Command, value string) *string {
+	return cmd.Flags().String("sticky", value, "sticky strategy of the workflow: "+choice.Or(bench.StickyStrategies()))
 }

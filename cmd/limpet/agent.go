@@ -15,6 +15,9 @@ import (
 	"github.com/limpet-dev/limpet/client/agent"
 )
 
+// agentLogLevels lists the levels of log/slog. Only nodes also have the level trace.
+const agentLogLevels = "debug, info, warn or error"
+
 func newAgent(c *client) *cobra.Command {
 	cfg := agent.Config{}
 	var state, restart, level string
@@ -41,7 +44,7 @@ executed. It is 0 if the program ended because the agent received SIGTERM or SIG
 			}
 			var least slog.Level
 			if err := least.UnmarshalText([]byte(level)); err != nil {
-				return &exitError{code: exitUsage, err: fmt.Errorf("--log-level is %q: must be debug, info, warn or error", level)}
+				return &exitError{code: exitUsage, err: fmt.Errorf("--log-level is %q: must be %s", level, agentLogLevels)}
 			}
 			cfg.Command, cfg.State, cfg.Restart, cfg.Version = args, agent.State(state), agent.Restart(restart), version()
 			cfg.Logger = slog.New(slog.NewTextHandler(c.io.err, &slog.HandlerOptions{Level: least}))
@@ -80,7 +83,7 @@ executed. It is 0 if the program ended because the agent received SIGTERM or SIG
 	f.StringVar(&cfg.GossipBind, "gossip", "", "listen address for gossip (default: the local IP address used to reach the nodes, with a free port)")
 	f.StringVar(&cfg.GossipAdvertise, "advertise-gossip", "", "address at which other machines reach --gossip")
 	f.BoolVar(&cfg.NoGossip, "no-gossip", false, "disable gossip")
-	f.StringVar(&level, "log-level", "info", "minimum level of log messages: debug, info, warn or error")
+	f.StringVar(&level, "log-level", "info", "minimum level of log messages: "+agentLogLevels)
 	return cmd
 }
 

@@ -11,16 +11,26 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
 // flagSuggestions returns the texts that the shell suggests for the values of flags. A word in upper case, such as
 // WORKER, stands for the objects of this kind in the cluster. Words in lower case are the allowed values.
 func flagSuggestions() map[string]string {
+	words := func(names []string) string { return strings.ToLower(strings.Join(names, " ")) }
 	return map[string]string{
 		"worker": "WORKER", "to": "WORKER", "workflow": "WORKFLOW", "context": "CONTEXT",
-		"output": strings.Join(output.Formats(), " "), "on-lost": "wait fail repin restart", "role": "worker read client sdk operate admin",
-		"status": "queued running completed failed cancelled", "lease": "live suspect lost", "mode": "active paused draining",
+		"output":  words(output.Formats()),
+		"on-lost": words(definition.OnLostNames()),
+		"role":    words(choice.Names(auth.Roles())),
+		"status":  words(choice.Names(runfilter.AllStatuses())),
+		"lease":   words(choice.Names(state.LeaseStates())),
+		"mode":    words(choice.Names(state.Modes())),
 	}
 }
 

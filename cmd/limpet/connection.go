@@ -14,6 +14,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/textfile"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
@@ -32,7 +34,7 @@ func (c *client) bindFlags(root *cobra.Command) {
 	f.StringVar(&c.tokenFile, "token-file", "", "`file` that contains the token")
 	f.StringVar(&c.token, "token", "", "`token`; other users can see it in the process list, so prefer --token-file or LIMPET_TOKEN")
 	f.StringVar(&c.context, "context", "", "`name` of the context to use, see limpet context")
-	f.StringVarP(&c.output, "output", "o", "table", "output `format`: table, wide, json, jsonl or yaml")
+	f.StringVarP(&c.output, "output", "o", "table", "output `format`: "+choice.Or(output.Formats()))
 	f.BoolVar(&c.noHeaders, "no-headers", false, "print tables without the header row")
 	f.DurationVar(&c.timeout, "timeout", 15*time.Second, "maximum time to wait for an answer")
 	f.StringVar(&c.tls.TLS, "tls", "", "connect with TLS: true or false (default LIMPET_TLS)")

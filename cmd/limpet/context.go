@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/textfile"
@@ -95,7 +96,7 @@ func unknownContextError(name string, b *contextStore) error {
 	if near := input.Closest(name, b.Names()); near != "" {
 		return fmt.Errorf("unknown context %q; did you mean %q?", name, near)
 	}
-	return fmt.Errorf("unknown context %q: must be %s", name, joinWithOr(b.Names()))
+	return fmt.Errorf("unknown context %q: must be %s", name, choice.Or(b.Names()))
 }
 
 func (c *client) addContext(name string) error {

@@ -3,9 +3,11 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/devcluster/demo"
 	"github.com/limpet-dev/limpet/internal/textfile"
@@ -51,8 +53,8 @@ func (s *settings) oidcConfig() (*dashboard.OIDC, error) {
 	}
 	for _, pair := range s.OIDCRoles {
 		group, role, _ := strings.Cut(pair, "=")
-		if r := auth.Role(role); group == "" || !r.May(auth.RequiredPermissions("GET /ui/watch")) {
-			return nil, s.invalidSetting("oidc-roles", pair, "must be GROUP=ROLE, with the role read, client, sdk, operate or admin")
+		if group == "" || !slices.Contains(dashboardRoles(), role) {
+			return nil, s.invalidSetting("oidc-roles", pair, "must be GROUP=ROLE, with the role "+choice.Or(dashboardRoles()))
 		}
 		out.Roles[group] = auth.Role(role)
 	}
@@ -143,3 +145,13 @@ func (l *devLab) Act(ctx context.Context, act, name string) error {
 }
 
 func onlyError[T any](_ T, err error) error { return err }
+
+// dashboardRoles returns the names of the roles that may use the dashboard.
+func dashboardRoles() (names []string) {
+	for _, role := range auth.Roles() {
+		if role.May(auth.RequiredPermissions("GET /ui/watch")) {
+			names = append(names, string(role))
+		}
+	}
+	return names
+}

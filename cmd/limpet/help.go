@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/internal/shell"
 )
 
@@ -71,7 +72,7 @@ func rootUsageText(root *cobra.Command) string {
 		fmt.Fprintf(&b, "%-10s%s\n", g.Title, strings.Join(names, " "))
 	}
 	b.WriteString(`
-Flags:    --context C  --addr host:7077  --token-file F  -o table|wide|json|jsonl|yaml
+Flags:    --context C  --addr host:7077  --token-file F  -o ` + strings.Join(output.Formats(), "|") + `
 More:     limpet COMMAND --help | limpet help connection | limpet completion --help
 `)
 	return b.String()

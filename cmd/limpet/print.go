@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -19,16 +19,7 @@ func (c *client) checkOutput() error {
 	if slices.Contains(output.Formats(), c.output) {
 		return nil
 	}
-	return &exitError{code: exitUsage, err: fmt.Errorf("--output is %q: must be %s", c.output, joinWithOr(output.Formats()))}
-}
-
-// joinWithOr lists the allowed values, as in "a, b or c".
-func joinWithOr(names []string) string {
-	last := len(names) - 1
-	if last < 1 {
-		return strings.Join(names, "")
-	}
-	return strings.Join(names[:last], ", ") + " or " + names[last]
+	return &exitError{code: exitUsage, err: fmt.Errorf("--output is %q: must be %s", c.output, choice.Or(output.Formats()))}
 }
 
 // printLine prints a line. It replaces line breaks and control characters in string arguments.

@@ -15,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -45,7 +46,7 @@ func newRun(c *client) *cobra.Command {
 	trigger.Flags().StringVar(&req.Metadata, "metadata", "", "metadata of the run, as a JSON object")
 	trigger.Flags().Int32Var(&req.Priority, "priority", 0, "priority: 1 low, 2 medium, 3 high; 0 uses the priority of the workflow")
 	trigger.Flags().StringVar(&req.DesiredWorker, "worker", "", "pin the run to this worker: name, ID or the start of an ID")
-	trigger.Flags().StringVar(&onLost, "on-lost", "", "action if the worker of a HARD run is lost: "+definition.OnLostWords)
+	trigger.Flags().StringVar(&onLost, "on-lost", "", "action if the worker of a HARD run is lost: "+choice.Or(definition.OnLostNames()))
 	trigger.Flags().BoolVar(&wait, "wait", false, "wait until the run ends; exit with 7 if it failed, 8 if it was cancelled")
 
 	cmd.AddCommand(newListRuns(c), trigger,
@@ -155,7 +156,7 @@ func checkLimit(limit int32) error {
 // "". It warns if the metadata has another action.
 func (c *client) withOnLost(metadata, onLost string) (string, error) {
 	if _, ok := definition.ParseOnLost(onLost); !ok {
-		return "", &exitError{code: exitUsage, err: fmt.Errorf("--on-lost is %q: must be %s", onLost, definition.OnLostWords)}
+		return "", &exitError{code: exitUsage, err: fmt.Errorf("--on-lost is %q: must be %s", onLost, choice.Or(definition.OnLostNames()))}
 	}
 	object, err := input.Payload("--metadata", []byte(metadata))
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/choice"
 )
 
 // bulkAction cancels or replays all runs that match a filter.
@@ -69,7 +70,7 @@ func (c *client) runBulkAction(ctx context.Context, b *bulkAction) error {
 	}
 	for status := range strings.SplitSeq(b.status, ",") {
 		if status != "" && !slices.Contains(b.statuses, strings.ToLower(strings.TrimSpace(status))) {
-			return &exitError{code: exitUsage, err: fmt.Errorf("--status is %q: must be %s", status, joinWithOr(b.statuses))}
+			return &exitError{code: exitUsage, err: fmt.Errorf("--status is %q: must be %s", status, choice.Or(b.statuses))}
 		}
 	}
 	var runs []*limpetv1.RunInfo

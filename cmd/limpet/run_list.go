@@ -4,11 +4,14 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
 // runFilter contains the flags that select runs.
@@ -29,7 +32,8 @@ func (f *runFilter) bind(cmd *cobra.Command) {
 		cmd.Annotations = map[string]string{}
 	}
 	cmd.Annotations["metadata"], cmd.Annotations["since_seconds"] = "--label", "--since"
-	flags.StringVar(&f.status, "status", "", "select runs by status: queued, running, completed, failed, cancelled, waiting, or several")
+	statuses := strings.Join(choice.Lower(choice.Names(runfilter.AllStatuses())), ", ")
+	flags.StringVar(&f.status, "status", "", "select runs by status: "+statuses+", waiting, or several")
 	flags.StringVar(&f.workflow, "workflow", "", "select runs of this workflow")
 	flags.StringVar(&f.worker, "worker", "", "select runs pinned to this worker: name, ID or the start of an ID")
 	flags.StringVar(&f.metadata, "label", "", "select runs with this `KEY=VALUE` in their metadata")

@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
@@ -192,7 +193,7 @@ func (s *settings) bind(f *pflag.FlagSet) {
 	f.StringVar(&s.OIDCGroups, "oidc-groups-claim", s.OIDCGroups, "claim that contains the groups of a user")
 	f.StringSliceVar(&s.OIDCRoles, "oidc-roles", nil, "GROUP=ROLE pairs that grant access to the dashboard")
 	f.BoolVar(&s.TraceErrorText, "trace-error-text", false, "include the errors of failed tasks in OpenTelemetry traces")
-	f.StringVar(&s.LogLevel, "log-level", s.LogLevel, "minimum level of log messages: trace, debug, info, warn or error")
+	f.StringVar(&s.LogLevel, "log-level", s.LogLevel, "minimum level of log messages: "+choice.Or(logLevels()))
 	f.StringVar(&s.LogFormat, "log-format", s.LogFormat, "format of log messages: text or json")
 	acceptUnits(f)
 }

@@ -52,7 +52,7 @@ Roles:
 			return c.createToken(cmd.Context(), req, file)
 		},
 	}
-	cmd.Flags().StringVar(&req.Role, "role", "sdk", "role of the token: worker, read, client, sdk, operate or admin")
+	cmd.Flags().StringVar(&req.Role, "role", "sdk", "role of the token: "+auth.RoleNames())
 	cmd.Flags().StringVar(&req.Name, "name", "", "name of the token, shown by token list and accepted by token revoke")
 	cmd.Flags().StringVar(&req.Tenant, "tenant", "", "name or ID of the token's tenant; the default is your own tenant")
 	cmd.Flags().StringVar(&file, "out", "", "write the token to this new file, which only you can read")

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -44,16 +45,17 @@ The service that sends the requests needs no Limpet token. --auth selects how it
 		},
 	}
 	f := create.Flags()
-	f.StringVar(&req.Source, "source", "GENERIC", "sending service: GENERIC, GITHUB, STRIPE, SLACK, LINEAR or SVIX")
-	f.StringVar(&req.AuthType, "auth", "HMAC", "authentication method: BASIC, API_KEY or HMAC")
+	oneOf := func(enum map[int32]string) string { return choice.Or(choice.EnumNames(enum)) }
+	f.StringVar(&req.Source, "source", "GENERIC", "sending service: "+oneOf(limpetv1.WebhookSource_name))
+	f.StringVar(&req.AuthType, "auth", "HMAC", "authentication method: "+oneOf(limpetv1.WebhookAuthType_name))
 	f.StringVar(&req.EventKey, "event-key", "", "CEL expression for the key of the event")
 	f.StringVar(&req.Scope, "scope", "", "CEL expression for the scope of the event")
 	f.StringVar(&req.Payload, "payload", "", "JSON object to merge into each event; its fields override those of the request")
 	f.BoolVar(&req.Quiet, "quiet", false, "do not return the event in the response")
 	f.StringVar(&req.Username, "username", "", "user name for BASIC")
 	f.StringVar(&req.Header, "header", "", "header with the key or signature; not needed for STRIPE, SLACK and SVIX")
-	f.StringVar(&req.Algorithm, "algorithm", "SHA256", "hash algorithm of the signature: SHA1, SHA256, SHA512 or MD5")
-	f.StringVar(&req.Encoding, "encoding", "HEX", "encoding of the signature: HEX, BASE64 or BASE64URL")
+	f.StringVar(&req.Algorithm, "algorithm", "SHA256", "hash algorithm of the signature: "+oneOf(limpetv1.WebhookAlgorithm_name))
+	f.StringVar(&req.Encoding, "encoding", "HEX", "encoding of the signature: "+oneOf(limpetv1.WebhookEncoding_name))
 	f.StringVar(&file, "secret-file", "", "file with the password, key or signing secret; - for standard input")
 	cmd.AddCommand(create, newListWebhooks(c), c.requireConfirmation(&cobra.Command{
 		Use: "delete NAME", Short: "Delete a webhook; further requests are refused", Args: cobra.ExactArgs(1), Annotations: map[string]string{"name": "NAME"},

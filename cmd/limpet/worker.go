@@ -14,6 +14,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/handbook"
 )
@@ -303,10 +304,11 @@ no runs and a newer worker has its name, unless you set --all, --lease or --stat
 	}
 	cmd := l.command(c)
 	cmd.Flags().BoolVar(&f.all, "all", false, "also list stopped and lost workers that hold no runs and have been replaced by a worker with the same name")
-	cmd.Flags().StringVar(&f.lease, "lease", "", "list only workers whose lease is live, suspect or lost; lost includes stopped and drained workers")
-	cmd.Flags().StringVar(&f.status, "status", "", "list only workers that are "+joinWithOr(workerStatusNames()))
+	cmd.Flags().StringVar(&f.lease, "lease", "", "list only workers whose lease is "+choice.Or(choice.Names(state.LeaseStates()))+
+		"; lost includes stopped and drained workers")
+	cmd.Flags().StringVar(&f.status, "status", "", "list only workers that are "+choice.Or(workerStatusNames()))
 	_ = cmd.RegisterFlagCompletionFunc("status", cobra.FixedCompletions(workerStatusNames(), cobra.ShellCompDirectiveNoFileComp)) // fails only for an unknown flag
-	cmd.Flags().StringVar(&f.mode, "mode", "", "list only workers that are active, paused or draining")
+	cmd.Flags().StringVar(&f.mode, "mode", "", "list only workers that are "+choice.Or(choice.Names(state.Modes())))
 	cmd.Flags().StringVar(&f.node, "node", "", "list only workers that are connected to this `node`")
 	cmd.Flags().StringArrayVar(&f.labels, "label", nil, "list only workers with the label `KEY=VALUE`; repeat the flag for more labels")
 	return cmd
@@ -325,24 +327,19 @@ func (c *client) noWorkersNote() string {
 	return "no workers found; to write and start one, open " + handbook.Prefix + "quickstart at the HTTP address of a node"
 }
 
-func workerStatusNames() (names []string) {
-	for _, status := range state.WorkerStatuses() {
-		names = append(names, string(status))
-	}
-	return names
-}
+func workerStatusNames() []string { return choice.Names(state.WorkerStatuses()) }
 
 func (f *workerFilter) check() error {
 	for _, x := range []struct {
 		flag, value string
 		allowed     []string
 	}{
-		{"--lease", f.lease, []string{"live", "suspect", "lost"}},
+		{"--lease", f.lease, choice.Names(state.LeaseStates())},
 		{"--status", f.status, workerStatusNames()},
-		{"--mode", f.mode, []string{"active", "paused", "draining"}},
+		{"--mode", f.mode, choice.Names(state.Modes())},
 	} {
 		if x.value != "" && !slices.Contains(x.allowed, strings.ToLower(x.value)) {
-			return &exitError{code: exitUsage, err: fmt.Errorf("%s is %q: must be %s", x.flag, x.value, joinWithOr(x.allowed))}
+			return &exitError{code: exitUsage, err: fmt.Errorf("%s is %q: must be %s", x.flag, x.value, choice.Or(x.allowed))}
 		}
 	}
 	for _, l := range f.labels {

@@ -9,6 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/internal/choice"
 )
 
 func newWorkflow(c *client) *cobra.Command {
@@ -152,7 +154,12 @@ func (c *client) changeWorkflowSetting(ctx context.Context, name, setting string
 	case ok && key == "cleanup":
 		req.Cleanup = &value
 	default:
-		return &exitError{code: exitUsage, err: fmt.Errorf("invalid setting %q: must be on_lost=wait, on_lost=fail, on_lost=repin, on_lost=restart, cancelled=empty, cancelled=error or cleanup=WORKFLOW", setting)}
+		var allowed []string
+		for _, policy := range definition.OnLostNames() {
+			allowed = append(allowed, "on_lost="+policy)
+		}
+		allowed = append(allowed, "cancelled=empty", "cancelled=error", "cleanup=WORKFLOW")
+		return &exitError{code: exitUsage, err: fmt.Errorf("invalid setting %q: must be %s", setting, choice.Or(allowed))}
 	}
 	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
 		res, err := a.SetWorkflowPolicy(ctx, req)

@@ -14,6 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -194,7 +195,7 @@ func (w *world) runSpecs(workflow string) []*limpetv1.RunSpec {
 		spec.Labels = w.randomWishes()
 	}
 	if w.chance(0.3) {
-		spec.OnLost = limpetv1.OnLost(1 + w.randomIndex(4))
+		spec.OnLost = limpetv1.OnLost(1 + w.randomIndex(len(definition.OnLostNames())))
 	}
 	if w.chance(0.04) {
 		return []*limpetv1.RunSpec{spec, proto.CloneOf(spec)}

@@ -67,7 +67,7 @@ func (w *world) currentProcess(host string) *workerProcess {
 // what happens to runs whose worker is lost, which result clients get for cancelled tasks, and which workflow frees the
 // state of ended runs.
 func workflowSettings() []string {
-	return []string{"wait", "fail", "repin", "restart", "restart", "empty", "error", cleanupFlow, cleanupFlow, "no-cleanup"}
+	return append(definition.OnLostNames(), "restart", "empty", "error", cleanupFlow, cleanupFlow, "no-cleanup")
 }
 
 func setWorkflow(workflow, word string) *limpetv1.Command {

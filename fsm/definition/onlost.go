@@ -1,12 +1,18 @@
 package definition
 
-import "strings"
+import (
+	"slices"
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/choice"
+)
 
 // OnLost is what happens to a run that is pinned HARD when its worker can't continue it, usually because the worker's
 // lease is lost.
 type OnLost uint8
 
-// Policies for lost workers.
+// Policies for lost workers. They have the numbers of limpetv1.OnLost.
 const (
 	// OnLostUnset means that the run has no policy of its own, so the policy of its workflow applies. If neither has
 	// one, the run waits.
@@ -22,29 +28,25 @@ const (
 	OnLostRestart
 )
 
-// OnLostWords lists the policies for error messages and descriptions.
-const OnLostWords = "wait, fail, repin or restart"
+// onLostNames contains the names of the policies from OnLostWait on. Audit records in the state contain these names.
+var onLostNames = choice.Lower(choice.EnumNames(limpetv1.OnLost_name)) //nolint:gochecknoglobals // it is never changed
 
-// String returns the name of the policy, such as "wait", or an empty string for OnLostUnset.
+// OnLostNames returns the names of all policies, such as "wait". The policy with the number 1 comes first.
+func OnLostNames() []string { return slices.Clone(onLostNames) }
+
+// String returns the name of the policy, or an empty string for OnLostUnset and unknown numbers.
 func (o OnLost) String() string {
-	switch o {
-	case OnLostWait:
-		return "wait"
-	case OnLostFail:
-		return "fail"
-	case OnLostRepin:
-		return "repin"
-	case OnLostRestart:
-		return "restart"
-	case OnLostUnset:
+	if o == OnLostUnset || int(o) > len(onLostNames) {
+		return ""
 	}
-	return ""
+	return onLostNames[o-1]
 }
 
 // ParseOnLost parses the name of a policy in any case. For any other text, ok is false.
 func ParseOnLost(text string) (o OnLost, ok bool) {
-	for _, o := range []OnLost{OnLostWait, OnLostFail, OnLostRepin, OnLostRestart} {
-		if strings.EqualFold(text, o.String()) {
+	for _, name := range onLostNames {
+		o++
+		if strings.EqualFold(text, name) {
 			return o, true
 		}
 	}

@@ -60,6 +60,14 @@ func WindowNamed(name string) time.Duration {
 	return 0
 }
 
+// WindowNames returns the names of all windows in lower case, the shortest window first.
+func WindowNames() (names []string) {
+	for _, w := range rateWindows {
+		names = append(names, strings.ToLower(w.name))
+	}
+	return names
+}
+
 // WindowName returns the name of the window with the given length.
 func WindowName(d time.Duration) string {
 	for _, w := range rateWindows {

@@ -1,6 +1,10 @@
 package say
 
-import "github.com/limpet-dev/limpet/fsm/cause"
+import (
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/internal/choice"
+)
 
 // sentence is the template of a reason's text. Refusals also have a hint, which suggests the next step.
 // fillPlaceholders explains the placeholders.
@@ -227,7 +231,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.PinReasonMissing:     {"must not be empty", "the run may lose its state, so the audit log stores the reason"},
 	cause.ActMissing:           {text: "must name the action of the operator"},
 	cause.ModeUnknown:          {text: "must be active, paused or draining"},
-	cause.OnLostUnknown:        {text: "must be wait, fail, repin or restart"},
+	cause.OnLostUnknown:        {text: "must be " + choice.Or(choice.Lower(choice.EnumNames(limpetv1.OnLost_name)))},
 	cause.PriorityUnknown:      {text: "must be between 1 and 3"},
 	cause.TenantNameEmpty:      {"must not be empty", "give the tenant a name"},
 	cause.NegativeLimit:        {"must not be negative", "use 0 for no limit"},

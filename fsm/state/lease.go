@@ -19,6 +19,9 @@ const (
 	LeaseLost
 )
 
+// LeaseStates returns all states of leases, from the best to the worst.
+func LeaseStates() []LeaseState { return []LeaseState{LeaseLive, LeaseSuspect, LeaseLost} }
+
 // String returns "live", "suspect" or "lost".
 func (s LeaseState) String() string {
 	switch s {

@@ -24,6 +24,9 @@ const (
 	ModeDraining
 )
 
+// Modes returns all modes of workers.
+func Modes() []Mode { return []Mode{ModeActive, ModePaused, ModeDraining} }
+
 // String returns "active", "paused" or "draining".
 func (m Mode) String() string {
 	switch m {

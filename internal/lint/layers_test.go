@@ -31,7 +31,7 @@ var layers = []layer{
 	{dir: "api", deniedLibs: []string{raftLib, memberlistLib}},
 	// Scenario tests apply the decisions of the scheduler to the state machine, like the leader
 	// does.
-	{dir: "fsm", allowedDirs: []string{"api", "internal/invariant", "internal/naming", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "internal/golden", "internal/triggerexpr"}},
+	{dir: "fsm", allowedDirs: []string{"api", "internal/choice", "internal/invariant", "internal/naming", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "internal/golden", "internal/triggerexpr"}},
 	// The scheduler also explains its decisions with types of the API.
 	{dir: "scheduler", allowedDirs: []string{"api", "fsm", "internal/expression", "internal/invariant"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster", allowedDirs: []string{"api", "fsm", "cluster", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
@@ -71,7 +71,7 @@ var layers = []layer{
 	{dir: "tests/liveness", allowedDirs: []string{"faults/lab"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// The benchmark can measure any server with the same API, so it imports only the API.
 	// bench/ceiling compares it with a plain replicated log.
-	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "internal/chart", "internal/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
+	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "internal/chart", "internal/choice", "internal/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
 	{dir: "bench/ceiling", allowedDirs: []string{"api"}, deniedLibs: []string{memberlistLib}, testOnlyDirs: []string{"bench"}},
 	{dir: "cmd", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "bench", "faults/lab"}, deniedLibs: []string{raftLib, metricsLib}},
 	{dir: "faults", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "cmd"}},

@@ -8,6 +8,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 )
@@ -56,7 +57,7 @@ func (s *Service) PutRateLimit(ctx context.Context, r *limpetv1.PutRateLimitRequ
 	}
 	window := definition.WindowNamed(r.GetWindow())
 	if window == 0 {
-		return nil, input.Invalid("window", r.GetWindow(), "must be second, minute, hour, day, week, month or year", "")
+		return nil, input.Invalid("window", r.GetWindow(), "must be "+choice.Or(definition.WindowNames()), "")
 	}
 	if err = s.calls.PutRateLimit(ctx, tenant, callerActor(ctx), r.GetKey(), r.GetLimit(), window); err != nil {
 		return nil, err

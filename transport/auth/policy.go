@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/limpet-dev/limpet/internal/choice"
 )
 
 // Role determines which calls a token can make.
@@ -455,10 +457,4 @@ func (c *Claims) Require(need Permissions) error {
 }
 
 // RoleNames lists the roles for error messages.
-func RoleNames() string {
-	var names []string
-	for _, r := range Roles() {
-		names = append(names, string(r))
-	}
-	return strings.Join(names[:len(names)-1], ", ") + " or " + names[len(names)-1]
-}
+func RoleNames() string { return choice.Or(Roles()) }

@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/trigger"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/secret"
@@ -31,7 +32,7 @@ func (d *Cluster) CreateWebhook(ctx context.Context, keys *secret.Keys, t state.
 		return nil, input.Invalid("name", r.GetName(), "must not be . or ..", "the name is part of the webhook's URL")
 	}
 	c := &limpetv1.PutWebhook{Name: r.GetName(), EventKey: &r.EventKey, Scope: &r.Scope, Payload: []byte(r.GetPayload()), Quiet: &r.Quiet, Actor: actor}
-	source, err := parseEnum("source", r.GetSource(), "WEBHOOK_SOURCE_", limpetv1.WebhookSource_name)
+	source, err := parseEnum("source", r.GetSource(), limpetv1.WebhookSource_name)
 	if err != nil {
 		return nil, err
 	}
@@ -49,23 +50,23 @@ func (d *Cluster) CreateWebhook(ctx context.Context, keys *secret.Keys, t state.
 	return d.PutWebhook(ctx, t, c)
 }
 
-// parseEnum returns the enum value with the given name, ignoring case. names contains the names of all values, which
-// begin with prefix. text is a name without the prefix.
-func parseEnum(field, text, prefix string, names map[int32]string) (int32, error) {
-	var all []string
-	for i := int32(1); names[i] != ""; i++ {
-		name := strings.TrimPrefix(names[i], prefix)
+// parseEnum returns the number of the enum value with the name text, ignoring case. byNumber is the generated map of the
+// enum's names. text has no prefix such as WEBHOOK_SOURCE_.
+func parseEnum(field, text string, byNumber map[int32]string) (int32, error) {
+	names := choice.EnumNames(byNumber)
+	var number int32
+	for _, name := range names {
+		number++
 		if strings.EqualFold(name, text) {
-			return i, nil
+			return number, nil
 		}
-		all = append(all, name)
 	}
-	return 0, input.Invalid(field, text, "must be "+strings.Join(all[:len(all)-1], ", ")+" or "+all[len(all)-1], "")
+	return 0, input.Invalid(field, text, "must be "+choice.Or(names), "")
 }
 
 // setAuth sets the authentication settings of the webhook, and returns its secret. Errors never contain the secret.
 func setAuth(r *limpetv1.CreateWebhookRequest, c *limpetv1.PutWebhook) (string, error) {
-	kind, err := parseEnum("auth_type", r.GetAuthType(), "WEBHOOK_AUTH_TYPE_", limpetv1.WebhookAuthType_name)
+	kind, err := parseEnum("auth_type", r.GetAuthType(), limpetv1.WebhookAuthType_name)
 	if err != nil {
 		return "", err
 	}
@@ -85,10 +86,10 @@ func setAuth(r *limpetv1.CreateWebhookRequest, c *limpetv1.PutWebhook) (string, 
 		return r.GetUsername() + ":" + text, nil
 	case limpetv1.WebhookAuthType_WEBHOOK_AUTH_TYPE_HMAC:
 		var values [2]int32
-		if values[0], err = parseEnum("algorithm", r.GetAlgorithm(), "WEBHOOK_ALGORITHM_", limpetv1.WebhookAlgorithm_name); err != nil {
+		if values[0], err = parseEnum("algorithm", r.GetAlgorithm(), limpetv1.WebhookAlgorithm_name); err != nil {
 			return "", err
 		}
-		if values[1], err = parseEnum("encoding", r.GetEncoding(), "WEBHOOK_ENCODING_", limpetv1.WebhookEncoding_name); err != nil {
+		if values[1], err = parseEnum("encoding", r.GetEncoding(), limpetv1.WebhookEncoding_name); err != nil {
 			return "", err
 		}
 		a.Algorithm, a.Encoding = limpetv1.WebhookAlgorithm(values[0]), limpetv1.WebhookEncoding(values[1])

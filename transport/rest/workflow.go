@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -204,7 +205,12 @@ func (s *server) patchWorkflow(r *http.Request, tenant state.TenantID) (any, err
 	case patch.OnLost == nil && pause != nil:
 		return s.pauseWorkflow(r, tenant, pause)
 	case patch.OnLost == nil:
-		return nil, input.Invalid("onLost", "", "is required without pause", `send {"onLost":"wait"}, {"onLost":"fail"}, {"onLost":"repin"}, {"onLost":"restart"} or {"pause":{"action":"unpause"}}`)
+		var bodies []string
+		for _, name := range definition.OnLostNames() {
+			bodies = append(bodies, `{"onLost":"`+name+`"}`)
+		}
+		bodies = append(bodies, `{"pause":{"action":"unpause"}}`)
+		return nil, input.Invalid("onLost", "", "is required without pause", "send "+choice.Or(bodies))
 	}
 	if c, ok := auth.FromContext(r.Context()); ok { // handlers are never called without claims
 		if err := c.Require(auth.RequiredPermissions("/limpet.v1.Admin/SetWorkflowPolicy")); err != nil {

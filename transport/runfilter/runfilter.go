@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport"
 )
@@ -110,7 +111,7 @@ func ParseStatuses(field string, names []string) ([]state.Status, error) {
 	for i, name := range names {
 		status, ok := ParseStatus(name)
 		if !ok {
-			return nil, input.Invalid(fmt.Sprintf("%s[%d]", field, i), name, "must be QUEUED, RUNNING, COMPLETED, FAILED or CANCELLED", "")
+			return nil, input.Invalid(fmt.Sprintf("%s[%d]", field, i), name, "must be "+choice.Or(choice.Names(AllStatuses())), "")
 		}
 		out = append(out, status)
 	}

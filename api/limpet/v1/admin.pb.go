@@ -2135,7 +2135,7 @@ type SetWorkflowPolicyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the workflow, ignoring case.
 	Workflow string `protobuf:"bytes,1,opt,name=workflow,proto3" json:"workflow,omitempty"`
-	// wait, fail, repin or restart; empty to keep the current value.
+	// A value of OnLost, written like "wait"; empty to keep the current value.
 	OnLost string `protobuf:"bytes,2,opt,name=on_lost,json=onLost,proto3" json:"on_lost,omitempty"`
 	// What clients receive for tasks that were cancelled deliberately: empty (an empty output) or error. Empty to keep
 	// the current value.

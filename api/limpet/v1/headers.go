@@ -49,7 +49,7 @@ const (
 )
 
 // MetadataOnLost is a key in the metadata of a run. Its value decides what happens to the run if it is pinned HARD and its
-// worker is lost: wait, fail, repin or restart.
+// worker is lost. It is a value of [OnLost], written like "wait".
 const MetadataOnLost = "limpet.on_lost"
 
 // MetadataResumed is a key in the metadata that a durable task receives if an earlier attempt has already taken steps. Its

@@ -9,7 +9,7 @@ import { Sticky, toneOf } from '../ui/status';
 import { Table, type Column } from '../ui/table';
 import { WorkflowGraph } from './graph';
 import { runColumns } from './runs';
-import { onLost, WorkflowActs } from './workflows';
+import { onLostLabel, WorkflowActs } from './workflows';
 
 /** The number of runs from which the failure rate is calculated. */
 const looked = 200;
@@ -46,7 +46,7 @@ export function Workflow({ name }: { name: string }) {
         <Card class="flush" title="Versions" note={`${plural(num(w.versions), 'version')} registered`}><Table label="Versions" columns={versionColumns} rows={versions} id={(v) => v.id} /></Card>
         <Card title="Settings">
           <Facts rows={[
-            ['Lost worker', w.sticky !== 'NONE' && (w.sticky === 'HARD' ? onLost[w.onLost] ?? w.onLost : 'run moves')], ['Latest version', versions[0] && stamp(num(versions[0].createdMs))],
+            ['Lost worker', w.sticky !== 'NONE' && (w.sticky === 'HARD' ? onLostLabel(w) : 'run moves')], ['Latest version', versions[0] && stamp(num(versions[0].createdMs))],
             ['Notes', w.notes.join('; ')],
           ]} />
         </Card>

@@ -11,7 +11,15 @@ import { Sticky } from '../ui/status';
 import { Table, type Column } from '../ui/table';
 import { startRun } from './start';
 
-export const onLost: Record<string, string> = { wait: 'run waits', fail: 'run fails', repin: 'run moves', restart: 'run starts again' };
+/** The values of on_lost, with a short label and a description. */
+const policies: Record<string, { label: string; about: string }> = {
+  wait: { label: 'run waits', about: 'wait until the worker is back or the schedule timeout ends' },
+  fail: { label: 'run fails', about: 'fail the run immediately' },
+  repin: { label: 'run moves', about: 'continue on another worker, without the state of the lost worker' },
+  restart: { label: 'run starts again', about: 'run all tasks again on another worker, up to 3 times' },
+};
+
+export const onLostLabel = (w: WorkflowInfo): string => policies[w.onLost]?.label ?? w.onLost;
 
 const columns: Column<WorkflowInfo>[] = [
   {
@@ -21,7 +29,7 @@ const columns: Column<WorkflowInfo>[] = [
   },
   { title: 'Sticky', cell: (w) => <Sticky value={w.sticky} /> },
   { title: 'Workers', right: true, cell: (w) => (w.workers ? w.workers : <span class="status bad"><Icon name="alert" /> none</span>) },
-  { title: 'If the worker is lost', from: 'medium', cell: (w) => (w.sticky === 'HARD' ? onLost[w.onLost] ?? w.onLost : <span class="muted">run moves</span>) },
+  { title: 'If the worker is lost', from: 'medium', cell: (w) => (w.sticky === 'HARD' ? onLostLabel(w) : <span class="muted">run moves</span>) },
   { title: 'Notes', from: 'wide', class: 'text', cell: (w) => w.notes.map((n) => <p key={n} class="muted">{n}</p>) },
   {
     title: 'Actions', right: true, cell: (w) => <span class="row end"><WorkflowActs w={w} /></span>,
@@ -41,8 +49,8 @@ export function WorkflowActs({ w }: { w: WorkflowInfo }) {
 function policy(w: WorkflowInfo): void {
   ask({
     title: `If the worker of a ${w.name} run is lost`, act: 'Change',
-    text: 'wait: wait until the worker is back or the schedule timeout ends. fail: fail the run immediately. repin: continue on another worker, without the state of the lost worker. restart: run all tasks again on another worker, up to 3 times.',
-    fields: [{ name: 'onLost', label: 'Action', options: ['wait', 'fail', 'repin', 'restart'], value: w.onLost }],
+    text: Object.entries(policies).map(([name, p]) => `${name}: ${p.about}.`).join(' '),
+    fields: [{ name: 'onLost', label: 'Action', options: Object.keys(policies), value: w.onLost }],
     run: async (v) => { await call('SetWorkflowPolicy', { workflow: w.name, onLost: v.onLost }); },
   });
 }

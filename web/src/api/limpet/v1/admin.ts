@@ -359,7 +359,7 @@ export interface UnpauseWorkflowResponse {
 export interface SetWorkflowPolicyRequest {
   /** Name of the workflow, ignoring case. */
   workflow: string;
-  /** wait, fail, repin or restart; empty to keep the current value. */
+  /** A value of OnLost, written like "wait"; empty to keep the current value. */
   onLost: string;
   /**
    * What clients receive for tasks that were cancelled deliberately: empty (an empty output) or error. Empty to keep
