@@ -36,23 +36,6 @@ type pendingCleanup struct {
 	reason string
 }
 
-// setCleanup sets or removes the cleanup workflow of w.
-func (m *Machine) setCleanup(w *state.Workflow, c *limpetv1.SetWorkflow) (Result, *Refusal) {
-	s, name := m.st, c.GetCleanup()
-	if name != "" {
-		if refusal := CheckCleanup(s.View, w, name); refusal != nil {
-			return Result{}, refusal
-		}
-		free, _ := s.Workflow(w.Tenant, name)
-		name = free.Name
-	}
-	n := *w
-	n.Cleanup = name
-	s.SetWorkflow(&n)
-	m.addAuditRecord(&state.Audit{Tenant: w.Tenant, Actor: c.GetActor(), Action: "workflow set cleanup", Target: w.Name, From: w.Cleanup, To: name})
-	return Result{IDs: []string{string(w.ID)}}, nil
-}
-
 // CheckCleanup returns a refusal if the workflow called name can't be the cleanup workflow of w, for example because it
 // has several tasks. A workflow that was accepted once can be refused later, because both workflows can get new
 // versions.
@@ -157,7 +140,8 @@ func (m *Machine) cancelCleanup(id state.RunID, worker state.WorkerID) {
 	}
 	c := s.MustRun(r.CleanupRun)
 	if t, ok := s.TaskRun(c.Tasks[0]); ok && !t.Status.Final() && !t.Status.Held() {
-		m.endTaskRun(t, state.Cancelled, m.newStoredEndReason(cause.CancelRequested, cause.Because(cause.StateStillUsed, string(id))))
+		why := cause.Because(cause.StateStillUsed, string(id))
+		m.endTaskRun(t, state.Cancelled, m.newStoredEndReason(cause.CancelRequested, why))
 	}
 }
 
@@ -171,11 +155,13 @@ func (m *Machine) startCleanup(d pendingCleanup) {
 	}
 	v, refusal := cleanupVersion(s.View, r.Tenant, s.CleanupOf(r))
 	if refusal != nil {
-		return // users see the reason in the list of workflows
+		// Users see the reason in the list of workflows.
+		return
 	}
 	id := state.RunID(ids.Derive(string(r.ID), "cleanup/"+string(w.ID)+"/"+itoa(s.Seq())))
 	m.startRun(r.Tenant, &runPlan{version: v, desiredWorker: w, isCleanup: true, spec: &limpetv1.RunSpec{
-		RunId: string(id), Input: cleanupInput(r, d.reason), ParentRunId: string(r.ID), Priority: cleanupPriority, OnLost: limpetv1.OnLost_ON_LOST_FAIL,
+		RunId: string(id), Input: cleanupInput(r, d.reason), ParentRunId: string(r.ID),
+		Priority: cleanupPriority, OnLost: limpetv1.OnLost_ON_LOST_FAIL,
 	}})
 	n := *r
 	n.CleanupRun = id

@@ -99,11 +99,13 @@ const maxExplainedWorkers = 1000
 func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 	s := m.st
 	waited := cmp.Or(s.Task(t).ScheduleTimeout, s.Settings().ScheduleTimeout)
-	if s.Has(feature.AppliedTimeouts) { // the default may have changed since, and cleanup runs wait longer than their tasks say
+	// The default may have changed since, and cleanup runs wait longer than their tasks say.
+	if s.Has(feature.AppliedTimeouts) {
 		waited = t.ScheduleBy.Sub(t.QueuedAt)
 	}
 	workers := s.Counts().Workers
-	if s.Has(feature.Tenants) { // a tenant must not learn how many workers other tenants have
+	// A tenant must not learn how many workers other tenants have.
+	if s.Has(feature.Tenants) {
 		workers = s.UsageOf(t.Tenant).Workers
 	}
 	why := []cause.Reason{cause.Because(cause.NoWorkerFree, itoa(workers))}
@@ -114,7 +116,8 @@ func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 	case fewWorkers || t.HeldByLimit:
 		why = WaitReasons(s.View, t)
 	case !pinned:
-	case s.Has(feature.ShortTimeoutReasons) && pin.Strategy == definition.StrategySoft && (t.Batch == nil || t.Batch.Leads) && canUseAnyWorker(s.View, t, pin):
+	case s.Has(feature.ShortTimeoutReasons) && pin.Strategy == definition.StrategySoft &&
+		(t.Batch == nil || t.Batch.Leads) && canUseAnyWorker(s.View, t, pin):
 		why = append(why, pinReasons(s.View, t, pin)...)
 	default:
 		why = WaitReasons(s.View, t)
@@ -123,7 +126,8 @@ func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 	if s.Has(feature.FullWaitReasons) {
 		most = maxNamedReasons
 	}
-	return m.newStoredEndReason(cause.ScheduleTimeout, cause.ScheduleTimeout.Because(s.Task(t).Name, waited.String()).From(why[:min(most, len(why))]...))
+	timeout := cause.ScheduleTimeout.Because(s.Task(t).Name, waited.String())
+	return m.newStoredEndReason(cause.ScheduleTimeout, timeout.From(why[:min(most, len(why))]...))
 }
 
 // formatDuration formats a duration with a precision of 100 ms.

@@ -9,57 +9,60 @@ import (
 // reuseWorker handles the registration of a process whose identity may belong to an existing worker. If done is true,
 // the process continues as this worker, or its registration is refused. If done is false, the process becomes a new
 // worker, which the caller must create.
-func (m *Machine) reuseWorker(n *state.Worker) (res Result, refusal *Refusal, done bool) {
+func (m *Machine) reuseWorker(registered *state.Worker) (res Result, refusal *Refusal, done bool) {
 	s := m.st
-	w, ok := s.WorkerWithIdentity(n.Tenant, n.Identity)
+	w, ok := s.WorkerWithIdentity(registered.Tenant, registered.Identity)
 	if !ok {
 		return Result{}, nil, false
 	}
-	same := n.Incarnation != "" && w.Incarnation == n.Incarnation
-	if !same && (!w.CanBeReplaced() || w.Lease.State != state.LeaseLost && w.Token != n.Token) {
-		return Result{}, refuse(CodeBusy, "labels."+limpetv1.LabelIdentity, n.Identity, cause.IdentityTaken, truncate(w.Name, maxQuotedValue), string(w.ID), w.Lease.State.String()), true
+	sameProcess := registered.Incarnation != "" && w.Incarnation == registered.Incarnation
+	if !sameProcess && (!w.CanBeReplaced() || w.Lease.State != state.LeaseLost && w.Token != registered.Token) {
+		holder := []string{truncate(w.Name, maxQuotedValue), string(w.ID), w.Lease.State.String()}
+		field := "labels." + limpetv1.LabelIdentity
+		return Result{}, refuse(CodeBusy, field, registered.Identity, cause.IdentityTaken, holder...), true
 	}
-	if w.Generation != n.Generation {
-		m.supersedeWorker(w, n.Generation)
+	if w.Generation != registered.Generation {
+		m.supersedeWorker(w, registered.Generation)
 		return Result{}, nil, false
 	}
-	m.replaceProcess(w, n, same)
+	m.replaceProcess(w, registered, sameProcess)
 	return Result{IDs: []string{string(w.ID)}}, nil, true
 }
 
-// replaceProcess makes the process that has registered as n the current process of the existing worker w. same is true
-// if it is the same process as before, which registers again.
-func (m *Machine) replaceProcess(w, n *state.Worker, same bool) {
+// replaceProcess makes a process that has just registered the current process of the existing worker w. sameProcess is
+// true if it is the same process as before, which registers again.
+func (m *Machine) replaceProcess(w, registered *state.Worker, sameProcess bool) {
 	s := m.st
-	back := *n
-	back.ID, back.Lease, back.Mode = w.ID, w.Lease, w.Mode
-	back.RegisteredAt, back.RegisteredWall, back.LastAssigned = w.RegisteredAt, w.RegisteredWall, w.LastAssigned
-	back.LeaseLosses, back.LastLeaseLoss, back.QuietUntil = w.LeaseLosses, w.LastLeaseLoss, w.QuietUntil
-	back.DrainBy, back.Drained, back.OwnMode, back.Paused = w.DrainBy, w.Drained, w.OwnMode, w.Paused
+	next := *registered
+	next.ID, next.Lease, next.Mode = w.ID, w.Lease, w.Mode
+	next.RegisteredAt, next.RegisteredWall, next.LastAssigned = w.RegisteredAt, w.RegisteredWall, w.LastAssigned
+	next.LeaseLosses, next.LastLeaseLoss, next.QuietUntil = w.LeaseLosses, w.LastLeaseLoss, w.QuietUntil
+	next.DrainBy, next.Drained, next.OwnMode, next.Paused = w.DrainBy, w.Drained, w.OwnMode, w.Paused
 	// The registration ends a drain that was completed or during which the worker unsubscribed. It also ends a mode that
 	// the previous process has set.
-	if w.Drained || w.HasUnsubscribed() && w.Mode == state.ModeDraining || w.OwnMode && !same {
-		back.EndOwnMode()
+	if w.Drained || w.HasUnsubscribed() && w.Mode == state.ModeDraining || w.OwnMode && !sameProcess {
+		next.EndOwnMode()
 	}
-	for t := range s.Assignments(w.ID) { // count the used slots again, because the process may have other slot types than before
+	// Count the used slots again, because the process may have other slot types than before.
+	for t := range s.Assignments(w.ID) {
 		if t.TakesSlots() {
-			back.CountSlots(s.Task(t).Slots, 1)
+			next.CountSlots(s.Task(t).Slots, 1)
 		}
 	}
-	for i := range back.Slots {
-		back.Slots[i].Units = max(back.Slots[i].Units, back.Used[i].Units)
+	for i := range next.Slots {
+		next.Slots[i].Units = max(next.Slots[i].Units, next.Used[i].Units)
 	}
-	if !same {
+	if !sameProcess {
 		// The previous process has no task runs left, because its lease is lost or it never opened a stream. The new
 		// epoch makes the machine refuse assignments that were meant for the previous process.
-		back.Lease.Epoch++
-		back.Lease.Node, back.Lease.Session = "", ""
-		m.setLeaseState(&back.Lease, state.LeaseSuspect, m.newRegisteredAgainReason())
+		next.Lease.Epoch++
+		next.Lease.Node, next.Lease.Session = "", ""
+		m.setLeaseState(&next.Lease, state.LeaseSuspect, m.newRegisteredAgainReason())
 	}
-	m.storeWorker(&back)
+	m.storeWorker(&next)
 	// The new process may lack an action that pinned runs need.
-	m.markTasksOfLostWorker(back.ID)
-	m.endLeaseIfDrained(back.ID)
+	m.markTasksOfLostWorker(next.ID)
+	m.endLeaseIfDrained(next.ID)
 }
 
 // supersedeWorker ends the lease of a worker, because a process has registered with the same identity but another
@@ -70,17 +73,18 @@ func (m *Machine) supersedeWorker(w *state.Worker, generation string) {
 		m.endLease(w, why)
 		return
 	}
-	n := *w
-	why.storeIn(&n.Lease)
-	m.storeWorker(&n)
-	m.markTasksOfLostWorker(n.ID)
+	next := *w
+	why.storeIn(&next.Lease)
+	m.storeWorker(&next)
+	m.markTasksOfLostWorker(next.ID)
 }
 
 // CheckProcess returns a refusal if a call doesn't come from the current process of the worker.
 func CheckProcess(w *state.Worker, c state.Caller) *Refusal {
 	switch {
 	case w.IsSuperseded():
-		return refuseWithReason(CodeFenced, "worker_id", string(w.ID), cause.Because(cause.WorkerSuperseded).From(storedLeaseReason(&w.Lease)))
+		why := cause.Because(cause.WorkerSuperseded).From(storedLeaseReason(&w.Lease))
+		return refuseWithReason(CodeFenced, "worker_id", string(w.ID), why)
 	case c.Incarnation != "" && c.Incarnation != w.Incarnation:
 		return refuse(CodeFenced, "worker_id", string(w.ID), cause.ProcessReplaced)
 	case !w.IsSameProcess(c):
@@ -115,7 +119,8 @@ func (m *Machine) reportExit(c *limpetv1.ReportExit) (Result, *Refusal) {
 	if refusal != nil {
 		return Result{}, refusal
 	}
-	if w.Lease.State == state.LeaseLost || c.GetIncarnation() == "" || !w.IsSameProcess(state.Caller{Incarnation: c.GetIncarnation()}) {
+	isCurrentProcess := w.IsSameProcess(state.Caller{Incarnation: c.GetIncarnation()})
+	if w.Lease.State == state.LeaseLost || c.GetIncarnation() == "" || !isCurrentProcess {
 		return Result{IDs: []string{string(w.ID)}, Ignored: true}, nil
 	}
 	ids := []string{string(w.ID)}

@@ -49,8 +49,10 @@ const (
 // The machine has no locks, because one goroutine owns it. Other goroutines read a [state.View], which shares the stored
 // objects with the machine. That is why rules never change an object, and store a changed copy instead.
 type Machine struct {
-	st             *state.State
-	format1Machine *format1.Machine // set while entries of log format 1 are replayed; it then contains the current state, and st is outdated
+	st *state.State
+	// format1Machine is set while entries of log format 1 are replayed. It then contains the current state, and st is
+	// outdated.
+	format1Machine *format1.Machine
 	limits         limits.Limiter
 	effects        []Effect
 	firstEffect    int // index in effects where the effects of the current command begin

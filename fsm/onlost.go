@@ -24,39 +24,6 @@ func supportsOnLost(v state.View, o limpetv1.OnLost) bool {
 	return o >= 0 && o <= limpetv1.OnLost(last)
 }
 
-func (m *Machine) setWorkflow(c *limpetv1.SetWorkflow) (Result, *Refusal) {
-	s := m.st
-	w, ok := s.Workflow(state.TenantID(c.GetTenantId()), c.GetWorkflow())
-	if !ok {
-		return Result{}, refuse(CodeNotFound, "workflow", c.GetWorkflow(), cause.WorkflowUnknown)
-	}
-	if c.Cleanup != nil && s.Has(feature.Cleanup) { // below this level, nodes ignore the field, and refuse the command because on_lost is missing
-		return m.setCleanup(w, c)
-	}
-	if to := c.GetCancelled(); to > limpetv1.Cancelled_CANCELLED_UNSET && to <= limpetv1.Cancelled_CANCELLED_ERROR {
-		n := *w
-		n.Cancelled = to
-		s.SetWorkflow(&n)
-		m.addAuditRecord(&state.Audit{Tenant: w.Tenant, Actor: c.GetActor(), Action: "workflow set cancelled", Target: w.Name, From: w.Cancelled.String(), To: to.String()})
-		return Result{IDs: []string{string(w.ID)}}, nil
-	}
-	o := definition.OnLost(c.GetOnLost())
-	if o == definition.OnLostUnset || !supportsOnLost(s.View, c.GetOnLost()) {
-		return Result{}, refuse(CodeInvalid, "on_lost", itoa(c.GetOnLost()), cause.OnLostUnknown)
-	}
-	before := w.Policy()
-	n := *w
-	n.OnLost = o
-	s.SetWorkflow(&n)
-	m.addAuditRecord(&state.Audit{
-		Tenant: w.Tenant, Actor: c.GetActor(), Action: "workflow set on_lost", Target: w.Name, From: before.String(), To: o.String(),
-	})
-	if o != before {
-		m.applyNewOnLostPolicy(w.ID)
-	}
-	return Result{IDs: []string{string(w.ID)}}, nil
-}
-
 // markForOnLostPolicy marks a queued task run if it waits for a lost worker, and if the on_lost policy of its run is not
 // to wait. applyOnLostPolicies applies the policy at the end of the command, because the callers of markForOnLostPolicy are
 // still changing the run.
@@ -64,7 +31,7 @@ func (m *Machine) markForOnLostPolicy(t *state.TaskRun) {
 	if t.Status != state.Queued || m.findPinToLostWorker(t) == nil {
 		return
 	}
-	if r, ok := m.st.Run(t.Run); ok && m.st.OnLost(r) != definition.OnLostWait {
+	if m.st.OnLost(m.st.MustRun(t.Run)) != definition.OnLostWait {
 		m.tasksOfLostWorkers = append(m.tasksOfLostWorkers, t.ID)
 	}
 }
@@ -149,7 +116,9 @@ func (m *Machine) applyOnLostPolicies() {
 
 // releasePinToLostWorker removes the pin of a run whose worker can't continue it, so that another worker can.
 func (m *Machine) releasePinToLostWorker(r *state.Run, p *state.Pin, why cause.Reason) {
-	m.addAuditRecord(&state.Audit{Tenant: r.Tenant, Action: "pin release", Target: string(r.ID), From: string(p.Worker), Why: &why})
+	m.addAuditRecord(&state.Audit{
+		Tenant: r.Tenant, Action: "pin release", Target: string(r.ID), From: string(p.Worker), Why: &why,
+	})
 	m.clearPin(r, p)
 }
 
@@ -162,7 +131,8 @@ func (m *Machine) restartRun(t *state.TaskRun, p *state.Pin, why cause.Reason) {
 	r := s.MustRun(t.Run)
 	v := s.MustVersion(r.Version)
 	loss := why
-	if w, ok := s.Worker(p.Worker); ok && w.Lease.State == state.LeaseLost { // keep only the loss of the worker, because why also explains how the worker could return
+	// Keep only the loss of the worker, because why also explains how the worker could return.
+	if w, ok := s.Worker(p.Worker); ok && w.Lease.State == state.LeaseLost {
 		loss = cause.LeaseLost.Because(truncate(w.Name, maxQuotedValue), string(w.ID)).From(leaseReason(s.View, w))
 	}
 	loss = truncateReason(loss)
@@ -171,20 +141,25 @@ func (m *Machine) restartRun(t *state.TaskRun, p *state.Pin, why cause.Reason) {
 	case !slices.ContainsFunc(r.Tasks, m.hasFinishedWork) || t.Index == v.OnFailure:
 		m.releasePinToLostWorker(r, p, because)
 	case r.Restarts >= maxRestarts:
-		m.endTaskRun(t, state.Failed, m.newStoredEndReason(cause.PinLost, cause.Because(cause.RestartsUsedUp, s.Task(t).Name, itoa(r.Restarts), why.Code.Name()).From(loss)))
+		usedUp := cause.Because(cause.RestartsUsedUp, s.Task(t).Name, itoa(r.Restarts), why.Code.Name()).From(loss)
+		m.endTaskRun(t, state.Failed, m.newStoredEndReason(cause.PinLost, usedUp))
 	default:
-		m.addAuditRecord(&state.Audit{Tenant: r.Tenant, Action: "run restart", Target: string(r.ID), From: string(p.Worker), Why: &because})
-		n := *r
-		n.Restarts, n.RestartWhy = r.Restarts+1, &loss
-		m.clearPin(&n, p)
-		for _, id := range r.Tasks { // durable tasks start without their earlier steps, which may have created state on the lost worker too
+		m.addAuditRecord(&state.Audit{
+			Tenant: r.Tenant, Action: "run restart", Target: string(r.ID), From: string(p.Worker), Why: &because,
+		})
+		restarted := *r
+		restarted.Restarts, restarted.RestartWhy = r.Restarts+1, &loss
+		m.clearPin(&restarted, p)
+		// Durable tasks start without their earlier steps, which may have created state on the lost worker too.
+		for _, id := range r.Tasks {
 			if old, ok := s.DurableLog(id); ok {
 				l := *old
 				m.startNewBranch(&l, l.Branch, 1)
 				s.DeleteChildKeys(id, nil)
 			}
 		}
-		m.replayRun(r.ID, allTaskIndexes(r), taskevent.Event{Kind: taskevent.Replayed, Cause: cause.PinLost, Worker: string(p.Worker), Why: &loss})
+		event := taskevent.Event{Kind: taskevent.Replayed, Cause: cause.PinLost, Worker: string(p.Worker), Why: &loss}
+		m.replayRun(r.ID, allTaskIndexes(r), event)
 	}
 }
 

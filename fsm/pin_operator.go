@@ -15,7 +15,8 @@ func (m *Machine) releasePin(c *limpetv1.ReleasePin) (Result, *Refusal) {
 		return Result{}, refusal
 	}
 	m.addAuditRecord(&state.Audit{
-		Tenant: r.Tenant, Actor: c.GetActor(), Action: "pin release", Target: string(r.ID), From: string(p.Worker), Reason: c.GetReason(),
+		Tenant: r.Tenant, Actor: c.GetActor(), Action: "pin release", Target: string(r.ID),
+		From: string(p.Worker), Reason: c.GetReason(),
 	})
 	m.clearPin(r, p)
 	return Result{IDs: []string{string(r.ID)}}, nil
@@ -56,7 +57,8 @@ func checkMoveTarget(s state.View, r *state.Run, w *state.Worker) *Refusal {
 	}
 	v := s.MustVersion(r.Version)
 	if gaps := runObjections(s, w, v, r, 1); len(gaps) > 0 {
-		return refuseWithReason(CodeConflict, "worker_id", string(w.ID), cause.Because(cause.TargetWorkerUnfit).From(gaps[0].reason()))
+		why := cause.Because(cause.TargetWorkerUnfit).From(gaps[0].reason())
+		return refuseWithReason(CodeConflict, "worker_id", string(w.ID), why)
 	}
 	return nil
 }

@@ -97,5 +97,6 @@ func (m *Machine) reportCancelled(c *limpetv1.ReportCancelled) (Result, *Refusal
 	begun.MarkStarted(m.st.Wall())
 	m.st.SetTaskRun(&begun)
 	m.markRunStarted(t.Run)
-	return m.cancelTasks(&limpetv1.CancelTasks{TenantId: c.GetTenantId(), Ids: []string{c.GetTaskRunId()}}, cause.CancelledByWorker)
+	cancel := &limpetv1.CancelTasks{TenantId: c.GetTenantId(), Ids: []string{c.GetTaskRunId()}}
+	return m.cancelTasks(cancel, cause.CancelledByWorker)
 }

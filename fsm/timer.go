@@ -54,7 +54,8 @@ func (m *Machine) fireTimers() int {
 		}
 		fired++
 		m.finishCommand()
-		if t.Kind >= state.WorkflowTimer { // one entry executes only one step of a pause or a tenant's deletion; these timers come last
+		// One entry executes only one step of a pause or a tenant's deletion; these timers come last.
+		if t.Kind >= state.WorkflowTimer {
 			break
 		}
 	}

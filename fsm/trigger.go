@@ -50,7 +50,9 @@ func (m *Machine) planRuns(tenant state.TenantID, specs []*limpetv1.RunSpec, fir
 	for i, spec := range specs {
 		p, refusal := m.planRun(tenant, spec)
 		if refusal == nil && p.existingRun == "" {
-			if tasks += len(p.version.Tasks); tasks <= maxTaskRunsPerCommand || len(specs) == 1 { // skip the slow check if there are too many task runs, because checkRoomForRuns refuses the command then
+			tasks += len(p.version.Tasks)
+			// Skip the slow check if there are too many task runs, because checkRoomForRuns refuses the command then.
+			if tasks <= maxTaskRunsPerCommand || len(specs) == 1 {
 				refusal = m.planPin(tenant, &p)
 			}
 		}
@@ -75,7 +77,8 @@ func (m *Machine) startPlannedRuns(tenant state.TenantID, plans []runPlan) Resul
 			p.existingRun, _ = m.st.ChildRun(p.childKey)
 		}
 		if p.existingRun == "" {
-			m.findRunWithSameIdempotencyKey(tenant, p) // an earlier run in this command may also have the same idempotency key
+			// An earlier run in this command may also have the same idempotency key.
+			m.findRunWithSameIdempotencyKey(tenant, p)
 		}
 		if p.keyTaken {
 			res.Taken = append(res.Taken, i)
@@ -112,7 +115,8 @@ func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPla
 	if pr := spec.GetPriority(); pr < 0 || pr > 3 {
 		return p, refuse(CodeInvalid, "priority", itoa(pr), cause.PriorityUnknown)
 	}
-	if refusal := checkSizeLimits(cause.WishesTooMany, sizeLimit{"desired_worker_labels.length", len(spec.GetLabels()), maxDesiredLabels}); refusal != nil {
+	labels := sizeLimit{"desired_worker_labels.length", len(spec.GetLabels()), maxDesiredLabels}
+	if refusal := checkSizeLimits(cause.WishesTooMany, labels); refusal != nil {
 		return p, refusal
 	}
 	if !supportsOnLost(s.View, spec.GetOnLost()) {
@@ -126,7 +130,8 @@ func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPla
 		// The key contains the workflow, because an SDK may use the same index for two children.
 		p.childKey = parent + "/" + string(w.ID) + "/" + key
 		if t, ok := s.TaskRun(state.TaskRunID(parent)); ok && t.Tenant != tenant {
-			p.childKey = string(tenant) + "/" + p.childKey // the parent belongs to another tenant, so its own children must not have the same key
+			// The parent belongs to another tenant, so its own children must not have the same key.
+			p.childKey = string(tenant) + "/" + p.childKey
 		}
 		if p.existingRun, ok = s.ChildRun(p.childKey); ok {
 			return p, nil
@@ -166,7 +171,8 @@ func (m *Machine) planPin(tenant state.TenantID, p *runPlan) *Refusal {
 		r = &state.Run{Labels: label.Wishes(p.spec.GetLabels())}
 	}
 	if gaps := runObjections(s.View, w, p.version, r, 1); len(gaps) > 0 {
-		return refuseWithReason(CodeInvalid, "desired_worker_id", want, cause.Because(cause.DesiredWorkerUnfit, w.Name, p.version.Name).From(gaps[0].reason()))
+		why := cause.Because(cause.DesiredWorkerUnfit, w.Name, p.version.Name).From(gaps[0].reason())
+		return refuseWithReason(CodeInvalid, "desired_worker_id", want, why)
 	}
 	p.desiredWorker = w
 	return nil
@@ -177,9 +183,11 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 	s, spec, v := m.st, p.spec, p.version
 	r := &state.Run{
 		ID: state.RunID(spec.GetRunId()), Tenant: tenant, Workflow: v.Workflow, Version: v.ID, Seq: s.NextRunSeq(),
-		Status: state.Queued, Priority: cmp.Or(spec.GetPriority(), v.DefaultPriority, 1), Input: spec.GetInput(), Metadata: spec.GetMetadata(),
+		Status: state.Queued, Priority: cmp.Or(spec.GetPriority(), v.DefaultPriority, 1),
+		Input: spec.GetInput(), Metadata: spec.GetMetadata(),
 		ParentRun: state.RunID(spec.GetParentRunId()), ParentTaskRun: state.TaskRunID(spec.GetParentTaskRunId()),
-		ChildKey: p.childKey, ChildIndex: spec.GetChildIndex(), Labels: label.Wishes(spec.GetLabels()), PreferredWorker: p.preferredWorker, OnLost: definition.OnLost(spec.GetOnLost()),
+		ChildKey: p.childKey, ChildIndex: spec.GetChildIndex(), Labels: label.Wishes(spec.GetLabels()),
+		PreferredWorker: p.preferredWorker, OnLost: definition.OnLost(spec.GetOnLost()),
 		Open: int32(len(v.Tasks)), CreatedAt: s.Now(), CreatedWall: s.Wall(),
 	}
 	r.Key, r.Cleanup = p.idempotencyKey, p.isCleanup
