@@ -15,7 +15,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cluster/abstain"
 	"github.com/limpet-dev/limpet/cluster/awake"
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/forward"
@@ -23,6 +22,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/cluster/lease"
 	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/cluster/lostdata"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/peer"
 	"github.com/limpet-dev/limpet/cluster/quorum"
@@ -62,7 +62,7 @@ type Node struct {
 	incarnation string
 
 	storage        *logstore.Store
-	voter          *abstain.Voter
+	voter          *lostdata.Voter
 	group          *group.Group
 	forwarder      *forward.Forwarder
 	heartbeats     lease.Heartbeats

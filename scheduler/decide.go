@@ -70,7 +70,7 @@ func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 //     worker, so if the first one finds no worker, the pass skips the others.
 //
 // A pass doesn't see a class at all while no connected worker has its action and its required labels. A new rule that
-// lets such task runs start must also change isServed in fsm/state/class.go.
+// lets such task runs start must also change isServed in fsm/state/taskclass.go.
 //
 // # Steps of a pass
 //

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cluster/pack"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -55,7 +55,7 @@ func FuzzBackup(f *testing.F) {
 		if _, err := Write(&again, s.View, time.UnixMilli(1)); err != nil {
 			t.Fatal(err)
 		}
-		if same, err := state.ReadSnapshot(pack.ReadSnapshot(&again)); err != nil || same.Hash() != s.Hash() {
+		if same, err := state.ReadSnapshot(compress.ReadSnapshot(&again)); err != nil || same.Hash() != s.Hash() {
 			t.Errorf("encoded again, got another state: %v", err)
 		}
 	})

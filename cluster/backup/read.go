@@ -9,7 +9,7 @@ import (
 	"io"
 	"os"
 
-	"github.com/limpet-dev/limpet/cluster/pack"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/files"
@@ -124,7 +124,7 @@ func (b *File) content() io.Reader { return io.NewSectionReader(b.file, headerSi
 // and seq, see [state.ReadSnapshotAfter]. If the state can't be decoded, the error contains the position in the file.
 func (b *File) State(after state.Stamp, seq state.Seq) (*state.State, error) {
 	in := &countingReader{reader: b.content()}
-	s, err := state.ReadSnapshotAfter(pack.ReadSnapshot(in), after, seq)
+	s, err := state.ReadSnapshotAfter(compress.ReadSnapshot(in), after, seq)
 	if errors.Is(err, state.ErrNewer) {
 		return nil, err
 	}

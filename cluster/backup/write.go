@@ -11,7 +11,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/limpet-dev/limpet/cluster/pack"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/files"
@@ -21,7 +21,7 @@ import (
 // the backup.
 func Write(w io.Writer, view state.View, taken time.Time) (clusterapi.Snapshot, error) {
 	out := &hashingWriter{writer: w, hash: sha256.New()}
-	packed := pack.Snapshot(out)
+	packed := compress.Snapshot(out)
 	if err := errors.Join(view.WriteSnapshot(packed), packed.Close()); err != nil {
 		return clusterapi.Snapshot{}, err
 	}

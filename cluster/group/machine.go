@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/limpet-dev/limpet/cluster/pack"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -110,7 +110,7 @@ type Machine struct {
 	hasStarted         bool // Raft has started; before that, Open returns restore errors to its caller
 
 	speculations speculations
-	packer       pack.Packer
+	packer       compress.Packer
 
 	newest  atomic.Pointer[Applied]
 	logSize logSize
@@ -184,7 +184,7 @@ func (f *Machine) ApplyBatch(logs []*raft.Log) []any {
 		}
 		lastIndex = entry.Index
 		responses[i] = outcome.LastSeq()
-		f.logSize.addEntry(pack.EntrySize(entry.Data))
+		f.logSize.addEntry(compress.EntrySize(entry.Data))
 		if f.cfg.Applied != nil {
 			f.reportApplied(entry)
 		}
@@ -275,7 +275,7 @@ func (f *Machine) Restore(source io.ReadCloser) error {
 	if err := f.recordNewerSnapshotError(nil); err != nil {
 		return err
 	}
-	in := &countingStream{Reader: pack.ReadSnapshot(source)}
+	in := &countingStream{Reader: compress.ReadSnapshot(source)}
 	restored, err := fsm.ReadSnapshot(in)
 	if errors.Is(err, state.ErrNewer) {
 		return f.recordNewerSnapshotError(err)
@@ -328,7 +328,7 @@ func (s snapshot) Persist(sink raft.SnapshotSink) error {
 	if s.flush != nil {
 		s.flush()
 	}
-	packed := pack.Snapshot(sink)
+	packed := compress.Snapshot(sink)
 	out := &countingStream{Writer: packed}
 	if err := errors.Join(s.view.WriteSnapshot(out), packed.Close()); err != nil {
 		_ = sink.Cancel()

@@ -13,7 +13,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/clustertest"
-	"github.com/limpet-dev/limpet/cluster/pack"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -100,7 +100,7 @@ func TestSnapshotOfNewerBuildStopsNode(t *testing.T) {
 	newerSnapshot.SetLevel(state.NewestLevel + 1)
 	snapshot := func(v state.View) io.ReadCloser {
 		var b bytes.Buffer
-		out := pack.Snapshot(&b)
+		out := compress.Snapshot(&b)
 		if err := errors.Join(v.WriteSnapshot(out), out.Close()); err != nil {
 			t.Fatal(err)
 		}

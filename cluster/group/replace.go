@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/limpet-dev/limpet/cluster/pack"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
@@ -42,7 +42,7 @@ func (g *Group) Replace(ctx context.Context, dir string, next func(now state.Vie
 	}
 	defer func() { _ = f.Close() }()
 	_ = os.Remove(f.Name()) // the file is deleted when the process closes it or ends
-	out := pack.Snapshot(f)
+	out := compress.Snapshot(f)
 	if err := errors.Join(view.WriteSnapshot(out), out.Close()); err != nil {
 		return err
 	}

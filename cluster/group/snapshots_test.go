@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
-	"github.com/limpet-dev/limpet/cluster/pack"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -162,13 +162,13 @@ func TestReadSnapshotWithAndWithoutCompression(t *testing.T) {
 	if err := bed.View().WriteSnapshot(&plain); err != nil {
 		t.Fatal(err)
 	}
-	w := pack.Snapshot(&packed)
+	w := compress.Snapshot(&packed)
 	if err := errors.Join(bed.View().WriteSnapshot(w), w.Close()); err != nil {
 		t.Fatal(err)
 	}
 	want := bed.View().Hash()
 	for name, b := range map[string][]byte{"compressed": packed.Bytes(), "not compressed": plain.Bytes()} {
-		m, err := fsm.ReadSnapshot(pack.ReadSnapshot(bytes.NewReader(b)))
+		m, err := fsm.ReadSnapshot(compress.ReadSnapshot(bytes.NewReader(b)))
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
@@ -182,10 +182,10 @@ func TestReadSnapshotWithAndWithoutCompression(t *testing.T) {
 	for i := range packed.Bytes() {
 		damaged := bytes.Clone(packed.Bytes())
 		damaged[i]++
-		if m, err := fsm.ReadSnapshot(pack.ReadSnapshot(bytes.NewReader(damaged))); err == nil && m.View().Hash() != want {
+		if m, err := fsm.ReadSnapshot(compress.ReadSnapshot(bytes.NewReader(damaged))); err == nil && m.View().Hash() != want {
 			t.Fatalf("a snapshot with damaged byte %d was read as another state", i)
 		}
-		if _, err := fsm.ReadSnapshot(pack.ReadSnapshot(bytes.NewReader(packed.Bytes()[:i]))); err == nil {
+		if _, err := fsm.ReadSnapshot(compress.ReadSnapshot(bytes.NewReader(packed.Bytes()[:i]))); err == nil {
 			t.Fatalf("a snapshot with only %d bytes was read without an error", i)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
-	"github.com/limpet-dev/limpet/cluster/pack"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -86,7 +86,7 @@ func TestLeaderAdoptsSpeculations(t *testing.T) {
 			l.Append(encodeEntry(t, l.machine.newestApplied().stamp.Instant+1, clustertest.RegisterWorker(5000)))
 			other, want := fsm.NewMachine(), 0
 			for _, data := range l.entries {
-				e, err := new(pack.Packer).Decode(data)
+				e, err := new(compress.Packer).Decode(data)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -127,7 +127,7 @@ func TestSpeculationFromAnotherStateIsNotAdopted(t *testing.T) {
 func TestSnapshotReplacesSpeculation(t *testing.T) {
 	l, other := newImmediateLog(t), newImmediateLog(t)
 	data := encodeEntry(t, 2, clustertest.RegisterWorker(1))
-	e, err := new(pack.Packer).Decode(data)
+	e, err := new(compress.Packer).Decode(data)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/cluster/forward"
-	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -54,7 +54,7 @@ func (l *fakeLog) state() state.View {
 func (l *fakeLog) Append(data []byte) Pending {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	e, err := new(pack.Packer).Decode(data)
+	e, err := new(compress.Packer).Decode(data)
 	if err != nil {
 		panic(err)
 	}

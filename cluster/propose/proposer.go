@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/cluster/forward"
-	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -135,7 +135,7 @@ type Proposer struct {
 	loadControl *loadControl
 	memory      memoryGuard
 	pacer       *pacer
-	packer      pack.Packer
+	packer      compress.Packer
 
 	inFlightSlots chan struct{} // contains one element for each entry in flight
 	slotFreed     chan struct{} // capacity 1; signals that an entry is no longer in flight

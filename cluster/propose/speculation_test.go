@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/limpet-dev/limpet/cluster/pack"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
@@ -17,7 +17,7 @@ func TestSpeculationIsReportedBeforeTheEntryIsProposed(t *testing.T) {
 		cfg := l.newConfig(nil)
 		before, told := l.state().Now(), 0
 		cfg.Speculated = func(s Speculation) {
-			e, err := new(pack.Packer).Decode(s.Data)
+			e, err := new(compress.Packer).Decode(s.Data)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -13,11 +13,11 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/limpet-dev/limpet/cluster/abstain"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/cluster/lostdata"
 	"github.com/limpet-dev/limpet/cluster/member"
-	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 )
@@ -71,7 +71,7 @@ func (s *StoppedNode) Recover(clusterID string, others ...*StoppedNode) error {
 // node behind, saveClusterID deletes the record of that. The node then votes, even if it was catching up.
 func (s *StoppedNode) saveClusterID(clusterID string) error {
 	stable := s.store.Stable
-	if err := errors.Join(stable.Set([]byte(member.ClusterIDKey), []byte(clusterID)), stable.Set([]byte(member.LeftBehindKey), nil), abstain.Reset(stable)); err != nil {
+	if err := errors.Join(stable.Set([]byte(member.ClusterIDKey), []byte(clusterID)), stable.Set([]byte(member.LeftBehindKey), nil), lostdata.Reset(stable)); err != nil {
 		return fmt.Errorf("write the id of the recovered cluster: %w", err)
 	}
 	return nil
@@ -118,7 +118,7 @@ func (s *StoppedNode) copyState(from *StoppedNode, trans raft.Transport) error {
 // recoveryFSM rebuilds the state of a stopped node for raft.RecoverCluster.
 type recoveryFSM struct {
 	machine   *fsm.Machine
-	packer    pack.Packer
+	packer    compress.Packer
 	history   *history.Store
 	clusterID string
 	nodeCount int
@@ -127,7 +127,7 @@ type recoveryFSM struct {
 
 // Restore implements raft.FSM.
 func (r *recoveryFSM) Restore(rc io.ReadCloser) error {
-	m, err := fsm.ReadSnapshot(pack.ReadSnapshot(rc))
+	m, err := fsm.ReadSnapshot(compress.ReadSnapshot(rc))
 	if err != nil {
 		r.err = errors.Join(r.err, err) // remember the error: Raft tries an older snapshot now, but the log may lack the entries that follow it
 		return err
@@ -166,7 +166,7 @@ func (r *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 
 // Persist implements raft.FSMSnapshot.
 func (r *recoveryFSM) Persist(sink raft.SnapshotSink) error {
-	out := pack.Snapshot(sink)
+	out := compress.Snapshot(sink)
 	if err := errors.Join(r.machine.View().WriteSnapshot(out), out.Close()); err != nil {
 		return errors.Join(err, sink.Cancel())
 	}

@@ -13,11 +13,11 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/limpet-dev/limpet/cluster/abstain"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/cluster/group"
 	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/cluster/lostdata"
 	"github.com/limpet-dev/limpet/cluster/member"
-	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/cluster/peer"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
@@ -92,7 +92,7 @@ func (s *StoppedNode) readLog() error {
 	if err != nil {
 		return err
 	}
-	if s.WasAbstaining, err = abstain.WasAbstaining(s.store.Stable, term); err != nil {
+	if s.WasAbstaining, err = lostdata.WasAbstaining(s.store.Stable, term); err != nil {
 		return err
 	}
 	kept, err := s.store.Snapshots.List()
@@ -109,7 +109,7 @@ func (s *StoppedNode) readLog() error {
 	if s.Index > last {
 		s.snapshotDamage = s.checkSnapshot(kept[0].ID)
 	}
-	var packer pack.Packer
+	var packer compress.Packer
 	for i := s.Index + 1; i <= last; i++ {
 		var entry raft.Log
 		if err := s.store.Logs.GetLog(i, &entry); err != nil {

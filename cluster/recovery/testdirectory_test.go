@@ -14,9 +14,9 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/clustertest"
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
-	"github.com/limpet-dev/limpet/cluster/pack"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -134,7 +134,7 @@ func (d *testDirectory) appendCommands(cmds ...fsm.Command) {
 // appendCommandsAfter advances the cluster time by pause, and appends an entry with the commands.
 func (d *testDirectory) appendCommandsAfter(pause time.Duration, cmds ...fsm.Command) {
 	d.t.Helper()
-	data, err := new(pack.Packer).Encode(mustApply(d.t, d.machine, pause, cmds...))
+	data, err := new(compress.Packer).Encode(mustApply(d.t, d.machine, pause, cmds...))
 	must(d.t, err)
 	d.appendEntry(raft.LogCommand, data)
 }
@@ -152,7 +152,7 @@ func (d *testDirectory) saveSnapshotWith(write func(io.Writer) error) string {
 	_, trans := raft.NewInmemTransport("")
 	sink, err := d.store.Snapshots.Create(raft.SnapshotVersionMax, d.index, d.term, raft.Configuration{Servers: d.servers}, 1, trans)
 	must(d.t, err)
-	out := pack.Snapshot(sink)
+	out := compress.Snapshot(sink)
 	must(d.t, write(out), out.Close(), sink.Close())
 	time.Sleep(time.Millisecond)
 	return sink.ID()
@@ -195,7 +195,7 @@ func newestSnapshot(t *testing.T, s *StoppedNode) state.View {
 	}
 	_, content, err := s.store.Snapshots.Open(kept[0].ID)
 	must(t, err)
-	m, err := fsm.ReadSnapshot(pack.ReadSnapshot(content))
+	m, err := fsm.ReadSnapshot(compress.ReadSnapshot(content))
 	must(t, err, content.Close())
 	return m.View()
 }

@@ -23,7 +23,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
-	"github.com/limpet-dev/limpet/internal/frozen"
+	"github.com/limpet-dev/limpet/internal/frozennode"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/transport"
@@ -93,8 +93,8 @@ func dialNodes(addrs []string, config func() *tls.Config) (nodes failoverConns, 
 		}
 	}
 	for i := range addrs {
-		watch := frozen.NewWatch(func() bool {
-			_, ok := frozen.FirstAnswering(slices.Concat(conns[:i], conns[i+1:]))
+		watch := frozennode.NewWatch(func() bool {
+			_, ok := frozennode.FirstAnswering(slices.Concat(conns[:i], conns[i+1:]))
 			return ok
 		})
 		conn, err := dialWith(slices.Concat(addrs[i:], addrs[:i]), watch.DialOptions(tlsfiles.Credentials(config))...)

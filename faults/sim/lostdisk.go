@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/limpet-dev/limpet/cluster/abstain"
 	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/cluster/lostdata"
 )
 
 // addLostDisk lets a node forget its disk in one of five scenarios. In half of them, this happens at the worst moment: a
@@ -40,7 +40,7 @@ func (w *world) forgetDisk(name string) {
 	for _, other := range w.initialNodes {
 		stable := w.disks[other].stable
 		term, _ := stable.GetUint64([]byte(logstore.TermKey)) // a store in memory returns no error
-		if abstains, _ := abstain.WasAbstaining(stable, term); abstains && other != name {
+		if abstains, _ := lostdata.WasAbstaining(stable, term); abstains && other != name {
 			return
 		}
 	}

@@ -36,13 +36,13 @@ var layers = []layer{
 	{dir: "scheduler", allowedDirs: []string{"api", "fsm", "internal/expression", "internal/invariant"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster", allowedDirs: []string{"api", "fsm", "cluster", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
 	// A package below cluster that has its own row can't import the package cluster, or other packages with such a row.
-	{dir: "cluster/abstain", allowedDirs: []string{"api", "cluster/logstore", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/lostdata", allowedDirs: []string{"api", "cluster/logstore", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/forward", allowedDirs: []string{"api", "fsm", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/pack", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/configcheck", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/compress", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/configcheck", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/lease", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/clustertest", "cluster/configcheck"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/logstore", allowedDirs: []string{"cluster/configcheck", "internal/files", "internal/boltfile", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/member", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/levels", "cluster/configcheck", "cluster/workergossip", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
-	{dir: "cluster/propose", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/forward", "cluster/pack", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/propose", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/forward", "cluster/compress", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/raftnet", allowedDirs: []string{"cluster/quorum", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	// The external tests of transport need the explanations of the scheduler.
 	{dir: "transport", allowedDirs: []string{"api", "fsm", "web", "docs", "internal", "transport/metrics"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}, testOnlyDirs: []string{"scheduler"}},
@@ -50,7 +50,7 @@ var layers = []layer{
 	// Its external tests create runs and workers through the API.
 	{dir: "transport/metrics", allowedDirs: []string{"api", "fsm", "internal"}, deniedLibs: []string{raftLib, memberlistLib}, testOnlyDirs: []string{"transport/auth", "transport/transporttest"}},
 	// The client checks values with the same rules as a node, before it sends them.
-	{dir: "client", allowedDirs: []string{"api", "internal/files", "internal/frozen", "internal/gossipnet", "internal/input", "internal/naming", "internal/netlimit", "internal/tlsfiles"}, deniedLibs: []string{raftLib, metricsLib}},
+	{dir: "client", allowedDirs: []string{"api", "internal/files", "internal/frozennode", "internal/gossipnet", "internal/input", "internal/naming", "internal/netlimit", "internal/tlsfiles"}, deniedLibs: []string{raftLib, metricsLib}},
 	{dir: "web"},
 	{dir: "docs"},
 	{dir: "examples", allowedDirs: []string{"api", "client"}, deniedLibs: []string{raftLib}},

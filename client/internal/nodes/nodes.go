@@ -14,12 +14,12 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/limpet-dev/limpet/internal/frozen"
+	"github.com/limpet-dev/limpet/internal/frozennode"
 )
 
 // Set contains the nodes of one cluster. It opens the connection to a node when it is first needed.
 // All calls use the current node until it fails, and then the next one. If a node stops answering
-// while another one answers, its calls and streams fail with Unavailable; see package frozen.
+// while another one answers, its calls and streams fail with Unavailable; see package frozennode.
 //
 // A Set is safe for use by multiple goroutines. Close closes its connections.
 type Set struct {
@@ -91,7 +91,7 @@ func (s *Set) connTo(addr string) (*Conn, error) {
 	if c := s.conns[addr]; c != nil {
 		return c, nil
 	}
-	watch := frozen.NewWatch(func() bool { return s.leave(addr) })
+	watch := frozennode.NewWatch(func() bool { return s.leave(addr) })
 	cc, err := grpc.NewClient("passthrough:///"+addr, slices.Concat(watch.DialOptions(s.creds), s.opts, []grpc.DialOption{watch.StreamOption()})...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to node %q: %w", addr, err)
@@ -112,7 +112,7 @@ func (s *Set) leave(addr string) bool {
 		}
 	}
 	s.mu.Unlock()
-	i, ok := frozen.FirstAnswering(others)
+	i, ok := frozennode.FirstAnswering(others)
 	if !ok {
 		return false
 	}

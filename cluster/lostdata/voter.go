@@ -1,5 +1,5 @@
-// Package abstain keeps a node out of elections while it may have forgotten a vote or a log entry.
-package abstain
+// Package lostdata keeps a node out of elections while it may have forgotten a vote or a log entry.
+package lostdata
 
 import (
 	"context"

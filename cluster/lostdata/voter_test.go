@@ -1,4 +1,4 @@
-package abstain
+package lostdata
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-// Package frozen lets a client leave a node that has stopped answering while its connection stays open: a stopped
+// Package frozennode lets a client leave a node that has stopped answering while its connection stays open: a stopped
 // process, a paused machine, or a network that drops packets. gRPC's keepalive needs more than ten seconds for that.
 //
 // A [Watch] belongs to one gRPC connection. While calls are open and no byte arrives, it sends a health check. A node
@@ -6,7 +6,7 @@
 // another node does answer, the Watch closes the socket. All calls and streams then end with Unavailable, as if the node
 // had died, and their callers repeat them elsewhere. If no other node answers, the client's own network may be the
 // cause, and leaving would not help.
-package frozen
+package frozennode
 
 import (
 	"context"

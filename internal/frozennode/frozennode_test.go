@@ -1,4 +1,4 @@
-package frozen_test
+package frozennode_test
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 
-	"github.com/limpet-dev/limpet/internal/frozen"
+	"github.com/limpet-dev/limpet/internal/frozennode"
 )
 
 // node is a gRPC server in memory. Its method List takes a minute, and Watch never sends anything.
@@ -111,8 +111,8 @@ func (n *node) connect(t *testing.T, others ...*node) *grpc.ClientConn {
 	for _, other := range others {
 		conns = append(conns, other.connect(t))
 	}
-	watch := frozen.NewWatch(func() bool {
-		_, ok := frozen.FirstAnswering(conns)
+	watch := frozennode.NewWatch(func() bool {
+		_, ok := frozennode.FirstAnswering(conns)
 		return ok
 	})
 	dialer := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {

@@ -1,6 +1,6 @@
-// Package pack compresses log entries and snapshots for the disk and for the network, with checksums. It also reads
+// Package compress compresses log entries and snapshots for the disk and for the network, with checksums. It also reads
 // data that isn't compressed.
-package pack
+package compress
 
 import (
 	"bufio"

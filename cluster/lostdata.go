@@ -6,8 +6,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cluster/abstain"
 	"github.com/limpet-dev/limpet/cluster/group"
+	"github.com/limpet-dev/limpet/cluster/lostdata"
 	"github.com/limpet-dev/limpet/cluster/member"
 )
 
@@ -17,7 +17,7 @@ func (n *Node) openVoter() error {
 	if err != nil {
 		return err
 	}
-	n.voter, err = abstain.Open(abstain.Config{
+	n.voter, err = lostdata.Open(lostdata.Config{
 		Name: n.cfg.Name, Incarnation: n.incarnation, Stable: n.storage.Stable, Term: term, LostFiles: n.storage.LostFiles(),
 		Election: n.cfg.Raft.Election, Log: n.log,
 	})
@@ -54,18 +54,18 @@ func (r memberRaft) Bootstrap(ctx context.Context, first []raft.Server) error {
 	return r.node.voter.FormCluster(func() error { return r.Configuration.Bootstrap(ctx, first) })
 }
 
-// voterHost implements abstain.Host.
+// voterHost implements lostdata.Host.
 type voterHost struct{ node *Node }
 
-// Position implements abstain.Host.
-func (h voterHost) Position() abstain.Position {
+// Position implements lostdata.Host.
+func (h voterHost) Position() lostdata.Position {
 	r := h.node.group.Raft()
-	return abstain.Position{
+	return lostdata.Position{
 		IsLeader: r.State() == raft.Leader, Term: r.CurrentTerm(), Last: r.LastIndex(), Commit: r.CommitIndex(), Applied: r.AppliedIndex(),
 	}
 }
 
-// Servers implements abstain.Host.
+// Servers implements lostdata.Host.
 func (h voterHost) Servers() (servers []raft.Server) {
 	for _, s := range h.node.nodes.Servers() {
 		s.Address = raft.ServerAddress(h.node.nodes.PeerAddrOf(s))
@@ -74,7 +74,7 @@ func (h voterHost) Servers() (servers []raft.Server) {
 	return servers
 }
 
-// Members implements abstain.Host.
+// Members implements lostdata.Host.
 func (h voterHost) Members() map[string]string {
 	addrs := map[string]string{}
 	for _, m := range h.node.nodes.Members() {
@@ -85,26 +85,26 @@ func (h voterHost) Members() map[string]string {
 	return addrs
 }
 
-// ClusterID implements abstain.Host.
+// ClusterID implements lostdata.Host.
 func (h voterHost) ClusterID() string { return h.node.nodes.ClusterID() }
 
-// PeerAddr implements abstain.Host.
+// PeerAddr implements lostdata.Host.
 func (h voterHost) PeerAddr() string { return h.node.peerPort.Addr().String() }
 
-// Ask implements abstain.Host.
+// Ask implements lostdata.Host.
 func (h voterHost) Ask(ctx context.Context, name, addr string, request *limpetv1.PeerFrame) (answer *limpetv1.PeerFrame, sent bool, err error) {
 	return h.node.peerCalls.Ask(ctx, name, addr, request)
 }
 
-// CommitBarrier implements abstain.Host.
+// CommitBarrier implements lostdata.Host.
 func (h voterHost) CommitBarrier(ctx context.Context) (term, index uint64, err error) {
 	return h.node.group.CommitBarrier(ctx)
 }
 
-// AllowCandidacy implements abstain.Host.
+// AllowCandidacy implements lostdata.Host.
 func (h voterHost) AllowCandidacy(allow bool) { h.node.group.AllowCandidacy(allow) }
 
-// DataComplete implements abstain.Host.
+// DataComplete implements lostdata.Host.
 func (h voterHost) DataComplete() {
 	if err := h.node.storage.MarkComplete(); err != nil {
 		h.node.log.Warn("failed to record that the data directory is complete again", "error", err)
