@@ -28,9 +28,9 @@ import (
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -82,7 +82,7 @@ func newClusterEnv(t testing.TB) *tenantEnv { //nolint:thelper // the parameter 
 		RegisterTimeout: time.Millisecond, Budget: budget,
 		Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
 			limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Leaver: nodeThatCannotLeave{}, Explainer: scheduler.Explainer{}}))
-			if s, ok := to.(*transport.Server); ok {
+			if s, ok := to.(*grpcserver.Server); ok {
 				s.RegisterHealth(n.Ready)
 			}
 		},

@@ -1,5 +1,5 @@
-// Package transport contains the gRPC server of a node, and the functions that its services share with the HTTP API,
-// for example for errors, request ids, metadata and the history.
+// Package transport contains no code. Its subpackages serve the gRPC and HTTP ports of a node, and DESIGN.md lists them.
 //
-// The package uses the cluster only through a [Backend].
+// The tests in this directory check rules that apply to every call of every service: permissions, the separation of
+// tenants, the handling of bad input, and that logs contain no user data.
 package transport

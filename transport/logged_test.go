@@ -18,7 +18,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -26,15 +26,15 @@ import (
 func TestLogOmitsRefusedValues(t *testing.T) {
 	for _, bad := range []error{
 		input.Invalid("input", "a secret", "must be a JSON object", ""),
-		transport.NotFound("input", "a secret", "there is no such key", "ask for a secret of your own"),
-		transport.Exhausted("input", "a secret", "the key a secret has no place", ""),
+		apierror.NotFound("input", "a secret", "there is no such key", "ask for a secret of your own"),
+		apierror.Exhausted("input", "a secret", "the key a secret has no place", ""),
 	} {
-		if got := transport.ErrorForLog(fmt.Errorf("task 1: %w", bad)); strings.Contains(got, "secret") || !strings.HasPrefix(got, "input: ") {
+		if got := apierror.ErrorForLog(fmt.Errorf("task 1: %w", bad)); strings.Contains(got, "secret") || !strings.HasPrefix(got, "input: ") {
 			t.Errorf("got %q, want the field without its value", got)
 		}
 	}
 	for _, err := range []error{errors.New("the disk is full"), status.Error(codes.Unavailable, "the disk is full")} {
-		if got := transport.ErrorForLog(err); got != "the disk is full" {
+		if got := apierror.ErrorForLog(err); got != "the disk is full" {
 			t.Errorf("got %q for error %v, want its text", got, err)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 )
 
 var rewriteRolesTable = flag.Bool("rewrite", false, "write the table of who may make which call into docs/roles.md")
@@ -96,7 +96,7 @@ func TestEveryStreamMessageHasCost(t *testing.T) {
 		if !m.IsStreamingClient() {
 			continue
 		}
-		for _, kind := range transport.MessageKinds(m.Input()) {
+		for _, kind := range grpcserver.MessageKinds(m.Input()) {
 			kinds = append(kinds, kind)
 			if auth.CostOfMessage(kind) != auth.Cheap && auth.CostOf(methodName(m)) == auth.Cheap {
 				t.Errorf("%s is cheap, so it has no part in the budget, but its message %s needs one", methodName(m), kind)

@@ -26,7 +26,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/frozennode"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 // client contains the flags of all commands that connect to a cluster. Its methods find the nodes and the token, call
@@ -217,7 +217,7 @@ func errorFromStatus(err error, addrs []string) error {
 			refusal = info
 		}
 	}
-	code := transport.ExitCode(err)
+	code := apierror.ExitCode(err)
 	if code == exitUnavailable {
 		return &exitError{code: code, err: fmt.Errorf("%s: %w%s", strings.Join(addrs, ", "), text, unansweredHint(st))}
 	}

@@ -34,10 +34,10 @@ import (
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/scheduler"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/dashboard"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/rpc"
@@ -85,7 +85,7 @@ type program struct {
 	hub            *session.Hub
 	metrics        *metrics.Metrics
 	conns          *netlimit.Pool // connections to --grpc and --http
-	grpc           *transport.Server
+	grpc           *grpcserver.Server
 	http           *http.Server
 	ui             *dashboard.Dashboard
 	fatal          chan error
@@ -222,7 +222,7 @@ func (p *program) createServers() {
 	p.metrics.AddNodeMetrics(p.node, p.conns)
 	p.hub = session.NewHub(session.Config{Keys: p.keys, Backend: b, Metrics: p.metrics, Logger: p.log.Named("session"), MaxMessage: p.settings.MaxMessage, Wall: p.node.Wall})
 	p.effectSink.setHub(p.hub)
-	p.grpc = transport.NewServer(transport.ServerConfig{
+	p.grpc = grpcserver.NewServer(grpcserver.ServerConfig{
 		Verifier: verifier, Metrics: p.metrics, Logger: p.log.Named("grpc"), MaxMessage: p.settings.MaxMessage, EndStreams: p.hub.Shutdown,
 		Budget: p.budget, OutsideReason: p.node.Outside, WaitCaughtUp: p.node.CaughtUp, TLS: p.tlsConfig(tlsfiles.RequireCertificate, "h2"),
 	})

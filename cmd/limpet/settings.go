@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/internal/choice"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
 
@@ -98,7 +98,7 @@ func defaultSettings() *settings {
 		Name: strings.ToLower(strings.Split(host, ".")[0]), DataDir: "/var/lib/limpet",
 		GRPC: "0.0.0.0:7077", Peer: "0.0.0.0:7078", Gossip: "0.0.0.0:7946", HTTP: "0.0.0.0:8888",
 		BootstrapExpect: 1, LeaseTTL: node.Lease.TTL, LeaseGrace: node.Lease.Grace,
-		SoftPatience: d.SoftPatience, DeliveryTimeout: d.DeliveryTimeout, RaftTimeout: node.Raft.Heartbeat, MaxMessage: transport.DefaultMaxMessage,
+		SoftPatience: d.SoftPatience, DeliveryTimeout: d.DeliveryTimeout, RaftTimeout: node.Raft.Heartbeat, MaxMessage: grpcserver.DefaultMaxMessage,
 		MemoryAge: d.RetentionAge, MemoryRuns: d.RetentionRuns, MaxLiveRuns: replicated.DefaultMaxLiveRuns, HistoryAge: node.History.MaxAge, HistoryBytes: node.History.MaxBytes,
 		BackupEvery: 24 * time.Hour, BackupKeep: 7,
 		OIDCScopes: []string{"profile", "email"}, OIDCGroups: "groups", LogLevel: "info", LogFormat: "text", MetricsNames: string(metrics.NamesFounding),

@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // replayer applies the recorded log to its own state machine, one command at a time. It adds each change of a worker or
@@ -161,7 +161,7 @@ func (r *replayer) recordCall(run *state.Run) {
 // finalResult returns the status and the output that clients receive for a run that has ended. Tasks that were
 // cancelled on purpose don't make a run fail.
 func finalResult(v state.View, run *state.Run) (status, out string) {
-	tasks, wished := map[string]json.RawMessage{}, transport.CancelledOnPurpose(v, run)
+	tasks, wished := map[string]json.RawMessage{}, call.CancelledOnPurpose(v, run)
 	for _, id := range run.Tasks {
 		t, ok := v.TaskRun(id)
 		switch {

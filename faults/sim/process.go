@@ -21,7 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/nettest"
 	"github.com/limpet-dev/limpet/scheduler"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -53,8 +53,8 @@ type nodeProcess struct {
 	disk           *openDisk
 	node           *cluster.Node
 	hub            *session.Hub
-	sdkServer      *transport.Server // nil if no client or worker uses an SDK
-	ctx            context.Context   //nolint:containedctx // ends with the process
+	sdkServer      *grpcserver.Server // nil if no client or worker uses an SDK
+	ctx            context.Context    //nolint:containedctx // ends with the process
 	cancel         context.CancelFunc
 
 	mu       sync.Mutex

@@ -9,8 +9,8 @@ import (
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/rpc"
 )
 
@@ -23,7 +23,7 @@ type sdkBackend struct {
 	observer *observer
 }
 
-// RecordHeartbeat implements [transport.Backend].
+// RecordHeartbeat implements [clusterapi.Backend].
 func (b sdkBackend) RecordHeartbeat(worker state.WorkerID) {
 	b.Node.RecordHeartbeat(worker)
 	b.observer.recordHeartbeat(string(b.Name()), string(worker))
@@ -42,7 +42,7 @@ func (w *world) serveSDKs(p *nodeProcess, log hclog.Logger) {
 	}
 	b := sdkBackend{p.node, w.observer}
 	wall := func() time.Time { return w.observer.readWall(p.name) }
-	p.sdkServer = transport.NewServer(transport.ServerConfig{
+	p.sdkServer = grpcserver.NewServer(grpcserver.ServerConfig{
 		Verifier: auth.NewVerifier(b.View, wall).WithLeaderClock(p.node.Wall), Metrics: w.metrics, Logger: log, EndStreams: p.hub.Shutdown, OutsideReason: p.node.Outside, HandlerGoroutines: sdkHandlers,
 	})
 	rpc.New(rpc.Config{Backend: b, Hub: p.hub, Metrics: w.metrics, Logger: log}).Register(p.sdkServer)

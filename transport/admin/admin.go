@@ -16,13 +16,14 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/internal/triggerexpr"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/timeline"
 )
 
-// Leaver contains the function of a node that the service needs in addition to [transport.Backend].
+// Leaver contains the function of a node that the service needs in addition to [clusterapi.Backend].
 type Leaver interface {
 	// Leave removes this node from the cluster permanently.
 	Leave(ctx context.Context) error
@@ -30,11 +31,11 @@ type Leaver interface {
 
 // Config configures a [Service].
 type Config struct {
-	Backend transport.Backend
+	Backend clusterapi.Backend
 	Hub     *session.Hub
 	Leaver  Leaver
 	// Explainer explains the state of runs, task runs, pins and workers, and predicts the effect of some calls.
-	Explainer transport.Explainer
+	Explainer Explainer
 	// LeaderSettles returns how much longer this node, as a new leader, waits before it declares silent workers lost.
 	// Workers need this time to reconnect. nil means that the node doesn't wait.
 	LeaderSettles func() time.Duration
@@ -98,7 +99,7 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 	}
 	st, err := s.calls.ClusterStatus(ctx, detail)
 	if err != nil {
-		return nil, transport.Unavailable("%v", err)
+		return nil, apierror.Unavailable("%v", err)
 	}
 	n := s.cfg.Backend.View().Counts()
 	out := &limpetv1.GetClusterStatusResponse{
@@ -207,7 +208,7 @@ func (s *Service) trigger(ctx context.Context, calls *call.Cluster, r runRequest
 	if _, err := input.Priority("priority", priority); err != nil {
 		return "", err
 	}
-	metadata, onLost, err := transport.Metadata("metadata", metadata)
+	metadata, onLost, err := request.Metadata("metadata", metadata)
 	if err != nil {
 		return "", err
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/admin"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -55,12 +55,12 @@ func TestAuditOfRunsAndNodes(t *testing.T) {
 		did(err)
 		m.err = fmt.Errorf("node-7: %w", clusterapi.ErrNoNode)
 		_, err = b.admin.RemoveNode(b.ctx, &limpetv1.RemoveNodeRequest{Name: "node-7"})
-		if no, ok := transport.RefusalOf(err); !ok || no.Code != fsm.CodeNotFound {
+		if no, ok := apierror.RefusalOf(err); !ok || no.Code != fsm.CodeNotFound {
 			t.Errorf("remove an unknown node: got error %v, want a refusal with CodeNotFound", err)
 		}
 		m.err = errors.New("it would cost the quorum")
 		_, err = b.admin.RemoveNode(b.ctx, &limpetv1.RemoveNodeRequest{Name: "node-8"})
-		if no, ok := transport.RefusalOf(err); !ok || no.Code != fsm.CodeConflict {
+		if no, ok := apierror.RefusalOf(err); !ok || no.Code != fsm.CodeConflict {
 			t.Errorf("remove a node that the quorum needs: got error %v, want a refusal with CodeConflict", err)
 		}
 		if _, err = b.admin.LeaveCluster(b.ctx, &limpetv1.LeaveClusterRequest{}); err == nil {

@@ -14,9 +14,24 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 )
+
+// Explainer explains the state of task runs, runs, pins and workers, and predicts the effect of some actions. Package
+// scheduler implements it with the same rules that it uses for its decisions.
+type Explainer interface {
+	TaskRun(v state.View, t *state.TaskRun) *limpetv1.Explanation
+	Run(v state.View, r *state.Run) *limpetv1.Explanation
+	Pin(v state.View, p *state.Pin) *limpetv1.Explanation
+	Worker(v state.View, w *state.Worker) *limpetv1.Explanation
+	// Waiting lists up to limit waiting task runs. If code is not empty, it lists only those that wait for this reason.
+	Waiting(v state.View, tenant state.TenantID, code string, limit int) *limpetv1.ListWaitingResponse
+	PlanDrain(v state.View, w *state.Worker) *limpetv1.PlanDrainResponse
+	// PlanRun predicts what would happen to the run that a command starts. It returns the result of the command. The
+	// plan is nil if the command would start no run.
+	PlanRun(v state.View, trigger fsm.Command) (*limpetv1.PlanRunResponse, fsm.Result)
+}
 
 // confirmationTimeout limits how long Explain waits for the confirmation that the state of this node is up to date. Without
 // a quorum there is no confirmation. Explain then uses the state as it is, and the answer says so.
@@ -159,7 +174,7 @@ func (s *Service) findTaskRun(ctx context.Context, v *state.View, tenant state.T
 	case !ids.Valid(id):
 		return nil, nil
 	}
-	past, _, err := transport.Past(ctx, s.cfg.Backend, tenant, id)
+	past, _, err := call.Past(ctx, s.cfg.Backend, tenant, id)
 	if no, ok := errors.AsType[*fsm.Refusal](err); ok && no.Code == fsm.CodeNotFound {
 		return nil, nil
 	}
@@ -197,7 +212,7 @@ func (s *Service) explainNode(ctx context.Context, name string) (*limpetv1.Expla
 	}
 	st, err := s.calls.ClusterStatus(ctx, clusterapi.WithoutHashes)
 	if err != nil {
-		return nil, transport.Unavailable("%v", err)
+		return nil, apierror.Unavailable("%v", err)
 	}
 	for i := range st.Nodes {
 		n := &st.Nodes[i]
@@ -248,7 +263,7 @@ func (s *Service) PlanRun(ctx context.Context, r *limpetv1.PlanRunRequest) (*lim
 // planningBackend is a backend that predicts the result of a command instead of proposing it. So PlanRun can use the code
 // of TriggerRun, and the state of the cluster does not change.
 type planningBackend struct {
-	transport.Backend
+	clusterapi.Backend
 
 	service *Service
 	plan    *limpetv1.PlanRunResponse

@@ -8,7 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/label"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
@@ -56,7 +56,7 @@ func (s *Service) replayFromHistory(ctx context.Context, tenant state.TenantID, 
 		RunId: id, Workflow: w.Name, Input: old.Input, Metadata: old.Metadata, Priority: old.Priority,
 		Labels: label.Encode(old.Labels), OnLost: limpetv1.OnLost(old.OnLost), Repeats: string(old.ID),
 	})
-	if no, ok := transport.RefusalOf(err); ok {
+	if no, ok := apierror.RefusalOf(err); ok {
 		return nil, no
 	}
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 func nanosToMillis(wall int64) int64 { return wall / int64(time.Millisecond) }
@@ -64,7 +64,7 @@ func runDetails(v state.View, r *state.Run) *limpetv1.GetRunResponse {
 	out.Run.WaitsFor, out.Run.WaitsDetail = why.code, why.detail
 	out.IdempotencyKey = r.Key
 	version, _ := v.Version(r.Version)
-	out.Warnings = transport.MetadataWarnings(r.Metadata, transport.MetadataUse{Version: version})
+	out.Warnings = request.MetadataWarnings(r.Metadata, request.MetadataUse{Version: version})
 	if x, ok := v.KeyHold(r.Tenant, r.Key); ok && x.Run == r.ID {
 		out.KeyUntilMs = (v.Wall() + int64(x.Until.Sub(v.Now()))) / int64(time.Millisecond)
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
@@ -60,7 +60,7 @@ func (s *Service) findLoggedTasks(ctx context.Context, tenant state.TenantID, id
 		}
 		return v, tasks, nil
 	}
-	if no, ok := transport.RefusalOf(err); !ok || no.Code != fsm.CodeNotFound || !ids.Valid(id) {
+	if no, ok := apierror.RefusalOf(err); !ok || no.Code != fsm.CodeNotFound || !ids.Valid(id) {
 		return v, nil, err
 	}
 	view, t, other := s.calls.TaskRun(ctx, tenant, "run", state.TaskRunID(id))

@@ -22,8 +22,8 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/admin"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -143,7 +143,7 @@ func TestExplainNode(t *testing.T) {
 			}
 		}
 		node.err = errors.New("no time")
-		if got, err := s.Explain(b.ctx, &limpetv1.ExplainRequest{Kind: "node", Id: "well"}); status.Code(transport.Status(err)) != codes.Unavailable {
+		if got, err := s.Explain(b.ctx, &limpetv1.ExplainRequest{Kind: "node", Id: "well"}); status.Code(apierror.Status(err)) != codes.Unavailable {
 			t.Errorf("without the status of the cluster: got %v, error %v; want Unavailable", got, err)
 		}
 	})

@@ -12,7 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 func TestRunInHistoryCanBeRead(t *testing.T) {
@@ -51,7 +51,7 @@ func TestRunInHistoryCanBeRead(t *testing.T) {
 			t.Errorf("list with limit 1: got %v, error %v", list, err)
 		}
 		_, err = b.admin.CancelRun(b.ctx, &limpetv1.CancelRunRequest{Id: string(run)})
-		if code := status.Code(transport.Status(err)); code != codes.FailedPrecondition {
+		if code := status.Code(apierror.Status(err)); code != codes.FailedPrecondition {
 			t.Errorf("CancelRun: got %v: %v, want FailedPrecondition", code, err)
 		}
 	})

@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
@@ -141,7 +141,7 @@ func (s *Service) findRunInViewOrHistory(ctx context.Context, v state.View, tena
 	if err == nil || !ids.Valid(id) {
 		return v, run, err
 	}
-	past, a, lost := transport.Past(ctx, s.cfg.Backend, tenant, id)
+	past, a, lost := call.Past(ctx, s.cfg.Backend, tenant, id)
 	if lost != nil {
 		return v, nil, lost
 	}
@@ -245,7 +245,7 @@ func (s *Service) ReplayRun(ctx context.Context, r *limpetv1.ReplayRunRequest) (
 func (s *Service) findChangeableRun(ctx context.Context, tenant state.TenantID, id string) (*state.Run, error) {
 	run, err := s.findRunInUpToDateState(ctx, tenant, id)
 	if no, ok := errors.AsType[*fsm.Refusal](err); ok {
-		return nil, transport.RefusalForPastRun(ctx, s.cfg.Backend, tenant, no)
+		return nil, call.RefusalForPastRun(ctx, s.cfg.Backend, tenant, no)
 	}
 	return run, err
 }
@@ -261,11 +261,11 @@ func findRun(v state.View, tenant state.TenantID, id string) (*state.Run, error)
 }
 
 func notFoundError(field, got, want, hint string) error {
-	return transport.NotFound(field, got, want, hint)
+	return apierror.NotFound(field, got, want, hint)
 }
 
 func conflictError(field, got string, err error) error {
-	if no, ok := transport.RefusalOf(err); ok {
+	if no, ok := apierror.RefusalOf(err); ok {
 		return no
 	}
 	if errors.Is(err, clusterapi.ErrNoNode) {

@@ -12,8 +12,8 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -97,7 +97,7 @@ func TestChangesCanBeUndoneAndRepeated(t *testing.T) {
 // withRequestID returns the operator's context for a call with a request ID. A repeated call needs a new context.
 func (b *testCluster) withRequestID(method, id string) context.Context {
 	claims, _ := auth.FromContext(b.ctx)
-	return transport.WithRequestID(b.ctx, method, claims, id)
+	return request.WithID(b.ctx, method, claims, id)
 }
 
 func TestFiltersAreDeletedOneByOne(t *testing.T) {

@@ -11,7 +11,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
@@ -40,7 +39,7 @@ func (s *Service) runFilter(v state.View, tenant state.TenantID, r *limpetv1.Lis
 		if !ok || key == "" {
 			return nil, input.Invalid("metadata", text, "must be key=value", "")
 		}
-		f.Search.Pairs = []transport.Pair{{Key: key, Value: value}}
+		f.Search.Pairs = []runfilter.Pair{{Key: key, Value: value}}
 	}
 	since, err := input.DurationOf("since_seconds", r.GetSinceSeconds(), time.Second)
 	if err != nil {
@@ -174,7 +173,7 @@ func (s *Service) ListRuns(ctx context.Context, r *limpetv1.ListRunsRequest) (*l
 // addPastRuns continues the page with runs in the history.
 func (s *Service) addPastRuns(ctx context.Context, v state.View, l *runPage, from runPosition) error {
 	passed := from.endedAt == 0
-	more, err := transport.PastRuns(ctx, s.cfg.Backend, func(a *state.Archived) bool {
+	more, err := call.PastRuns(ctx, s.cfg.Backend, func(a *state.Archived) bool {
 		run := a.Run
 		if run.FinishedWall < l.filter.Since {
 			return false

@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 const (
@@ -114,7 +114,7 @@ func (s *Service) recentRuns(ctx context.Context, tenant state.TenantID) (out re
 	}
 	complete := long.start() // start of the time for which the series contain all runs
 	began, cut := time.Now(), false
-	more, err := transport.PastRuns(ctx, s.cfg.Backend, func(a *state.Archived) bool {
+	more, err := call.PastRuns(ctx, s.cfg.Backend, func(a *state.Archived) bool {
 		cut = time.Since(began) > maxHistoryReadTime
 		if cut || a.Run.FinishedWall < long.start() {
 			return false

@@ -10,8 +10,8 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // ListSchedules returns crons and runs that are scheduled for a set time, newest first.
@@ -83,7 +83,7 @@ func (s *Service) CreateSchedule(ctx context.Context, r *limpetv1.CreateSchedule
 	if spec.Metadata, err = input.Object("metadata", []byte(r.GetMetadata())); err != nil {
 		return nil, err
 	}
-	if spec.Metadata, _, err = transport.Metadata("metadata", spec.GetMetadata()); err != nil {
+	if spec.Metadata, _, err = request.Metadata("metadata", spec.GetMetadata()); err != nil {
 		return nil, err
 	}
 	if err = s.checkCronName(ctx, tenant, spec); err != nil {

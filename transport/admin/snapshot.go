@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 // Snapshots saves and restores the state of the whole cluster.
@@ -61,7 +61,7 @@ func (s *Service) SaveSnapshot(_ *limpetv1.SaveSnapshotRequest, stream grpc.Serv
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case err != nil:
-		return transport.Unavailable("save a backup: %v", err)
+		return apierror.Unavailable("save a backup: %v", err)
 	}
 	return stream.Send(&limpetv1.SaveSnapshotResponse{Info: snapshotInfo(info)})
 }
@@ -139,7 +139,7 @@ func (s *Service) RestoreSnapshot(ctx context.Context, r *limpetv1.RestoreSnapsh
 	}
 	if err := s.cfg.Snapshots.RestoreSnapshot(ctx, restore); err != nil { // this also adds the action to the audit log of the restored state
 		if errors.Is(err, clusterapi.ErrUnavailable) {
-			return nil, transport.Unavailable("restore the backup: %v", err)
+			return nil, apierror.Unavailable("restore the backup: %v", err)
 		}
 		return nil, conflictError("sha256", fmt.Sprintf("%.6x", r.GetSha256()), err)
 	}

@@ -14,8 +14,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 const (
@@ -239,7 +240,7 @@ func (s *Service) RestoreRun(ctx context.Context, r *limpetv1.RestoreRunRequest)
 		if t.Status != state.Evicted {
 			continue
 		}
-		restored, err := s.calls.RestoreTask(transport.WithRequestPart(ctx, []string{string(t.ID)}), tenant, callerActor(ctx), string(t.ID))
+		restored, err := s.calls.RestoreTask(request.WithPart(ctx, []string{string(t.ID)}), tenant, callerActor(ctx), string(t.ID))
 		if err != nil {
 			return nil, err
 		}
@@ -282,7 +283,7 @@ func (s *Service) replayFromStep(ctx context.Context, tenant state.TenantID, r *
 		return nil, input.Invalid("task", r.GetTask(), "several tasks of the run have steps", "name one of "+joinFirstEight(names))
 	}
 	to, err := s.calls.BranchTask(ctx, tenant, callerActor(ctx), call.StepPosition{Task: tasks[0].ID, Node: r.GetFromStep()})
-	if no, ok := transport.RefusalOf(err); ok && no.Field == "node_id" {
+	if no, ok := apierror.RefusalOf(err); ok && no.Field == "node_id" {
 		changed := *no
 		changed.Field = "from_step"
 		return nil, &changed

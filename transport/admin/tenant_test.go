@@ -10,8 +10,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -142,7 +142,7 @@ func TestRepeatedTenantChangesReturnSameAnswer(t *testing.T) {
 			t.Fatal("the call has no token")
 		}
 		for range 2 {
-			ctx := transport.WithRequestID(b.ctx, "SetTenant", claims, "one")
+			ctx := request.WithID(b.ctx, "SetTenant", claims, "one")
 			got, err := b.admin.SetTenant(ctx, &limpetv1.SetTenantRequest{Tenant: "acme", Name: "apex"})
 			if err != nil {
 				t.Fatal(err)
@@ -152,7 +152,7 @@ func TestRepeatedTenantChangesReturnSameAnswer(t *testing.T) {
 			}
 		}
 		for range 2 {
-			ctx := transport.WithRequestID(b.ctx, "DeleteTenant", claims, "two")
+			ctx := request.WithID(b.ctx, "DeleteTenant", claims, "two")
 			got, err := b.admin.DeleteTenant(ctx, &limpetv1.DeleteTenantRequest{Tenant: "apex"})
 			if err != nil {
 				t.Fatal(err)

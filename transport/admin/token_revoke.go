@@ -11,9 +11,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // RevokeToken revokes a token of the caller's tenant, or of the tenant in the request. If with_made is set, it also
@@ -57,7 +57,7 @@ func (s *Service) RevokeToken(ctx context.Context, r *limpetv1.RevokeTokenReques
 	}
 	for i, t := range made {
 		one := &limpetv1.RevokeToken{TenantId: string(t.Tenant), TokenId: t.ID, Remaining: s.remainingLifetime(t.Tenant, t.ID), Actor: cmd.GetActor(), Reason: cmd.GetReason()}
-		_, err := s.calls.Propose(transport.WithRequestPart(ctx, []string{t.ID}), "revoke a token that was created with it", &limpetv1.Command{Kind: &limpetv1.Command_RevokeToken{RevokeToken: one}})
+		_, err := s.calls.Propose(request.WithPart(ctx, []string{t.ID}), "revoke a token that was created with it", &limpetv1.Command{Kind: &limpetv1.Command_RevokeToken{RevokeToken: one}})
 		if err != nil {
 			return nil, fmt.Errorf("the token was revoked, but only %d of the %d tokens that were created with it; try again to revoke the others: %w", i, len(made), err)
 		}

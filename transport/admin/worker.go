@@ -10,8 +10,8 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // maxRows is the highest limit that a request for a list can set.
@@ -112,7 +112,7 @@ func (s *Service) SetMode(ctx context.Context, r *limpetv1.SetModeRequest) (*lim
 		return nil, err
 	}
 	_, err = s.calls.Propose(ctx, "set the mode of the worker", &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
-		TenantId: string(tenant), WorkerId: string(w.ID), Mode: r.GetMode(), Actor: callerActor(ctx), Reason: transport.CleanReason(r.GetReason()),
+		TenantId: string(tenant), WorkerId: string(w.ID), Mode: r.GetMode(), Actor: callerActor(ctx), Reason: request.CleanReason(r.GetReason()),
 		Deadline: int64(deadline),
 	}}})
 	if err != nil {
@@ -131,7 +131,7 @@ func drainInfo(v state.View, w *state.Worker) *limpetv1.DrainInfo {
 	if w.Mode != state.ModeDraining {
 		return nil
 	}
-	return transport.DrainInfo(v, w, maxListedDrainBlockers)
+	return call.DrainInfo(v, w, maxListedDrainBlockers)
 }
 
 // findWorker returns the worker with this id, a unique prefix of it, this name or this identity.

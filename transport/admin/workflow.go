@@ -12,8 +12,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // Values of a workflow's setting for tasks that were cancelled on purpose: callers get an empty text or an error.
@@ -62,7 +62,7 @@ func (s *Service) SetWorkflowPolicy(ctx context.Context, r *limpetv1.SetWorkflow
 		}
 		err = input.OptionalName("cleanup", r.GetCleanup())
 	case r.GetCancelled() == "":
-		set.OnLost, err = transport.ParseOnLost("on_lost", r.GetOnLost())
+		set.OnLost, err = request.ParseOnLost("on_lost", r.GetOnLost())
 	case r.GetCancelled() == cancelledAsEmptyText:
 		set.Cancelled = limpetv1.Cancelled_CANCELLED_EMPTY
 	case r.GetCancelled() == cancelledAsError:

@@ -13,9 +13,11 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // ErrNotUpToDate means that a node could not make sure that it has applied all committed entries.
@@ -23,7 +25,7 @@ var ErrNotUpToDate = errors.New("this node cannot confirm that its data is up to
 
 // Cluster proposes commands to the cluster and reads its state, through one node.
 type Cluster struct {
-	Backend transport.Backend
+	Backend clusterapi.Backend
 	// LeaderTimeout is how long a change waits for a leader, and ReadTimeout how long a read waits for the confirmation
 	// that this node is up to date.
 	LeaderTimeout, ReadTimeout time.Duration
@@ -59,7 +61,7 @@ func (d *Cluster) Propose(ctx context.Context, what string, cmd fsm.Command) (fs
 	// Reports of workers need no request id, because the state machine ignores a report about an attempt that has
 	// ended. Storing the ids of all reports would cost more than applying a few reports twice.
 	if fsm.TraitsOf(cmd).Report == fsm.NoReport {
-		transport.SetRequestID(ctx, cmd)
+		request.SetID(ctx, cmd)
 	}
 	return d.ProposeFor(ctx, what, d.LeaderTimeout, cmd)
 }
@@ -69,7 +71,7 @@ func (d *Cluster) ProposeFor(ctx context.Context, what string, timeout time.Dura
 	cpubudget.Release(ctx)
 	res, err := d.Backend.ProposeWithin(ctx, timeout, cmd)
 	if err != nil {
-		return res, transport.ProposalError(what, err)
+		return res, apierror.ProposalError(what, err)
 	}
 	if res.Refusal != nil {
 		return res, res.Refusal
@@ -84,7 +86,7 @@ func (d *Cluster) WaitUpToDate(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, d.ReadTimeout)
 		defer cancel()
 		if err := d.Backend.Barrier(ctx); err != nil {
-			return transport.Unavailable("%w: %s", ErrNotUpToDate, err.Error())
+			return apierror.Unavailable("%w: %s", ErrNotUpToDate, err.Error())
 		}
 		return nil
 	})

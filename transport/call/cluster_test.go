@@ -16,9 +16,10 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -26,7 +27,7 @@ const tenant = "11111111-1111-4111-8111-111111111111"
 
 // laggingNode is a node that has not applied the latest changes yet. Barrier applies them.
 type laggingNode struct {
-	transport.Backend
+	clusterapi.Backend
 	applied, committed *fsm.Machine
 	barrierErr         error
 	result             fsm.Result
@@ -108,14 +109,14 @@ func TestLaggingNodeWaitsBeforeNotFound(t *testing.T) {
 		d := &call.Cluster{Backend: n}
 		n.barrierErr = errors.New("no leader")
 		err := find(d, tenant, worker, run)
-		if _, denied := transport.RefusalOf(err); !errors.Is(err, call.ErrNotUpToDate) || denied {
+		if _, denied := apierror.RefusalOf(err); !errors.Is(err, call.ErrNotUpToDate) || denied {
 			t.Errorf("%s: a node that can't check returned %v, want no refusal", name, err)
 		}
 		n.barrierErr = nil
 		if err := find(d, tenant, worker, run); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		no, denied := transport.RefusalOf(find(d, "22222222-2222-4222-8222-222222222222", worker, run))
+		no, denied := apierror.RefusalOf(find(d, "22222222-2222-4222-8222-222222222222", worker, run))
 		if !denied || no.Code != fsm.CodeNotFound || no.Field == "" {
 			t.Errorf("%s: another tenant got %v, want not found", name, no)
 		}
@@ -142,7 +143,7 @@ func TestRepeatedCallReusesCommandIDs(t *testing.T) {
 		return &limpetv1.Command{Kind: &limpetv1.Command_ReportStarted{ReportStarted: &limpetv1.ReportStarted{}}}
 	}
 	for range 2 {
-		ctx := transport.WithRequestID(context.Background(), http.MethodPost, &auth.Claims{Tenant: tenant}, "once")
+		ctx := request.WithID(context.Background(), http.MethodPost, &auth.Claims{Tenant: tenant}, "once")
 		for _, cmd := range []fsm.Command{cancel(), cancel(), report()} {
 			if _, err := d.Propose(ctx, "try", cmd); err != nil {
 				t.Fatal(err)
@@ -172,12 +173,12 @@ func TestProposeReportsOutcome(t *testing.T) {
 	}{
 		{"done", fsm.Result{IDs: []string{"x"}}, nil, nil, fsm.CodeNone},
 		{"refused", fsm.Result{Refusal: refused}, nil, refused, fsm.CodeConflict},
-		{"unknown", fsm.Result{}, errors.New("no leader"), transport.ErrUnknownOutcome, fsm.CodeNone},
+		{"unknown", fsm.Result{}, errors.New("no leader"), apierror.ErrUnknownOutcome, fsm.CodeNone},
 		{"overloaded", fsm.Result{}, fmt.Errorf("full: %w", clusterapi.ErrOverloaded), nil, fsm.CodeExhausted},
 	} {
 		d := &call.Cluster{Backend: &laggingNode{result: c.answer, err: c.err}}
 		res, err := d.Propose(context.Background(), "move the pin", &limpetv1.Command{})
-		no, denied := transport.RefusalOf(err)
+		no, denied := apierror.RefusalOf(err)
 		if denied != (c.code != fsm.CodeNone) || denied && no.Code != c.code || c.want != nil && !errors.Is(err, c.want) || c.name == "done" && (err != nil || len(res.IDs) != 1) {
 			t.Errorf("%s: %v, %v", c.name, res, err)
 		}

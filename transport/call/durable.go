@@ -9,7 +9,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 )
 
 // RestoreTask queues an evicted task run before one of its steps ends. id is the id of the task run, or of a run with a
@@ -52,7 +51,7 @@ func (d *Cluster) BranchTask(ctx context.Context, t state.TenantID, actor string
 // returned error says so.
 func (d *Cluster) betterRefusal(ctx context.Context, t state.TenantID, err error) error {
 	if no, ok := errors.AsType[*fsm.Refusal](err); ok {
-		return transport.RefusalForPastRun(ctx, d.Backend, t, no)
+		return RefusalForPastRun(ctx, d.Backend, t, no)
 	}
 	return err
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/logs"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // maxWorkflowsWithoutRun limits the list in the answer for an event. The list contains the workflows for which the
@@ -59,7 +59,7 @@ func (e *EventPusher) NewEvent(prefix string, r *compat.PushEventRequest) (*limp
 	if x.Metadata, err = input.Object(prefix+"additional_metadata", []byte(r.GetAdditionalMetadata())); err != nil {
 		return nil, err
 	}
-	if x.Metadata, x.OnLost, err = transport.Metadata(prefix+"additional_metadata", x.GetMetadata()); err != nil {
+	if x.Metadata, x.OnLost, err = request.Metadata(prefix+"additional_metadata", x.GetMetadata()); err != nil {
 		return nil, err
 	}
 	if x.Priority, err = input.Priority(prefix+"priority", r.Priority); err != nil {
@@ -83,7 +83,7 @@ type WorkflowWithoutRun struct {
 // example because of a filter.
 func (e *EventPusher) Push(ctx context.Context, cmd *limpetv1.PushEvents) ([]WorkflowWithoutRun, error) {
 	for _, x := range cmd.GetEvents() {
-		x.Metadata = transport.EventMetadata(x.GetMetadata(), x.GetId(), x.GetKey())
+		x.Metadata = request.EventMetadata(x.GetMetadata(), x.GetId(), x.GetKey())
 	}
 	listeners := e.findListeners(cmd)
 	if _, err := e.Propose(ctx, "push event "+cmd.GetEvents()[0].GetKey(), &limpetv1.Command{Kind: &limpetv1.Command_PushEvents{PushEvents: cmd}}); err != nil {

@@ -7,7 +7,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
 )
 
 // Find calls look to find an object in the state. It returns the object, and the view that contains it. If look finds
@@ -52,7 +51,7 @@ func (d *Cluster) Run(ctx context.Context, t state.TenantID, field string, id st
 	if err != nil || ok {
 		return view, run, err
 	}
-	past, a, err := transport.Past(ctx, d.Backend, t, string(id))
+	past, a, err := Past(ctx, d.Backend, t, string(id))
 	if err != nil {
 		return view, nil, err
 	}
@@ -74,7 +73,7 @@ func (d *Cluster) TaskRun(ctx context.Context, t state.TenantID, field string, i
 	}
 	view, task, ok, err := Find(ctx, d, look)
 	if err == nil && !ok {
-		if view, _, err = transport.Past(ctx, d.Backend, t, string(id)); err == nil {
+		if view, _, err = Past(ctx, d.Backend, t, string(id)); err == nil {
 			task, ok = look(view)
 		}
 	}

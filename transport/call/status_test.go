@@ -8,7 +8,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -16,7 +15,7 @@ import (
 // slowStatus is a node whose requests for the status wait for the test. The leader in each answer is the value that the test
 // has sent, and the empty name causes an error.
 type slowStatus struct {
-	transport.Backend
+	clusterapi.Backend
 	answers chan state.NodeID
 }
 

@@ -10,7 +10,8 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
@@ -30,7 +31,7 @@ func (d *Cluster) CancelTasks(ctx context.Context, t state.TenantID, actor strin
 	}
 	return d.changeTasks(ctx, t, "cancel", ids, func(ids []string) fsm.Command {
 		return &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
-			TenantId: string(t), Ids: transport.RemovePastRuns(ctx, d.Backend, t, ids), Reason: "cancelled by request", Actor: actor,
+			TenantId: string(t), Ids: RemovePastRuns(ctx, d.Backend, t, ids), Reason: "cancelled by request", Actor: actor,
 		}}}
 	})
 }
@@ -68,9 +69,9 @@ func (d *Cluster) appendMatchingIDs(
 func (d *Cluster) changeTasks(ctx context.Context, t state.TenantID, what string, ids []string, command func(ids []string) fsm.Command) ([]string, error) {
 	out := []string{}
 	for at, batch := range splitIntoBatches(d.Backend.View(), ids) {
-		res, err := d.Propose(transport.WithRequestPart(ctx, batch), what, command(batch))
+		res, err := d.Propose(request.WithPart(ctx, batch), what, command(batch))
 		if no, ok := errors.AsType[*fsm.Refusal](err); ok {
-			if past := transport.RefusalForPastRun(ctx, d.Backend, t, no); past != no {
+			if past := RefusalForPastRun(ctx, d.Backend, t, no); past != no {
 				err = past
 			}
 		}
@@ -96,7 +97,7 @@ func addProgressToError(err error, what string, ids []string, at, acted int) err
 	}
 	no, ok := errors.AsType[*fsm.Refusal](err)
 	if !ok {
-		return transport.Unavailable("%s, or their result is unknown: %v; try again in a second, %s", done, err, todo)
+		return apierror.Unavailable("%s, or their result is unknown: %v; try again in a second, %s", done, err, todo)
 	}
 	some := *no
 	want, hint := no.Sentence()
@@ -105,7 +106,7 @@ func addProgressToError(err error, what string, ids []string, at, acted int) err
 		some.Want = done + ": the cluster is overloaded"
 	}
 	some.Hint = strings.TrimPrefix(hint+"; "+todo, "; ")
-	return transport.WithRetryAfter(&some, transport.RetryAfter(err))
+	return apierror.WithRetryAfter(&some, apierror.RetryAfter(err))
 }
 
 // splitIntoBatches splits the ids of runs and task runs into batches, one for each command. It yields the index of the

@@ -12,9 +12,10 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -54,11 +55,11 @@ func TestManyRunsAreChangedInSeveralCommands(t *testing.T) {
 			if replay {
 				change = d.ReplayTasks
 			}
-			got, err := change(transport.WithRequestID(t.Context(), "m", &auth.Claims{Tenant: tenant}, "once"), tenant, "", ids, nil)
+			got, err := change(request.WithID(t.Context(), "m", &auth.Claims{Tenant: tenant}, "once"), tenant, "", ids, nil)
 			transporttest.WantError(t, err, c.want)
 			if c.secondErr != nil {
-				if len(node.proposed) != 2 || transport.RetryAfter(err) != c.retryAfter {
-					t.Errorf("%v: got %d commands and a retry after %v, want 2 and %v", c.secondErr, len(node.proposed), transport.RetryAfter(err), c.retryAfter)
+				if len(node.proposed) != 2 || apierror.RetryAfter(err) != c.retryAfter {
+					t.Errorf("%v: got %d commands and a retry after %v, want 2 and %v", c.secondErr, len(node.proposed), apierror.RetryAfter(err), c.retryAfter)
 				}
 				continue
 			}

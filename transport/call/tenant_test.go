@@ -16,7 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -85,7 +85,7 @@ func TestTenantFindsOnlyItsOwnObjects(t *testing.T) {
 }
 
 func isNotFound(err error) bool {
-	no, ok := transport.RefusalOf(err)
+	no, ok := apierror.RefusalOf(err)
 	return ok && no.Code == fsm.CodeNotFound && no.Field == "id"
 }
 
@@ -134,8 +134,8 @@ func TestTriggerReportsKeyCollisions(t *testing.T) {
 	d := &call.Cluster{Backend: n}
 	specs := []*limpetv1.RunSpec{{RunId: "a", Workflow: "u"}, {RunId: "b", Workflow: "v"}, {RunId: "c", Workflow: "w"}}
 	_, err := d.TriggerAll(context.Background(), tenant, specs)
-	e, ok := errors.AsType[*transport.CollisionError](err)
-	if !ok || e.Workflow != "v" || !e.IsBulkCall || !slices.Equal(e.Started, []string{"a", "c"}) || !slices.Equal(e.Collisions, []transport.Collision{{RefusedRunID: "b", HolderRunID: "held"}}) {
+	e, ok := errors.AsType[*apierror.CollisionError](err)
+	if !ok || e.Workflow != "v" || !e.IsBulkCall || !slices.Equal(e.Started, []string{"a", "c"}) || !slices.Equal(e.Collisions, []apierror.Collision{{RefusedRunID: "b", HolderRunID: "held"}}) {
 		t.Errorf("got %+v, %v", e, err)
 	}
 	n.result = fsm.Result{IDs: []string{"a"}}

@@ -6,11 +6,11 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 // Trigger starts a run and returns its id. If another run holds the idempotency key, the error is a
-// [transport.CollisionError].
+// [apierror.CollisionError].
 func (d *Cluster) Trigger(ctx context.Context, t state.TenantID, spec *limpetv1.RunSpec) (string, error) {
 	ids, err := d.trigger(ctx, t, false, []*limpetv1.RunSpec{spec})
 	if err != nil {
@@ -20,7 +20,7 @@ func (d *Cluster) Trigger(ctx context.Context, t state.TenantID, spec *limpetv1.
 }
 
 // TriggerAll starts runs and returns their ids in the same order. If other runs hold the idempotency keys of some of
-// them, it starts the rest and returns a [transport.CollisionError]. Any other refusal applies to all runs.
+// them, it starts the rest and returns a [apierror.CollisionError]. Any other refusal applies to all runs.
 func (d *Cluster) TriggerAll(ctx context.Context, t state.TenantID, specs []*limpetv1.RunSpec) ([]string, error) {
 	return d.trigger(ctx, t, true, specs)
 }
@@ -34,16 +34,16 @@ func (d *Cluster) trigger(ctx context.Context, t state.TenantID, bulk bool, spec
 		return nil, err
 	}
 	if len(res.IDs) != len(specs) {
-		return nil, transport.Unavailable("start workflow %q: requested %d runs, but the cluster started %d", name, len(specs), len(res.IDs))
+		return nil, apierror.Unavailable("start workflow %q: requested %d runs, but the cluster started %d", name, len(specs), len(res.IDs))
 	}
 	if len(res.Taken) == 0 {
 		return res.IDs, nil
 	}
-	e := &transport.CollisionError{Workflow: specs[res.Taken[0]].GetWorkflow(), IsBulkCall: bulk}
+	e := &apierror.CollisionError{Workflow: specs[res.Taken[0]].GetWorkflow(), IsBulkCall: bulk}
 	taken := slices.Sorted(slices.Values(res.Taken))
 	for i, id := range res.IDs {
 		if _, collides := slices.BinarySearch(taken, i); collides {
-			e.Collisions = append(e.Collisions, transport.Collision{RefusedRunID: specs[i].GetRunId(), HolderRunID: id}) //nolint:gosec // the code above has checked that res.IDs is as long as specs
+			e.Collisions = append(e.Collisions, apierror.Collision{RefusedRunID: specs[i].GetRunId(), HolderRunID: id}) //nolint:gosec // the code above has checked that res.IDs is as long as specs
 		} else {
 			e.Started = append(e.Started, id)
 		}

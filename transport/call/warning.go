@@ -7,11 +7,11 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // Warn reports parts of a request that have no effect, in the answer and in the log.
-func (d *Cluster) Warn(ctx context.Context, texts ...string) { transport.Warn(ctx, d.Logger, texts...) }
+func (d *Cluster) Warn(ctx context.Context, texts ...string) { request.Warn(ctx, d.Logger, texts...) }
 
 // warnAboutKeys warns about the keys of metadata and labels in an accepted command that have no effect. Every call
 // that starts or schedules runs passes through it.
@@ -24,17 +24,17 @@ func (d *Cluster) warnAboutKeys(ctx context.Context, cmd fsm.Command) {
 		texts = d.runWarnings(c.AddChildren.GetTenantId(), c.AddChildren.GetRuns())
 	case *limpetv1.Command_PushEvents:
 		for _, e := range c.PushEvents.GetEvents() {
-			texts = append(texts, transport.MetadataWarnings(e.GetMetadata(), transport.MetadataUse{})...)
+			texts = append(texts, request.MetadataWarnings(e.GetMetadata(), request.MetadataUse{})...)
 		}
 	case *limpetv1.Command_PutSchedules:
 		for _, x := range c.PutSchedules.GetSchedules() {
-			use := transport.MetadataUse{IsCron: x.GetCron() != "", Version: d.latestVersion(c.PutSchedules.GetTenantId(), x.GetWorkflow())}
-			texts = append(texts, transport.MetadataWarnings(x.GetMetadata(), use)...)
+			use := request.MetadataUse{IsCron: x.GetCron() != "", Version: d.latestVersion(c.PutSchedules.GetTenantId(), x.GetWorkflow())}
+			texts = append(texts, request.MetadataWarnings(x.GetMetadata(), use)...)
 		}
 	case *limpetv1.Command_RegisterWorker:
-		texts = transport.WorkerLabelWarnings(c.RegisterWorker.GetLabels())
+		texts = request.WorkerLabelWarnings(c.RegisterWorker.GetLabels())
 	case *limpetv1.Command_PutWorkerLabels:
-		texts = transport.WorkerLabelWarnings(c.PutWorkerLabels.GetLabels())
+		texts = request.WorkerLabelWarnings(c.PutWorkerLabels.GetLabels())
 	}
 	if len(texts) > 0 {
 		slices.Sort(texts)
@@ -44,12 +44,12 @@ func (d *Cluster) warnAboutKeys(ctx context.Context, cmd fsm.Command) {
 
 func (d *Cluster) runWarnings(tenant string, specs []*limpetv1.RunSpec) (out []string) {
 	for _, spec := range specs {
-		var use transport.MetadataUse
+		var use request.MetadataUse
 		if spec.GetOnLost() != limpetv1.OnLost_ON_LOST_UNSET {
 			use.Version = d.latestVersion(tenant, spec.GetWorkflow())
 		}
-		out = append(out, transport.MetadataWarnings(spec.GetMetadata(), use)...)
-		out = append(out, transport.DesiredLabelWarnings(spec.GetLabels())...)
+		out = append(out, request.MetadataWarnings(spec.GetMetadata(), use)...)
+		out = append(out, request.DesiredLabelWarnings(spec.GetLabels())...)
 	}
 	return out
 }

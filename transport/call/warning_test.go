@@ -8,8 +8,8 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 func TestAcceptedCommandsWarnAboutKeysWithoutEffect(t *testing.T) {
@@ -40,7 +40,7 @@ func TestAcceptedCommandsWarnAboutKeysWithoutEffect(t *testing.T) {
 		for no, want := range map[*fsm.Refusal][]string{nil: c.keys, {Code: fsm.CodeConflict}: nil} {
 			n.result.Refusal = no
 			header := http.Header{}
-			_, err := (&call.Cluster{Backend: n}).Propose(transport.WithHTTPWarnings(t.Context(), header), "try", c.cmd)
+			_, err := (&call.Cluster{Backend: n}).Propose(request.WithHTTPWarnings(t.Context(), header), "try", c.cmd)
 			if got := header.Values(limpetv1.HeaderWarning); !slices.EqualFunc(got, want, strings.Contains) {
 				t.Errorf("%T with the error %v: got the warnings %q, want warnings about %q", c.cmd.GetKind(), err, got, want)
 			}

@@ -13,8 +13,8 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 )
 
 // adminServicePath is the path of the admin service. The dashboard's page in the browser can call only this service, so
@@ -35,7 +35,7 @@ func (d *Dashboard) serveCall(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), callTimeout)
 	defer cancel()
-	cpubudget.SetCaller(ctx, transport.BudgetCaller(c))
+	cpubudget.SetCaller(ctx, grpcserver.BudgetCaller(c))
 	if len(text) >= cpubudget.LargePayload {
 		if err := cpubudget.Acquire(ctx); err != nil {
 			d.writeError(w, r, err)

@@ -21,7 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
-// Calls calls gRPC methods on behalf of logged-in users. [transport.Server] implements it.
+// Calls calls gRPC methods on behalf of logged-in users. [grpcserver.Server] implements it.
 type Calls interface {
 	Call(ctx context.Context, c *auth.Claims, method string, read func(proto.Message) error) (proto.Message, error)
 	Methods(service string) []string

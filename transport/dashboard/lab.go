@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
@@ -62,7 +62,7 @@ func (d *Dashboard) serveLab(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if d.cfg.Lab == nil {
-		d.writeError(w, r, transport.NotFound("lab", "", "this node was not started by `limpet dev`", "to start a cluster for fault tests, use `limpet dev --demo`"))
+		d.writeError(w, r, apierror.NotFound("lab", "", "this node was not started by `limpet dev`", "to start a cluster for fault tests, use `limpet dev --demo`"))
 		return
 	}
 	if r.Method == http.MethodPost {

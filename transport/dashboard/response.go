@@ -13,7 +13,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 )
 
 // errorResponse is the JSON form of an error: a sentence for people, and the parts of a refusal for the page.
@@ -29,7 +30,7 @@ type errorResponse struct {
 
 // newErrorResponse returns the JSON form of an error, and its HTTP status.
 func newErrorResponse(err error) (*errorResponse, int) {
-	err = transport.Status(err)
+	err = apierror.Status(err)
 	st := status.Convert(err)
 	out := &errorResponse{Code: st.Code().String(), Message: st.Message()}
 	for _, d := range st.Details() {
@@ -38,7 +39,7 @@ func newErrorResponse(err error) (*errorResponse, int) {
 			out.Reason, out.Field, out.Got, out.Want, out.Hint = info.GetReason(), told["field"], told["got"], told["want"], told["hint"]
 		}
 	}
-	return out, transport.HTTPStatus(err)
+	return out, apierror.HTTPStatus(err)
 }
 
 func (d *Dashboard) writeError(w http.ResponseWriter, r *http.Request, err error) {
@@ -47,9 +48,9 @@ func (d *Dashboard) writeError(w http.ResponseWriter, r *http.Request, err error
 		told.Code, told.Message, status = codes.InvalidArgument.String(), "the request exceeds the limit of "+strconv.FormatInt(large.Limit, 10)+" bytes", http.StatusRequestEntityTooLarge
 	}
 	if status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable {
-		w.Header().Set("Retry-After", strconv.Itoa(int(max(time.Second, transport.RetryAfter(err)+time.Second-1)/time.Second)))
+		w.Header().Set("Retry-After", strconv.Itoa(int(max(time.Second, apierror.RetryAfter(err)+time.Second-1)/time.Second)))
 	}
-	d.cfg.Logger.Debug("request", "method", r.Method, "path", r.URL.Path, "status", status, "error", transport.ErrorForLog(err))
+	d.cfg.Logger.Debug("request", "method", r.Method, "path", r.URL.Path, "status", status, "error", apierror.ErrorForLog(err))
 	d.writeJSON(w, r, status, told)
 }
 
@@ -74,7 +75,7 @@ func encodeJSON(m proto.Message) ([]byte, error) {
 	form := protojson.MarshalOptions{EmitDefaultValues: true}
 	text, err := form.Marshal(m)
 	if err != nil {
-		text, err = form.Marshal(transport.ReplaceInvalidUTF8(m))
+		text, err = form.Marshal(grpcserver.ReplaceInvalidUTF8(m))
 	}
 	return text, err
 }

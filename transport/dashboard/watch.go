@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -97,7 +97,7 @@ const retryStreamAfter = 10 * time.Second
 
 // errTooManyStreams is the error of a stream that is refused or ended because the node has maxStreams already. The node
 // ends a stream of the tenant with the most streams: see [fairshare].
-var errTooManyStreams = transport.WithRetryAfter(transport.Exhausted("stream", "",
+var errTooManyStreams = apierror.WithRetryAfter(apierror.Exhausted("stream", "",
 	fmt.Sprintf("this node can update %d dashboard pages at a time, and you or your tenant have the most of them", maxStreams),
 	"close other tabs of the dashboard, or open it on another node"), retryStreamAfter)
 

@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/textfile"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -37,7 +37,7 @@ func statusOf(err error) int {
 	if p, ok := errors.AsType[*httpError](err); ok {
 		return p.status
 	}
-	return transport.HTTPStatus(err)
+	return apierror.HTTPStatus(err)
 }
 
 // errorAnswer is the JSON form of errors that SDKs expect.
@@ -58,14 +58,14 @@ type errorItem struct {
 // sendError counts and logs an error, and sends it to the client.
 func (s *server) sendError(w http.ResponseWriter, r *http.Request, err error) {
 	item := errorItem{Description: input.ShortenError(err.Error())}
-	if refusal, ok := transport.RefusalOf(err); ok {
+	if refusal, ok := apierror.RefusalOf(err); ok {
 		s.Metrics.Refused(refusal.Code)
 		item.Reason, item.Field, item.Got = refusal.Reason(), input.Shorten(refusal.Field), input.Shorten(refusal.Got)
 		want, hint := refusal.Sentence()
 		item.Want, item.Hint = input.ShortenError(want), input.ShortenError(hint)
 	}
 	status := statusOf(err)
-	s.Logger.Debug("request", "method", r.Method, "path", r.URL.Path, "status", status, "error", transport.ErrorForLog(err))
+	s.Logger.Debug("request", "method", r.Method, "path", r.URL.Path, "status", status, "error", apierror.ErrorForLog(err))
 	switch status {
 	case http.StatusUnauthorized:
 		w.Header().Set("WWW-Authenticate", "Bearer")
@@ -78,7 +78,7 @@ func (s *server) sendError(w http.ResponseWriter, r *http.Request, err error) {
 // retryAfter returns the value of the Retry-After header, in seconds. It rounds up, so that clients do not retry too
 // early.
 func retryAfter(err error) string {
-	seconds := (transport.RetryAfter(err) + time.Second - 1) / time.Second
+	seconds := (apierror.RetryAfter(err) + time.Second - 1) / time.Second
 	return strconv.FormatInt(max(1, int64(seconds)), 10)
 }
 

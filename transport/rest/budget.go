@@ -9,7 +9,7 @@ import (
 
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -75,4 +75,4 @@ func (w *budgetWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // errBodyTooSlow is the error for a body that was not read within the time limit of the port. The client should repeat the
 // request, because this node may have been the slow side.
-var errBodyTooSlow = transport.Unavailable("the body of the request did not arrive in time; send the request again")
+var errBodyTooSlow = apierror.Unavailable("the body of the request did not arrive in time; send the request again")

@@ -8,7 +8,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 const (
@@ -64,7 +64,7 @@ func (s *server) getCluster(r *http.Request, _ state.TenantID) (any, error) {
 	defer cancel()
 	status, err := s.calls.ClusterStatus(ctx, clusterapi.WithHashes)
 	if err != nil {
-		return nil, transport.Unavailable("get the status of the nodes: %v", err)
+		return nil, apierror.Unavailable("get the status of the nodes: %v", err)
 	}
 	out := clusterAnswer{ClusterID: status.ClusterID, Leader: string(status.Leader), Nodes: []nodeAnswer{}}
 	for i := range status.Nodes {
@@ -95,13 +95,13 @@ func (s *server) servePublicStatus(w http.ResponseWriter, r *http.Request) {
 
 // statusCache stores the latest status for callers without a token. Only one caller at a time requests a new status.
 type statusCache struct {
-	backend   transport.Backend
+	backend   clusterapi.Backend
 	lock      chan struct{} // a lock: the goroutine that received its only value can use the fields below
 	status    clusterapi.ClusterStatus
 	updatedAt time.Time
 }
 
-func newStatusCache(b transport.Backend) *statusCache {
+func newStatusCache(b clusterapi.Backend) *statusCache {
 	c := &statusCache{backend: b, lock: make(chan struct{}, 1)}
 	c.lock <- struct{}{}
 	return c

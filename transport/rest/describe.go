@@ -11,7 +11,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -74,7 +74,7 @@ func (d *describer) task(run *state.Run, t *state.TaskRun) taskSummary {
 	out.Action, out.Task, out.DisplayName, out.Kind = def.Action, definitionID(t.Version, def.Name), displayName(def.Name, run), kindTask
 	retry := retryCount(d.view, t.ID, t.Attempt)
 	out.Retry, out.Attempt, out.Durable, out.Evicted = &retry, new(retry+1), def.Durable, t.Status == state.Evicted
-	out.Status, out.Error, out.Spawned = sdkStatusName(t.Status), transport.ErrorText(t), d.view.CountChildRuns(t.ID)
+	out.Status, out.Error, out.Spawned = sdkStatusName(t.Status), call.ErrorText(t), d.view.CountChildRuns(t.ID)
 	out.StartedAt, out.FinishedAt, out.Duration = runTimes(t.StartedWall, t.FinishedWall)
 	if d.includesPayloads {
 		out.Input, out.Output = jsonObject(run.Input), jsonObject(taskOutput(t))
@@ -186,7 +186,7 @@ func (d *describer) runOutput(run *state.Run) json.RawMessage {
 func (d *describer) errorText(run *state.Run) string {
 	var texts []string
 	for _, t := range d.tasks(run) {
-		text := transport.ErrorText(t)
+		text := call.ErrorText(t)
 		if text != "" && len(run.Tasks) > 1 {
 			text = d.view.Task(t).Name + ": " + text
 		}

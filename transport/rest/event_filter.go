@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
@@ -107,7 +107,7 @@ func (s *server) createFilter(r *http.Request, tenant state.TenantID) (any, erro
 		return nil, err
 	}
 	out, err := s.storeFilter(r, tenant, &state.Filter{}, &in)
-	if no, ok := transport.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
+	if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
 		wrong := *no // don't answer with status 404, because one SDK repeats requests that fail with it
 		wrong.Code = fsm.CodeInvalid
 		return nil, &wrong

@@ -9,7 +9,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
@@ -30,7 +29,7 @@ type eventQuery struct {
 	ids          []string
 	workflows    []state.WorkflowID
 	statuses     []state.Status // statuses of the runs that the event started
-	search       transport.Search
+	search       runfilter.Search
 }
 
 func (q *query) readEventQuery() *eventQuery {
@@ -47,7 +46,7 @@ func (q *query) readEventQueryWith(workflows, statuses string, words []string) *
 	out.ids, errs[2] = input.IDs[string]("eventIds", q.list("eventIds"))
 	out.workflows, errs[3] = input.IDs[state.WorkflowID](workflows, q.list(workflows))
 	out.statuses, errs[4] = runfilter.ParseStatuses(statuses, words)
-	out.search.Pairs, errs[5] = transport.ParsePairs("additionalMetadata", q.list("additionalMetadata"))
+	out.search.Pairs, errs[5] = runfilter.ParsePairs("additionalMetadata", q.list("additionalMetadata"))
 	for _, err := range errs {
 		if err != nil {
 			q.addError(err)

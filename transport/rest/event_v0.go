@@ -13,8 +13,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 )
 
 // This file serves the event routes from the first version of the API, which SDKs still call. They show the same events
@@ -76,7 +77,7 @@ func (x *eventRequestV0) request() *compat.PushEventRequest {
 // renameErrorFields replaces the names of fields in an error. Package call uses the names of the gRPC fields, and this
 // API has others. names contains pairs of an old and a new name.
 func renameErrorFields(err error, names ...string) error {
-	no, ok := transport.RefusalOf(err)
+	no, ok := apierror.RefusalOf(err)
 	if !ok {
 		return err
 	}
@@ -196,7 +197,7 @@ func (s *server) replayEventsV0(r *http.Request, tenant state.TenantID) (any, er
 		requests[i] = call.RepeatedEventRequest(e)
 		size += len(e.Payload)
 	}
-	if err = input.Size("payloads of eventIds", size, 2*transport.DefaultMaxMessage); err != nil {
+	if err = input.Size("payloads of eventIds", size, 2*grpcserver.DefaultMaxMessage); err != nil {
 		return nil, err
 	}
 	out, err := s.pushEventsV0(r, tenant, "events[%d].", requests...)

@@ -13,10 +13,10 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
-// This file warns about members and parameters of requests that have no effect; see [transport.Warn].
+// This file warns about members and parameters of requests that have no effect; see [request.Warn].
 
 // longestNameInWarning limits the length of a name that a warning repeats, in bytes.
 const longestNameInWarning = 100
@@ -57,7 +57,7 @@ func (s *server) warnOfUnknownMembers(r *http.Request, body []byte, into any) {
 	for _, name := range slices.Sorted(maps.Keys(members)) {
 		if !slices.ContainsFunc(known, func(k string) bool { return strings.EqualFold(k, name) }) && len(texts) < maxNamesInWarnings {
 			name = input.Cut(name, longestNameInWarning)
-			texts = append(texts, fmt.Sprintf("the unknown field %q has no effect%s", name, transport.Suggestion(name, known)))
+			texts = append(texts, fmt.Sprintf("the unknown field %q has no effect%s", name, request.Suggestion(name, known)))
 		}
 	}
 	s.warn(r, texts...)
@@ -80,7 +80,7 @@ func (s *server) warnOfIgnoredParameters(r *http.Request, q *query) {
 		case len(texts) >= maxNamesInWarnings, slices.Contains(harmless, name):
 		case !wasRead:
 			name = input.Cut(name, longestNameInWarning)
-			texts = append(texts, fmt.Sprintf("the parameter %q has no effect%s", name, transport.Suggestion(name, known)))
+			texts = append(texts, fmt.Sprintf("the parameter %q has no effect%s", name, request.Suggestion(name, known)))
 		case !isList && len(slices.Compact(slices.Clone(values))) > 1:
 			texts = append(texts, fmt.Sprintf("the parameter %q has several values, and only the first counts", name))
 		}

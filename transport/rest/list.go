@@ -7,7 +7,7 @@ import (
 	"net/http"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
@@ -145,13 +145,13 @@ func (d *describer) row(at row) taskSummary {
 
 // eachPastRun calls visit for the runs in this node's history until visit returns false. Each run comes with a view that
 // contains only this run. eachPastRun skips runs that are still in the given view. more reports whether the history goes
-// back further than [transport.PastRuns] reads. If the search in the metadata had to stop before the end, eachPastRun
+// back further than [call.PastRuns] reads. If the search in the metadata had to stop before the end, eachPastRun
 // returns an error, because the list would be incomplete.
 func (s *server) eachPastRun(ctx context.Context, view state.View, f *runfilter.Filter, visit func(state.View, *state.Archived) bool) (more bool, err error) {
 	if err = f.Search.CheckLimits(ctx); err != nil {
 		return false, err
 	}
-	more, err = transport.PastRuns(ctx, s.Backend, func(a *state.Archived) bool {
+	more, err = call.PastRuns(ctx, s.Backend, func(a *state.Archived) bool {
 		if _, ok := view.Run(a.Run.ID); !ok && !visit(view.Past(a), a) {
 			return false
 		}

@@ -8,9 +8,9 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // This file contains the calls of operators over HTTP. The command line makes the same calls over gRPC.
@@ -101,7 +101,7 @@ func (s *server) drainWorker(r *http.Request, tenant state.TenantID) (any, error
 		return nil, input.Invalid("deadline", in.Deadline, "must be longer than 0", "omit it to set no deadline")
 	}
 	return s.setWorkerMode(r, tenant, &limpetv1.SetWorkerMode{
-		Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, Deadline: int64(deadline), Reason: transport.CleanReason(in.Reason), Actor: callerName(r),
+		Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, Deadline: int64(deadline), Reason: request.CleanReason(in.Reason), Actor: callerName(r),
 	})
 }
 
@@ -113,7 +113,7 @@ func (s *server) resumeWorker(r *http.Request, tenant state.TenantID) (any, erro
 	if err := s.decodeUpTo(r, maxBodySize, &in); err != nil {
 		return nil, err
 	}
-	return s.setWorkerMode(r, tenant, &limpetv1.SetWorkerMode{Mode: limpetv1.WorkerMode_WORKER_MODE_ACTIVE, Reason: transport.CleanReason(in.Reason), Actor: callerName(r)})
+	return s.setWorkerMode(r, tenant, &limpetv1.SetWorkerMode{Mode: limpetv1.WorkerMode_WORKER_MODE_ACTIVE, Reason: request.CleanReason(in.Reason), Actor: callerName(r)})
 }
 
 func (s *server) setWorkerMode(r *http.Request, tenant state.TenantID, c *limpetv1.SetWorkerMode) (any, error) {
@@ -139,7 +139,7 @@ func (s *server) getDrainState(r *http.Request, tenant state.TenantID) (any, err
 	if w.Mode != state.ModeDraining {
 		return out, nil
 	}
-	d := transport.DrainInfo(s.Backend.View(), w, maxBlockers)
+	d := call.DrainInfo(s.Backend.View(), w, maxBlockers)
 	out.Drained, out.Deadline, out.ETA = d.GetDrained(), optionalSeconds(d.GetDeadlineSeconds()), optionalSeconds(d.GetEtaSeconds())
 	for _, b := range d.GetBlockers() {
 		out.Blockers = append(out.Blockers, drainBlockerItem{
@@ -187,7 +187,7 @@ func (s *server) releasePin(r *http.Request, tenant state.TenantID) (any, error)
 		return nil, err
 	}
 	_, err = s.calls.Propose(r.Context(), "release the pin of run "+string(run.ID), &limpetv1.Command{Kind: &limpetv1.Command_ReleasePin{
-		ReleasePin: &limpetv1.ReleasePin{TenantId: string(tenant), RunId: string(run.ID), Reason: transport.CleanReason(in.Reason), Actor: in.actor},
+		ReleasePin: &limpetv1.ReleasePin{TenantId: string(tenant), RunId: string(run.ID), Reason: request.CleanReason(in.Reason), Actor: in.actor},
 	}})
 	if err != nil {
 		return nil, err
@@ -205,7 +205,7 @@ func (s *server) movePin(r *http.Request, tenant state.TenantID) (any, error) {
 		return nil, err
 	}
 	_, err = s.calls.Propose(r.Context(), "move the pin of run "+string(run.ID), &limpetv1.Command{Kind: &limpetv1.Command_MovePin{
-		MovePin: &limpetv1.MovePin{TenantId: string(tenant), RunId: string(run.ID), WorkerId: worker, Reason: transport.CleanReason(in.Reason), Actor: in.actor},
+		MovePin: &limpetv1.MovePin{TenantId: string(tenant), RunId: string(run.ID), WorkerId: worker, Reason: request.CleanReason(in.Reason), Actor: in.actor},
 	}})
 	if err != nil {
 		return nil, err

@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -25,7 +25,7 @@ type failingNode struct {
 	err               error
 }
 
-// ProposeWithin implements [transport.Backend].
+// ProposeWithin implements [clusterapi.Backend].
 func (r *failingNode) ProposeWithin(ctx context.Context, hold time.Duration, cmd fsm.Command) (fsm.Result, error) {
 	if r.remainingCommands == 0 {
 		return fsm.Result{}, r.err
@@ -61,7 +61,7 @@ func TestRetryAfterHeaderMatchesText(t *testing.T) {
 		} {
 			b.failAfter(0, c.err)
 			w := b.do(http.MethodPost, b.tenantPath("workflow-runs/trigger"), `{"workflowName":"w"}`)
-			outcome := map[int]string{429: transport.NothingChanged, 503: transport.ErrUnknownOutcome.Error()}[c.status]
+			outcome := map[int]string{429: apierror.NothingChanged, 503: apierror.ErrUnknownOutcome.Error()}[c.status]
 			wantError(t, w, withStatus(c.status).naming(c.delay, outcome))
 			if got := w.Header().Get("Retry-After"); got != c.header {
 				t.Errorf("%v: Retry-After is %q, want %q", c.err, got, c.header)
@@ -93,7 +93,7 @@ func TestErrorReportsProcessedBatches(t *testing.T) {
 			b.failAfter(1, c.err)
 			w := b.do(http.MethodPost, b.tenantPath("tasks/"+c.what), `{"externalIds":[`+ids+`]}`)
 			wantError(t, w, withStatus(c.status).naming("1000", "1001", c.todo))
-			if strings.Contains(w.Body.String(), transport.NothingChanged) {
+			if strings.Contains(w.Body.String(), apierror.NothingChanged) {
 				t.Errorf("%s: the answer says that nothing was changed: %s", c.what, w.Body)
 			}
 		}

@@ -12,12 +12,12 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // nodeWithLongHistory is a node with a history of many runs. It counts how many of them are read.
 type nodeWithLongHistory struct {
-	transport.Backend
+	clusterapi.Backend
 	runs, size, runsRead int
 }
 

@@ -25,20 +25,22 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/secret"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/dashboard"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/handbook"
 	"github.com/limpet-dev/limpet/transport/inbound"
 	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 const (
 	// maxBodySize limits the body of a request, in bytes. maxPayloadSize is the limit for requests with the input of a run. It
 	// allows the same input as gRPC, and the JSON around it.
 	maxBodySize    = 1 << 20
-	maxPayloadSize = transport.DefaultMaxMessage + 1<<16
+	maxPayloadSize = grpcserver.DefaultMaxMessage + 1<<16
 	// leaderTimeout is how long a write waits for a leader. It must be shorter than 10 s, because a stopping SDK waits
 	// only this long for its last call.
 	leaderTimeout = 8 * time.Second
@@ -50,7 +52,7 @@ const (
 
 // Config contains the settings and dependencies of the HTTP handler.
 type Config struct {
-	Backend  transport.Backend
+	Backend  clusterapi.Backend
 	Verifier *auth.Verifier
 	Metrics  *metrics.Metrics
 	// MetricsNames selects the names of workflows and slot types that /metrics shows to callers whose token may not
@@ -246,7 +248,7 @@ type emptyAnswer struct{}
 func (s *server) authenticate(h handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if why := s.Outside(); why != "" {
-			s.sendError(w, r, transport.Unavailable("%s", why))
+			s.sendError(w, r, apierror.Unavailable("%s", why))
 			return
 		}
 		claims, err := s.verifyToken(r)
@@ -255,11 +257,11 @@ func (s *server) authenticate(h handler) http.HandlerFunc {
 		}
 		var out any
 		if err == nil {
-			if transport.NeedsCaughtUpState(r.Pattern, auth.RequiredPermissions(r.Pattern)) {
+			if grpcserver.NeedsCaughtUpState(r.Pattern, auth.RequiredPermissions(r.Pattern)) {
 				s.CaughtUp(r.Context())
 			}
-			ctx := transport.WithRequestID(r.Context(), r.Method+" "+r.URL.Path, claims, r.Header.Get(limpetv1.HeaderRequestID))
-			cpubudget.SetCaller(ctx, transport.BudgetCaller(claims))
+			ctx := request.WithID(r.Context(), r.Method+" "+r.URL.Path, claims, r.Header.Get(limpetv1.HeaderRequestID))
+			cpubudget.SetCaller(ctx, grpcserver.BudgetCaller(claims))
 			if auth.CostOf(r.Pattern) == auth.Expensive {
 				err = cpubudget.Acquire(ctx)
 			}
@@ -287,7 +289,7 @@ func (s *server) authenticate(h handler) http.HandlerFunc {
 // callHandler calls h with the context ctx, and adds a warning to the headers of w for each part of the request that
 // has no effect.
 func (s *server) callHandler(ctx context.Context, w http.ResponseWriter, r *http.Request, h handler, tenant state.TenantID) (any, error) {
-	ctx = transport.WithHTTPWarnings(ctx, w.Header())
+	ctx = request.WithHTTPWarnings(ctx, w.Header())
 	if r.URL.RawQuery == "" {
 		return h(r.WithContext(ctx), tenant)
 	}

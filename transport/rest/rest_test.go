@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/rest"
@@ -171,7 +171,7 @@ func TestCallsWithoutLeader(t *testing.T) {
 		send := func(method, path, body string) *httptest.ResponseRecorder {
 			return b.serve(httptest.NewRequestWithContext(ctx, method, path, strings.NewReader(body)))
 		}
-		wantError(t, send(http.MethodPatch, "/api/v1/workers/"+string(id), `{"isPaused":true}`), withStatus(http.StatusServiceUnavailable).naming(string(id), transport.ErrUnknownOutcome.Error()))
+		wantError(t, send(http.MethodPatch, "/api/v1/workers/"+string(id), `{"isPaused":true}`), withStatus(http.StatusServiceUnavailable).naming(string(id), apierror.ErrUnknownOutcome.Error()))
 		wantError(t, send(http.MethodGet, "/api/v1/workers/"+uuid.NewString(), ""), withStatus(http.StatusServiceUnavailable).naming(call.ErrNotUpToDate.Error()))
 		if w := send(http.MethodGet, "/api/v1/workers/"+string(id), ""); w.Code != http.StatusOK {
 			t.Errorf("a worker that the node knows gets %d %s, want 200", w.Code, w.Body)

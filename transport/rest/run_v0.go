@@ -7,7 +7,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // runV0 describes a run in the format of the first version of the API. The TypeScript SDK requests it if a run has
@@ -101,7 +101,7 @@ func (d *describer) taskRunV0(run *state.Run, t *state.TaskRun) taskRunV0 {
 	out := taskRunV0{
 		Metadata: newResourceMeta(string(t.ID), run.CreatedWall, lastChangeTime(t)), Tenant: string(t.Tenant), Job: string(run.ID),
 		Task: definitionID(t.Version, d.view.Task(t).Name), Status: statusV0(t.Status), Worker: string(t.Worker),
-		Output: string(taskOutput(t)), Error: transport.ErrorText(t),
+		Output: string(taskOutput(t)), Error: call.ErrorText(t),
 	}
 	if t.Status == state.Cancelled {
 		out.Cancelled = out.Error

@@ -14,7 +14,10 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
 // scheduleItem contains the fields that crons and one-time schedules have in common.
@@ -69,7 +72,7 @@ func describeSchedule(view state.View, x *state.Schedule) scheduleItem {
 
 // describeOneTimeSchedule describes a schedule and its run. If the history can't be searched, the description has only
 // the ID of the run, so that one run can't make a whole list fail.
-func (s *server) describeOneTimeSchedule(ctx context.Context, search *transport.Search, view state.View, x *state.Schedule) oneTimeScheduleItem {
+func (s *server) describeOneTimeSchedule(ctx context.Context, search *runfilter.Search, view state.View, x *state.Schedule) oneTimeScheduleItem {
 	out := oneTimeScheduleItem{scheduleItem: describeSchedule(view, x), TriggerAt: time.Unix(0, cmp.Or(x.Last, x.Due)).UTC(), Run: string(x.Run)}
 	switch runView, run, _ := s.runOfSchedule(ctx, search, view, x); {
 	case run != nil:
@@ -84,19 +87,19 @@ func (s *server) describeOneTimeSchedule(ctx context.Context, search *transport.
 // runOfSchedule returns the run that a one-time schedule has started, from the state or the history, and a view in which
 // it can be read. The run is nil if the schedule has started none, or if no node that answers still has it. Runs from the
 // history count against the limits of search.
-func (s *server) runOfSchedule(ctx context.Context, search *transport.Search, view state.View, x *state.Schedule) (state.View, *state.Run, error) {
+func (s *server) runOfSchedule(ctx context.Context, search *runfilter.Search, view state.View, x *state.Schedule) (state.View, *state.Run, error) {
 	if run, ok := view.Run(x.Run); ok || x.Run == "" {
 		return view, run, nil
 	}
 	if err := search.CheckLimits(ctx); err != nil {
 		return view, nil, err
 	}
-	pastView, past, err := transport.Past(ctx, s.Backend, x.Tenant, string(x.Run))
+	pastView, past, err := call.Past(ctx, s.Backend, x.Tenant, string(x.Run))
 	if past != nil {
 		search.AddCost(past.Size())
 		return pastView, past.Run, nil
 	}
-	if no, ok := transport.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
+	if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
 		err = nil // only a node that is down may have the run, and a filter must not fail for that
 	}
 	return view, nil, err
@@ -104,7 +107,7 @@ func (s *server) runOfSchedule(ctx context.Context, search *transport.Search, vi
 
 // statusFilter returns a filter for one-time schedules with one of the statuses. A schedule is SCHEDULED while it waits,
 // and then has the status of its run. If the history no longer has the run, the schedule matches no status.
-func (s *server) statusFilter(ctx context.Context, search *transport.Search, view state.View, statuses []string) func(*state.Schedule) (bool, error) {
+func (s *server) statusFilter(ctx context.Context, search *runfilter.Search, view state.View, statuses []string) func(*state.Schedule) (bool, error) {
 	needsHistory := slices.ContainsFunc(statuses, func(name string) bool { return name == "SUCCEEDED" || name == "FAILED" || name == "CANCELLED" })
 	return func(x *state.Schedule) (bool, error) {
 		switch _, inMemory := view.Run(x.Run); {
@@ -145,7 +148,7 @@ func (s *server) scheduleSpec(r *http.Request, in *scheduleRequest) (*limpetv1.S
 	if spec.Metadata, err = input.Object("additionalMetadata", in.Extra); err != nil {
 		return nil, err
 	}
-	if spec.Metadata, _, err = transport.Metadata("additionalMetadata", spec.GetMetadata()); err != nil {
+	if spec.Metadata, _, err = request.Metadata("additionalMetadata", spec.GetMetadata()); err != nil {
 		return nil, err
 	}
 	spec.Priority, err = input.Priority("priority", in.Priority)
@@ -166,7 +169,7 @@ func (s *server) createOneTimeSchedule(r *http.Request, tenant state.TenantID) (
 		s.warn(r, "cronExpression and cronName have no effect for a single run")
 	}
 	return s.putSchedule(r, tenant, spec, func(v state.View, x *state.Schedule) any {
-		return s.describeOneTimeSchedule(r.Context(), &transport.Search{}, v, x)
+		return s.describeOneTimeSchedule(r.Context(), &runfilter.Search{}, v, x)
 	})
 }
 
@@ -181,7 +184,7 @@ func parseDueTime(field, text string) (int64, error) {
 func (s *server) putSchedule(r *http.Request, tenant state.TenantID, spec *limpetv1.ScheduleSpec, describe func(state.View, *state.Schedule) any) (any, error) {
 	made, err := s.calls.PutSchedules(r.Context(), tenant, operatorName(r), spec)
 	if err != nil {
-		if no, ok := transport.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
+		if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
 			// Don't answer with status 404, because one SDK repeats requests that fail with it.
 			wrong := *no
 			wrong.Code = fsm.CodeInvalid
@@ -200,7 +203,7 @@ type scheduleFilter struct {
 	matchesStatus func(*state.Schedule) (bool, error) // nil selects every status
 	run           state.RunID
 	taskRun       state.TaskRunID
-	search        transport.Search
+	search        runfilter.Search
 	limit, offset int
 	newestFirst   bool
 	sortField     string
@@ -213,7 +216,7 @@ func (q *query) readScheduleFilter(orders ...string) scheduleFilter {
 		newestFirst: q.oneOf("orderByDirection", "DESC", "ASC") == "DESC",
 	}
 	var err error
-	f.search.Pairs, err = transport.ParsePairs("additionalMetadata", q.list("additionalMetadata"))
+	f.search.Pairs, err = runfilter.ParsePairs("additionalMetadata", q.list("additionalMetadata"))
 	q.addError(err)
 	f.sortField = q.text("orderByField")
 	if f.sortField == "" {
@@ -313,7 +316,7 @@ func (s *server) getOneTimeSchedule(r *http.Request, tenant state.TenantID) (any
 	if err != nil {
 		return nil, err
 	}
-	return s.describeOneTimeSchedule(r.Context(), &transport.Search{}, s.Backend.View(), x), nil
+	return s.describeOneTimeSchedule(r.Context(), &runfilter.Search{}, s.Backend.View(), x), nil
 }
 
 type schedulePatch struct {

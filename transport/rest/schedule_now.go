@@ -10,8 +10,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cronexpr"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // maxBulkSchedules limits how many schedules one call can change or delete.
@@ -36,7 +36,7 @@ func (s *server) startScheduledRunNow(r *http.Request, tenant state.TenantID) (a
 	if x.Fired != 0 {
 		return nil, input.Invalid("id", string(x.ID), "this schedule has already started its run", "create another schedule")
 	}
-	_, onLost, _ := transport.Metadata("", x.Metadata) // the metadata was checked when the schedule was created
+	_, onLost, _ := request.Metadata("", x.Metadata) // the metadata was checked when the schedule was created
 	if kind == "crons" {
 		w, ok := s.Backend.View().WorkflowByID(x.Workflow)
 		if !ok {

@@ -9,7 +9,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -32,7 +32,7 @@ func TestCountLimitsMetadataSearch(t *testing.T) {
 
 // nodeWithEndlessHistory is a node with an infinite history. Its caller disconnects after the third run.
 type nodeWithEndlessHistory struct {
-	transport.Backend
+	clusterapi.Backend
 	disconnect func()
 	runsRead   int
 }

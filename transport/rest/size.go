@@ -5,7 +5,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // maxAnswerSize limits the payloads in one answer, in bytes. An answer is built in memory as a whole, and contains some
@@ -28,11 +28,11 @@ func (at row) size(view state.View, payloads bool) int {
 	}
 	n += len(at.run.Input)
 	if at.task != nil {
-		return n + len(at.task.Output) + len(transport.ErrorText(at.task))
+		return n + len(at.task.Output) + len(call.ErrorText(at.task))
 	}
 	for _, id := range at.run.Tasks {
 		if t, ok := view.TaskRun(id); ok {
-			n += len(t.Output) + len(transport.ErrorText(t))
+			n += len(t.Output) + len(call.ErrorText(t))
 		}
 	}
 	return n

@@ -11,13 +11,13 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 // fixedViewNode is a backend with a fixed view and an empty history.
 type fixedViewNode struct {
-	transport.Backend
+	clusterapi.Backend
 	view state.View
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // defaultEvents is the default number of returned events.
@@ -84,7 +84,7 @@ func (d *describer) events(t *state.TaskRun) []taskEvent {
 		switch e.Kind {
 		case taskevent.Failed, taskevent.Cancelled, taskevent.Reassigned, taskevent.Replayed:
 			if x.Error = say.End(e.Cause, e.Text, e.Why); latest {
-				x.Error = transport.ErrorText(t)
+				x.Error = call.ErrorText(t)
 			}
 		case taskevent.Completed:
 			if latest {

@@ -7,8 +7,9 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 type triggerRequest struct {
@@ -38,7 +39,7 @@ func (s *server) trigger(r *http.Request, tenant state.TenantID) (any, error) {
 	if spec.Metadata, err = input.Object("additionalMetadata", in.Extra); err != nil {
 		return nil, err
 	}
-	if spec.Metadata, spec.OnLost, err = transport.Metadata("additionalMetadata", spec.GetMetadata()); err != nil {
+	if spec.Metadata, spec.OnLost, err = request.Metadata("additionalMetadata", spec.GetMetadata()); err != nil {
 		return nil, err
 	}
 	if spec.Priority, err = input.Priority("priority", in.Priority); err != nil {
@@ -51,7 +52,7 @@ func (s *server) trigger(r *http.Request, tenant state.TenantID) (any, error) {
 		return nil, err
 	}
 	id, err := s.calls.Trigger(r.Context(), tenant, spec)
-	if no, ok := transport.RefusalOf(err); ok && no.Field == "desired_worker_id" {
+	if no, ok := apierror.RefusalOf(err); ok && no.Field == "desired_worker_id" {
 		return nil, renameErrorFields(err, no.Field, "desiredWorkerId")
 	}
 	if err != nil {
@@ -60,7 +61,7 @@ func (s *server) trigger(r *http.Request, tenant state.TenantID) (any, error) {
 	view := s.Backend.View()
 	run, ok := view.Run(state.RunID(id)) // if the call was repeated, this is the run that the first call started
 	if !ok {
-		return nil, transport.Unavailable("start workflow %q: run %q was started, but this node has not received it yet", in.Workflow, id)
+		return nil, apierror.Unavailable("start workflow %q: run %q was started, but this node has not received it yet", in.Workflow, id)
 	}
 	return describeRun(view, run), nil
 }

@@ -18,10 +18,12 @@ import (
 	"github.com/limpet-dev/limpet/internal/fairshare"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/inbound"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // webhookAnswer is the answer to a request to a webhook. It contains neither the payload nor the runs that the event
@@ -63,7 +65,7 @@ func (s *server) receiveWebhook(w http.ResponseWriter, r *http.Request) {
 // work a stranger can cause, and how much the answer reveals.
 func (s *server) createWebhookEvent(r *http.Request) (*webhookAnswer, inbound.Reason, error) {
 	if why := s.Outside(); why != "" {
-		return nil, inbound.EventRefused, transport.Unavailable("%s", why)
+		return nil, inbound.EventRefused, apierror.Unavailable("%s", why)
 	}
 	tenant, name, now := state.TenantID(strings.ToLower(r.PathValue("tenant"))), r.PathValue("webhook"), time.Now()
 	if !s.webhookLimits.Allow(string(tenant), name, now) {
@@ -83,7 +85,7 @@ func (s *server) createWebhookEvent(r *http.Request) (*webhookAnswer, inbound.Re
 		}
 		return nil, no.Reason, no.Err
 	case err != nil:
-		s.Logger.Warn("failed to push webhook event", "tenant", tenant, "webhook", name, "error", transport.ErrorForLog(err), "from", r.RemoteAddr)
+		s.Logger.Warn("failed to push webhook event", "tenant", tenant, "webhook", name, "error", apierror.ErrorForLog(err), "from", r.RemoteAddr)
 		return nil, inbound.EventRefused, err
 	}
 	return out, "", nil
@@ -107,7 +109,7 @@ func (s *server) findCalledWebhook(r *http.Request, tenant state.TenantID, name 
 
 // maxWebhookBodySize limits the body of a request to a webhook, in bytes. If the payload is encoded as a form, the body can
 // be three times as large as the payload.
-const maxWebhookBodySize = 3*transport.DefaultMaxMessage + 1<<16
+const maxWebhookBodySize = 3*grpcserver.DefaultMaxMessage + 1<<16
 
 // maxUnverifiedBytes limits the total size, in bytes, of the request bodies whose origin is not verified yet.
 const maxUnverifiedBytes = 64 << 20
@@ -136,7 +138,7 @@ func (s *server) handleKnownWebhook(r *http.Request, tenant state.TenantID, x *t
 func (s *server) readVerifiedBody(r *http.Request, x *trigger.Webhook, c *inbound.Call) (challenge string, no *inbound.Refusal) {
 	secret, _, err := inbound.DecryptSecret(s.Keys, x)
 	if err != nil {
-		return "", &inbound.Refusal{Reason: inbound.UndecryptableSecret, Err: transport.Unavailable("this node cannot decrypt the secret of the webhook; an operator must create the webhook again")}
+		return "", &inbound.Refusal{Reason: inbound.UndecryptableSecret, Err: apierror.Unavailable("this node cannot decrypt the secret of the webhook; an operator must create the webhook again")}
 	}
 	if no = c.AuthenticateHeader(x, secret); no != nil {
 		return "", no
@@ -170,7 +172,7 @@ func (s *server) readUnverifiedBody(r *http.Request) (body []byte, release func(
 	var all bytes.Buffer
 	for {
 		if !s.unverifiedBodies.TryAcquire(next) {
-			return nil, release, &inbound.Refusal{Reason: inbound.TooMany, Err: transport.Unavailable("this node is receiving too many webhook requests at once; send the request again")}
+			return nil, release, &inbound.Refusal{Reason: inbound.TooMany, Err: apierror.Unavailable("this node is receiving too many webhook requests at once; send the request again")}
 		}
 		reserved, next = reserved+next, step
 		_, err := io.CopyN(&all, from, reserved-int64(all.Len())+1) // one more byte shows whether the body goes on
@@ -197,8 +199,8 @@ func newTooLargeRefusal(what string, most int) *inbound.Refusal {
 // pushWebhookEvent pushes the event of a request to the cluster. If the sender repeats a message, pushWebhookEvent finds the
 // first event and creates no second one.
 func (s *server) pushWebhookEvent(r *http.Request, tenant state.TenantID, x *trigger.Webhook, e *inbound.Event, now time.Time) (*webhookAnswer, *inbound.Refusal, error) {
-	if len(e.Payload) > transport.DefaultMaxMessage {
-		return nil, newTooLargeRefusal("payload", transport.DefaultMaxMessage), nil
+	if len(e.Payload) > grpcserver.DefaultMaxMessage {
+		return nil, newTooLargeRefusal("payload", grpcserver.DefaultMaxMessage), nil
 	}
 	view := s.Backend.View()
 	kept := func(id string) bool { _, ok := view.Event(id); return ok }
@@ -207,7 +209,7 @@ func (s *server) pushWebhookEvent(r *http.Request, tenant state.TenantID, x *tri
 	if err != nil {
 		return nil, nil, err
 	}
-	ctx := transport.WithRequestID(r.Context(), "webhook "+x.ID, &auth.Claims{Tenant: tenant}, e.Delivery)
+	ctx := request.WithID(r.Context(), "webhook "+x.ID, &auth.Claims{Tenant: tenant}, e.Delivery)
 	_, err = s.eventPusher().Push(ctx, &limpetv1.PushEvents{
 		TenantId: string(tenant), Webhook: x.Name, WebhookId: x.ID,
 		Events: []*limpetv1.Event{{Id: id, Key: e.Key, Scope: e.Scope, Payload: e.Payload, Wall: now.UnixNano(), Delivery: lasting}},
@@ -224,5 +226,5 @@ func (s *server) pushWebhookEvent(r *http.Request, tenant state.TenantID, x *tri
 }
 
 func (s *server) eventPusher() *call.EventPusher {
-	return &call.EventPusher{Cluster: s.calls, Metrics: s.Metrics, Logger: s.Logger, MaxMessage: transport.DefaultMaxMessage}
+	return &call.EventPusher{Cluster: s.calls, Metrics: s.Metrics, Logger: s.Logger, MaxMessage: grpcserver.DefaultMaxMessage}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // defaultSlotType is the slot type that SDKs use by default.
@@ -107,7 +107,7 @@ func (s *server) patchWorker(r *http.Request, tenant state.TenantID) (any, error
 	}
 	actor := operatorName(r)
 	own := actor == "" // own is true if the worker itself makes the call, and not an operator
-	by := transport.CallerWithIncarnation(r.Context(), r.Header.Get(limpetv1.HeaderIncarnation))
+	by := request.CallerWithIncarnation(r.Context(), r.Header.Get(limpetv1.HeaderIncarnation))
 	if !own {
 		by = state.Caller{} // accept an operator's call without the right incarnation: the Limpet agent adds its own one to all requests that it forwards
 	}

@@ -12,9 +12,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 type workflowList struct {
@@ -217,7 +217,7 @@ func (s *server) patchWorkflow(r *http.Request, tenant state.TenantID) (any, err
 			return nil, err
 		}
 	}
-	policy, err := transport.ParseOnLost("onLost", *patch.OnLost)
+	policy, err := request.ParseOnLost("onLost", *patch.OnLost)
 	if err != nil {
 		return nil, err
 	}

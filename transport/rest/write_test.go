@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 )
 
 func TestTriggerRun(t *testing.T) {
@@ -64,7 +64,7 @@ func TestInvalidTriggers(t *testing.T) {
 			{"priority", `{"workflowName":"w","priority":4}`, invalidValue("priority", "4")},
 			{"no priority", `{"workflowName":"w","priority":0}`, invalidValue("priority", "0")},
 			{"priority is text", `{"workflowName":"w","priority":"high"}`, invalidValue("priority", "string")},
-			{"too large", `{"workflowName":"w","input":{"a":"` + strings.Repeat("x", transport.DefaultMaxMessage+1<<16) + `"}}`, withStatus(http.StatusRequestEntityTooLarge)},
+			{"too large", `{"workflowName":"w","input":{"a":"` + strings.Repeat("x", grpcserver.DefaultMaxMessage+1<<16) + `"}}`, withStatus(http.StatusRequestEntityTooLarge)},
 		} {
 			t.Log(c.name)
 			wantError(t, b.do(http.MethodPost, b.tenantPath("workflow-runs/trigger"), c.body), c.want)

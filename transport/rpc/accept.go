@@ -16,7 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/naming"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 // Published SDKs exit when a registration is refused, which stops the worker's other workflows too. So Limpet refuses a
@@ -66,7 +66,7 @@ const maxOutlineTasks = 100
 // withRefusalReason stores in the definition d that all runs of the workflow are refused because of err, and returns d.
 func withRefusalReason(d *limpetv1.WorkflowDefinition, err error) *limpetv1.WorkflowDefinition {
 	if len(d.GetTasks()) > 0 {
-		no, _ := transport.RefusalOf(err)
+		no, _ := apierror.RefusalOf(err)
 		want, hint := no.Sentence()
 		if hint != "" {
 			want += "; " + hint
@@ -94,7 +94,7 @@ var indexPattern = regexp.MustCompile(`\[("(\\.|[^"\\])*"|\d+)\]`)
 // the definition is too large or too costly. It is also true for errors that are not refusals, such as a lost leader,
 // because SDKs repeat the registration after them.
 func mustRefuseRegistration(err error) bool {
-	no, ok := transport.RefusalOf(err)
+	no, ok := apierror.RefusalOf(err)
 	if !ok || no.Code != fsm.CodeInvalid && no.Code != fsm.CodeConflict {
 		return true
 	}
@@ -137,7 +137,7 @@ var hatchetFunctionPattern = regexp.MustCompile(`undeclared reference to '(forma
 // mustRefuseExpression is like mustRefuseRegistration, for an error in an expression. unchecked must be true for fields in which
 // Hatchet accepts any text. In other fields, Hatchet checks the syntax and the names, but never the type of the result.
 func mustRefuseExpression(err error, unchecked bool) bool {
-	no, _ := transport.RefusalOf(err)
+	no, _ := apierror.RefusalOf(err)
 	switch {
 	case no.Got == "", errors.Is(err, expression.ErrSyntax):
 		return !unchecked

@@ -8,8 +8,8 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
@@ -27,7 +27,7 @@ func (a *adminService) PutWorkflow(ctx context.Context, r *compatv1.CreateWorkfl
 	if err != nil {
 		return nil, err
 	}
-	if err := a.setCleanupWorkflow(ctx, workflow, transport.Header(ctx, limpetv1.HeaderCleanup)); err != nil {
+	if err := a.setCleanupWorkflow(ctx, workflow, request.Header(ctx, limpetv1.HeaderCleanup)); err != nil {
 		return nil, err
 	}
 	return &compatv1.CreateWorkflowVersionResponse{Id: string(version), WorkflowId: string(workflow)}, nil
@@ -121,7 +121,7 @@ func readSelection(ctx context.Context, named []string, in *compatv1.TasksFilter
 }
 
 func newFilter(t state.TenantID, in *compatv1.TasksFilter) (*runfilter.Filter, error) {
-	if unknown := transport.UnknownFields(in); len(unknown) > 0 { // without the condition, the filter would select more runs than meant
+	if unknown := request.UnknownFields(in); len(unknown) > 0 { // without the condition, the filter would select more runs than meant
 		return nil, input.Invalid("filter", unknown[0], "this version doesn't know the condition", "omit it, or select the runs by their IDs")
 	}
 	f := runfilter.New(t)

@@ -14,7 +14,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 func TestConvertDefinition(t *testing.T) {
@@ -171,7 +171,7 @@ func TestInvalidDefinitionError(t *testing.T) {
 			r := &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "t", Action: "w:t"}}}
 			c.change(r)
 			_, err := convertDefinition(t.Context(), r)
-			refusal, ok := transport.RefusalOf(err)
+			refusal, ok := apierror.RefusalOf(err)
 			if !ok || refusal.Code != fsm.CodeInvalid || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("got error %v, want %q", err, c.want)
 			}

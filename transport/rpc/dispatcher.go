@@ -12,8 +12,9 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -66,7 +67,7 @@ func (d *dispatcherService) listen(r *compat.WorkerListenRequest, stream grpc.Se
 	}
 	return d.cfg.Hub.Serve(stream.Context(), session.Stream{
 		Worker:      w.ID,
-		Caller:      transport.Caller(stream.Context()),
+		Caller:      request.Caller(stream.Context()),
 		Send:        stream.Send,
 		IsHeartbeat: vouches,
 		Opened: func() {
@@ -86,7 +87,7 @@ func (d *dispatcherService) Heartbeat(ctx context.Context, r *compat.HeartbeatRe
 	switch {
 	case err == nil:
 		d.cfg.Backend.RecordHeartbeat(state.WorkerID(id))
-	case status.Code(transport.Status(err)) == codes.Unavailable:
+	case status.Code(apierror.Status(err)) == codes.Unavailable:
 		// This node can't check whether the worker exists. It returns no error, because an error could make the worker
 		// exit.
 	default:
@@ -105,7 +106,7 @@ func (d *dispatcherService) Unsubscribe(ctx context.Context, r *compat.WorkerUns
 	if err != nil {
 		return nil, err
 	}
-	by := transport.Caller(ctx)
+	by := request.Caller(ctx)
 	_, err = d.cluster.Propose(ctx, "remove worker "+id, &limpetv1.Command{Kind: &limpetv1.Command_RemoveWorker{
 		RemoveWorker: &limpetv1.RemoveWorker{TenantId: string(t), WorkerId: id, Token: by.Token, Incarnation: by.Incarnation},
 	}})

@@ -9,7 +9,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -44,7 +44,7 @@ func TestResultWithHTMLKeepsItsSize(t *testing.T) {
 
 // viewFunc is a backend that gets each view from a function.
 type viewFunc struct {
-	transport.Backend
+	clusterapi.Backend
 	view func() state.View
 }
 

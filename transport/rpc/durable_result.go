@@ -16,7 +16,9 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 const (
@@ -148,7 +150,7 @@ func (s *durableStream) markAnswered(i *invocation, branch, node int64) {
 // ownWorker returns the worker with an ID if the stream comes from its process, and otherwise nil.
 func (s *durableStream) ownWorker(view state.View, id state.WorkerID) *state.Worker {
 	w, ok := view.Worker(id)
-	if !ok || w.Tenant != s.tenant || !w.IsSameProcess(transport.CallerForWorker(s.ctx, w)) {
+	if !ok || w.Tenant != s.tenant || !w.IsSameProcess(request.CallerForWorker(s.ctx, w)) {
 		return nil
 	}
 	return w
@@ -175,7 +177,7 @@ func (s *durableStream) findTasks() {
 // handleStatus handles the list of results that the worker waits for.
 func (s *durableStream) handleStatus(r *compatv1.DurableTaskRequest) error {
 	awaited, replaced := map[state.TaskRunID]bool{}, map[replacedAttempt]bool{}
-	err := transport.HandleMessage(s.ctx, r, func(ctx context.Context) error {
+	err := grpcserver.HandleMessage(s.ctx, r, func(ctx context.Context) error {
 		view, size := s.cfg.Backend.View(), proto.Size(r)
 		for _, e := range r.GetWorkerStatus().GetWaitingEntries() {
 			if err := cpubudget.YieldIfLarge(ctx, size); err != nil {
@@ -515,7 +517,7 @@ func completionOf(i *invocation, x *state.DurableStep, w *state.Worker) *compatv
 	switch {
 	case x.State == state.StepFailed: // also a wait whose events are too large
 		ended := &state.TaskRun{Status: state.Failed, Cause: x.Cause, Error: x.Error, Why: x.Why}
-		return fail(transport.ErrorText(ended))
+		return fail(call.ErrorText(ended))
 	case x.Kind == state.StepWait:
 		r.Payload = waitResult(x)
 	default:

@@ -21,8 +21,9 @@ import (
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 const (
@@ -145,7 +146,7 @@ func (s *durableStream) propose(
 ) (res fsm.Result, ok bool) {
 	err := s.checkSender(i, r)
 	if err == nil {
-		err = transport.HandleMessage(s.ctx, r, func(ctx context.Context) error {
+		err = grpcserver.HandleMessage(s.ctx, r, func(ctx context.Context) error {
 			cmd, err := prepare(ctx)
 			if err != nil {
 				return err
@@ -432,7 +433,7 @@ func (s *durableStream) evict(i *invocation, r *compatv1.DurableTaskRequest) {
 		}
 		return &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: &limpetv1.EvictTask{
 			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, EndedSteps: ended, Unsure: s.mayLackResult(i),
-			Reason: transport.CleanReason(r.GetEvictInvocation().GetReason()),
+			Reason: request.CleanReason(r.GetEvictInvocation().GetReason()),
 		}}}, nil
 	}); !ok {
 		s.setEvicting(i, false)

@@ -14,8 +14,8 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // Limits in bytes for the text of a log line and for its level. Longer texts are cut.
@@ -45,7 +45,7 @@ func (e *eventService) Push(ctx context.Context, r *compat.PushEventRequest) (*c
 // isLimpetClient reports whether the caller is Limpet's command line, dashboard or Go SDK. They send a request id, and the
 // published SDKs don't. The agent adds a request id to the calls of its program, but also the program's user agent.
 func isLimpetClient(ctx context.Context) bool {
-	return transport.Header(ctx, limpetv1.HeaderRequestID) != "" && transport.Header(ctx, limpetv1.HeaderUserAgent) == ""
+	return request.Header(ctx, limpetv1.HeaderRequestID) != "" && request.Header(ctx, limpetv1.HeaderUserAgent) == ""
 }
 
 // dropEvent accepts an event without a key, and logs a warning instead of storing it. The published engine accepts such an
@@ -122,7 +122,7 @@ func (e *eventService) pushEvents(ctx context.Context, prefix string, requests .
 			out[i].AdditionalMetadata = new(cmp.Or(string(x.GetMetadata()), "{}"))
 		}
 	}
-	pusher.ReportFiltered = transport.Header(ctx, limpetv1.HeaderNoRun) == limpetv1.NoRunAll
+	pusher.ReportFiltered = request.Header(ctx, limpetv1.HeaderNoRun) == limpetv1.NoRunAll
 	missed, err := pusher.Push(ctx, cmd)
 	if err != nil {
 		return nil, err

@@ -12,7 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // This file finds the parts of registrations that Limpet doesn't act on. An unknown option may restrict how tasks run,
@@ -21,7 +21,7 @@ import (
 // markUnknownOptions stores in the definition d that no run can start, if its registration has fields or values that
 // this build doesn't know.
 func markUnknownOptions(d *limpetv1.WorkflowDefinition, registration proto.Message) {
-	for _, path := range slices.Concat(transport.UnknownFields(registration), transport.UnknownValues(registration)) {
+	for _, path := range slices.Concat(request.UnknownFields(registration), request.UnknownValues(registration)) {
 		d.Tasks[0].Unserved = append(d.Tasks[0].Unserved, "the option "+path)
 	}
 }
@@ -77,18 +77,18 @@ func ignoredTaskOptions(t taskOptions) (out []string) {
 }
 
 // workflowWarnings returns the warnings for a registration that was stored as the definition d and the given version.
-func workflowWarnings(view state.View, d *limpetv1.WorkflowDefinition, version state.VersionID, request proto.Message) (out []string) {
+func workflowWarnings(view state.View, d *limpetv1.WorkflowDefinition, version state.VersionID, original proto.Message) (out []string) {
 	if v, ok := view.Version(version); ok && len(view.Unserved(v)) > 0 {
 		out = append(out, "no run can start, because the cluster doesn't support "+strings.Join(view.Unserved(v), ", "))
 	}
-	switch r := request.(type) {
+	switch r := original.(type) {
 	case *compatv1.CreateWorkflowVersionRequest:
 		out = append(out, ignoredOptions(r)...)
 	case *compat.PutWorkflowRequest:
 		out = append(out, ignoredOptionsV0(r.GetOpts())...)
 	}
 	for _, t := range append(slices.Clip(d.GetTasks()), d.GetOnFailure()) {
-		out = append(out, transport.DesiredLabelWarnings(t.GetLabels())...)
+		out = append(out, request.DesiredLabelWarnings(t.GetLabels())...)
 	}
 	for i, text := range out {
 		out[i] = fmt.Sprintf("workflow %q: %s", d.GetName(), text)

@@ -9,7 +9,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // inheritMetadata copies the metadata and the policy for lost workers from the parent run to a child run. The child's
@@ -34,11 +34,11 @@ func (s *Services) inheritMetadata(ctx context.Context, t state.TenantID, spec *
 	out := map[string]json.RawMessage{}
 	var own map[string]json.RawMessage
 	_ = json.Unmarshal(run.Metadata, &out) // valid: it was checked when the run was started
-	maps.DeleteFunc(out, func(k string, _ json.RawMessage) bool { return strings.HasPrefix(k, transport.ReservedPrefix) })
+	maps.DeleteFunc(out, func(k string, _ json.RawMessage) bool { return strings.HasPrefix(k, request.ReservedPrefix) })
 	_ = json.Unmarshal(spec.GetMetadata(), &own)
 	maps.Copy(out, own)
-	out[transport.ReservedPrefix+"parent_workflow_run_id"] = encodeString(string(run.ID))
-	out[transport.ReservedPrefix+"parent_step_run_id"] = encodeString(string(parent.ID))
+	out[request.ReservedPrefix+"parent_workflow_run_id"] = encodeString(string(run.ID))
+	out[request.ReservedPrefix+"parent_step_run_id"] = encodeString(string(parent.ID))
 	if b, err := json.Marshal(out); err == nil {
 		spec.Metadata = b
 	}
@@ -59,7 +59,7 @@ func (s *Services) checkParentOwner(ctx context.Context, tenant state.TenantID, 
 			return true
 		}
 		w, ok := view.Worker(t.Worker)
-		return ok && w.IsSameProcess(transport.CallerForWorker(ctx, w))
+		return ok && w.IsSameProcess(request.CallerForWorker(ctx, w))
 	}
 	if owns() {
 		return nil

@@ -9,12 +9,12 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // laggingBackend is the backend of a node that has not applied an assignment yet.
 type laggingBackend struct {
-	transport.Backend
+	clusterapi.Backend
 	view state.View
 }
 

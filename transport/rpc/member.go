@@ -6,8 +6,8 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // maxBlockers limits how many unfinished runs are listed for a draining worker.
@@ -49,7 +49,7 @@ func (m *memberService) ReportExit(ctx context.Context, r *limpetv1.ReportExitRe
 		return nil, err
 	}
 	res, err := m.cluster.Propose(ctx, "end the lease of worker "+id, &limpetv1.Command{Kind: &limpetv1.Command_ReportExit{
-		ReportExit: &limpetv1.ReportExit{TenantId: string(t), WorkerId: id, Incarnation: r.GetIncarnation(), Reason: transport.CleanReason(r.GetReason())},
+		ReportExit: &limpetv1.ReportExit{TenantId: string(t), WorkerId: id, Incarnation: r.GetIncarnation(), Reason: request.CleanReason(r.GetReason())},
 	}})
 	if err != nil {
 		return nil, err
@@ -74,7 +74,7 @@ func (m *memberService) DrainWorker(ctx context.Context, r *limpetv1.DrainWorker
 	}
 	// This call is only for the worker's own process. Operators drain workers with another call, which needs another
 	// role.
-	by := transport.Caller(ctx)
+	by := request.Caller(ctx)
 	if by.Incarnation == "" {
 		return nil, input.Invalid("header "+limpetv1.HeaderIncarnation, "", "must not be empty", "only a worker can make this call; operators use `limpet worker drain`")
 	}
@@ -86,7 +86,7 @@ func (m *memberService) DrainWorker(ctx context.Context, r *limpetv1.DrainWorker
 		_, err := m.cluster.Propose(ctx, "drain worker "+id, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{
 			SetWorkerMode: &limpetv1.SetWorkerMode{
 				TenantId: string(t), WorkerId: id, Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING,
-				Deadline: deadline, Actor: "worker", Reason: transport.CleanReason(r.GetReason()),
+				Deadline: deadline, Actor: "worker", Reason: request.CleanReason(r.GetReason()),
 				ByWorker: true, Token: by.Token, Incarnation: by.Incarnation,
 			},
 		}})
@@ -97,5 +97,5 @@ func (m *memberService) DrainWorker(ctx context.Context, r *limpetv1.DrainWorker
 			return nil, err
 		}
 	}
-	return &limpetv1.DrainWorkerResponse{Drain: transport.DrainInfo(m.cfg.Backend.View(), w, maxBlockers)}, nil
+	return &limpetv1.DrainWorkerResponse{Drain: call.DrainInfo(m.cfg.Backend.View(), w, maxBlockers)}, nil
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/naming"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // Register adds a worker to the cluster and returns its id. The worker uses the id until its process ends. A worker
@@ -32,8 +32,8 @@ func (d *dispatcherService) Register(ctx context.Context, r *compat.WorkerRegist
 	if cmd.WorkerId, err = call.NewID(); err != nil {
 		return nil, err
 	}
-	by := transport.Caller(ctx)
-	cmd.Token, cmd.Incarnation, cmd.Member = by.Token, by.Incarnation, transport.Header(ctx, limpetv1.HeaderMember)
+	by := request.Caller(ctx)
+	cmd.Token, cmd.Incarnation, cmd.Member = by.Token, by.Incarnation, request.Header(ctx, limpetv1.HeaderMember)
 	res, err := d.registerWhenFree(ctx, cmd)
 	if err != nil {
 		return nil, err

@@ -15,9 +15,10 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // unknownEra is an era that no cluster has. A cluster begins a new era whenever it is restored from a backup. The state
@@ -171,7 +172,7 @@ func (d *dispatcherService) checkReporter(ctx context.Context, t state.TenantID,
 	switch w, ok := view.Worker(run.Worker); {
 	case d.attempts.Proves(rep.proof, rep.era, rep.taskRun, rep.attempt):
 	case rep.attempt < run.Attempt: // accept the report, because the state machine ignores it: the attempt is over
-	case ok && run.AssignedWall < d.attempts.KeyCreated() && w.IsSameProcess(transport.Caller(ctx)): // accept the report: its proof was made with an older key, but the caller is the right process
+	case ok && run.AssignedWall < d.attempts.KeyCreated() && w.IsSameProcess(request.Caller(ctx)): // accept the report: its proof was made with an older key, but the caller is the right process
 	case ok && w.Token == "": // accept the report: the worker was registered by an earlier version, which sent no proofs
 	case rep.era > 1 && auth.HasProofFormat(rep.proof):
 		// The proof may be from before a restore of the cluster. The worker gets no error, but its report has no effect.
@@ -236,7 +237,7 @@ func (d *dispatcherService) proposeReport(ctx context.Context, t state.TenantID,
 	switch refusal.Code {
 	case fsm.CodeStale:
 		d.cfg.Metrics.IgnoredReports.Inc()
-		d.cfg.Logger.Debug("rejected report of an earlier attempt", "task_run", rep.taskRun, "attempt", rep.attempt, "report", rep.kind, "reason", transport.ErrorForLog(refusal))
+		d.cfg.Logger.Debug("rejected report of an earlier attempt", "task_run", rep.taskRun, "attempt", rep.attempt, "report", rep.kind, "reason", apierror.ErrorForLog(refusal))
 		return nil
 	case fsm.CodeNotFound:
 		return taskRunNotFoundError(rep.taskRun)

@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -52,7 +52,7 @@ func runFinishedEvent(view state.View, run *state.Run, limit int) *compat.Workfl
 		EventTimestamp: timestamppb.New(time.Unix(0, run.FinishedWall)),
 	}
 	version, ok := view.Version(run.Version)
-	long, wished := oversizedOutputs(view, run, limit), transport.CancelledOnPurpose(view, run)
+	long, wished := oversizedOutputs(view, run, limit), call.CancelledOnPurpose(view, run)
 	for i, id := range run.Tasks {
 		t, found := view.TaskRun(id)
 		if !ok || !found || i == version.OnFailure && t.Status == state.Skipped {
@@ -90,7 +90,7 @@ func unknownRunEvent(id, why string) *compat.WorkflowRunEvent {
 
 func taskResult(name string, t *state.TaskRun) *compat.StepRunResult {
 	r := &compat.StepRunResult{TaskRunExternalId: string(t.ID), TaskName: name, JobRunId: string(t.ID)}
-	if text := transport.ErrorText(t); text != "" {
+	if text := call.ErrorText(t); text != "" {
 		r.Error = new(text)
 	} else {
 		r.Output = new(string(taskOutput(t)))
@@ -142,7 +142,7 @@ func runDetails(view state.View, run *state.Run) *compatv1.GetRunDetailsResponse
 	if !ok {
 		return out
 	}
-	wished := transport.CancelledOnPurpose(view, run)
+	wished := call.CancelledOnPurpose(view, run)
 	for i, id := range run.Tasks {
 		t, found := view.TaskRun(id)
 		if !found || t.Status == state.Blocked {
@@ -151,7 +151,7 @@ func runDetails(view state.View, run *state.Run) *compatv1.GetRunDetailsResponse
 		name := version.Tasks[i].Name
 		d := &compatv1.TaskRunDetail{ExternalId: string(id), Status: sdkRunStatus(t.Status), ReadableId: name, IsEvicted: t.Status == state.Evicted}
 		out.IsEvicted = out.GetIsEvicted() || d.GetIsEvicted()
-		if text := transport.ErrorText(t); text != "" && !wished[id] {
+		if text := call.ErrorText(t); text != "" && !wished[id] {
 			d.Error = new(text)
 		}
 		if t.Status == state.Completed || t.Status == state.Skipped {

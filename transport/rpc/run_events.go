@@ -15,8 +15,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -70,7 +71,7 @@ func (d *dispatcherService) SubscribeToWorkflowEvents(r *compat.SubscribeToWorkf
 		f.watcher = d.cfg.Hub.WatchChanges()
 		f.watcher.Add(f.runID)
 	case r.GetAdditionalMetaKey() != "" && r.AdditionalMetaValue != nil:
-		f.watcher = d.cfg.Hub.Follow(t, transport.Pair{Key: r.GetAdditionalMetaKey(), Value: r.GetAdditionalMetaValue()})
+		f.watcher = d.cfg.Hub.Follow(t, runfilter.Pair{Key: r.GetAdditionalMetaKey(), Value: r.GetAdditionalMetaValue()})
 	default:
 		return input.Invalid("workflow_run_id", "", "either workflow run id or additional meta key-value must be provided", "")
 	}
@@ -88,7 +89,7 @@ func (d *dispatcherService) SubscribeToWorkflowEvents(r *compat.SubscribeToWorkf
 			err = ctx.Err()
 		case <-f.watcher.C():
 			if err = f.sendChanges(f.watcher.Changed()...); err == nil && f.watcher.MissedChanges() {
-				err = transport.Unavailable("%w", ErrMissedChanges)
+				err = apierror.Unavailable("%w", ErrMissedChanges)
 			}
 		case <-ticker.C:
 			err = f.sendChanges(slices.Collect(maps.Keys(f.runsWithMissingChunks))...)
@@ -249,7 +250,7 @@ func (f *eventSubscription) sendTaskChanges(view state.View, run *state.Run, t *
 	if err := cpubudget.YieldIfLarge(f.ctx, len(t.Output)+len(t.Error)); err != nil {
 		return err
 	}
-	payload := transport.ErrorText(t)
+	payload := call.ErrorText(t)
 	if payload == "" {
 		payload = string(taskOutput(t))
 	}

@@ -20,10 +20,11 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/secret"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -39,29 +40,29 @@ const (
 	DefaultRegisterTimeout = 25 * time.Second
 )
 
-// callerForTaskRun returns the caller of a gRPC call about a task run: see [transport.CallerForWorker].
+// callerForTaskRun returns the caller of a gRPC call about a task run: see [request.CallerForWorker].
 func callerForTaskRun(ctx context.Context, view state.View, taskRun string) state.Caller {
 	if t, ok := view.TaskRun(state.TaskRunID(taskRun)); ok {
 		return callerForWorker(ctx, view, string(t.Worker))
 	}
-	return transport.Caller(ctx)
+	return request.Caller(ctx)
 }
 
-// callerForWorker returns the caller of a gRPC call about a worker: see [transport.CallerForWorker].
+// callerForWorker returns the caller of a gRPC call about a worker: see [request.CallerForWorker].
 func callerForWorker(ctx context.Context, view state.View, worker string) state.Caller {
 	if w, ok := view.Worker(state.WorkerID(worker)); ok {
-		return transport.CallerForWorker(ctx, w)
+		return request.CallerForWorker(ctx, w)
 	}
-	return transport.Caller(ctx)
+	return request.Caller(ctx)
 }
 
 // Config configures [New].
 type Config struct {
-	Backend transport.Backend
+	Backend clusterapi.Backend
 	Hub     *session.Hub
 	Metrics *metrics.Metrics
 	Logger  hclog.Logger
-	// MaxMessage limits payloads and results in bytes. 0 means [transport.DefaultMaxMessage].
+	// MaxMessage limits payloads and results in bytes. 0 means [grpcserver.DefaultMaxMessage].
 	MaxMessage int
 	// LeaderTimeout is how long a call waits for a leader, and ReadTimeout how long a read waits for the confirmation
 	// that this node is up to date. 0 means [DefaultLeaderTimeout] and [DefaultReadTimeout].
@@ -92,7 +93,7 @@ type Services struct {
 // New returns the services. Call [Services.Register] to add them to a server.
 func New(cfg Config) *Services {
 	if cfg.MaxMessage == 0 {
-		cfg.MaxMessage = transport.DefaultMaxMessage
+		cfg.MaxMessage = grpcserver.DefaultMaxMessage
 	}
 	if cfg.LeaderTimeout == 0 {
 		cfg.LeaderTimeout = DefaultLeaderTimeout
@@ -134,7 +135,7 @@ func (s *Services) worker(ctx context.Context, id state.WorkerID) (*state.Worker
 // belong to another process, ownWorker waits until this node is up to date and checks again, because the worker may
 // have just registered through another node.
 func (s *Services) ownWorker(ctx context.Context, id state.WorkerID) (*state.Worker, error) {
-	by := transport.Caller(ctx)
+	by := request.Caller(ctx)
 	w, err := s.worker(ctx, id)
 	if err != nil || fsm.CheckProcess(w, by) == nil {
 		return w, err

@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -105,9 +105,9 @@ func TestStoppingNodeEndsStreams(t *testing.T) {
 		f.stream.Next(t)
 		s.waitUntilServed()
 		f.node.Stop()
-		transporttest.WantError(t, f.stream.WaitForEnd(), transporttest.Unavailable(transport.ErrShuttingDown))
+		transporttest.WantError(t, f.stream.WaitForEnd(), transporttest.Unavailable(apierror.ErrShuttingDown))
 		_, err := s.stream.Recv()
-		transporttest.WantError(t, err, transporttest.Unavailable(transport.ErrShuttingDown))
+		transporttest.WantError(t, err, transporttest.Unavailable(apierror.ErrShuttingDown))
 		if err := f.node.Hub.Close(transporttest.Context(t)); err != nil {
 			t.Fatal(err)
 		}
@@ -289,7 +289,7 @@ func TestCallsWithoutLeaderTimeOut(t *testing.T) {
 		f := newFixtureWith(t, transporttest.Config{LeaderTimeout: 10 * time.Millisecond}, oneTaskWorkflow("w"))
 		f.cluster.SetLeader(false)
 		_, err := f.client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("w", "{}"))
-		transporttest.WantError(t, err, transporttest.Unavailable(transport.ErrUnknownOutcome, "workflow w"))
+		transporttest.WantError(t, err, transporttest.Unavailable(apierror.ErrUnknownOutcome, "workflow w"))
 		// Without the cluster, the node can't check whether a worker exists, so it must not send the worker away.
 		const unknown = "0190d3a4-0000-7000-8000-00000000000a"
 		if _, err := f.client.Dispatcher.Heartbeat(transporttest.Context(t), &compat.HeartbeatRequest{WorkerId: unknown}); err != nil {

@@ -18,7 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/session"
 )
@@ -130,7 +130,7 @@ func (s *resultSubscription) addRunID(text string) error {
 	run := state.RunID(id)
 	if _, twice := s.awaitedRuns[run]; !twice {
 		if len(s.awaitedRuns) >= maxStreamRuns {
-			return transport.Exhausted("workflow_run_id", id, "a stream can wait for at most "+itoa(maxStreamRuns)+" runs", "open another stream")
+			return apierror.Exhausted("workflow_run_id", id, "a stream can wait for at most "+itoa(maxStreamRuns)+" runs", "open another stream")
 		}
 		if err := s.waitLimiter.addRun(s.waiter); err != nil {
 			return err
@@ -247,8 +247,8 @@ func (s *resultSubscription) findUnknownRuns() error {
 		if _, still := s.unknownRuns[id]; !still {
 			continue
 		}
-		view, a, err := transport.Past(s.ctx, s.cfg.Backend, s.tenant, string(id))
-		if no, ok := transport.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
+		view, a, err := call.Past(s.ctx, s.cfg.Backend, s.tenant, string(id))
+		if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
 			continue // a node that is down may have the run, so the run waits for a later search
 		}
 		if err != nil {

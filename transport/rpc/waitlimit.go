@@ -9,7 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/fairshare"
 	"github.com/limpet-dev/limpet/internal/gcpace"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -59,7 +59,7 @@ func newWaitLimiter(limit int) *waitLimiter {
 func (a *waitLimiter) addWaiter(end func(error), groups ...fairshare.Group) *waiter {
 	h := &waiter{}
 	h.User = a.pool.Join(func(runs int) {
-		err := transport.Exhausted("workflow_run_id", fmt.Sprintf("%d runs", runs),
+		err := apierror.Exhausted("workflow_run_id", fmt.Sprintf("%d runs", runs),
 			fmt.Sprintf("too many for one stream: all streams of this node together can wait for %d runs, and the stream with the most runs was closed", a.limit),
 			"wait for fewer runs at a time, or use another node")
 		h.evictErr.Store(&err)
@@ -77,7 +77,7 @@ func (a *waitLimiter) addRun(h *waiter) error {
 	if err := h.evictErr.Load(); err != nil {
 		return *err
 	}
-	return transport.Unavailable("this node has too many streams that wait for runs; use another node")
+	return apierror.Unavailable("this node has too many streams that wait for runs; use another node")
 }
 
 // addWaiter registers the result stream of a call. The returned context is cancelled if the limiter ends the stream to

@@ -8,7 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/fairshare"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 // In an earlier build, there was a limit for each stream, but none for all streams together. One caller could fill the
@@ -28,7 +28,7 @@ func TestWaiterWithMostRunsIsEvicted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if no, ok := transport.RefusalOf(ended); !ok || no.Code != fsm.CodeExhausted || no.Field != "workflow_run_id" || no.Got != "80 runs" || !strings.Contains(no.Want, "100") || no.Hint == "" {
+	if no, ok := apierror.RefusalOf(ended); !ok || no.Code != fsm.CodeExhausted || no.Field != "workflow_run_id" || no.Got != "80 runs" || !strings.Contains(no.Want, "100") || no.Hint == "" {
 		t.Errorf("the stream ended with %v, want a refusal of its 80 runs that names the limit", ended)
 	}
 	if err := a.addRun(many); !errors.Is(err, ended) {
@@ -50,7 +50,7 @@ func TestRunsPerStreamAreLimited(t *testing.T) {
 		s.awaitedRuns[state.RunID(itoa(i))] = struct{}{}
 	}
 	err := s.addRunID("01978f00-0000-7000-8000-000000000001")
-	if no, ok := transport.RefusalOf(err); !ok || no.Code != fsm.CodeExhausted || no.Field != "workflow_run_id" || len(s.awaitedRuns) != maxStreamRuns {
+	if no, ok := apierror.RefusalOf(err); !ok || no.Code != fsm.CodeExhausted || no.Field != "workflow_run_id" || len(s.awaitedRuns) != maxStreamRuns {
 		t.Errorf("adding one more run returned %v, and the stream waits for %d runs", err, len(s.awaitedRuns))
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // workflowService implements the service WorkflowService.
@@ -227,6 +227,6 @@ func setPayloads(at string, spec *limpetv1.RunSpec, payload, metadata []byte, li
 	if spec.Metadata, err = input.Object(at+"additional_metadata", metadata); err != nil {
 		return err
 	}
-	spec.Metadata, spec.OnLost, err = transport.Metadata(at+"additional_metadata", spec.GetMetadata())
+	spec.Metadata, spec.OnLost, err = request.Metadata(at+"additional_metadata", spec.GetMetadata())
 	return err
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport"
 )
 
 // maxListLength limits the length of each list in a filter, because every run is compared with the whole list.
@@ -42,7 +41,7 @@ type Filter struct {
 	Keys         []string // any of these idempotency keys
 	IDPrefix     string
 	Running      RunningFilter
-	Search       transport.Search // conditions for the metadata
+	Search       Search // conditions for the metadata
 
 	cost int
 }
@@ -78,7 +77,7 @@ func (f *Filter) SetWorkflows(field string, ids []string) (err error) {
 // SetMetadata selects runs by pairs of the form key:value.
 func (f *Filter) SetMetadata(field string, pairs []string) (err error) {
 	if err = checkLength(field, pairs); err == nil {
-		f.Search.Pairs, err = transport.ParsePairs(field, pairs)
+		f.Search.Pairs, err = ParsePairs(field, pairs)
 	}
 	return err
 }
@@ -202,7 +201,7 @@ func (f *Filter) allRuns(ctx context.Context, v state.View) iter.Seq[*state.Run]
 	}
 }
 
-// Runs iterates over the matching runs in a view, newest first. The caller must then call [transport.Search.CheckLimits],
+// Runs iterates over the matching runs in a view, newest first. The caller must then call [Search.CheckLimits],
 // which returns an error if the iteration stopped early.
 func (f *Filter) Runs(ctx context.Context, v state.View) iter.Seq[*state.Run] {
 	return func(yield func(*state.Run) bool) {

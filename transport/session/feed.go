@@ -4,7 +4,7 @@ import (
 	"sync"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
 // maxCachedRuns limits the cache in which a feed stores which watchers follow a run. Without the cache, the feed would
@@ -31,7 +31,7 @@ type watcherSet map[*Watcher]struct{}
 
 // Follow returns a watcher that is notified of every change of a tenant's runs with the given metadata entry, from now
 // on. The caller must close it.
-func (h *Hub) Follow(tenant state.TenantID, entry transport.Pair) *Watcher {
+func (h *Hub) Follow(tenant state.TenantID, entry runfilter.Pair) *Watcher {
 	w := h.WatchChanges()
 	w.feed, w.metadataEntry = h.joinFeed(tenant), entry
 	w.feed.addFollower(w)
@@ -156,7 +156,7 @@ func (f *metadataFeed) findGroups(id state.RunID) []watcherSet {
 		return nil
 	}
 	var groups []watcherSet
-	for _, p := range transport.PairsOf(run.Metadata, func(key string) bool { return f.groups[key] != nil }) {
+	for _, p := range runfilter.PairsOf(run.Metadata, func(key string) bool { return f.groups[key] != nil }) {
 		if g := f.groups[p.Key][p.Value]; g != nil {
 			groups = append(groups, g)
 		}

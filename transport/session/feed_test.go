@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -24,7 +24,7 @@ func TestChangeNotifiesOnlyItsFollowers(t *testing.T) {
 		other := b.cluster.AddTenant(t, "other")
 		var all []*session.Watcher
 		follow := func(tenant state.TenantID, key, value string) *session.Watcher {
-			w := b.hub.Follow(tenant, transport.Pair{Key: key, Value: value})
+			w := b.hub.Follow(tenant, runfilter.Pair{Key: key, Value: value})
 			all = append(all, w)
 			return w
 		}
@@ -89,7 +89,7 @@ func newChangeTimer(b *testing.B, idle int) func() time.Duration {
 	client.PutWorkflow(b, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
 	run := client.Trigger(b, &compatv1.TriggerWorkflowRequest{Name: "w", Input: "{}", AdditionalMetadata: new(`{"team":"red"}`)})
 	for range idle {
-		w := hub.Follow(cluster.Tenant, transport.Pair{Key: "team", Value: "green"})
+		w := hub.Follow(cluster.Tenant, runfilter.Pair{Key: "team", Value: "green"})
 		b.Cleanup(w.Close)
 		go func() {
 			for {
@@ -102,7 +102,7 @@ func newChangeTimer(b *testing.B, idle int) func() time.Duration {
 			}
 		}()
 	}
-	red := hub.Follow(cluster.Tenant, transport.Pair{Key: "team", Value: "red"})
+	red := hub.Follow(cluster.Tenant, runfilter.Pair{Key: "team", Value: "red"})
 	b.Cleanup(red.Close)
 	return func() time.Duration {
 		began := time.Now()

@@ -19,19 +19,21 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/secret"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
 
 // Config configures a [Hub].
 type Config struct {
-	Backend transport.Backend
+	Backend clusterapi.Backend
 	Metrics *metrics.Metrics
 	Logger  hclog.Logger
 	// MaxMessage is the size in bytes of the largest message that a worker can receive. 0 means
-	// [transport.DefaultMaxMessage].
+	// [grpcserver.DefaultMaxMessage].
 	MaxMessage int
 	// RedeliverAfter is how long a new session waits before it sends tasks again that an earlier session of the worker
 	// may have delivered. 0 means [DefaultRedeliverAfter].
@@ -72,7 +74,7 @@ type Hub struct {
 // NewHub returns a hub that accepts streams. The caller must call Close.
 func NewHub(cfg Config) *Hub {
 	if cfg.MaxMessage == 0 {
-		cfg.MaxMessage = transport.DefaultMaxMessage
+		cfg.MaxMessage = grpcserver.DefaultMaxMessage
 	}
 	if cfg.RedeliverAfter == 0 {
 		cfg.RedeliverAfter = DefaultRedeliverAfter
@@ -185,7 +187,7 @@ func (h *Hub) Shutdown(reason string) {
 // Close calls Shutdown, and waits until the end of all sessions has been reported to the cluster. If ctx ends first,
 // Close returns an error, and the leases of the remaining workers expire.
 func (h *Hub) Close(ctx context.Context) error {
-	h.Shutdown(transport.ErrShuttingDown.Error())
+	h.Shutdown(apierror.ErrShuttingDown.Error())
 	done := make(chan struct{})
 	go func() {
 		h.background.Wait()
@@ -299,7 +301,7 @@ func (g *EndSignal) Reason(err error) error {
 }
 
 // Err returns the reason why streams must end. Call it only after Done is closed.
-func (g *EndSignal) Err() error { return transport.Unavailable("%w", g.reason) }
+func (g *EndSignal) Err() error { return apierror.Unavailable("%w", g.reason) }
 
 func (g *EndSignal) closed() bool { return g.ctx.Err() != nil }
 

@@ -14,7 +14,8 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // SkippedOutput is the output of a skipped task.
@@ -55,7 +56,7 @@ func addResumedFlag(metadata []byte, sameWorker bool) string {
 	if sameWorker {
 		state = "warm"
 	}
-	entry := `{"` + transport.ResumedKey + `":"` + state + `"`
+	entry := `{"` + request.ResumedKey + `":"` + state + `"`
 	if rest := bytes.TrimLeft(bytes.TrimPrefix(bytes.TrimSpace(metadata), []byte("{")), " \t\r\n"); len(rest) > 0 && rest[0] != '}' {
 		return entry + "," + string(rest)
 	}
@@ -187,7 +188,7 @@ func minStartMessageSize(view state.View, t *state.TaskRun) int {
 	if version, ok := view.Version(t.Version); ok && t.Index == version.OnFailure {
 		for _, id := range run.Tasks {
 			if p, ok := view.TaskRun(id); ok && p.Status == state.Failed {
-				n += len(transport.ErrorText(p))
+				n += len(call.ErrorText(p))
 			}
 		}
 	}
@@ -230,7 +231,7 @@ func writeErrors(b *bytes.Buffer, view state.View, run *state.Run, version *stat
 		if !ok || t.Status != state.Failed {
 			return "", nil
 		}
-		return version.Tasks[i].Name, jsonString(transport.ErrorText(t))
+		return version.Tasks[i].Name, jsonString(call.ErrorText(t))
 	})
 }
 

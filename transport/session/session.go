@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 const (
@@ -168,7 +168,7 @@ func (s *session) attachToLease(ctx context.Context) error {
 		},
 	}})
 	if err != nil {
-		return transport.Unavailable("open the stream of worker %q: %w: %s", s.stream.Worker, ErrNotConfirmed, err.Error())
+		return apierror.Unavailable("open the stream of worker %q: %w: %s", s.stream.Worker, ErrNotConfirmed, err.Error())
 	}
 	if res.Refusal != nil {
 		return res.Refusal
@@ -224,7 +224,7 @@ func (s *session) sendTaskChanges(ctx context.Context) error {
 	switch w.Lease.State {
 	case state.LeaseLost:
 		// The worker sent no heartbeat for too long. If it is alive, it reconnects and gets a new lease.
-		return transport.Unavailable("worker %q: %w: %s", w.ID, ErrLeaseLost, say.Lease(w.Lease.Because()))
+		return apierror.Unavailable("worker %q: %w: %s", w.ID, ErrLeaseLost, say.Lease(w.Lease.Because()))
 	case state.LeaseSuspect:
 		// The cluster considered this node dead, but the stream is still open. The session attaches again with a new
 		// id, because a command that ends the lease of the old session may already be on its way.
@@ -329,7 +329,7 @@ func (s *session) failUndeliverable(ctx context.Context, t *state.TaskRun, why s
 		},
 	}})
 	if err != nil {
-		return transport.Unavailable("fail task run %q, which cannot be delivered: %v", t.ID, err)
+		return apierror.Unavailable("fail task run %q, which cannot be delivered: %v", t.ID, err)
 	}
 	return nil
 }
@@ -393,10 +393,10 @@ func (s *session) waitForClose(ctx context.Context) error {
 			return replacedError(s.stream.Worker)
 		case <-s.wake:
 			if w, ok := s.hub.cfg.Backend.View().Worker(s.stream.Worker); ok && w.Mode != state.ModeDraining {
-				return transport.Unavailable("worker %q: %w", s.stream.Worker, ErrWorkerReturned)
+				return apierror.Unavailable("worker %q: %w", s.stream.Worker, ErrWorkerReturned)
 			}
 		case <-timer.C:
-			return transport.Unavailable("worker %q: %w", s.stream.Worker, ErrWorkerLeft)
+			return apierror.Unavailable("worker %q: %w", s.stream.Worker, ErrWorkerLeft)
 		}
 	}
 }
@@ -434,5 +434,5 @@ func (h *Hub) reportStreamEnd(ctx context.Context, s *session, why cause.Code) {
 }
 
 func replacedError(w state.WorkerID) error {
-	return transport.Unavailable("worker %q: %w", w, ErrReplaced)
+	return apierror.Unavailable("worker %q: %w", w, ErrReplaced)
 }

@@ -46,7 +46,7 @@ type failingNode struct {
 
 var errNoQuorum = errors.New("no quorum")
 
-// ProposeWithin implements [transport.Backend].
+// ProposeWithin implements [clusterapi.Backend].
 func (s *failingNode) ProposeWithin(ctx context.Context, hold time.Duration, cmd fsm.Command) (fsm.Result, error) {
 	if s.shouldFail(cmd) && s.failed.Add(1) <= s.maxFailures {
 		return fsm.Result{}, errNoQuorum

@@ -4,7 +4,7 @@ import (
 	"sync"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
 // Watcher notifies one caller of changes in runs. The caller must close it.
@@ -14,7 +14,7 @@ type Watcher struct {
 	// everyChange is true if the watcher is notified of every change of a run, and not only of its end.
 	everyChange   bool
 	feed          *metadataFeed // nil unless the watcher was created by Follow
-	metadataEntry transport.Pair
+	metadataEntry runfilter.Pair
 
 	mu            sync.Mutex
 	runs          map[state.RunID]struct{} // watched runs

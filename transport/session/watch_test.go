@@ -8,14 +8,15 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testkit"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
 // emptyBackend is the backend of a node without runs.
 type emptyBackend struct {
-	transport.Backend
+	clusterapi.Backend
 	view state.View
 }
 
@@ -26,7 +27,7 @@ func (b emptyBackend) View() state.View { return b.view }
 func TestFollowerChangesAreLimited(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		h := NewHub(Config{Backend: emptyBackend{view: fsm.NewMachine().View()}, Metrics: metrics.New("test"), Logger: hclog.NewNullLogger()})
-		follower, watcher := h.Follow("tenant", transport.Pair{Key: "team", Value: "red"}), h.Watch()
+		follower, watcher := h.Follow("tenant", runfilter.Pair{Key: "team", Value: "red"}), h.Watch()
 		defer follower.Close()
 		defer watcher.Close()
 		watcher.Add("0")
@@ -51,7 +52,7 @@ func TestFollowerChangesAreLimited(t *testing.T) {
 func TestClosedWatchersAreRemoved(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		h := NewHub(Config{Backend: emptyBackend{view: fsm.NewMachine().View()}, Metrics: metrics.New("test"), Logger: hclog.NewNullLogger()})
-		one, two, follower := h.Watch(), h.Watch(), h.Follow("tenant", transport.Pair{Key: "team", Value: "red"})
+		one, two, follower := h.Watch(), h.Watch(), h.Follow("tenant", runfilter.Pair{Key: "team", Value: "red"})
 		for _, run := range []state.RunID{"x", "y"} {
 			one.Add(run)
 			two.Add(run)

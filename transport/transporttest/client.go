@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
@@ -146,4 +148,14 @@ func (s *Stream) Completed(tb testing.TB, a *compat.AssignedAction, output strin
 func (s *Stream) Failed(tb testing.TB, a *compat.AssignedAction, text string) {
 	tb.Helper()
 	s.Report(tb, a, compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, text)
+}
+
+// WithUnknownFields adds fields with the given numbers to m, and returns m.
+func WithUnknownFields[M proto.Message](m M, numbers ...protowire.Number) M {
+	var wire []byte
+	for _, number := range numbers {
+		wire = protowire.AppendVarint(protowire.AppendTag(wire, number, protowire.VarintType), 1)
+	}
+	m.ProtoReflect().SetUnknown(wire)
+	return m
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/transport"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/rpc"
 	"github.com/limpet-dev/limpet/transport/session"
@@ -29,7 +29,7 @@ import (
 // Timeout is how long a test waits for an expected event, in virtual time.
 const Timeout = 20 * time.Second
 
-// Node is a node of the cluster that listens in memory. It implements [transport.Backend].
+// Node is a node of the cluster that listens in memory. It implements [clusterapi.Backend].
 type Node struct {
 	Hub      *session.Hub
 	Metrics  *metrics.Metrics
@@ -42,7 +42,7 @@ type Node struct {
 	cluster     *Cluster
 	name        state.NodeID
 	incarnation string
-	server      *transport.Server
+	server      *grpcserver.Server
 	listener    *bufconn.Listener
 
 	mu           sync.Mutex
@@ -68,7 +68,7 @@ func newNode(tb testing.TB, c *Cluster, name string) *Node {
 	if _, isBenchmark := tb.(*testing.B); isBenchmark {
 		handlers, buffer = 0, 1<<20
 	}
-	n.server = transport.NewServer(transport.ServerConfig{
+	n.server = grpcserver.NewServer(grpcserver.ServerConfig{
 		Verifier: n.Verifier, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage, EndStreams: n.Hub.Shutdown, Budget: c.cfg.Budget, MaxWaitingBytes: c.cfg.MaxWaitingBytes,
 		WaitCaughtUp: func(context.Context) { n.CatchUpWaits.Add(1) }, HandlerGoroutines: handlers,
 	})
@@ -159,13 +159,13 @@ func (b bearerToken) GetRequestMetadata(context.Context, ...string) (map[string]
 // RequireTransportSecurity allows connections without TLS, because they do not leave the memory of the test.
 func (b bearerToken) RequireTransportSecurity() bool { return false }
 
-// Name implements [transport.Backend].
+// Name implements [clusterapi.Backend].
 func (n *Node) Name() state.NodeID { return n.name }
 
-// Incarnation implements [transport.Backend].
+// Incarnation implements [clusterapi.Backend].
 func (n *Node) Incarnation() string { return n.incarnation }
 
-// View implements [transport.Backend].
+// View implements [clusterapi.Backend].
 func (n *Node) View() state.View {
 	view := n.cluster.View()
 	n.mu.Lock()
@@ -205,7 +205,7 @@ func (n *Node) WaitReady(tb testing.TB) {
 }
 
 // Server returns the node's server, for code that makes calls within the process.
-func (n *Node) Server() *transport.Server { return n.server }
+func (n *Node) Server() *grpcserver.Server { return n.server }
 
 // Wall implements [metrics.Node].
 func (n *Node) Wall() time.Time { return n.cluster.Wall() }
@@ -240,7 +240,7 @@ func (n *Node) DiskSpace() (free, size uint64) { return 0, 0 }
 // Ports implements [metrics.Node]. The test cluster has no network ports.
 func (n *Node) Ports() clusterapi.Ports { return clusterapi.Ports{} }
 
-// ProposeWithin implements [transport.Backend].
+// ProposeWithin implements [clusterapi.Backend].
 func (n *Node) ProposeWithin(ctx context.Context, timeout time.Duration, cmd fsm.Command) (fsm.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -251,14 +251,14 @@ func (n *Node) ProposeWithin(ctx context.Context, timeout time.Duration, cmd fsm
 	return res, err
 }
 
-// RecordHeartbeat implements [transport.Backend].
+// RecordHeartbeat implements [clusterapi.Backend].
 func (n *Node) RecordHeartbeat(w state.WorkerID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.heartbeats[w]++
 }
 
-// Barrier implements [transport.Backend].
+// Barrier implements [clusterapi.Backend].
 func (n *Node) Barrier(ctx context.Context) error {
 	err := n.cluster.awaitLeader(ctx)
 	if err == nil {
@@ -267,7 +267,7 @@ func (n *Node) Barrier(ctx context.Context) error {
 	return err
 }
 
-// Past implements [transport.Backend].
+// Past implements [clusterapi.Backend].
 func (n *Node) Past(_ context.Context, _ state.TenantID, id string) (*state.Archived, error) {
 	a := n.cluster.findArchived(id)
 	if down := n.cluster.cfg.HistoryNodeDown; a == nil && down != nil && down(id) {
@@ -276,13 +276,13 @@ func (n *Node) Past(_ context.Context, _ state.TenantID, id string) (*state.Arch
 	return a, nil
 }
 
-// PastRuns implements [transport.Backend].
+// PastRuns implements [clusterapi.Backend].
 func (n *Node) PastRuns(visit func(*state.Archived) bool) error {
 	n.cluster.visitArchived(visit)
 	return nil
 }
 
-// ClusterStatus implements [transport.Backend].
+// ClusterStatus implements [clusterapi.Backend].
 func (n *Node) ClusterStatus(_ context.Context, detail clusterapi.StatusDetail) (clusterapi.ClusterStatus, error) {
 	view := n.View()
 	out := clusterapi.ClusterStatus{ClusterID: view.ClusterID(), Leader: n.cluster.Nodes[0].name}
@@ -302,12 +302,12 @@ func (n *Node) ClusterStatus(_ context.Context, detail clusterapi.StatusDetail) 
 	return out, nil
 }
 
-// RemoveNode implements [transport.Backend]. It always fails.
+// RemoveNode implements [clusterapi.Backend]. It always fails.
 func (n *Node) RemoveNode(_ context.Context, name state.NodeID, _ bool) error {
 	return fmt.Errorf("remove node %q: the test cluster has a fixed list of nodes", name)
 }
 
-// TransferLeadership implements [transport.Backend]. It always fails.
+// TransferLeadership implements [clusterapi.Backend]. It always fails.
 func (n *Node) TransferLeadership(context.Context) error {
 	return fmt.Errorf("transfer leadership from %q: the test cluster has no elections", n.name)
 }

@@ -2,6 +2,7 @@ package transporttest
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -10,7 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/transport"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 // Error describes the error that a test expects from a call. Code is always compared, and the other fields only if
@@ -46,7 +47,7 @@ func WantError(tb testing.TB, err error, want Error) bool {
 	if want.Matches(err) {
 		return true
 	}
-	s, info := status.Convert(transport.Status(err)), ErrorInfo(err)
+	s, info := status.Convert(apierror.Status(err)), ErrorInfo(err)
 	tb.Errorf("got %s with the reason %q, the field %q and the value %q (%.500s), want %+v",
 		s.Code(), info.GetReason(), info.GetMetadata()["field"], info.GetMetadata()["got"], s.Message(), want)
 	return false
@@ -54,7 +55,7 @@ func WantError(tb testing.TB, err error, want Error) bool {
 
 // Matches reports whether err is the described error.
 func (e Error) Matches(err error) bool {
-	s, info := status.Convert(transport.Status(err)), ErrorInfo(err)
+	s, info := status.Convert(apierror.Status(err)), ErrorInfo(err)
 	for _, name := range e.Names {
 		if !strings.Contains(s.Message(), name) {
 			return false
@@ -70,10 +71,18 @@ func (e Error) Matches(err error) bool {
 
 // ErrorInfo returns the details that a client receives with err, or nil if there are none.
 func ErrorInfo(err error) *errdetails.ErrorInfo {
-	for _, detail := range status.Convert(transport.Status(err)).Details() {
+	for _, detail := range status.Convert(apierror.Status(err)).Details() {
 		if info, ok := detail.(*errdetails.ErrorInfo); ok {
 			return info
 		}
 	}
 	return nil
+}
+
+// WantWarnings checks that there is one warning for each name, in the same order.
+func WantWarnings(t *testing.T, what string, got []string, names ...string) {
+	t.Helper()
+	if !slices.EqualFunc(got, names, strings.Contains) {
+		t.Errorf("%s: got the warnings %q, want warnings about %q", what, got, names)
+	}
 }

@@ -1,0 +1,59 @@
+package clusterapi
+
+import (
+	"context"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// Backend is the node that transport serves. Package cluster implements it.
+type Backend interface {
+	// Name returns the name of this node.
+	Name() state.NodeID
+	// Incarnation returns a text that changes with each start of this node's process. The ids of worker streams begin with
+	// it, so that they are unique.
+	Incarnation() string
+
+	// View returns the current state of this node, which contains all changes that the node has applied.
+	View() state.View
+
+	// ProposeWithin sends a command to the leader, and waits until this node has applied it. So the caller can read its
+	// own change. If the command has no request id, ProposeWithin sets one.
+	//
+	// ProposeWithin waits until ctx ends, but not longer than timeout, even if there is no leader. If several calls
+	// have the same request id, they wait for the same command, and the longest timeout applies to all of them.
+	//
+	// If the state machine refuses the command, the Result contains the refusal. An error that wraps ErrOverloaded
+	// means that the command had no effect. After any other error, the outcome is unknown.
+	ProposeWithin(ctx context.Context, timeout time.Duration, cmd fsm.Command) (fsm.Result, error)
+
+	// RecordHeartbeat records a heartbeat of a worker. It never blocks and needs no leader.
+	RecordHeartbeat(worker state.WorkerID)
+
+	// Barrier waits until this node has applied all changes that were committed before the call. A later read of View
+	// is linearizable.
+	Barrier(ctx context.Context) error
+
+	// Past returns a finished run that is no longer in the state. id is the id of the run or of one of its task runs.
+	// Past searches the history of this node, then the histories of the other nodes. If no node has the run, it returns
+	// nil. If no majority of the nodes can be reached, it returns an error. To read the result, pass it to
+	// [state.View.Past].
+	//
+	// caller is the tenant that makes the call. The node processes concurrent searches of several tenants in turn. The
+	// run may belong to another tenant, so the caller of Past must check this.
+	Past(ctx context.Context, caller state.TenantID, id string) (*state.Archived, error)
+	// PastRuns calls visit for the finished runs in this node's history, beginning with the run that ended last, until
+	// visit returns false.
+	PastRuns(visit func(*state.Archived) bool) error
+
+	// ClusterStatus collects the status of every node.
+	ClusterStatus(ctx context.Context, detail StatusDetail) (ClusterStatus, error)
+	// RemoveNode removes a node from the Raft configuration. It refuses if the remaining nodes would have no live
+	// quorum, and if the node is alive, unless force is true. If there is no node with this name, the error wraps
+	// ErrNoNode.
+	RemoveNode(ctx context.Context, name state.NodeID, force bool) error
+	// TransferLeadership makes another node the leader.
+	TransferLeadership(ctx context.Context) error
+}

@@ -1,0 +1,57 @@
+package call
+
+import (
+	"cmp"
+	"slices"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/say"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// ErrorText returns why a task run failed or was cancelled, or "" if it did neither. The text of a failed or cancelled
+// task run is never empty, because SDKs treat an empty text as success.
+func ErrorText(t *state.TaskRun) string {
+	text := say.End(t.Cause, t.Error, t.Why)
+	switch t.Status {
+	case state.Failed:
+		return cmp.Or(text, "the task failed without an error text")
+	case state.Cancelled:
+		return cmp.Or(text, "the task was cancelled")
+	case state.Blocked, state.Queued, state.Backoff, state.Assigned, state.Running, state.Evicted, state.Completed, state.Skipped:
+	}
+	return ""
+}
+
+// CancelledOnPurpose returns the task runs of a run that were cancelled on purpose: by a caller, by the task itself or
+// by its condition. It includes the task runs that were cancelled because such a task run was cancelled before them.
+//
+// Clients get an empty error text for these task runs. SDKs treat them as tasks without an output, so that the call
+// returns the outputs of the other tasks. Task runs that the cluster cancelled for another reason always have an error
+// text. If the workflow is set to report every cancelled task run as an error, the result is nil.
+func CancelledOnPurpose(view state.View, run *state.Run) map[state.TaskRunID]bool {
+	version, ok := view.Version(run.Version)
+	if w, known := view.WorkflowByID(run.Workflow); !ok || run.Status != state.Cancelled && run.Status != state.Failed ||
+		known && w.Cancelled == limpetv1.Cancelled_CANCELLED_ERROR {
+		return nil
+	}
+	out := map[state.TaskRunID]bool{}
+	var look func(i int) bool
+	look = func(i int) bool {
+		t, ok := view.TaskRun(run.Tasks[i])
+		if !ok || t.Status != state.Cancelled {
+			return ok && t.Status != state.Failed
+		}
+		if wished, known := out[t.ID]; known {
+			return wished
+		}
+		out[t.ID] = t.Cause.CancelledOnPurpose() ||
+			t.Cause == cause.ParentEnded && !slices.ContainsFunc(version.Tasks[i].Parents, func(p int) bool { return !look(p) })
+		return out[t.ID]
+	}
+	for i := range run.Tasks {
+		look(i)
+	}
+	return out
+}

@@ -1,0 +1,122 @@
+package call_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/transporttest"
+)
+
+const pastRunID = "00000000-0000-7000-8000-000000000001"
+
+// historyNode is a node without runs in memory. It finds the same run in its history for every ID.
+type historyNode struct {
+	clusterapi.Backend
+
+	run     *state.Archived
+	copies  int // how often PastRuns visits the run
+	err     error
+	lookups int
+}
+
+func newHistoryNode() *historyNode {
+	return &historyNode{run: &state.Archived{Run: &state.Run{ID: pastRunID, Tenant: "own", Status: state.Failed}}}
+}
+
+func (*historyNode) View() state.View { return fsm.NewMachine().View() }
+
+func (n *historyNode) Past(context.Context, state.TenantID, string) (*state.Archived, error) {
+	n.lookups++
+	return n.run, n.err
+}
+
+func (n *historyNode) PastRuns(visit func(*state.Archived) bool) error {
+	for i := 0; i < n.copies && visit(n.run); i++ {
+	}
+	return n.err
+}
+
+func TestOnlyOwnRunsAreFoundInTheHistory(t *testing.T) {
+	for name, c := range map[string]struct {
+		tenant  state.TenantID
+		err     error
+		isFound bool
+		want    codes.Code
+	}{
+		"the owner":           {"own", nil, true, codes.OK},
+		"another tenant":      {"other", nil, false, codes.OK},
+		"a node that is down": {"own", clusterapi.ErrOnlyOnSilentNodes, false, codes.NotFound},
+		"a busy node":         {"own", &cpubudget.BusyError{}, false, codes.ResourceExhausted},
+		"a broken disk":       {"own", io.ErrUnexpectedEOF, false, codes.Unavailable},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := newHistoryNode()
+			n.err = c.err
+			view, run, err := call.Past(t.Context(), n, c.tenant, pastRunID)
+			transporttest.WantError(t, err, transporttest.Error{Code: c.want})
+			if _, inView := view.Run(pastRunID); inView != c.isFound || (run != nil) != c.isFound {
+				t.Errorf("got the run %v, in the view: %t; want it found: %t", run, inView, c.isFound)
+			}
+			if left := call.RemovePastRuns(t.Context(), n, c.tenant, []string{pastRunID}); (len(left) == 0) != c.isFound {
+				t.Errorf("%q remain to be cancelled", left)
+			}
+
+			want := transporttest.Error{Code: codes.NotFound, Field: "run_id", Got: pastRunID}
+			if c.isFound {
+				want.Code, want.Names = codes.FailedPrecondition, []string{"FAILED"}
+			}
+			transporttest.WantError(t, call.RefusalForPastRun(t.Context(), n, c.tenant, &fsm.Refusal{Code: fsm.CodeNotFound, Field: "run_id", Got: pastRunID}), want)
+		})
+	}
+}
+
+func TestSearchesInTheHistoryAreLimited(t *testing.T) {
+	n := newHistoryNode()
+	for _, no := range []*fsm.Refusal{nil, {Code: fsm.CodeInvalid, Got: pastRunID}, {Code: fsm.CodeNotFound, Got: "billing"}} {
+		if got := call.RefusalForPastRun(t.Context(), n, "own", no); got != no || n.lookups != 0 {
+			t.Errorf("%v became %v after %d searches, want it unchanged without a search", no, got, n.lookups)
+		}
+	}
+	if left := call.RemovePastRuns(t.Context(), n, "own", slices.Repeat([]string{pastRunID}, 103)); len(left) != 3 || n.lookups != 100 {
+		t.Errorf("%d of 103 IDs remain after %d searches, want 3 after 100", len(left), n.lookups)
+	}
+}
+
+func TestListsReadOnlyAPartOfTheHistory(t *testing.T) {
+	const mebibyte = 1 << 20
+	for _, c := range []struct {
+		copies, size, visits int
+		more                 bool
+	}{{10_000, 1000, 10_000, false}, {10_001, 1000, 10_000, true}, {512, mebibyte, 512, false}, {600, mebibyte, 512, true}} {
+		n, visits := newHistoryNode(), 0
+		n.copies, n.run.Run.Input = c.copies, make([]byte, c.size-n.run.Size())
+		more, err := call.PastRuns(t.Context(), n, func(*state.Archived) bool { visits++; return true })
+		if err != nil || more != c.more || visits != c.visits {
+			t.Errorf("%+v: got %d visits, more: %t, and the error %v", c, visits, more, err)
+		}
+	}
+}
+
+func TestIncompleteReadOfTheHistoryIsAnError(t *testing.T) {
+	n, visits := newHistoryNode(), 0
+	n.copies = 5
+	ctx, leave := context.WithCancel(t.Context())
+	defer leave()
+	_, err := call.PastRuns(ctx, n, func(*state.Archived) bool { visits++; leave(); return true })
+	if !errors.Is(err, context.Canceled) || visits != 1 {
+		t.Errorf("after the caller has left: got %d visits and the error %v, want 1 and a cancellation", visits, err)
+	}
+	n.err = io.ErrUnexpectedEOF
+	_, err = call.PastRuns(t.Context(), n, func(*state.Archived) bool { return true })
+	transporttest.WantError(t, err, transporttest.Unavailable(n.err))
+}

@@ -1,0 +1,79 @@
+package request
+
+import (
+	"bytes"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// Metadata keys with the prefix ReservedPrefix are set by the cluster. SDKs read these keys and trust their values.
+const (
+	ReservedPrefix = "hatchet__"
+
+	// ResumedKey is the key that tells a durable task whether it continues on the worker of its last attempt.
+	ResumedKey = state.IdentityPrefix + "resumed"
+
+	eventIDMetadataKey  = ReservedPrefix + "event_id"
+	eventKeyMetadataKey = ReservedPrefix + "event_key"
+)
+
+// eventSourceKeys are the reserved keys that SDKs set themselves. They name the task run that has pushed an event.
+var eventSourceKeys = []string{ReservedPrefix + "source_workflow_run_id", ReservedPrefix + "source_step_run_id"} //nolint:gochecknoglobals // a table that is never changed
+
+// Metadata returns the metadata of a call without the reserved keys, which SDKs copy from the run that makes the call.
+// Only the keys in eventSourceKeys stay. The metadata must be empty or a JSON object. Metadata also returns the policy in
+// the key limpet.on_lost. Errors use field as the name of the metadata.
+func Metadata(field string, metadata []byte) ([]byte, limpetv1.OnLost, error) {
+	m, ok := decodeMetadataWithReservedKeys(metadata)
+	if !ok {
+		return metadata, limpetv1.OnLost_ON_LOST_UNSET, nil
+	}
+	before := len(m)
+	maps.DeleteFunc(m, func(k string, _ json.RawMessage) bool {
+		return k == ResumedKey || strings.HasPrefix(k, ReservedPrefix) && !slices.Contains(eventSourceKeys, k)
+	})
+	onLost, err := readOnLostPolicy(field, m)
+	if err != nil || len(m) == before {
+		return metadata, onLost, err
+	}
+	if len(m) == 0 {
+		return nil, onLost, nil
+	}
+	return encodeJSON(m), onLost, nil
+}
+
+// EventMetadata returns the metadata for the runs that an event starts. metadata is the metadata of the event, which
+// [Metadata] must have returned.
+func EventMetadata(metadata []byte, id, key string) []byte {
+	m := map[string]json.RawMessage{}
+	_ = json.Unmarshal(metadata, &m) // the metadata was checked when the event arrived
+	m[eventIDMetadataKey], m[eventKeyMetadataKey] = encodeString(id), encodeString(key)
+	return encodeJSON(m)
+}
+
+// decodeMetadataWithReservedKeys decodes the metadata if it may contain a reserved key or the key limpet.on_lost. Otherwise it
+// returns false, which saves the time to decode it. It always decodes metadata with a backslash, because such a key may
+// be written with escapes.
+func decodeMetadataWithReservedKeys(metadata []byte) (map[string]json.RawMessage, bool) {
+	if !bytes.Contains(metadata, []byte(ReservedPrefix)) && !bytes.Contains(metadata, []byte(state.IdentityPrefix)) && !bytes.Contains(metadata, []byte(`\`)) {
+		return nil, false
+	}
+	var m map[string]json.RawMessage
+	err := json.Unmarshal(metadata, &m) // callers have checked that metadata is an object
+	return m, err == nil && m != nil
+}
+
+func encodeString(s string) json.RawMessage { return encodeJSON(s) }
+
+func encodeJSON(v any) []byte {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false) // don't change the values
+	_ = e.Encode(v)        // can't fail for strings and decoded JSON
+	return bytes.TrimSpace(b.Bytes())
+}

@@ -1,0 +1,108 @@
+package request
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cronexpr"
+	"github.com/limpet-dev/limpet/internal/input"
+)
+
+// Keys of metadata and labels that begin with "limpet." are instructions for the cluster. The functions in this file
+// return warnings about such keys that have no effect; see [Warn].
+
+// longestKeyInWarning limits the length of a key that a warning repeats, in bytes.
+const longestKeyInWarning = 100
+
+// MetadataUse describes the object that metadata belongs to.
+type MetadataUse struct {
+	// IsCron is true for the metadata of a cron.
+	IsCron bool
+	// Version is the version of the workflow whose runs get the metadata. It is nil if the workflow is not known.
+	Version *state.Version
+}
+
+// MetadataWarnings returns a warning for each key of the metadata that is meant for the cluster but has no effect, for
+// up to ten keys.
+func MetadataWarnings(metadata []byte, use MetadataUse) (out []string) {
+	if !bytes.Contains(metadata, []byte("impet")) && !bytes.Contains(metadata, []byte("IMPET")) {
+		return nil
+	}
+	var m map[string]json.RawMessage
+	_ = json.Unmarshal(metadata, &m) // callers have checked that metadata is an object
+	keys := slices.Sorted(maps.Keys(m))
+	// The metadata of a parent or a cron is copied to runs for which some of its keys are not meant. An event can
+	// start runs of several workflows.
+	isCopied := slices.ContainsFunc(keys, func(key string) bool {
+		return strings.HasPrefix(key, ReservedPrefix) && key != eventIDMetadataKey && key != eventKeyMetadataKey
+	})
+	isFromEvent := m[eventIDMetadataKey] != nil
+	for _, key := range keys {
+		if len(out) == maxUnknownParts {
+			break
+		}
+		switch key {
+		case limpetv1.MetadataOnLost:
+			if !isCopied && !isFromEvent && use.Version != nil && use.Version.Sticky != definition.StrategyHard {
+				out = append(out, fmt.Sprintf("the metadata key %q has no effect, because the sticky strategy of workflow %q is not HARD", key, use.Version.Name))
+			}
+		case cronexpr.MissedKey:
+			if !isCopied && !use.IsCron {
+				out = append(out, fmt.Sprintf("the metadata key %q has no effect, because it is only for crons", key))
+			}
+		case ResumedKey:
+		default:
+			out = appendUnknownKey(out, "metadata key", key, limpetv1.MetadataOnLost, cronexpr.MissedKey)
+		}
+	}
+	return out
+}
+
+// WorkerLabelWarnings returns a warning for each label of a worker that looks like a label for the cluster, but is not.
+func WorkerLabelWarnings(labels []*limpetv1.Label) (out []string) {
+	for _, l := range labels {
+		if key := l.GetKey(); key != limpetv1.LabelIdentity && key != limpetv1.LabelGeneration {
+			out = appendUnknownKey(out, "worker label", key, limpetv1.LabelIdentity, limpetv1.LabelGeneration)
+		}
+	}
+	return out
+}
+
+// DesiredLabelWarnings returns a warning for each label that a task or a run prefers in vain. The scheduler compares
+// groups of equal workers, and these groups don't have the labels that identify a single worker.
+func DesiredLabelWarnings(wishes []*limpetv1.LabelWish) (out []string) {
+	for _, w := range wishes {
+		if key := w.GetLabel().GetKey(); !w.GetRequired() && strings.HasPrefix(key, state.IdentityPrefix) {
+			out = append(out, fmt.Sprintf("the preferred worker label %q has no effect; labels that begin with %q can only be required",
+				input.Cut(key, longestKeyInWarning), state.IdentityPrefix))
+		}
+	}
+	return out
+}
+
+// appendUnknownKey appends a warning if key begins with "limpet." in any case, or is another spelling of a known key.
+func appendUnknownKey(warnings []string, kind, key string, known ...string) []string {
+	key = input.Cut(key, longestKeyInWarning)
+	rest, ok := strings.CutPrefix(strings.ToLower(key), "limpet")
+	if !ok {
+		return warnings
+	}
+	ends := make([]string, len(known)) // the common prefix would make any two keys look similar
+	for i, k := range known {
+		ends[i] = strings.TrimPrefix(k, state.IdentityPrefix)
+	}
+	advice := "; the known ones are " + strings.Join(known, " and ")
+	if near := input.Closest(rest, ends); near != "" {
+		advice = "; did you mean " + state.IdentityPrefix + near + "?"
+	} else if !strings.HasPrefix(rest, ".") {
+		return warnings
+	}
+	return append(warnings, fmt.Sprintf("the %s %q has no meaning for the cluster%s", kind, key, advice))
+}
