@@ -45,7 +45,7 @@ type Bar struct {
 	// Class is the CSS class of the bar. The page that contains the image must define its color.
 	Class   string
 	Tooltip string
-	// Thin leaves room above and below the bar, so that an earlier bar of the row stays visible.
+	// Thin bars are drawn on top of the other bars of their row, which stay visible above and below them.
 	Thin bool
 }
 
@@ -218,7 +218,6 @@ func (d *drawing) drawLine(l Line, class string) {
 func (d *drawing) startsGroup(i int) bool { return i == 0 || d.Rows[i].Group != d.Rows[i-1].Group }
 
 func (d *drawing) drawRows() {
-	const minBarWidth = 2
 	top := plotHeight
 	for i, r := range d.Rows {
 		if d.startsGroup(i) {
@@ -227,15 +226,22 @@ func (d *drawing) drawRows() {
 		}
 		d.text("", "start", 8, top+12, r.Name)
 		for _, b := range r.Bars {
-			gap := 2.0
-			if b.Thin {
-				gap = 5
+			if !b.Thin {
+				d.drawBar(b, top+2, rowHeight-5)
 			}
-			width := max(minBarWidth, d.x(b.To)-d.x(b.From))
-			d.rect(b.Class, d.x(b.From), top+gap, width, rowHeight-2*gap-1, b.Tooltip)
+		}
+		for _, b := range r.Bars {
+			if b.Thin {
+				d.drawBar(b, top+5, rowHeight-11)
+			}
 		}
 		top += rowHeight
 	}
+}
+
+func (d *drawing) drawBar(b Bar, y, height float64) {
+	const minWidth = 2
+	d.rect(b.Class, d.x(b.From), y, max(minWidth, d.x(b.To)-d.x(b.From)), height, b.Tooltip)
 }
 
 func (d *drawing) text(class, anchor string, x, y float64, text string) {

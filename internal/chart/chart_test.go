@@ -2,6 +2,7 @@ package chart
 
 import (
 	"encoding/xml"
+	"strings"
 	"testing"
 )
 
@@ -47,5 +48,13 @@ func TestTimelineFitsIntoImage(t *testing.T) {
 	last := image.Rects[2]
 	if last.X+last.Width != image.Width-rightMargin || last.Y+last.Height > image.Height || last.Tooltip != "<killed>" {
 		t.Errorf("the last bar is %+v in an image of %v x %v", last, image.Width, image.Height)
+	}
+}
+
+// SVG paints later elements over earlier ones.
+func TestThinBarIsNotHidden(t *testing.T) {
+	text := SVG(Chart{Rows: []Row{{Bars: []Bar{{From: 1, To: 2, Class: "thin", Thin: true}, {To: 3, Class: "thick"}}}}})
+	if thick := strings.Index(text, `class="thick"`); thick < 0 || strings.Index(text, `class="thin"`) < thick {
+		t.Errorf("the thin bar does not follow the thick one:\n%s", text)
 	}
 }
