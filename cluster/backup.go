@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/backup"
-	"github.com/limpet-dev/limpet/cluster/levels"
 	"github.com/limpet-dev/limpet/cluster/recovery"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -60,7 +59,7 @@ func (n *Node) RestoreSnapshot(ctx context.Context, r clusterapi.Restore) error 
 	if !n.Leading() {
 		return clusterapi.ErrNotLeader
 	}
-	if err := recovery.CheckRestore(b, n.View(), levels.CommonLevel(n.nodes.Levels()), r); err != nil {
+	if err := recovery.CheckRestore(b, n.View(), n.nodes.Levels(), r); err != nil {
 		return err
 	}
 	return n.replaceState(ctx, func(now state.View) (state.View, error) { return recovery.NewRestoredState(b, now, r) })

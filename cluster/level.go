@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/awake"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -31,6 +32,9 @@ type levelRaise struct {
 	nextAttempt time.Time // time before which no attempt may start
 	pause       time.Duration
 }
+
+// CheckFeature returns nil if the cluster has a feature. Otherwise it returns a refusal that names the old nodes.
+func (n *Node) CheckFeature(f feature.Feature) *fsm.Refusal { return n.nodes.CheckFeature(f) }
 
 // raiseLevel raises the level of the cluster's rules in the background. All nodes must start a new level with the same
 // state. Nodes that replayed the log of an old release from different points may have different states, so the leader

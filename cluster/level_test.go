@@ -3,12 +3,12 @@ package cluster
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
@@ -30,7 +30,7 @@ func TestCommandThatOldNodeDoesNotSupportIsRefused(t *testing.T) {
 		})
 		for _, n := range b.nodes {
 			no := mustPropose(t, n, newRevokeTokenCommand()).Refusal
-			if no == nil || no.Code != fsm.CodeConflict || no.Field != "cluster level" || !strings.HasSuffix(no.Want, ": node-3 (version old)") {
+			if no == nil || no.Code != fsm.CodeConflict || no.Why.Code != cause.NodesTooOld || !slices.Contains(no.Why.Args, "node-3 (version old)") {
 				t.Errorf("%s: got %v", n.Name(), no)
 			}
 		}
@@ -44,7 +44,7 @@ func TestCommandThatOldNodeDoesNotSupportIsRefused(t *testing.T) {
 		}
 		b.kill("node-3")
 		b.await(maxWait, func() error {
-			if no := mustPropose(t, b.leader(), newRevokeTokenCommand()).Refusal; no == nil || !strings.Contains(no.Want, "node-3 (down)") {
+			if no := mustPropose(t, b.leader(), newRevokeTokenCommand()).Refusal; no == nil || !slices.Contains(no.Why.Args, "node-3 (down)") {
 				return fmt.Errorf("got refusal %w, want one that names node-3 as down", no)
 			}
 			return nil

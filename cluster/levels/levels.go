@@ -6,6 +6,10 @@ package levels
 import (
 	"slices"
 	"time"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // SettleTime is how long all servers must have supported the next level. If an upgraded server has a problem, it
@@ -63,6 +67,16 @@ func CommonLevel(servers []Server) int {
 		}
 	}
 	return least
+}
+
+// Refuse returns the refusal of a feature that a cluster at the given level doesn't have. It names the servers that
+// delay the feature.
+func Refuse(f feature.Feature, level int, servers []Server) *fsm.Refusal {
+	var old []clusterapi.OldNode
+	for _, s := range Behind(servers, f.Level()) {
+		old = append(old, clusterapi.OldNode{Name: s.Name, Version: s.Version, IsDown: !s.IsAlive})
+	}
+	return clusterapi.RefuseFeature(f, level, old)
 }
 
 // Behind returns the servers that prevent the cluster from using a level.

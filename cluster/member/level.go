@@ -3,8 +3,6 @@ package member
 import (
 	"context"
 	"fmt"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -13,6 +11,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/levels"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -94,33 +93,21 @@ func (n *Nodes) checkMemberLevel(m Member, raised int) error {
 	return nil
 }
 
-// CheckLevel returns a refusal if a command needs a newer level of the cluster's rules than the current one, because
-// servers with older builds would stop when they apply it. Otherwise it returns nil. Once the cluster has the newest
-// level that this build supports, the check costs nothing.
+// CheckLevel returns a refusal if a command needs a feature that the cluster doesn't have yet, because servers with
+// older builds would stop when they apply it. Otherwise it returns nil. Once the cluster has the newest level that this
+// build supports, the check costs nothing.
 func (n *Nodes) CheckLevel(cmd fsm.Command) *fsm.Refusal {
-	level := n.cfg.View().Level()
-	if level >= state.NewestLevel {
+	if n.cfg.View().Level() >= state.NewestLevel {
 		return nil
 	}
-	need := fsm.FeatureOf(cmd).Level()
-	if need <= level {
+	return n.CheckFeature(fsm.FeatureOf(cmd))
+}
+
+// CheckFeature returns nil if the cluster has a feature. Otherwise it returns a refusal that names the old servers.
+func (n *Nodes) CheckFeature(f feature.Feature) *fsm.Refusal {
+	view := n.cfg.View()
+	if view.Has(f) {
 		return nil
 	}
-	no := &fsm.Refusal{
-		Code: fsm.CodeConflict, Field: "cluster level", Got: strconv.Itoa(level), Want: "must be " + strconv.Itoa(need) + " for this",
-		Hint: "all nodes are upgraded, so the level rises within seconds; try again",
-	}
-	var names []string
-	for _, s := range levels.Behind(n.Levels(), need) {
-		if !s.IsAlive {
-			names = append(names, s.Name+" (down)")
-			continue
-		}
-		names = append(names, s.Name+" (version "+s.Version+")")
-	}
-	if len(names) > 0 {
-		no.Want += ", but these nodes do not support it: " + strings.Join(names, ", ")
-		no.Hint = "upgrade these nodes, or remove them if they are lost"
-	}
-	return no
+	return levels.Refuse(f, view.Level(), n.Levels())
 }

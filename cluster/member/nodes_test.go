@@ -15,6 +15,8 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/levels"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
@@ -257,11 +259,11 @@ func TestLevelRisesWhenAllServersSupportIt(t *testing.T) {
 		know(nodes[1])
 		revoke := &limpetv1.Command{Kind: &limpetv1.Command_RevokeToken{RevokeToken: &limpetv1.RevokeToken{}}}
 		time.Sleep(2 * levels.SettleTime)
-		if no := nodes[0].CheckLevel(revoke); no == nil || !strings.HasSuffix(no.Want, ": node-3 (version test)") {
+		if no := nodes[0].CheckLevel(revoke); no == nil || !slices.Contains(no.Why.Args, "node-3 (version test)") {
 			t.Errorf("while node-3 has an older build: got %v", no)
 		}
 		restart := &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{OnLost: limpetv1.OnLost_ON_LOST_RESTART}}}
-		if no := nodes[0].CheckLevel(restart); no == nil || !strings.Contains(no.Want, " 6 ") || !strings.Contains(no.Want, "node-3") {
+		if no := nodes[0].CheckLevel(restart); no == nil || !slices.Equal(no.Why.Args, []string{"6", feature.RestartOnLost.String(), "node-3 (version test)"}) {
 			t.Errorf("on_lost=restart while node-3 has an older build: got %v", no)
 		}
 		know(nodes[2])
@@ -276,7 +278,7 @@ func TestLevelRisesWhenAllServersSupportIt(t *testing.T) {
 		time.Sleep(levels.SettleTime)
 		know(nodes[2])
 		time.Sleep(levels.SettleTime - time.Second)
-		if no := nodes[0].CheckLevel(revoke); no == nil || strings.Contains(no.Error(), "node-3") {
+		if no := nodes[0].CheckLevel(revoke); no == nil || no.Why.Code != cause.LevelRisesSoon {
 			t.Errorf("before all servers have supported the level for long enough: got %v", no)
 		}
 		time.Sleep(3 * time.Second)

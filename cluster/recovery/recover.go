@@ -20,6 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 )
 
 // openHistory opens the history of finished runs without any limits. The node may have been configured to keep more
@@ -158,7 +159,7 @@ func (r *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 		former = append(former, id)
 	}
 	r.machine.ContinueAfterRestore(fsm.RestoreOptions{
-		ClusterID: r.clusterID, Former: former, Era: newEraNumber(old.Era()), Level: 5, Action: "recover",
+		ClusterID: r.clusterID, Former: former, Era: newEraNumber(old.Era()), Level: feature.Restore.Level(), Action: "recover",
 		Why: cause.Because(cause.ClusterRecovered, strconv.Itoa(r.nodeCount)),
 	})
 	return r, r.history.Flush()

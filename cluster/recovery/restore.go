@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/backup"
+	"github.com/limpet-dev/limpet/cluster/levels"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -16,16 +17,17 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
-// CheckRestore returns an error that wraps [member.ErrRefused] if a backup must not replace the current state. known is the
-// newest level that all nodes support.
-func CheckRestore(b *backup.File, now state.View, known int, r clusterapi.Restore) error {
+// CheckRestore returns an error that wraps [member.ErrRefused] if a backup must not replace the current state of a
+// cluster with these servers.
+func CheckRestore(b *backup.File, now state.View, servers []levels.Server, r clusterapi.Restore) error {
 	switch {
 	case b.Sum != r.Sum:
 		return fmt.Errorf("%w: this node received another backup, with the checksum %x; upload the backup again", member.ErrRefused, b.Sum)
-	case b.Level > now.Level() && b.Level > known:
-		return fmt.Errorf("%w: the backup has level %d, which some nodes do not support or have not confirmed: start all nodes, and upgrade the nodes that `limpet cluster status` shows with a lower level", member.ErrRefused, b.Level)
+	case b.Level > now.Level() && b.Level > levels.CommonLevel(servers):
+		return clusterapi.Mark(levels.Refuse(feature.BackupOf(b.Level), now.Level(), servers), member.ErrRefused)
 	case !now.Has(feature.Restore):
-		return fmt.Errorf("%w: some nodes run an older version, which cannot reject outdated reports of workers after a restore: finish the upgrade first; see `limpet cluster upgrade-status`", member.ErrRefused)
+		// Older builds know no eras, so they would accept reports that workers sent before the restore.
+		return clusterapi.Mark(levels.Refuse(feature.Restore, now.Level(), servers), member.ErrRefused)
 	}
 	return checkDataLoss(now, b, r)
 }

@@ -11,6 +11,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/clustertest"
+	"github.com/limpet-dev/limpet/cluster/levels"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -41,19 +42,24 @@ func newBackup(t *testing.T, view state.View) *backup.File {
 
 func TestRestoreNeedsLevelsThatAllNodesSupport(t *testing.T) {
 	for name, c := range map[string]struct {
-		backup, cluster, known int
-		want                   error
+		backup, cluster int
+		server          levels.Server
+		want            cause.Code
 	}{
-		"a newer backup that all nodes support": {6, 5, 6, nil},
-		"a backup that is too new for a node":   {7, 5, 6, member.ErrRefused},
-		"the same level while a node is down":   {6, 6, 0, nil},
-		"a newer backup while a node is down":   {6, 5, 0, member.ErrRefused},
-		"a backup without eras":                 {4, 5, 5, nil},
-		"a cluster without eras":                {4, 4, 5, member.ErrRefused},
+		"a newer backup that all nodes support": {6, 5, levels.Server{Level: 6, IsAlive: true}, ""},
+		"a backup that is too new for a node":   {7, 5, levels.Server{Level: 6, IsAlive: true}, cause.NodesTooOld},
+		"the same level while a node is down":   {6, 6, levels.Server{Level: 6}, ""},
+		"a newer backup while a node is down":   {6, 5, levels.Server{Level: 6}, cause.NodesTooOld},
+		"a backup without eras":                 {4, 5, levels.Server{Level: 5, IsAlive: true}, ""},
+		"a cluster without eras":                {4, 4, levels.Server{Level: 5, IsAlive: true}, cause.LevelRisesSoon},
 	} {
 		b := &backup.File{Snapshot: clusterapi.Snapshot{Level: c.backup}}
-		if err := CheckRestore(b, newMachine(t, bootstrap(firstID, int32(c.cluster))).View(), c.known, clusterapi.Restore{}); !errors.Is(err, c.want) {
-			t.Errorf("%s: got %v, want %v", name, err, c.want)
+		now := newMachine(t, bootstrap(firstID, int32(c.cluster))).View()
+		err := CheckRestore(b, now, []levels.Server{c.server}, clusterapi.Restore{})
+		no, ok := errors.AsType[*fsm.Refusal](err)
+		isRefused := ok && no.Why.Code == c.want && errors.Is(err, member.ErrRefused)
+		if c.want == "" && err != nil || c.want != "" && !isRefused {
+			t.Errorf("%s: got %v, want the reason %q", name, err, c.want)
 		}
 	}
 }
@@ -88,7 +94,7 @@ func TestRestoreNeedsConsentOnlyToDeleteDataOfUsers(t *testing.T) {
 			if c.isUsersData && !r.consents {
 				want = member.ErrRefused
 			}
-			if err := CheckRestore(&backup.File{Snapshot: clusterapi.Snapshot{ClusterID: r.backupOf}}, now, 0, r.options); !errors.Is(err, want) {
+			if err := CheckRestore(&backup.File{Snapshot: clusterapi.Snapshot{ClusterID: r.backupOf}}, now, nil, r.options); !errors.Is(err, want) {
 				t.Errorf("%s, backup of %s, replace %t, foreign %t: got %v, want %v", name, r.backupOf, r.options.Replace, r.options.Foreign, err, want)
 			}
 		}

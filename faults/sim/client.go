@@ -14,6 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -143,7 +144,12 @@ func (c *clients) propose(ctx context.Context, host string, e history.Event, bui
 // store this refusal for repeated requests. For example, a node whose state is out of date can refuse a command that
 // needs a newer level of the cluster.
 func isTemporaryRefusal(no *fsm.Refusal) bool {
-	return no.Code == fsm.CodeBusy || no.Code == fsm.CodeExhausted || no.Field == "cluster level"
+	return no.Code == fsm.CodeBusy || no.Code == fsm.CodeExhausted || waitsForUpgrade(no)
+}
+
+// waitsForUpgrade reports whether a call was refused because it needs a feature of a newer level.
+func waitsForUpgrade(no *fsm.Refusal) bool {
+	return no.Why.Code == cause.NodesTooOld || no.Why.Code == cause.LevelRisesSoon
 }
 
 // trigger triggers all given runs or none of them, and returns the id of the first run. The input of a run contains the

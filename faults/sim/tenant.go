@@ -63,7 +63,7 @@ func (w *world) runSecondTenant(host string, lifetime time.Duration) {
 // isExpectedRefusal reports whether this refusal of a second tenant's call is correct. The tenant may have reached its
 // limit of live runs, or some nodes may have an old build without tenants.
 func isExpectedRefusal(no *fsm.Refusal) bool {
-	return no.Why.Code == cause.TenantLiveRuns || no.Field == "cluster level"
+	return no.Why.Code == cause.TenantLiveRuns || waitsForUpgrade(no)
 }
 
 // addSecondTenant returns the host for a new second tenant. The caller must call remove when the tenant is deleted.

@@ -186,6 +186,13 @@ const (
 	LevelUnknown      Code = "LEVEL_UNKNOWN"
 )
 
+// Codes for calls that need a feature which the cluster has only after its upgrade. Nodes refuse these calls before they
+// reach the log.
+const (
+	NodesTooOld    Code = "UPGRADE_UNFINISHED/OLD_NODES"
+	LevelRisesSoon Code = "UPGRADE_UNFINISHED/SOON"
+)
+
 // Codes for workflow definitions that are refused because they are invalid.
 const (
 	DefinitionUnreadable Code = "DEFINITION_UNREADABLE"

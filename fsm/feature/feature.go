@@ -9,7 +9,10 @@
 // Clusters are at level 2, 5, 6 or 7. No release knew level 3 or 4.
 package feature
 
-import "math"
+import (
+	"math"
+	"strconv"
+)
 
 // Feature is a rule, command or field that exists from a certain level on. Every level has the zero Feature.
 type Feature struct {
@@ -22,6 +25,9 @@ func (f Feature) Level() int { return f.level }
 
 // String returns the name of the feature for users. The state never stores this name, so it can be reworded.
 func (f Feature) String() string { return f.name }
+
+// BackupOf returns the feature that a cluster needs to read a backup of the given level.
+func BackupOf(level int) Feature { return Feature{level, "a backup of level " + strconv.Itoa(level)} }
 
 // This table is the history of the rules. Add new rows to the newest level, if no release has it yet. Never change the
 // level of a released row: old logs would lead to other states.
@@ -47,10 +53,10 @@ var (
 	// Tenants allows several tenants, with limits. Commands for an unknown tenant are refused, and reasons count only
 	// the tenant's own workers.
 	Tenants = Feature{5, "tenants"}
-	// TenantShares gives each tenant its own share of the stored audit records and events.
+	// TenantShares divides the room for stored audit records and events among the tenants.
 	TenantShares = Feature{5, "shares of tenants"}
 	// TokenRecords makes the state keep a record of each new token, so that tokens can be listed.
-	TokenRecords = Feature{5, "records of tokens"}
+	TokenRecords = Feature{5, "the list of tokens"}
 	// TokenRevocation lets operators revoke tokens.
 	TokenRevocation = Feature{5, "revoking tokens"}
 	// TokenRoles allows tokens with other roles than sdk and admin.

@@ -240,6 +240,12 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.KeyIncomplete:        {text: "needs an ID, a private part and a public part"},
 	cause.LevelUnknown:         {"must be at most {1}", "upgrade this node"},
 
+	cause.NodesTooOld: {
+		"must be {1} for {2}, but these nodes delay the upgrade: {3}",
+		"run the new version on them, or remove them if they are lost; see `limpet cluster upgrade-status`",
+	},
+	cause.LevelRisesSoon: {"must be {1} for {2}", "all nodes are upgraded, so the level rises within seconds; try again"},
+
 	cause.DefinitionUnreadable: {text: "must be a workflow definition"},
 	cause.StickyUnknown:        {text: "must be SOFT or HARD"},
 	cause.TasksMissing:         {text: "a workflow needs at least one task"},

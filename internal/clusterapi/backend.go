@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -28,6 +29,10 @@ type Backend interface {
 	// If the state machine refuses the command, the Result contains the refusal. An error that wraps ErrOverloaded
 	// means that the command had no effect. After any other error, the outcome is unknown.
 	ProposeWithin(ctx context.Context, timeout time.Duration, cmd fsm.Command) (fsm.Result, error)
+
+	// CheckFeature returns nil if the cluster has a feature. Otherwise it returns the refusal of
+	// [RefuseFeature], which names the old nodes. ProposeWithin makes this check for each command.
+	CheckFeature(f feature.Feature) *fsm.Refusal
 
 	// RecordHeartbeat records a heartbeat of a worker. It never blocks and needs no leader.
 	RecordHeartbeat(worker state.WorkerID)

@@ -24,6 +24,9 @@ func (s *Service) revokeOldKeys(ctx context.Context, r *limpetv1.RevokeTokenRequ
 	if err := input.Text("reason", r.GetReason(), input.MaxText); err != nil {
 		return nil, err
 	}
+	if err := s.calls.Require(feature.KeyRetirement); err != nil {
+		return nil, err
+	}
 	view := s.cfg.Backend.View()
 	refused := func(want, hint string) error {
 		return &fsm.Refusal{Code: fsm.CodeConflict, Field: "old_keys", Got: "true", Want: want, Hint: hint}
@@ -31,8 +34,6 @@ func (s *Service) revokeOldKeys(ctx context.Context, r *limpetv1.RevokeTokenRequ
 	present, current := auth.NewestKeyID(view, s.cfg.Keys)
 	by, _ := auth.FromContext(ctx)
 	switch {
-	case !view.Has(feature.KeyRetirement):
-		return nil, conflictError("old_keys", "true", errNeedsUpgrade)
 	case !current:
 		return nil, refused("no signing key is encrypted with the current cluster key yet", "the leader creates one within seconds of a key change; try again")
 	case by.TokenKeyID != present:

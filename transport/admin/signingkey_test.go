@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/internal/testkit"
@@ -25,7 +26,7 @@ func TestRevokeOldSigningKeys(t *testing.T) {
 			return s.RevokeToken(ctx, &limpetv1.RevokeTokenRequest{OldKeys: true, Reason: "a disk was lost"})
 		}
 		_, err := retire(b.admin)
-		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "old_keys", "", "limpet cluster status"))
+		transporttest.WantError(t, err, refusalFor(codes.FailedPrecondition, "cluster level", cause.NodesTooOld))
 		b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: 5}}})
 		key, err := auth.NewKey(nil)
 		if err != nil {

@@ -20,9 +20,6 @@ import (
 // token.
 const maxTokenName = 100
 
-// errNeedsUpgrade is the error for a call that works only after all nodes have been upgraded.
-var errNeedsUpgrade = errors.New("some nodes run an older version that does not support this: upgrade them, and try again 10 s later; `limpet cluster status` shows the level of each node")
-
 func checkTokenName(name string) error {
 	if err := input.OptionalName("name", name); err != nil {
 		return err
@@ -73,8 +70,10 @@ func (s *Service) CreateToken(ctx context.Context, r *limpetv1.CreateTokenReques
 	if !role.Valid() {
 		return nil, input.Invalid("role", r.GetRole(), "must be "+auth.RoleNames(), "")
 	}
-	if !s.cfg.Backend.View().Has(feature.TokenRoles) && role != auth.RoleSDK && role != auth.RoleAdmin {
-		return nil, conflictError("role", string(role), errNeedsUpgrade)
+	if role != auth.RoleSDK && role != auth.RoleAdmin {
+		if err := s.calls.Require(feature.TokenRoles); err != nil {
+			return nil, err
+		}
 	}
 	if err := checkTokenName(r.GetName()); err != nil {
 		return nil, err

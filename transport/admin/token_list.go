@@ -17,10 +17,10 @@ func (s *Service) ListTokens(ctx context.Context, r *limpetv1.ListTokensRequest)
 	if err != nil {
 		return nil, err
 	}
-	view, out := s.cfg.Backend.View(), &limpetv1.ListTokensResponse{}
-	if !view.Has(feature.TokenRecords) {
-		return nil, conflictError("tokens", "", errNeedsUpgrade)
+	if err := s.calls.Require(feature.TokenRecords); err != nil {
+		return nil, err
 	}
+	view, out := s.cfg.Backend.View(), &limpetv1.ListTokensResponse{}
 	for _, t := range slices.Backward(view.Tokens(tenant)) {
 		out.Tokens = append(out.Tokens, s.describeToken(view, t))
 	}

@@ -29,8 +29,10 @@ func (s *Service) RevokeToken(ctx context.Context, r *limpetv1.RevokeTokenReques
 	if err := input.Text("reason", r.GetReason(), input.MaxText); err != nil {
 		return nil, err
 	}
-	if r.GetWithMade() && !s.cfg.Backend.View().Has(feature.TokenRecords) {
-		return nil, conflictError("with_made", "true", errNeedsUpgrade)
+	if r.GetWithMade() {
+		if err := s.calls.Require(feature.TokenRecords); err != nil {
+			return nil, err
+		}
 	}
 	text := call.ActorTokenID(strings.TrimSpace(r.GetToken()))
 	if err := s.checkTokenOfOtherTenant(own, tenant, text); err != nil {

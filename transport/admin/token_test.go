@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -196,11 +197,11 @@ func TestTokensDuringUpgrade(t *testing.T) {
 			t.Errorf("got audit log %v", acts)
 		}
 		_, err := b.admin.CreateToken(b.ctx, &limpetv1.CreateTokenRequest{Role: "read"})
-		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "role", "", "limpet cluster status"))
+		transporttest.WantError(t, err, refusalFor(codes.FailedPrecondition, "cluster level", cause.NodesTooOld))
 		_, err = b.admin.ListTokens(b.ctx, &limpetv1.ListTokensRequest{})
-		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "tokens", "", "limpet cluster status"))
+		transporttest.WantError(t, err, refusalFor(codes.FailedPrecondition, "cluster level", cause.NodesTooOld))
 		_, err = b.admin.RevokeToken(b.ctx, &limpetv1.RevokeTokenRequest{Token: "x", WithMade: true})
-		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "with_made", "", "limpet cluster status"))
+		transporttest.WantError(t, err, refusalFor(codes.FailedPrecondition, "cluster level", cause.NodesTooOld))
 	})
 }
 

@@ -57,8 +57,8 @@ func (s *Service) SetWorkflowPolicy(ctx context.Context, r *limpetv1.SetWorkflow
 	switch {
 	case r.Cleanup != nil:
 		set.Cleanup = r.Cleanup
-		if !s.view().Has(feature.DeleteWithRuns) {
-			return nil, conflictError("cleanup", r.GetCleanup(), errNeedsUpgrade)
+		if err := s.calls.Require(feature.Cleanup); err != nil {
+			return nil, err
 		}
 		err = input.OptionalName("cleanup", r.GetCleanup())
 	case r.GetCancelled() == "":

@@ -74,7 +74,7 @@ func (d *Cluster) ProposeFor(ctx context.Context, what string, timeout time.Dura
 		return res, apierror.ProposalError(what, err)
 	}
 	if res.Refusal != nil {
-		return res, res.Refusal
+		return res, d.refusalError(res.Refusal)
 	}
 	d.warnAboutKeys(ctx, cmd)
 	return res, nil

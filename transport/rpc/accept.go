@@ -98,6 +98,9 @@ func mustRefuseRegistration(err error) bool {
 	if !ok || no.Code != fsm.CodeInvalid && no.Code != fsm.CodeConflict {
 		return true
 	}
+	if no.Why.Code.Name() == cause.NodesTooOld.Name() { // the name of the workflow can't be stored yet
+		return true
+	}
 	if no.Why.Code == cause.DefinitionTooLarge || no.Why.Code == cause.WorkflowTooLarge {
 		return true
 	}

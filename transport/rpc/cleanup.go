@@ -14,10 +14,8 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
-const (
-	// levelCheckInterval is how often a node with deferred cleanup workflows checks whether the level has risen.
-	levelCheckInterval = time.Second
-)
+// levelCheckInterval is how often a node with deferred cleanup workflows checks whether the level has risen.
+const levelCheckInterval = time.Second
 
 // deferredCleanups contains the cleanup workflows that workers have registered at this node while the cluster was
 // being upgraded and could not store them. The node sets them as soon as the level has risen.
@@ -38,6 +36,7 @@ func (s *Services) setCleanupWorkflow(ctx context.Context, id state.WorkflowID, 
 	if err := input.Name("header "+limpetv1.HeaderCleanup, name); err != nil {
 		return err
 	}
+	// A refusal would keep the worker from starting during an upgrade, so the node sets the workflow later.
 	if !v.Has(feature.Cleanup) {
 		s.deferCleanup(id, name) //nolint:contextcheck // the work continues after the call
 		s.cluster.Warn(ctx, fmt.Sprintf("workflow %q: its cleanup workflow %q applies when all nodes are upgraded; if this node restarts before that, restart the worker afterwards", w.Name, name))

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/netlimit"
@@ -242,6 +243,9 @@ func (n *Node) Ports() clusterapi.Ports { return clusterapi.Ports{} }
 
 // ProposeWithin implements [clusterapi.Backend].
 func (n *Node) ProposeWithin(ctx context.Context, timeout time.Duration, cmd fsm.Command) (fsm.Result, error) {
+	if no := n.CheckFeature(fsm.FeatureOf(cmd)); no != nil {
+		return fsm.Result{Refusal: no}, nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	res, err := n.cluster.propose(ctx, cmd)
@@ -249,6 +253,21 @@ func (n *Node) ProposeWithin(ctx context.Context, timeout time.Duration, cmd fsm
 		n.CatchUp()
 	}
 	return res, err
+}
+
+// OldNode is the name of the node that delays the upgrade of a cluster with an older [Config.Level].
+const OldNode = "old-node"
+
+// CheckFeature implements [clusterapi.Backend].
+func (n *Node) CheckFeature(f feature.Feature) *fsm.Refusal {
+	if f.Level() <= int(n.cluster.cfg.Level) { // the usual case needs no view, so tests don't count its allocations
+		return nil
+	}
+	view := n.cluster.View()
+	if view.Has(f) {
+		return nil
+	}
+	return clusterapi.RefuseFeature(f, view.Level(), []clusterapi.OldNode{{Name: OldNode, Version: "v1.2.2"}})
 }
 
 // RecordHeartbeat implements [clusterapi.Backend].

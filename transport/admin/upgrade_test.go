@@ -1,0 +1,101 @@
+package admin_test
+
+import (
+	"net/http"
+	"strconv"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/transporttest"
+)
+
+func errorOf(_ any, err error) error { return err }
+
+// workflowWith returns a workflow with the given task. The task gets its name from the workflow.
+func workflowWith(name string, task *compatv1.CreateTaskOpts) *compatv1.CreateWorkflowVersionRequest {
+	task.ReadableId, task.Action = "t", name+":t"
+	return &compatv1.CreateWorkflowVersionRequest{Name: name, Tasks: []*compatv1.CreateTaskOpts{task}}
+}
+
+func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestClusterAt(t, state.FirstLevel)
+		b.startHardRun(t)
+		a, ctx, sdk := b.admin, b.ctx, b.node.Client(t)
+		// trigger registers a workflow, which must succeed during an upgrade too, and returns the error of its trigger.
+		trigger := func(w *compatv1.CreateWorkflowVersionRequest) error {
+			must(t)(sdk.Admin.PutWorkflow(ctx, w))
+			return errorOf(a.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: w.GetName()}))
+		}
+		limit := func() []*compatv1.Concurrency {
+			return []*compatv1.Concurrency{{Expression: "input.key", MaxRuns: new(int32(1))}}
+		}
+		const restart = `{"` + limpetv1.MetadataOnLost + `":"restart"}`
+		const tokenID = "00000000-0000-7000-8000-000000000001"
+		webhook := &limpetv1.CreateWebhookRequest{
+			Name: "h", Source: "GENERIC", EventKey: `"e"`, AuthType: "BASIC", Username: "u", Secret: "a long secret",
+		}
+		otherCase := workflowWith("w", &compatv1.CreateTaskOpts{})
+
+		for i, c := range []struct {
+			feature feature.Feature
+			err     error
+		}{
+			// The node checks the command.
+			{feature.Tenants, errorOf(a.CreateTenant(ctx, &limpetv1.CreateTenantRequest{Name: "other"}))},
+			{feature.TokenRevocation, errorOf(a.RevokeToken(ctx, &limpetv1.RevokeTokenRequest{Token: tokenID}))},
+			{feature.Schedules, errorOf(a.CreateSchedule(ctx, &limpetv1.CreateScheduleRequest{Workflow: "W", Name: "s", Cron: "* * * * *"}))},
+			{feature.EventFilters, errorOf(a.CreateFilter(ctx, &limpetv1.CreateFilterRequest{Workflow: "W", Scope: "s", Expression: "true"}))},
+			{feature.Webhooks, errorOf(a.CreateWebhook(ctx, webhook))},
+			{feature.RateLimits, errorOf(a.PutRateLimit(ctx, &limpetv1.PutRateLimitRequest{Key: "k", Limit: 1, Window: "minute"}))},
+			{feature.RateLimitResume, errorOf(a.PauseRateLimit(ctx, &limpetv1.PauseRateLimitRequest{Key: "k"}))},
+			{feature.KeyRelease, errorOf(a.ReleaseKey(ctx, &limpetv1.ReleaseKeyRequest{Key: "k"}))},
+			{feature.WorkflowPause, errorOf(a.PauseWorkflow(ctx, &limpetv1.PauseWorkflowRequest{Workflow: "W"}))},
+			{feature.RestartOnLost, errorOf(a.SetWorkflowPolicy(ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "W", OnLost: "restart"}))},
+			{feature.RestartOnLost, errorOf(a.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: "W", Metadata: restart}))},
+			{feature.RestartOnLost, errorOf(a.PlanRun(ctx, &limpetv1.PlanRunRequest{Workflow: "W", Metadata: restart}))},
+
+			// The handler requires the feature.
+			{feature.TokenRecords, errorOf(a.ListTokens(ctx, &limpetv1.ListTokensRequest{}))},
+			{feature.TokenRecords, errorOf(a.RevokeToken(ctx, &limpetv1.RevokeTokenRequest{Token: tokenID, WithMade: true}))},
+			{feature.TokenRoles, errorOf(a.CreateToken(ctx, &limpetv1.CreateTokenRequest{Role: string(auth.RoleRead)}))},
+			{feature.KeyRetirement, errorOf(a.RevokeToken(ctx, &limpetv1.RevokeTokenRequest{OldKeys: true}))},
+			{feature.Cleanup, errorOf(a.SetWorkflowPolicy(ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "W", Cleanup: new("free")}))},
+
+			// The state machine refuses the command.
+			{feature.DeleteWithRuns, errorOf(a.DeleteWorkflow(ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "W"}))},
+			{feature.CaseSensitiveNames, errorOf(sdk.Admin.PutWorkflow(ctx, otherCase))},
+			{feature.ConcurrencyLimits, trigger(workflowWith("limited", &compatv1.CreateTaskOpts{Concurrency: limit()}))},
+			{feature.DurableTasks, trigger(workflowWith("both", &compatv1.CreateTaskOpts{Concurrency: limit(), IsDurable: true}))},
+		} {
+			t.Logf("row %d: %s", i, c.feature)
+			transporttest.WantError(t, c.err, transporttest.Error{
+				Code: codes.FailedPrecondition, Cause: cause.NodesTooOld, Field: "cluster level", Got: strconv.Itoa(state.FirstLevel),
+				Names: []string{c.feature.String(), transporttest.OldNode},
+			})
+			httpStatus, exitCode := apierror.HTTPStatus(c.err), apierror.ExitCode(c.err)
+			if httpStatus != http.StatusConflict || exitCode != 5 {
+				t.Errorf("got the HTTP status %d and the exit code %d, want 409 and 5", httpStatus, exitCode)
+			}
+			// SDKs stop for good if a stream ends with FailedPrecondition.
+			if code := status.Code(apierror.StreamStatus(c.err)); code != codes.Unavailable {
+				t.Errorf("a stream would end with %s, want Unavailable", code)
+			}
+		}
+
+		// No upgrade helps a workflow that also has an option which Limpet doesn't support.
+		never := workflowWith("never", &compatv1.CreateTaskOpts{IsDurable: true})
+		never.ProtoReflect().SetUnknown([]byte{0xf8, 0x07, 0x01})
+		transporttest.WantError(t, trigger(never), refusalFor(codes.Unimplemented, "name", cause.WorkflowNotServed))
+	})
+}
