@@ -36,19 +36,52 @@ const reportMethod = "/Dispatcher/SendStepActionEvent"
 // errConnClosed ends a call whose connection the node has closed. No client receives it.
 var errConnClosed = status.Error(codes.Unavailable, "the node has closed the connection")
 
-// interceptor does the work that all calls have in common. In this order, it recovers from panics, checks that the node
-// is part of the cluster, verifies the token, waits for a permit if the call is expensive, checks the size of the
-// message and decodes it, calls the handler, converts the error, and updates metrics and the log.
+// interceptor takes the steps that all gRPC calls have in common. It wraps every handler of every service, so no method
+// can miss a step. The dashboard's calls take the same steps without the network: see [Server.Call].
 //
-// The interceptor wraps the handlers, because gRPC runs its own interceptors only after it has read the message of a
-// unary call, which may be large. A tap ([grpc.InTapHandle]) also runs before the message is read. But if a tap refuses
-// a call, gRPC keeps the timer of the call until its deadline.
+// A unary call takes these steps (wrapUnary):
+//
+//  1. It ends at once if its client has cancelled it, or if the node has closed its connection.
+//  2. authenticate checks that this node is still part of the cluster, verifies the token, and compares its role with
+//     the method's row in auth/policy.go. If the node has just started, most reads wait until it has caught up. Methods
+//     that need no token skip this step.
+//  3. If the row says that the call is expensive, withBudget waits for a permit to use a processor ([cpubudget]).
+//  4. decodeRequest reads the request, checks its size, decodes it, and warns about unknown fields. A request of 64 KiB
+//     or more needs a permit before it is decoded. If many such requests wait, the node delays reading further ones:
+//     see readTurn.
+//  5. The handler runs. It returns its permit while it waits for another node or the disk.
+//  6. A read fails if its token has become invalid meanwhile. A change doesn't, because its caller must learn the
+//     result. A response that is too large is refused before it is encoded.
+//  7. After any of these steps has failed or panicked, and also after success, the error is converted to a gRPC status,
+//     and the call is counted and logged.
+//  8. gRPC encodes the response with the codec, which counts its bytes until the client has read them: see
+//     unreadLimiter.
+//
+// A stream takes the same steps (serveStream), with these differences:
+//
+//   - Steps 4 and 8 apply to each message. [HandleMessage] gives a received message a permit of its own, and large
+//     responses use the permit of the stream. The stream returns its permit whenever it waits for the client.
+//   - A busy node never refuses a stream or its messages, because SDKs don't repeat them. They wait for their permits,
+//     and flow control stops the client meanwhile.
+//   - The stream ends when its token becomes invalid: see tokenStreams.
+//   - Codes after which SDKs would stop for good become Unavailable: see [apierror.StreamStatus].
+//
+// The order ensures that the node decodes no request for a protected method before it has accepted the token. That is
+// why the interceptor wraps the handlers: gRPC runs its own interceptors only after it has read the message of a unary
+// call, which may be large. A tap ([grpc.InTapHandle]) also runs before the message is read. But if a tap refuses a
+// call, gRPC keeps the timer of the call until its deadline.
+//
+// The steps run on the goroutines of the call, and the interceptor has no lock of its own. The locks in streams,
+// undecoded and tenantTurns each protect one map, and are never held together or while a call waits for a turn or a
+// permit. A call takes the turn of its connection, then the turn of its tenant, then a permit. It must not wait for a
+// turn while it has a permit, because the holders of turns wait for permits.
 type interceptor struct {
 	outsideReason func() string
 	waitCaughtUp  func(context.Context)
 	verifier      *auth.Verifier
 	metrics       *metrics.Metrics
-	// unknownMethodCalls counts the calls of all unknown methods together, because callers can invent any number of names.
+	// unknownMethodCalls counts the calls of all unknown methods together, because callers can invent any number of
+	// names.
 	unknownMethodCalls *metrics.Method
 	log                hclog.Logger
 	maxMessage         int
@@ -62,15 +95,15 @@ type interceptor struct {
 
 // wrapService returns a copy of a service in which all calls go through the interceptor.
 func (i *interceptor) wrapService(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
-	own := *desc
-	own.Methods, own.Streams = slices.Clone(desc.Methods), slices.Clone(desc.Streams)
-	for k := range own.Methods {
-		m := &own.Methods[k]
+	wrapped := *desc
+	wrapped.Methods, wrapped.Streams = slices.Clone(desc.Methods), slices.Clone(desc.Streams)
+	for k := range wrapped.Methods {
+		m := &wrapped.Methods[k]
 		method := "/" + desc.ServiceName + "/" + m.MethodName
 		m.Handler = i.wrapUnary(i.metrics.Method(method, false), auth.RequiredPermissions(method), m.Handler)
 	}
-	for k := range own.Streams {
-		m := &own.Streams[k]
+	for k := range wrapped.Streams {
+		m := &wrapped.Streams[k]
 		method, handler := "/"+desc.ServiceName+"/"+m.StreamName, m.Handler
 		rules := streamRules{
 			metrics: i.metrics.Method(method, true), need: auth.RequiredPermissions(method), cost: auth.CostOf(method),
@@ -83,16 +116,19 @@ func (i *interceptor) wrapService(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 			return i.serveStream(srv, stream, method, rules, handler)
 		}
 	}
-	return &own
+	return &wrapped
 }
 
-func (i *interceptor) wrapUnary(methodMetrics *metrics.Method, need auth.Permissions, handler grpc.MethodHandler) grpc.MethodHandler {
+func (i *interceptor) wrapUnary(
+	methodMetrics *metrics.Method, need auth.Permissions, handler grpc.MethodHandler,
+) grpc.MethodHandler {
 	method, cost := methodMetrics.Name, auth.CostOf(methodMetrics.Name)
 	essential, maxSize := essentialCalls[method], i.maxMessage
 	if method == reportMethod {
 		maxSize *= readLimitFactor
 	}
-	// Cheap calls, such as heartbeats, must not wait behind large requests. Expensive calls have their permit before they read.
+	// Cheap calls, such as heartbeats, must not wait behind large requests. Expensive calls have their permit before
+	// they read.
 	rules := readRules{maxSize: maxSize, takesTurns: cost == auth.Sized || cost == auth.Cheap && essential}
 	return func(srv any, ctx context.Context, read func(any) error, _ grpc.UnaryServerInterceptor) (resp any, err error) {
 		growStack()
@@ -101,50 +137,52 @@ func (i *interceptor) wrapUnary(methodMetrics *metrics.Method, need auth.Permiss
 			if p := recover(); p != nil {
 				err = i.panicError(method, p)
 			}
-			why := i.countRefusal(ctx, method, err)
-			err = apierror.Status(why)
-			i.recordCall(methodMetrics, start, err, why)
+			original := i.countRefusal(ctx, method, err)
+			err = apierror.Status(original)
+			i.recordCall(methodMetrics, start, err, original)
 		}()
 		if err = ctx.Err(); err != nil {
-			return nil, err // the client has cancelled the call before it started
+			// The client has cancelled the call before it started.
+			return nil, err
 		}
-		of := netlimit.ConnOfCall(ctx)
-		open := of.Begin()
-		defer of.End()
+		netConn := netlimit.ConnOfCall(ctx)
+		open := netConn.Begin()
+		defer netConn.End()
 		if !open {
 			return nil, errConnClosed
 		}
 		if ctx, err = i.authenticate(ctx, method, need); err != nil {
 			return nil, err
 		}
-		conn := disableCompression(ctx)
-		ctx, end := i.contextForUnaryCall(ctx, need)
-		defer end()
-		ctx, ended, err := i.withBudget(ctx, cost, essential)
-		defer ended()
+		receiver := disableCompression(ctx)
+		ctx, endTokenCheck := i.contextForUnaryCall(ctx, need)
+		defer endTokenCheck()
+		ctx, endWork, err := i.withBudget(ctx, cost, essential)
+		defer endWork()
 		if err != nil {
 			return nil, err
 		}
 		resp, err = handler(srv, ctx, func(req any) error { return i.decodeRequest(ctx, req, read, rules) }, nil)
 		if err == nil {
-			err = ctx.Err() // don't encode a large response that nobody waits for
+			// Don't encode a large response that nobody waits for.
+			err = ctx.Err()
 		}
 		if err = i.checkTokenStillValid(ctx, need, err); err != nil {
 			return nil, err
 		}
 		if m, ok := resp.(proto.Message); ok {
-			if n := proto.Size(m); n > readLimitFactor*i.maxMessage { // check this before the response is encoded
+			if n := proto.Size(m); n > readLimitFactor*i.maxMessage {
 				i.metrics.Oversized.Inc()
 				return nil, input.Size("answer", n, readLimitFactor*i.maxMessage)
 			}
 		}
-		return withReceiver(conn, resp), nil
+		return withReceiver(receiver, resp), nil
 	}
 }
 
-// contextForUnaryCall returns the context for a unary call. If the call only reads, its context ends when the token becomes
-// invalid, because the call may wait for a long time. Other calls continue, so that their callers learn the result of
-// the change.
+// contextForUnaryCall returns the context for a unary call. If the call only reads, its context ends when the token
+// becomes invalid, because the call may wait for a long time. Other calls continue, so that their callers learn the
+// result of the change.
 func (i *interceptor) contextForUnaryCall(ctx context.Context, need auth.Permissions) (within context.Context, end func()) {
 	claims, ok := auth.FromContext(ctx)
 	if !ok || !need.Reads() {
@@ -153,11 +191,11 @@ func (i *interceptor) contextForUnaryCall(ctx context.Context, need auth.Permiss
 	return i.streams.begin(ctx, claims)
 }
 
-// checkTokenStillValid returns an error if the token of a call has become invalid during the call, and the call only reads,
-// so that the caller gets no response. Otherwise it returns err, the error of the call.
+// checkTokenStillValid returns an error if the token of a call has become invalid during the call, and the call only
+// reads, so that the caller gets no response. Otherwise it returns err, the error of the call.
 func (i *interceptor) checkTokenStillValid(ctx context.Context, need auth.Permissions, err error) error {
-	if over, ok := errors.AsType[*auth.Error](context.Cause(ctx)); ok {
-		return over
+	if tokenErr, ok := errors.AsType[*auth.Error](context.Cause(ctx)); ok {
+		return tokenErr
 	}
 	if claims, ok := auth.FromContext(ctx); ok && err == nil && need.Reads() {
 		return i.verifier.CheckValid(claims)
@@ -174,25 +212,27 @@ type streamRules struct {
 	bidirectional  bool
 }
 
-// serveStream serves one call of a streaming method. A busy node never refuses a stream or its messages, because SDKs don't
-// repeat them. They wait for their permits, and the flow control of the stream stops the client meanwhile.
-func (i *interceptor) serveStream(srv any, stream grpc.ServerStream, method string, rules streamRules, handler grpc.StreamHandler) (err error) {
+// serveStream serves one call of a streaming method.
+func (i *interceptor) serveStream(
+	srv any, stream grpc.ServerStream, method string, rules streamRules, handler grpc.StreamHandler,
+) (err error) {
 	start := time.Now()
 	defer func() {
 		if p := recover(); p != nil {
 			err = i.panicError(method, p)
 		}
-		why := i.countRefusal(stream.Context(), method, err)
-		err = apierror.StreamStatus(why)
-		i.recordCall(rules.metrics, start, err, why)
+		original := i.countRefusal(stream.Context(), method, err)
+		err = apierror.StreamStatus(original)
+		i.recordCall(rules.metrics, start, err, original)
 	}()
 	ctx := stream.Context()
 	if err = ctx.Err(); err != nil {
-		return err // the client has cancelled the call before it started
+		// The client has cancelled the call before it started.
+		return err
 	}
-	of := netlimit.ConnOfCall(ctx)
-	open := of.Begin()
-	defer of.End()
+	netConn := netlimit.ConnOfCall(ctx)
+	open := netConn.Begin()
+	defer netConn.End()
 	if !open {
 		return errConnClosed
 	}
@@ -208,12 +248,12 @@ func (i *interceptor) serveStream(srv any, stream grpc.ServerStream, method stri
 	defer end()
 	if err == nil {
 		err = handler(srv, &streamWithContext{
-			ServerStream: stream, interceptor: i, rules: rules, ctx: withWork, ctxWithoutWork: ctx, conn: disableCompression(ctx),
-			releasePermit: func() { cpubudget.Release(withWork) },
+			ServerStream: stream, interceptor: i, rules: rules, ctx: withWork, ctxWithoutWork: ctx,
+			conn: disableCompression(ctx), releasePermit: func() { cpubudget.Release(withWork) },
 		})
 	}
-	if over, ok := errors.AsType[*auth.Error](context.Cause(ctx)); ok {
-		return over
+	if tokenErr, ok := errors.AsType[*auth.Error](context.Cause(ctx)); ok {
+		return tokenErr
 	}
 	return err
 }
@@ -226,12 +266,13 @@ func (i *interceptor) serveUnknownMethod(srv any, stream grpc.ServerStream) erro
 		method = method[:longest] + "..."
 	}
 	rules := streamRules{metrics: i.unknownMethodCalls, need: auth.AnyToken, cost: auth.Cheap}
-	return i.serveStream(srv, stream, method, rules, func(any, grpc.ServerStream) error { return unsupportedMethodError(method) })
+	refuse := func(any, grpc.ServerStream) error { return unsupportedMethodError(method) }
+	return i.serveStream(srv, stream, method, rules, refuse)
 }
 
-// streamWithContext is a stream whose context contains the claims of the caller, and the work of the stream in the budget
-// for processor time. The handler uses this work to build its responses. The stream returns the permit whenever it waits
-// for the client.
+// streamWithContext is a stream whose context contains the claims of the caller, and the work of the stream in the
+// budget for processor time. The handler uses this work to build its responses. The stream returns the permit whenever
+// it waits for the client.
 type streamWithContext struct {
 	grpc.ServerStream
 	interceptor    *interceptor
@@ -242,8 +283,8 @@ type streamWithContext struct {
 	releasePermit  func()
 }
 
-// SendMsg sends a message. The message counts as unread until the client has read it. If the stream has a permit, SendMsg
-// returns the permit after it has encoded the message.
+// SendMsg sends a message. The message counts as unread until the client has read it. If the stream has a permit,
+// SendMsg returns the permit after it has encoded the message.
 func (s *streamWithContext) SendMsg(m any) error {
 	defer s.releasePermit()
 	m = withReceiver(s.conn, m)
@@ -258,9 +299,11 @@ func (s *streamWithContext) SendMsg(m any) error {
 // RecvMsg receives a message, and returns an error if the message is larger than the limit.
 func (s *streamWithContext) RecvMsg(m any) error {
 	receive := func() error {
-		return s.interceptor.decodeRequest(s.ctxWithoutWork, m, s.ServerStream.RecvMsg, readRules{maxSize: s.rules.maxMessageSize})
+		rules := readRules{maxSize: s.rules.maxMessageSize}
+		return s.interceptor.decodeRequest(s.ctxWithoutWork, m, s.ServerStream.RecvMsg, rules)
 	}
-	if s.rules.bidirectional { // the permit of the stream belongs to the goroutine that sends
+	if s.rules.bidirectional {
+		// The permit of the stream belongs to the goroutine that sends.
 		return receive()
 	}
 	return cpubudget.Wait(s.ctx, receive)
@@ -272,7 +315,8 @@ func (s *streamWithContext) Context() context.Context { return s.ctx }
 // authenticate verifies the token, checks that its role may call the method, and returns a context with the claims.
 func (i *interceptor) authenticate(ctx context.Context, method string, need auth.Permissions) (context.Context, error) {
 	if need == auth.Open {
-		netlimit.ConnOfCall(ctx).CountRefusal() // the node closes connections that make too many calls without a token
+		// The node closes connections that make too many calls without a token.
+		netlimit.ConnOfCall(ctx).CountRefusal()
 		return ctx, nil
 	}
 	if why := i.outsideReason(); why != "" {
@@ -280,7 +324,8 @@ func (i *interceptor) authenticate(ctx context.Context, method string, need auth
 	}
 	claims, err := i.verifyToken(ctx)
 	if err != nil {
-		if e, ok := errors.AsType[*auth.Error](err); !ok || e.Kind != auth.NotReady { // don't count the refusal while the node can't verify tokens, because the token may be valid
+		// Don't count the refusal while the node can't verify tokens, because the token may be valid.
+		if e, ok := errors.AsType[*auth.Error](err); !ok || e.Kind != auth.NotReady {
 			netlimit.ConnOfCall(ctx).CountRefusal()
 			if ok && e.Flaw == auth.KeyUnknown {
 				i.log.Warn(logs.UnknownToken, "from", callerAddr(ctx))
@@ -295,19 +340,23 @@ func (i *interceptor) authenticate(ctx context.Context, method string, need auth
 	if NeedsCaughtUpState(method, need) {
 		i.waitCaughtUp(ctx)
 	}
-	return auth.WithClaims(request.WithID(request.WithGRPCWarnings(ctx), method, claims, request.Header(ctx, limpetv1.HeaderRequestID)), claims), nil
+	requestID := request.Header(ctx, limpetv1.HeaderRequestID)
+	ctx = request.WithGRPCWarnings(ctx)
+	ctx = request.WithID(ctx, method, claims, requestID)
+	return auth.WithClaims(ctx, claims), nil
 }
 
-// NeedsCaughtUpState reports whether a node that has just started must catch up with the cluster before it serves a call.
-// name is a gRPC method or the route of an HTTP request.
+// NeedsCaughtUpState reports whether a node that has just started must catch up with the cluster before it serves a
+// call. name is a gRPC method or the route of an HTTP request.
 //
 // Calls that only read have to wait. Calls that change something don't, because they return after the node has applied
 // their change. Calls that show the status of the node or the cluster don't wait either, because they are needed when
 // the node can't catch up.
 func NeedsCaughtUpState(name string, need auth.Permissions) bool {
 	switch name {
-	case limpetv1.Admin_GetClusterStatus_FullMethodName, limpetv1.Admin_GetOverview_FullMethodName, limpetv1.Admin_Explain_FullMethodName,
-		limpetv1.Admin_GetCaller_FullMethodName, "GET /api/v1/cluster", "GET /api/v1/tenants/{tenant}/explain/{id}":
+	case limpetv1.Admin_GetClusterStatus_FullMethodName, limpetv1.Admin_GetOverview_FullMethodName,
+		limpetv1.Admin_Explain_FullMethodName, limpetv1.Admin_GetCaller_FullMethodName,
+		"GET /api/v1/cluster", "GET /api/v1/tenants/{tenant}/explain/{id}":
 		return false
 	default:
 		return need.Reads()
@@ -348,14 +397,16 @@ func (i *interceptor) panicError(method string, p any) error {
 func (i *interceptor) recordCall(methodMetrics *metrics.Method, start time.Time, err, original error) {
 	code, took := status.Code(err), time.Since(start)
 	methodMetrics.Ended(code, took)
-	if !i.log.IsDebug() { // don't build the arguments if they are not logged
+	// Don't build the arguments if they are not logged.
+	if !i.log.IsDebug() {
 		return
 	}
 	if code == codes.OK {
 		i.log.Debug("call", "method", methodMetrics.Name, "took", took)
 		return
 	}
-	i.log.Debug("call", "method", methodMetrics.Name, "took", took, "code", code, "error", apierror.ErrorForLog(original))
+	i.log.Debug("call", "method", methodMetrics.Name, "took", took, "code", code,
+		"error", apierror.ErrorForLog(original))
 }
 
 func unsupportedMethodError(method string) error {

@@ -37,18 +37,50 @@ const isolationPatience = 15 * time.Second
 
 // durableStream is the stream of one worker process. It carries the steps of all its durable tasks, and their results.
 //
-// SDKs match an answer to a step by the task and its invocation. So the steps of a task are processed one after the other,
-// and every step gets an answer. The steps of different tasks don't wait for each other.
+// A step is a wait, a group of child runs or a memo. The worker gets an answer when the cluster has stored the step,
+// and a result when the step has ended, which can be days later. Steps and results are in the state. The stream only
+// records what it has sent (see invocation), so a worker can continue on a new stream at any node.
+//
+// Three kinds of goroutines serve a stream:
+//
+//	receive         one            reads frames; queues steps, and handles registrations and status frames itself
+//	processFrames   one per task   processes the task's queued frames, and ends when there are none (durable_step.go)
+//	run             one            sends results when a run changes, and checks all tasks every second
 //
 // A step passes through these stages:
 //
-//  1. checkSender makes sure that the task exists and belongs to the worker.
-//  2. prepare checks the values and builds the command. Large steps and expressions wait here for a permit of the budget for
-//     processor time, as long as the stream is open, because SDKs don't repeat a step.
-//  3. propose sends the command to the leader, and the worker gets its answer.
+//  1. enqueue adds the frame to the queue of its task. If the stream has maxQueuedFrames, it stops reading.
+//  2. checkSender makes sure that the task exists and belongs to the worker.
+//  3. prepare checks the values and builds the command. Large steps and expressions wait here for a permit of the budget
+//     for processor time, as long as the stream is open, because SDKs don't repeat a step.
+//  4. propose sends the command to the leader and waits through elections. Then the worker gets its answer.
+//  5. When a wait or a child run has ended, sendResults sends the result (durable_result.go). All three kinds of
+//     goroutines call it.
 //
-// The mutexes are locked in this order: handling, delivering, sending, mu. A goroutine that has a permit locks only mu,
-// because the holders of the others can wait for a worker that doesn't read.
+// SDKs depend on these rules:
+//
+//   - They match an answer to a step by the task and its attempt. So the steps of a task are processed one after the
+//     other, and every step gets an answer while the stream is open. Each task has its own queue.
+//   - A result follows the answer to its step, and only the task's own worker gets it.
+//   - The results of a task are sent in the order in which its steps ended, so that each attempt continues in the same
+//     order. A result that a task doesn't ask for holds back later ones only for a limited time.
+//   - Workers don't confirm results. So a result is sent again if the worker asks again. For a worker that never asks,
+//     it is sent again if the task doesn't react.
+//
+// The locks are taken in this order, and any of them can be skipped:
+//
+//  1. handling is held while receive handles a frame. DurableTask takes it before it returns, so that no goroutine is
+//     started and no frame is sent afterwards.
+//  2. delivering is held while the results of a task are chosen and sent, so that two goroutines can't reorder them. It
+//     also protects invocation.endedAt.
+//  3. sending is held while a frame is built and sent, because gRPC allows only one sender. It also guards the permit of
+//     the stream.
+//  4. mu protects the fields below it, and the other mutable fields of each invocation. Its holder never waits for the
+//     worker, the cluster or a permit.
+//  5. The locks of the hub and the watcher are taken within changes.Add and changes.Remove.
+//
+// The holders of the first three can wait for a worker that doesn't read. So a goroutine that has a permit must take
+// only mu, or such a worker could keep a processor from all other calls.
 type durableStream struct {
 	*durableService
 	ctx     context.Context //nolint:containedctx // the context of the call, which the goroutines of the stream need
@@ -58,11 +90,11 @@ type durableStream struct {
 	sending longLock
 	stream  grpc.BidiStreamingServer[compatv1.DurableTaskRequest, compatv1.DurableTaskResponse]
 
-	delivering longLock // held while the results of a task are chosen and sent
+	delivering longLock
 
-	slots    chan struct{} // contains one value for each slot that queued frames use
-	working  sync.WaitGroup
-	handling sync.Mutex // held while a received frame is queued, or answered at once
+	slots    chan struct{}  // contains one value for each slot that queued frames use
+	working  sync.WaitGroup // counts the goroutines of processFrames
+	handling sync.Mutex
 
 	mu     sync.Mutex
 	worker state.WorkerID // the registered worker, or empty
@@ -72,61 +104,68 @@ type durableStream struct {
 	asksForResults bool
 }
 
-// longLock is a mutex whose holder can wait for the worker or for a permit. It is a channel with a capacity of 1, because
-// virtual time stands still while a goroutine waits for a sync.Mutex.
+// longLock is a mutex whose holder can wait for the worker or for a permit. It is a channel with a capacity of 1,
+// because virtual time stands still while a goroutine waits for a sync.Mutex.
 type longLock chan struct{}
 
 func (l longLock) lock()   { l <- struct{}{} }
 func (l longLock) unlock() { <-l }
 
 // DurableTask serves the steps of a worker's durable tasks.
-func (d *durableService) DurableTask(stream grpc.BidiStreamingServer[compatv1.DurableTaskRequest, compatv1.DurableTaskResponse]) error {
-	t, err := call.Tenant(stream.Context())
+func (d *durableService) DurableTask(
+	stream grpc.BidiStreamingServer[compatv1.DurableTaskRequest, compatv1.DurableTaskResponse],
+) error {
+	tenant, err := call.Tenant(stream.Context())
 	if err != nil {
 		return err
 	}
-	gate, err := d.cfg.Hub.EndSignal()
+	endSignal, err := d.cfg.Hub.EndSignal()
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(stream.Context())
 	s := &durableStream{
-		durableService: d, ctx: ctx, tenant: t, changes: d.cfg.Hub.WatchChanges(), stream: stream,
+		durableService: d, ctx: ctx, tenant: tenant, changes: d.cfg.Hub.WatchChanges(), stream: stream,
 		sending: make(longLock, 1), delivering: make(longLock, 1),
 		slots: make(chan struct{}, maxQueuedFrames), tasks: map[state.TaskRunID]*invocation{},
 	}
 	defer func() {
 		cancel()
-		s.handling.Lock() // from now on, receive ignores all frames
+		// From now on, receive ignores all frames.
+		s.handling.Lock()
 		defer s.handling.Unlock()
 		s.working.Wait()
 		s.changes.Close()
 	}()
 	ended := make(chan error, 1)
-	go func() { ended <- s.receive() }() // it ends with the stream, whose context is cancelled when the method returns
-	return s.run(gate, ended)
+	// The goroutine ends with the stream, whose context is cancelled when the method returns.
+	go func() { ended <- s.receive() }()
+	return s.run(endSignal, ended)
 }
 
-// run sends the results of steps until the stream ends. If this node loses the majority of the cluster, the stream stays open
-// for isolationPatience. Its end would fail all steps without an answer in the code of their tasks, and most elections are
-// shorter.
+// run sends the results of steps until the stream ends. If this node loses the majority of the cluster, the stream
+// stays open for isolationPatience. Its end would fail all steps without an answer in the code of their tasks, and most
+// elections are shorter.
 func (s *durableStream) run(signal *session.EndSignal, ended <-chan error) error {
 	ticker := time.NewTicker(durableCheckInterval)
 	defer ticker.Stop()
-	done, isolated := signal.Done(), time.Time{}
+	mustEnd := signal.Done()
+	var isolatedAt time.Time
 	for {
-		if !isolated.IsZero() {
-			now, err := s.cfg.Hub.EndSignal()
+		if !isolatedAt.IsZero() {
+			newSignal, err := s.cfg.Hub.EndSignal()
 			switch {
 			case err == nil:
-				done, isolated = now.Done(), time.Time{}
-			case s.cfg.Hub.IsStopped(), time.Since(isolated) > isolationPatience:
+				mustEnd = newSignal.Done()
+				isolatedAt = time.Time{}
+			case s.cfg.Hub.IsStopped(), time.Since(isolatedAt) > isolationPatience:
 				return err
 			}
 		}
 		select {
-		case <-done:
-			done, isolated = nil, time.Now()
+		case <-mustEnd:
+			mustEnd = nil
+			isolatedAt = time.Now()
 		case <-s.ctx.Done():
 			return s.ctx.Err()
 		case err := <-ended:
@@ -148,7 +187,8 @@ func (s *durableStream) run(signal *session.EndSignal, ended <-chan error) error
 func (s *durableStream) receive() error {
 	for {
 		r, err := s.stream.Recv()
-		if errors.Is(err, io.EOF) { // the worker sends nothing more, but its queued frames must still take effect
+		if errors.Is(err, io.EOF) {
+			// The worker sends nothing more, but its queued frames must still take effect.
 			s.working.Wait()
 		}
 		if err != nil {
@@ -170,8 +210,8 @@ func (s *durableStream) send(r *compatv1.DurableTaskResponse) {
 	s.sendBuilt(0, func() *compatv1.DurableTaskResponse { return r })
 }
 
-// sendBuilt sends the frame that build returns. size is the number of bytes of data in the frame. A large frame is built and
-// encoded with the permit of the stream.
+// sendBuilt sends the frame that build returns. size is the number of bytes of data in the frame. A large frame is
+// built and encoded with the permit of the stream.
 func (s *durableStream) sendBuilt(size int, build func() *compatv1.DurableTaskResponse) {
 	s.sending.lock()
 	defer s.sending.unlock()
@@ -180,10 +220,12 @@ func (s *durableStream) sendBuilt(size int, build func() *compatv1.DurableTaskRe
 	}
 }
 
-// ListenForDurableEvent belongs to the first version of durable tasks. SDKs that use DurableTask still open this stream for
-// each wait, and open it again at once if it ends. So it stays open, and never sends an event.
-func (d *durableService) ListenForDurableEvent(stream grpc.BidiStreamingServer[compatv1.ListenForDurableEventRequest, compatv1.DurableEvent]) error {
-	gate, err := d.cfg.Hub.EndSignal()
+// ListenForDurableEvent belongs to the first version of durable tasks. SDKs that use DurableTask still open this stream
+// for each wait, and open it again at once if it ends. So it stays open, and never sends an event.
+func (d *durableService) ListenForDurableEvent(
+	stream grpc.BidiStreamingServer[compatv1.ListenForDurableEventRequest, compatv1.DurableEvent],
+) error {
+	endSignal, err := d.cfg.Hub.EndSignal()
 	if err != nil {
 		return err
 	}
@@ -197,8 +239,8 @@ func (d *durableService) ListenForDurableEvent(stream grpc.BidiStreamingServer[c
 		}
 	}()
 	select {
-	case <-gate.Done():
-		return gate.Err()
+	case <-endSignal.Done():
+		return endSignal.Err()
 	case <-stream.Context().Done():
 		return stream.Context().Err()
 	case err := <-ended:

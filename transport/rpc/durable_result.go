@@ -22,13 +22,13 @@ import (
 )
 
 const (
-	// askDelay is how long a result waits until the worker asks for it. Two SDKs hold back all later results of a task if
-	// they get one that the task doesn't await.
+	// askDelay is how long a result waits until the worker asks for it. Two SDKs hold back all later results of a task
+	// if they get one that the task doesn't await.
 	askDelay = time.Second
 	// orderDelay is how long a result waits for an earlier one that the task has not asked for yet.
 	orderDelay = 5 * time.Second
-	// sureAfter is the time after which a worker has received a result, if its stream is still open. If this is wrong, an
-	// evicted task waits for the next result.
+	// sureAfter is the time after which a worker has received a result, if its stream is still open. If this is wrong,
+	// an evicted task waits for the next result.
 	sureAfter = 2 * time.Second
 	// stopDelay is the time after which the function of an ended task is stopped if it still waits.
 	stopDelay = time.Second
@@ -40,7 +40,7 @@ var resendAfter = []time.Duration{time.Second, 10 * time.Second} //nolint:gochec
 // stepPosition identifies a step within its task.
 type stepPosition struct{ branch, node int64 }
 
-// invocation is one attempt of a durable task on this stream. The mutex of the stream protects its fields.
+// invocation is one attempt of a durable task on this stream. The stream's mu protects its fields.
 type invocation struct {
 	task    state.TaskRunID
 	run     state.RunID // empty if this node doesn't know the task run yet
@@ -84,10 +84,12 @@ type stepDelivery struct {
 
 // ref returns the reference to a step that SDKs expect in answers.
 func (i *invocation) ref(branch, node int64) *compatv1.DurableEventLogEntryRef {
-	return &compatv1.DurableEventLogEntryRef{DurableTaskExternalId: string(i.task), InvocationCount: i.attempt + 1, BranchId: branch, NodeId: node}
+	return &compatv1.DurableEventLogEntryRef{
+		DurableTaskExternalId: string(i.task), InvocationCount: i.attempt + 1, BranchId: branch, NodeId: node,
+	}
 }
 
-// delivery returns the record of a step. The caller must hold the stream's lock.
+// delivery returns the record of a step. The caller must hold the stream's mu.
 func (i *invocation) delivery(at stepPosition) *stepDelivery {
 	d := i.steps[at]
 	if d == nil {
@@ -102,7 +104,8 @@ func (s *durableStream) invocationOf(t state.TaskRunID, attempt int32) *invocati
 	s.mu.Lock()
 	i := s.tasks[t]
 	if i != nil && i.attempt >= attempt {
-		if i.attempt > attempt { // a frame of an old invocation must not disturb the current one
+		if i.attempt > attempt {
+			// A frame of an old invocation must not disturb the current one.
 			i = &invocation{task: t, attempt: attempt, steps: map[stepPosition]*stepDelivery{}}
 		}
 		s.mu.Unlock()
@@ -111,8 +114,8 @@ func (s *durableStream) invocationOf(t state.TaskRunID, attempt int32) *invocati
 	i = &invocation{task: t, attempt: attempt, steps: map[stepPosition]*stepDelivery{}}
 	s.tasks[t] = i
 	s.mu.Unlock()
-	if run, ok := s.cfg.Backend.View().TaskRun(t); ok {
-		s.watch(i, run.Run)
+	if taskRun, ok := s.cfg.Backend.View().TaskRun(t); ok {
+		s.watch(i, taskRun.Run)
 	}
 	return i
 }
@@ -156,9 +159,9 @@ func (s *durableStream) ownWorker(view state.View, id state.WorkerID) *state.Wor
 	return w
 }
 
-// findTasks adds the durable tasks that the worker executes and that have taken steps through another node or on an earlier
-// stream. Some SDKs never ask for the results of these steps. It is called again and again, because this node may not have
-// applied the steps yet when the worker connects.
+// findTasks adds the durable tasks that the worker executes and that have taken steps through another node or on an
+// earlier stream. Some SDKs never ask for the results of these steps. It is called again and again, because this node
+// may not have applied the steps yet when the worker connects.
 func (s *durableStream) findTasks() {
 	s.mu.Lock()
 	id := s.worker
@@ -226,7 +229,8 @@ func (s *durableStream) markAsked(view state.View, t *state.TaskRun, e *compatv1
 	d := i.delivery(at)
 	d.asked = true
 	i.lastAsked = max(i.lastAsked, e.GetNodeId())
-	if time.Since(d.sent) > askDelay { // it asks again, so it has not received the result
+	if time.Since(d.sent) > askDelay {
+		// The worker asks again, so it has not received the result.
 		i.sendAgain(at)
 	}
 	return true
@@ -257,14 +261,15 @@ func (s *durableStream) sendDelayedResults() {
 	}
 }
 
-// sendResults sends the results of ended steps that a task waits for, in the order in which the steps ended. So the task
-// continues in the same order in each attempt.
+// sendResults sends the results of ended steps that a task waits for, in the order in which the steps ended. So the
+// task continues in the same order in each attempt.
 func (s *durableStream) sendResults(id state.TaskRunID) {
-	s.delivering.lock() // otherwise, two calls could change the order of the results
+	s.delivering.lock()
 	defer s.delivering.unlock()
 	s.mu.Lock()
 	i := s.tasks[id]
-	evicting, busy := i != nil && i.evicting, i != nil && len(i.frames) > 0
+	evicting := i != nil && i.evicting
+	hasFrames := i != nil && len(i.frames) > 0
 	s.mu.Unlock()
 	if i == nil || evicting {
 		return
@@ -273,16 +278,20 @@ func (s *durableStream) sendResults(id state.TaskRunID) {
 	t, ok := view.TaskRun(id)
 	switch {
 	case !ok || t.Tenant != s.tenant || t.Status.Final():
-		if busy { // this node may not have applied the start of the attempt yet
+		if hasFrames {
+			// This node may not have applied the start of the attempt yet.
 			return
 		}
-		if ok && t.Tenant == s.tenant && t.Status != state.Completed && i.attempt <= t.Attempt && !s.stopWaitingFunction(view, i) {
+		mayStillWait := ok && t.Tenant == s.tenant && t.Status != state.Completed && i.attempt <= t.Attempt
+		if mayStillWait && !s.stopWaitingFunction(view, i) {
 			return
 		}
 		s.forget(i)
 		return
-	case t.Attempt > i.attempt: // for example because the lease of the worker was lost for a moment
-		if s.isEvicting(i) { // the worker has asked for the eviction since the check above
+	case t.Attempt > i.attempt:
+		// The attempt was replaced, for example because the lease of the worker was lost for a moment.
+		if s.isEvicting(i) {
+			// The worker has asked for the eviction since the check above.
 			return
 		}
 		s.sendStop(i, "a later attempt of the task has replaced this one")
@@ -295,32 +304,35 @@ func (s *durableStream) sendResults(id state.TaskRunID) {
 		return
 	}
 	w := s.ownWorker(view, t.Worker)
-	if w == nil { // any caller can name a task in a frame, but only its worker may see its results
+	if w == nil {
+		// Any caller can name a task in a frame, but only its worker may see its results.
 		return
 	}
-	for _, x := range s.dueResults(view, l, i, w) {
-		s.sendResult(i, x, w)
+	for _, step := range s.dueResults(view, l, i, w) {
+		s.sendResult(i, step, w)
 	}
 }
 
 // sendResult sends the result of a step that dueResults has returned.
-func (s *durableStream) sendResult(i *invocation, x *state.DurableStep, w *state.Worker) {
-	size := x.ResultSize()
-	for _, r := range x.Results {
+func (s *durableStream) sendResult(i *invocation, step *state.DurableStep, w *state.Worker) {
+	size := step.ResultSize()
+	for _, r := range step.Results {
 		size += len(r.Data)
 	}
 	s.sendBuilt(size, func() *compatv1.DurableTaskResponse {
 		s.mu.Lock()
 		i.unsent--
-		i.delivery(stepPosition{x.Branch, x.Node}).sent = time.Now() // the wait for a permit may have been long
+		// The wait for a permit may have been long.
+		i.delivery(stepPosition{step.Branch, step.Node}).sent = time.Now()
 		s.mu.Unlock()
-		return s.completionFrame(completionOf(i, x, w))
+		return s.completionFrame(completionOf(i, step, w))
 	})
 }
 
-// stopWaitingFunction stops the function of a task that was cancelled or has failed while a step was open. Without this, the
-// function would wait forever if its worker missed the cancellation. The cancellation gets stopDelay to arrive first,
-// because programs can react only to it. stopWaitingFunction returns false if it must be called again later.
+// stopWaitingFunction stops the function of a task that was cancelled or has failed while a step was open. Without
+// this, the function would wait forever if its worker missed the cancellation. The cancellation gets stopDelay to
+// arrive first, because programs can react only to it. stopWaitingFunction returns false if it must be called again
+// later.
 func (s *durableStream) stopWaitingFunction(view state.View, i *invocation) (done bool) {
 	if l, ok := view.DurableLog(i.task); !ok || l.Open == 0 && i.endedAt.IsZero() {
 		return true
@@ -344,24 +356,26 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 		i.branch, i.handled = l.Branch, 0
 	}
 	due = i.repeatedResults(view, l)
-	for x := range view.EndedSteps(l.Task, i.handled) {
+	for step := range view.EndedSteps(l.Task, i.handled) {
 		switch {
-		case !l.Contains(x):
-		case x.Attempt != i.attempt:
-			if x.Node > l.Node && time.Since(i.lastFrame) < orderDelay { // the task will probably take this step soon, and then its result must come first
+		case !l.Contains(step):
+		case step.Attempt != i.attempt:
+			if step.Node > l.Node && time.Since(i.lastFrame) < orderDelay {
+				// The task will probably take this step soon, and then its result must come first.
 				return due
 			}
-			continue // the task may take it later
+			// The task may take this step later.
+			continue
 		default:
-			send, wait := i.checkResult(view, l, x, w)
+			send, wait := i.checkResult(view, l, step, w)
 			if wait {
 				return due
 			}
 			if send {
-				due = append(due, x)
+				due = append(due, step)
 			}
 		}
-		if i.handled == x.Order-1 {
+		if i.handled == step.Order-1 {
 			i.handled++
 		}
 	}
@@ -370,28 +384,30 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 
 // checkResult decides whether the result of a step of this attempt is sent now, and records it. If wait is true, this
 // result and all later ones must wait. If both are false, the worker has the result or doesn't need it. The caller must
-// hold the stream's lock.
-func (i *invocation) checkResult(view state.View, l *state.DurableLog, x *state.DurableStep, w *state.Worker) (send, wait bool) {
-	at := stepPosition{x.Branch, x.Node}
+// hold the stream's mu.
+func (i *invocation) checkResult(view state.View, l *state.DurableLog, step *state.DurableStep, w *state.Worker) (send, wait bool) {
+	at := stepPosition{step.Branch, step.Node}
 	d := i.delivery(at)
 	if !d.sent.IsZero() {
 		return false, false
 	}
 	if d.answered.IsZero() && !d.asked {
 		if len(i.frames) > 0 {
-			return false, true // the answer to the step must come first
+			// The answer to the step must come first.
+			return false, true
 		}
 		i.markAnsweredEarlier(view, l)
 	}
-	if (x.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked {
-		return false, x.Node > i.lastAsked && time.Since(d.answered) < askDelay // SDKs ask in the order of the steps
+	if (step.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked {
+		// SDKs ask in the order of the steps.
+		return false, step.Node > i.lastAsked && time.Since(d.answered) < askDelay
 	}
 	i.markSent(at)
 	return true, false
 }
 
 // sendAgain makes dueResults check the result of a step again, as if it had not been sent. The caller must hold the
-// stream's lock.
+// stream's mu.
 func (i *invocation) sendAgain(at stepPosition) {
 	i.delivery(at).sent = time.Time{}
 	if i.again == nil {
@@ -400,8 +416,8 @@ func (i *invocation) sendAgain(at stepPosition) {
 	i.again[at] = struct{}{}
 }
 
-// repeatUnconfirmed marks results to be sent again if the task has not reacted to them in time. The caller must hold the
-// stream's lock.
+// repeatUnconfirmed marks results to be sent again if the task has not reacted to them in time. The caller must hold
+// the stream's mu.
 func (i *invocation) repeatUnconfirmed() {
 	i.unconfirmed = slices.DeleteFunc(i.unconfirmed, func(at stepPosition) bool {
 		d := i.delivery(at)
@@ -416,14 +432,14 @@ func (i *invocation) repeatUnconfirmed() {
 	})
 }
 
-// repeatedResults returns the handled steps whose results must be sent now, in the order in which they ended. The caller
-// must hold the stream's lock.
+// repeatedResults returns the handled steps whose results must be sent now, in the order in which they ended. The
+// caller must hold the stream's mu.
 func (i *invocation) repeatedResults(view state.View, l *state.DurableLog) (due []*state.DurableStep) {
 	for at := range i.again {
-		x, ok := view.DurableStep(l.Task, at.branch, at.node)
-		if ok && x.Order != 0 && x.Order <= i.handled && x.Attempt == i.attempt && l.Contains(x) && i.delivery(at).sent.IsZero() {
+		step, ok := view.DurableStep(l.Task, at.branch, at.node)
+		if ok && step.Order != 0 && step.Order <= i.handled && step.Attempt == i.attempt && l.Contains(step) && i.delivery(at).sent.IsZero() {
 			i.markSent(at)
-			due = append(due, x)
+			due = append(due, step)
 		}
 	}
 	i.again = nil
@@ -431,7 +447,7 @@ func (i *invocation) repeatedResults(view state.View, l *state.DurableLog) (due 
 	return due
 }
 
-// markSent records that the result of a step is sent. The caller must hold the stream's lock.
+// markSent records that the result of a step is sent. The caller must hold the stream's mu.
 func (i *invocation) markSent(at stepPosition) {
 	d := i.delivery(at)
 	d.sent = time.Now()
@@ -440,23 +456,24 @@ func (i *invocation) markSent(at stepPosition) {
 }
 
 // markAnsweredEarlier records which of the ended steps the worker has taken on another stream. It marks all of them at
-// once, so that their times of askDelay don't add up. The caller must hold the stream's lock.
+// once, so that their times of askDelay don't add up. The caller must hold the stream's mu.
 func (i *invocation) markAnsweredEarlier(view state.View, l *state.DurableLog) {
-	for x := range view.EndedSteps(l.Task, i.handled) {
-		if x.Attempt != i.attempt || !l.Contains(x) {
+	for step := range view.EndedSteps(l.Task, i.handled) {
+		if step.Attempt != i.attempt || !l.Contains(step) {
 			continue
 		}
-		if d := i.delivery(stepPosition{x.Branch, x.Node}); d.answered.IsZero() && !d.asked {
+		if d := i.delivery(stepPosition{step.Branch, step.Node}); d.answered.IsZero() && !d.asked {
 			i.lastAnswered = time.Now()
 			d.answered, d.earlier = i.lastAnswered, true
 		}
 	}
 }
 
-// asksForEach reports whether the SDK of a worker asks for each result that a task waits for, also after it has connected
-// again. These SDKs hold back all later results of a task if they get one that the task doesn't await.
+// asksForEach reports whether the SDK of a worker asks for each result that a task waits for, also after it has
+// connected again. These SDKs hold back all later results of a task if they get one that the task doesn't await.
 func asksForEach(w *state.Worker) bool {
-	return w != nil && (strings.EqualFold(w.SDK, compat.SDKS_PYTHON.String()) || strings.EqualFold(w.SDK, compat.SDKS_TYPESCRIPT.String()))
+	return w != nil && (strings.EqualFold(w.SDK, compat.SDKS_PYTHON.String()) ||
+		strings.EqualFold(w.SDK, compat.SDKS_TYPESCRIPT.String()))
 }
 
 // mayLackResult reports whether the worker may not have received the result of a step that has ended.
@@ -466,20 +483,22 @@ func (s *durableStream) mayLackResult(i *invocation) bool {
 	if !ok {
 		return false
 	}
-	t, _ := view.TaskRun(i.task)
+	t := view.MustTaskRun(i.task)
+	// w is nil if the task run has no worker.
 	w, _ := view.Worker(t.Worker)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if i.unsent > 0 {
 		return true
 	}
-	for x := range view.DurableSteps(i.task) {
-		if x.Order == 0 || x.Attempt != i.attempt || !l.Contains(x) {
+	for step := range view.DurableSteps(i.task) {
+		if step.Order == 0 || step.Attempt != i.attempt || !l.Contains(step) {
 			continue
 		}
-		d := i.delivery(stepPosition{x.Branch, x.Node})
+		d := i.delivery(stepPosition{step.Branch, step.Node})
 		switch {
-		case (x.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked && d.sent.IsZero(): // the task doesn't wait for it
+		case (step.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked && d.sent.IsZero():
+			// The task doesn't wait for this result.
 		case d.sent.IsZero(), time.Since(d.sent) < sureAfter && i.lastStepBefore(d.sent):
 			return true
 		}
@@ -487,7 +506,8 @@ func (s *durableStream) mayLackResult(i *invocation) bool {
 	return false
 }
 
-// lastStepBefore reports whether the task has taken no step since a time. The frame with which it is evicted doesn't count.
+// lastStepBefore reports whether the task has taken no step since a time. The frame with which it is evicted doesn't
+// count.
 func (i *invocation) lastStepBefore(at time.Time) bool { return !i.lastAnswered.After(at) }
 
 // sendCompletion tells the worker that a step has ended.
@@ -495,12 +515,13 @@ func (s *durableStream) sendCompletion(r *compatv1.DurableTaskEventLogEntryCompl
 	s.send(s.completionFrame(r))
 }
 
-// completionFrame returns the frame for the result of a step. If the worker can't receive such a large message, it gets an
-// error instead. Otherwise, its stream would break, with all its durable tasks, and again after each new connection.
+// completionFrame returns the frame for the result of a step. If the worker can't receive such a large message, it gets
+// an error instead. Otherwise, its stream would break, with all its durable tasks, and again after each new connection.
 func (s *durableStream) completionFrame(r *compatv1.DurableTaskEventLogEntryCompletedResponse) *compatv1.DurableTaskResponse {
 	frame := &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_EntryCompleted{EntryCompleted: r}}
 	if n := proto.Size(frame); n > s.cfg.MaxMessage {
-		text := "the result of the step has " + itoa(n) + " bytes, but workers can receive at most " + itoa(s.cfg.MaxMessage) + "; store large data elsewhere and return a reference to it"
+		text := "the result of the step has " + itoa(n) + " bytes, but workers can receive at most " + itoa(s.cfg.MaxMessage) +
+			"; store large data elsewhere and return a reference to it"
 		r.Payload, r.IsFailure, r.ErrorMessage = nil, true, &text
 	}
 	return frame
@@ -508,31 +529,34 @@ func (s *durableStream) completionFrame(r *compatv1.DurableTaskEventLogEntryComp
 
 // completionOf returns the frame with the result of a step. The payload is empty or a JSON object: anything else would
 // break the stream of some SDKs, with all tasks of the worker.
-func completionOf(i *invocation, x *state.DurableStep, w *state.Worker) *compatv1.DurableTaskEventLogEntryCompletedResponse {
-	r := &compatv1.DurableTaskEventLogEntryCompletedResponse{Ref: i.ref(x.Branch, x.Node)}
+func completionOf(i *invocation, step *state.DurableStep, w *state.Worker) *compatv1.DurableTaskEventLogEntryCompletedResponse {
+	r := &compatv1.DurableTaskEventLogEntryCompletedResponse{Ref: i.ref(step.Branch, step.Node)}
 	fail := func(text string) *compatv1.DurableTaskEventLogEntryCompletedResponse {
 		r.Payload, r.IsFailure, r.ErrorMessage = nil, true, &text
 		return r
 	}
 	switch {
-	case x.State == state.StepFailed: // also a wait whose events are too large
-		ended := &state.TaskRun{Status: state.Failed, Cause: x.Cause, Error: x.Error, Why: x.Why}
+	case step.State == state.StepFailed:
+		// A wait fails too if its events are too large.
+		ended := &state.TaskRun{Status: state.Failed, Cause: step.Cause, Error: step.Error, Why: step.Why}
 		return fail(call.ErrorText(ended))
-	case x.Kind == state.StepWait:
-		r.Payload = waitResult(x)
+	case step.Kind == state.StepWait:
+		r.Payload = waitResult(step)
 	default:
-		if r.Payload = childResult(x); r.Payload[0] != '{' && (w == nil || !strings.EqualFold(w.SDK, compat.SDKS_TYPESCRIPT.String())) {
-			return fail("the output of the child run " + string(x.Child) + " is not a JSON object, so the SDK of this worker cannot receive it")
+		r.Payload = childResult(step)
+		if r.Payload[0] != '{' && (w == nil || !strings.EqualFold(w.SDK, compat.SDKS_TYPESCRIPT.String())) {
+			return fail("the output of the child run " + string(step.Child) +
+				" is not a JSON object, so the SDK of this worker cannot receive it")
 		}
 	}
 	return r
 }
 
 // waitResult returns the data of the conditions that were met, by their keys.
-func waitResult(x *state.DurableStep) []byte {
+func waitResult(step *state.DurableStep) []byte {
 	met := map[string][]json.RawMessage{}
-	for k := range x.Conds {
-		c := &x.Conds[k]
+	for k := range step.Conds {
+		c := &step.Conds[k]
 		switch {
 		case c.State != state.CondMet:
 		case c.IsSleep():
@@ -542,35 +566,38 @@ func waitResult(x *state.DurableStep) []byte {
 		}
 	}
 	b, err := encodeResult(map[string]any{"CREATE": met})
-	if err != nil { // payloads of events were checked when they arrived
+	if err != nil {
+		// Payloads of events were checked when they arrived.
 		return []byte(`{"CREATE":{}}`)
 	}
 	return b
 }
 
 // childResult returns the output of a run with one task, or an object with the outputs of all its tasks.
-func childResult(x *state.DurableStep) []byte {
-	if len(x.Results) == 1 && x.Results[0].Task == "" {
-		if out := bytes.TrimSpace(x.Results[0].Data); len(out) > 0 && !bytes.Equal(out, []byte("null")) {
+func childResult(step *state.DurableStep) []byte {
+	if len(step.Results) == 1 && step.Results[0].Task == "" {
+		if out := bytes.TrimSpace(step.Results[0].Data); len(out) > 0 && !bytes.Equal(out, []byte("null")) {
 			return out
 		}
 		return []byte("{}")
 	}
 	out := map[string]json.RawMessage{}
-	for _, r := range x.Results {
-		if out[r.Task] = r.Data; len(r.Data) == 0 {
+	for _, r := range step.Results {
+		out[r.Task] = r.Data
+		if len(r.Data) == 0 {
 			out[r.Task] = json.RawMessage("{}")
 		}
 	}
 	b, err := encodeResult(out)
-	if err != nil { // outputs were checked when they were reported
+	if err != nil {
+		// Outputs were checked when they were reported.
 		return []byte("{}")
 	}
 	return b
 }
 
-// encodeResult encodes a value as JSON. Unlike json.Marshal, it doesn't replace characters such as < by escape sequences,
-// because results with HTML would become much larger.
+// encodeResult encodes a value as JSON. Unlike json.Marshal, it doesn't replace characters such as < by escape
+// sequences, because results with HTML would become much larger.
 func encodeResult(v any) ([]byte, error) {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)

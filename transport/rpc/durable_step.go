@@ -85,8 +85,10 @@ type invocationFields interface {
 
 // enqueue processes a frame of a task after all earlier frames of this task. It blocks while the stream has too many
 // queued frames.
-func (s *durableStream) enqueue(r *compatv1.DurableTaskRequest, of invocationFields, process func(*invocation, *compatv1.DurableTaskRequest)) {
-	task, count := of.GetDurableTaskExternalId(), of.GetInvocationCount()
+func (s *durableStream) enqueue(
+	r *compatv1.DurableTaskRequest, fields invocationFields, process func(*invocation, *compatv1.DurableTaskRequest),
+) {
+	task, count := fields.GetDurableTaskExternalId(), fields.GetInvocationCount()
 	id, err := input.ID("durable_task_external_id", task)
 	if err == nil && count < 1 {
 		err = input.Invalid("invocation_count", itoa(count), "must be at least 1", "")
@@ -95,11 +97,13 @@ func (s *durableStream) enqueue(r *compatv1.DurableTaskRequest, of invocationFie
 		err = input.OptionalName("request_id", r.GetRequestId())
 	}
 	if err != nil {
-		s.sendError(&compatv1.DurableEventLogEntryRef{DurableTaskExternalId: input.Shorten(task), InvocationCount: count}, err)
+		ref := &compatv1.DurableEventLogEntryRef{DurableTaskExternalId: input.Shorten(task), InvocationCount: count}
+		s.sendError(ref, err)
 		return
 	}
 	slots := min(1+proto.Size(r)/bytesPerSlot, maxQueuedFrames)
-	for range slots { // only this goroutine takes slots, so two frames can't wait for each other
+	// Only this goroutine takes slots, so two frames can't wait for each other.
+	for range slots {
 		select {
 		case s.slots <- struct{}{}:
 		case <-s.ctx.Done():
@@ -110,7 +114,8 @@ func (s *durableStream) enqueue(r *compatv1.DurableTaskRequest, of invocationFie
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	i.lastFrame = time.Now()
-	if i.frames = append(i.frames, queuedFrame{r, process, slots}); len(i.frames) == 1 {
+	i.frames = append(i.frames, queuedFrame{r, process, slots})
+	if len(i.frames) == 1 {
 		s.working.Go(func() { s.processFrames(i) })
 	}
 }
@@ -128,7 +133,8 @@ func (s *durableStream) processFrames(i *invocation) {
 			<-s.slots
 		}
 		s.mu.Lock()
-		i.frames[0] = queuedFrame{} // the frame can be large
+		// Release the frame, which can be large.
+		i.frames[0] = queuedFrame{}
 		i.frames = i.frames[1:]
 		done := len(i.frames) == 0
 		s.mu.Unlock()
@@ -138,9 +144,9 @@ func (s *durableStream) processFrames(i *invocation) {
 	}
 }
 
-// propose checks a frame, builds its command with prepare, and proposes the command. It waits through elections. If the step
-// was refused, it sends the worker an answer that says so, and returns false. After a broken connection between nodes, the
-// command is sent again, and its id prevents that it is applied twice.
+// propose checks a frame, builds its command with prepare, and proposes the command. It waits through elections. If the
+// step was refused, it sends the worker an answer that says so, and returns false. After a broken connection between
+// nodes, the command is sent again, and its id prevents that it is applied twice.
 func (s *durableStream) propose(
 	i *invocation, r *compatv1.DurableTaskRequest, what string, prepare func(context.Context) (*limpetv1.Command, error),
 ) (res fsm.Result, ok bool) {
@@ -160,7 +166,8 @@ func (s *durableStream) propose(
 		return res, true
 	}
 	if s.ctx.Err() != nil {
-		return res, false // the stream has ended, so the worker knows that it gets no answer
+		// The stream has ended, so the worker knows that it gets no answer.
+		return res, false
 	}
 	if no, ok := errors.AsType[*fsm.Refusal](err); ok && (no.Code == fsm.CodeStale || no.Code == fsm.CodeDenied) {
 		s.sendStop(i, no.Error())
@@ -176,13 +183,14 @@ func (s *durableStream) propose(
 	return res, false
 }
 
-// checkSender returns a refusal if the sender of a frame may not take the step. This node may not have applied the assignment
-// yet, so it refuses only after it has caught up with the leader, for which it waits through elections.
+// checkSender returns a refusal if the sender of a frame may not take the step. This node may not have applied the
+// assignment yet, so it refuses only after it has caught up with the leader, for which it waits through elections.
 func (s *durableStream) checkSender(i *invocation, r *compatv1.DurableTaskRequest) error {
 	if s.refuseSender(i, r) == nil {
 		return nil
 	}
-	ctx, end := cpubudget.Fork(s.ctx) // otherwise, the wait would return the permit of a result that is being sent
+	// Without its own work in the budget, the wait would return the permit of a result that is being sent.
+	ctx, end := cpubudget.Fork(s.ctx)
 	defer end()
 	giveUp := time.Now().Add(stepTimeout)
 	for {
@@ -201,8 +209,9 @@ func (s *durableStream) checkSender(i *invocation, r *compatv1.DurableTaskReques
 	}
 }
 
-// refuseSender returns a refusal if, in the present state of this node, the task doesn't exist or belongs to another worker.
-// Waits and child runs can be expensive, so their attempt must still be running. Other frames can arrive after its end.
+// refuseSender returns a refusal if, in the present state of this node, the task doesn't exist or belongs to another
+// worker. Waits and child runs can be expensive, so their attempt must still be running. Other frames can arrive after
+// its end.
 func (s *durableStream) refuseSender(i *invocation, r *compatv1.DurableTaskRequest) error {
 	const field = "durable_task_external_id"
 	view := s.cfg.Backend.View()
@@ -212,7 +221,8 @@ func (s *durableStream) refuseSender(i *invocation, r *compatv1.DurableTaskReque
 		return refusal.New(fsm.CodeNotFound, field, string(i.task), cause.Because(cause.TaskRunUnknown))
 	case s.ownWorker(view, t.Worker) == nil:
 		return &fsm.Refusal{
-			Code: fsm.CodeDenied, Field: field, Got: string(i.task), Want: "the task run is not assigned to the worker that makes this call",
+			Code: fsm.CodeDenied, Field: field, Got: string(i.task),
+			Want: "the task run is not assigned to the worker that makes this call",
 			Hint: "only the worker that executes a task run can take its steps",
 		}
 	case (r.GetWaitFor() != nil || r.GetTriggerRuns() != nil) && (!t.Status.Held() || t.Attempt != i.attempt):
@@ -221,20 +231,23 @@ func (s *durableStream) refuseSender(i *invocation, r *compatv1.DurableTaskReque
 	return nil
 }
 
-// stepRequestID returns the id of the command for a frame. request is the id that the worker has given the frame, or empty.
-// If the worker sends the frame again with the same id, the command gets the same id too, and isn't applied again.
-func stepRequestID(tenant state.TenantID, i *invocation, request string) []byte {
-	if request == "" {
+// stepRequestID returns the id of the command for a frame. frameID is the id that the worker has given the frame, or
+// empty. If the worker sends the frame again with the same id, the command gets the same id too, and isn't applied
+// again.
+func stepRequestID(tenant state.TenantID, i *invocation, frameID string) []byte {
+	if frameID == "" {
 		id := make([]byte, stepRequestIDSize)
-		_, _ = rand.Read(id) // it never returns an error
+		// rand.Read never returns an error.
+		_, _ = rand.Read(id)
 		return id
 	}
-	sum := sha256.Sum256([]byte(string(tenant) + "/" + string(i.task) + "/" + itoa(i.attempt) + "/" + request))
+	sum := sha256.Sum256([]byte(string(tenant) + "/" + string(i.task) + "/" + itoa(i.attempt) + "/" + frameID))
 	return sum[:stepRequestIDSize]
 }
 
 func parseStepNumber(text string) int64 {
-	n, _ := strconv.ParseInt(text, 10, 64) // the state machine has written it
+	// The state machine has written the text, so it is a number.
+	n, _ := strconv.ParseInt(text, 10, 64)
 	return n
 }
 
@@ -252,7 +265,9 @@ func (s *durableStream) sendError(ref *compatv1.DurableEventLogEntryRef, err err
 // sendStop tells the worker that an invocation is over, so that it stops the task's function.
 func (s *durableStream) sendStop(i *invocation, why string) {
 	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_ServerEvict{
-		ServerEvict: &compatv1.DurableTaskServerEvictNotice{DurableTaskExternalId: string(i.task), InvocationCount: i.attempt + 1, Reason: why},
+		ServerEvict: &compatv1.DurableTaskServerEvictNotice{
+			DurableTaskExternalId: string(i.task), InvocationCount: i.attempt + 1, Reason: why,
+		},
 	}})
 }
 
@@ -261,7 +276,8 @@ func (s *durableStream) addWait(i *invocation, r *compatv1.DurableTaskRequest) {
 		m := r.GetWaitFor()
 		conditions, err := convertStepConditions(ctx, m.GetWaitForConditions())
 		return &limpetv1.Command{Kind: &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{
-			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Conditions: conditions, Label: input.Clean(input.Cut(m.GetLabel(), input.MaxName)),
+			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Conditions: conditions,
+			Label: input.Clean(input.Cut(m.GetLabel(), input.MaxName)),
 		}}}, err
 	})
 	if !ok {
@@ -288,7 +304,9 @@ func convertStepConditions(ctx context.Context, c *compatv1.DurableEventListener
 		if err := cmp.Or(checkConditionNames(field, p.GetBase()), input.OptionalName(field+".sleep_for", p.GetSleepFor())); err != nil {
 			return nil, err
 		}
-		d := &limpetv1.StepCondition{Key: p.GetBase().GetReadableDataKey(), Group: p.GetBase().GetOrGroupId(), SleepText: p.GetSleepFor()}
+		d := &limpetv1.StepCondition{
+			Key: p.GetBase().GetReadableDataKey(), Group: p.GetBase().GetOrGroupId(), SleepText: p.GetSleepFor(),
+		}
 		if length, err := time.ParseDuration(p.GetSleepFor()); err != nil || length > 0 {
 			if d.Sleep, err = parseTimeout(field+".sleep_for", p.GetSleepFor()); err != nil {
 				return nil, err
@@ -299,17 +317,22 @@ func convertStepConditions(ctx context.Context, c *compatv1.DurableEventListener
 	for i, p := range c.GetUserEventConditions() {
 		field := fmt.Sprintf("%suser_event_conditions[%d]", at, i)
 		d := &limpetv1.StepCondition{
-			Key: p.GetBase().GetReadableDataKey(), Group: p.GetBase().GetOrGroupId(), EventKey: p.GetUserEventKey(), EventScope: p.GetEventScope(),
+			Key: p.GetBase().GetReadableDataKey(), Group: p.GetBase().GetOrGroupId(),
+			EventKey: p.GetUserEventKey(), EventScope: p.GetEventScope(),
 		}
 		if err := cmp.Or(
-			checkConditionNames(field, p.GetBase()), input.Name(field+".user_event_key", d.GetEventKey()), input.OptionalName(field+".event_scope", d.GetEventScope()),
+			checkConditionNames(field, p.GetBase()),
+			input.Name(field+".user_event_key", d.GetEventKey()),
+			input.OptionalName(field+".event_scope", d.GetEventScope()),
 		); err != nil {
 			return nil, err
 		}
-		if p.GetConsiderEventsSince() != nil && d.GetEventScope() != "" { // earlier events count only with a scope, as in Hatchet
+		if p.GetConsiderEventsSince() != nil && d.GetEventScope() != "" {
+			// Earlier events count only with a scope, as in Hatchet.
 			d.Since = max(1, input.Nanos(p.GetConsiderEventsSince().AsTime()))
 		}
-		if d.Expression = p.GetBase().GetExpression(); d.GetExpression() == "true" {
+		d.Expression = p.GetBase().GetExpression()
+		if d.GetExpression() == "true" {
 			d.Expression = ""
 		}
 		out = append(out, d)
@@ -327,17 +350,20 @@ func convertStepConditions(ctx context.Context, c *compatv1.DurableEventListener
 }
 
 // convertChildren converts the child runs that a durable task starts.
-func (s *durableStream) convertChildren(ctx context.Context, i *invocation, children []*compatv1.TriggerWorkflowRequest) ([]*limpetv1.RunSpec, error) {
+func (s *durableStream) convertChildren(
+	ctx context.Context, i *invocation, children []*compatv1.TriggerWorkflowRequest,
+) ([]*limpetv1.RunSpec, error) {
 	if n := len(children); n == 0 || n > maxChildren {
-		return nil, input.Invalid("trigger_opts", itoa(n), "must have between 1 and "+itoa(maxChildren)+" runs", "start the others in further calls")
+		return nil, input.Invalid("trigger_opts", itoa(n), "must have between 1 and "+itoa(maxChildren)+" runs",
+			"start the others in further calls")
 	}
 	specs, size := make([]*limpetv1.RunSpec, len(children)), 0
-	for k, one := range children {
-		size += proto.Size(one)
+	for k, child := range children {
+		size += proto.Size(child)
 		if err := cpubudget.YieldIfLarge(ctx, size); err != nil {
 			return nil, err
 		}
-		spec, err := runSpec(fmt.Sprintf("trigger_opts[%d].", k), one, s.cfg.MaxMessage)
+		spec, err := runSpec(fmt.Sprintf("trigger_opts[%d].", k), child, s.cfg.MaxMessage)
 		if err != nil {
 			return nil, err
 		}
@@ -357,10 +383,14 @@ func (s *durableStream) addChildren(i *invocation, r *compatv1.DurableTaskReques
 	if !ok {
 		return
 	}
-	ack := &compatv1.DurableTaskEventTriggerRunsAckResponse{DurableTaskExternalId: string(i.task), InvocationCount: i.attempt + 1}
+	ack := &compatv1.DurableTaskEventTriggerRunsAckResponse{
+		DurableTaskExternalId: string(i.task), InvocationCount: i.attempt + 1,
+	}
 	for k := 0; k+2 < len(res.IDs); k += 3 {
 		branch, node := parseStepNumber(res.IDs[k]), parseStepNumber(res.IDs[k+1])
-		ack.RunEntries = append(ack.RunEntries, &compatv1.DurableTaskRunAckEntry{BranchId: branch, NodeId: node, WorkflowRunExternalId: res.IDs[k+2]})
+		ack.RunEntries = append(ack.RunEntries, &compatv1.DurableTaskRunAckEntry{
+			BranchId: branch, NodeId: node, WorkflowRunExternalId: res.IDs[k+2],
+		})
 	}
 	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_TriggerRunsAck{TriggerRunsAck: ack}})
 	for _, e := range ack.GetRunEntries() {
@@ -384,8 +414,9 @@ func (s *durableStream) addMemo(i *invocation, r *compatv1.DurableTaskRequest) {
 	}
 	ref := i.ref(parseStepNumber(res.IDs[0]), parseStepNumber(res.IDs[1]))
 	ack := &compatv1.DurableTaskEventMemoAckResponse{Ref: ref}
-	if x, found := s.cfg.Backend.View().DurableStep(i.task, ref.GetBranchId(), ref.GetNodeId()); found && x.State == state.StepDone {
-		ack.MemoAlreadyExisted, ack.MemoResultPayload = true, x.Results[0].Data
+	step, found := s.cfg.Backend.View().DurableStep(i.task, ref.GetBranchId(), ref.GetNodeId())
+	if found && step.State == state.StepDone {
+		ack.MemoAlreadyExisted, ack.MemoResultPayload = true, step.Results[0].Data
 	}
 	s.sendBuilt(len(ack.GetMemoResultPayload()), func() *compatv1.DurableTaskResponse {
 		return &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_MemoAck{MemoAck: ack}}
@@ -398,19 +429,22 @@ func (s *durableStream) addMemo(i *invocation, r *compatv1.DurableTaskRequest) {
 func (s *durableStream) setMemo(i *invocation, r *compatv1.DurableTaskRequest) {
 	ref, value := r.GetCompleteMemo().GetRef(), r.GetCompleteMemo().GetPayload()
 	if _, ok := s.propose(i, r, "remember a value in", func(context.Context) (*limpetv1.Command, error) {
-		if most := s.cfg.MaxMessage - memoAnswerSize; len(value) > most { // later attempts must be able to receive it
-			return nil, input.Invalid("payload", itoa(len(value)), "must be at most "+itoa(most)+" bytes", "store large data elsewhere and remember a reference to it")
+		if maxSize := s.cfg.MaxMessage - memoAnswerSize; len(value) > maxSize {
+			// Later attempts must be able to receive the value.
+			return nil, input.Invalid("payload", itoa(len(value)), "must be at most "+itoa(maxSize)+" bytes",
+				"store large data elsewhere and remember a reference to it")
 		}
 		return &limpetv1.Command{Kind: &limpetv1.Command_SetMemo{SetMemo: &limpetv1.SetMemo{
-			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Branch: ref.GetBranchId(), Node: ref.GetNodeId(), Value: value,
+			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt,
+			Branch: ref.GetBranchId(), Node: ref.GetNodeId(), Value: value,
 		}}}, nil
 	}); ok {
 		s.sendCompletion(&compatv1.DurableTaskEventLogEntryCompletedResponse{Ref: ref})
 	}
 }
 
-// setEvicting records whether the cluster is processing a request to evict the task. Meanwhile, the worker must not be told
-// that the invocation is over, because it waits for the answer to its request.
+// setEvicting records whether the cluster is processing a request to evict the task. Meanwhile, the worker must not be
+// told that the invocation is over, because it waits for the answer to its request.
 func (s *durableStream) setEvicting(i *invocation, on bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -427,12 +461,13 @@ func (s *durableStream) isEvicting(i *invocation) bool {
 func (s *durableStream) evict(i *invocation, r *compatv1.DurableTaskRequest) {
 	s.setEvicting(i, true)
 	if _, ok := s.propose(i, r, "evict", func(context.Context) (*limpetv1.Command, error) {
-		ended := int64(0)
+		endedSteps := int64(0)
 		if l, ok := s.cfg.Backend.View().DurableLog(i.task); ok {
-			ended = l.Ended
+			endedSteps = l.Ended
 		}
 		return &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: &limpetv1.EvictTask{
-			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, EndedSteps: ended, Unsure: s.mayLackResult(i),
+			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt,
+			EndedSteps: endedSteps, Unsure: s.mayLackResult(i),
 			Reason: request.CleanReason(r.GetEvictInvocation().GetReason()),
 		}}}, nil
 	}); !ok {
@@ -441,6 +476,8 @@ func (s *durableStream) evict(i *invocation, r *compatv1.DurableTaskRequest) {
 	}
 	s.forget(i)
 	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_EvictionAck{
-		EvictionAck: &compatv1.DurableTaskEvictionAckResponse{DurableTaskExternalId: string(i.task), InvocationCount: i.attempt + 1},
+		EvictionAck: &compatv1.DurableTaskEvictionAckResponse{
+			DurableTaskExternalId: string(i.task), InvocationCount: i.attempt + 1,
+		},
 	}})
 }

@@ -20,9 +20,9 @@ const (
 	startedByInterval = "interval"
 )
 
-// newBatchMessage returns the message that starts all members of a batch with one call of the task's function. It has no run
-// or task run id, because its payload contains the ids of all members. The worker's reports contain the id of the
-// batch.
+// newBatchMessage returns the message that starts all members of a batch with one call of the task's function. It has
+// no run or task run id, because its payload contains the ids of all members. The worker's reports contain the id of
+// the batch.
 func newBatchMessage(view state.View, members []*state.TaskRun, proof string) *compat.AssignedAction {
 	first := members[0]
 	run, task, ok := findTask(view, first)
@@ -39,7 +39,9 @@ func newBatchMessage(view state.View, members []*state.TaskRun, proof string) *c
 	a.BatchId = new(first.Batch.Batch)
 	a.BatchKey = new(limitstate.ShortValue(first.Batch.Group))
 	a.BatchStartPayload = &compat.BatchStartPayload{
-		TriggerReason: why, TriggerTime: timestamppb.New(time.Unix(0, first.AssignedWall)), ExpectedSize: int32(len(members)),
+		TriggerReason: why,
+		TriggerTime:   timestamppb.New(time.Unix(0, first.AssignedWall)),
+		ExpectedSize:  int32(len(members)),
 	}
 	var b bytes.Buffer
 	all := make([]int, len(members))
@@ -51,7 +53,9 @@ func newBatchMessage(view state.View, members []*state.TaskRun, proof string) *c
 		if !ok {
 			return "", nil
 		}
-		return string(members[i].ID), []byte(`{"payload":` + taskPayload(view, run, task, members[i]) + `,"workflow_run_id":` + string(jsonString(string(run.ID))) + `,"retry_count":` + strconv.Itoa(int(members[i].Attempt)) + `}`)
+		return string(members[i].ID), []byte(`{"payload":` + taskPayload(view, run, task, members[i]) +
+			`,"workflow_run_id":` + string(jsonString(string(run.ID))) +
+			`,"retry_count":` + strconv.Itoa(int(members[i].Attempt)) + `}`)
 	})
 	a.ActionPayload = b.String()
 	return a
@@ -88,10 +92,13 @@ func (s *session) startBatches(ctx context.Context, view state.View) error {
 
 func (s *session) dispatchBatch(ctx context.Context, view state.View, all []*state.TaskRun) error {
 	members := all[:0:0]
-	for _, t := range all { // a member that can't be sent must not block the other members
-		if a := newStartMessage(view, t, ""); a == nil {
+	// A member that can't be sent must not block the other members.
+	for _, t := range all {
+		single := newStartMessage(view, t, "")
+		if single == nil {
 			continue
-		} else if what := findInvalidUTF8(a); what != "" {
+		}
+		if what := findInvalidUTF8(single); what != "" {
 			if err := s.failUndeliverable(ctx, t, invalidUTF8Text(what)); err != nil {
 				return err
 			}
@@ -102,8 +109,9 @@ func (s *session) dispatchBatch(ctx context.Context, view state.View, all []*sta
 	if len(members) == 0 {
 		return nil
 	}
-	order := newBatchMessage(view, members, s.hub.attempts.Proof(view.Era(), state.TaskRunID(members[0].Batch.Batch), 0))
-	if n := proto.Size(order); n > s.hub.cfg.MaxMessage {
+	proof := s.hub.attempts.Proof(view.Era(), state.TaskRunID(members[0].Batch.Batch), 0)
+	action := newBatchMessage(view, members, proof)
+	if n := proto.Size(action); n > s.hub.cfg.MaxMessage {
 		for _, t := range members {
 			if err := s.failTooLarge(ctx, t, n); err != nil {
 				return err
@@ -115,7 +123,7 @@ func (s *session) dispatchBatch(ctx context.Context, view state.View, all []*sta
 	for _, t := range members {
 		s.hub.cfg.Metrics.AssignmentSent(t.Reason)
 	}
-	if err := s.stream.Send(order); err != nil {
+	if err := s.stream.Send(action); err != nil {
 		return err
 	}
 	for _, t := range members {

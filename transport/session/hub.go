@@ -1,9 +1,7 @@
 // Package session serves the streams through which workers receive their tasks, and notifies subscribers of changed
 // runs.
 //
-// Notifications contain only ids. A session compares the worker's tasks in the state with those that it has sent, and
-// sends the difference. So notifications can be merged or repeated, and a worker that reconnects to any node needs no
-// special handling.
+// Start with the comments of the types session and [Hub].
 package session
 
 import (
@@ -47,7 +45,8 @@ type Config struct {
 }
 
 // DefaultRedeliverAfter is how long a node waits before it sends a task to a worker again after the worker's connection
-// broke. Meanwhile, the worker can report through another node that it has started the task. Otherwise, it would run twice.
+// broke. Meanwhile, the worker can report through another node that it has started the task. Otherwise, it would run
+// twice.
 const DefaultRedeliverAfter = 2 * time.Second
 
 // Hub manages all sessions and subscriptions of this node and notifies them of changes.
@@ -55,17 +54,21 @@ const DefaultRedeliverAfter = 2 * time.Second
 // A session runs on the goroutine of its gRPC stream. When a session has ended, another goroutine reports this to the
 // cluster. [Hub.Close] waits for both. Each tenant whose runs are followed by metadata has one goroutine, which ends
 // with the last follower.
+//
+// mu protects the fields below it. [Hub.Wake] takes it while the state machine applies an entry, so its holders never
+// wait for a client or the cluster. mu and the lock of a metadataFeed are never held together. The lock of a [Watcher]
+// is taken after either of them.
 type Hub struct {
 	cfg         Config
 	attempts    *auth.AttemptProver
 	lastSession atomic.Int64
 
-	mu       sync.Mutex
-	sessions map[state.WorkerID]*session // newest session of each worker
-	watchers map[state.RunID]map[*Watcher]struct{}
-	feeds    map[state.TenantID]*metadataFeed // tenants whose runs are followed by metadata
-	gate     *EndSignal
-	stopped  bool
+	mu        sync.Mutex
+	sessions  map[state.WorkerID]*session // newest session of each worker
+	watchers  map[state.RunID]map[*Watcher]struct{}
+	feeds     map[state.TenantID]*metadataFeed // tenants whose runs are followed by metadata
+	endSignal *EndSignal
+	stopped   bool
 
 	background sync.WaitGroup // open sessions, and reports that a session has ended; Close waits for both
 	stop       chan struct{}  // closed when Close stops waiting
@@ -83,13 +86,13 @@ func NewHub(cfg Config) *Hub {
 		cfg.Wall = time.Now
 	}
 	return &Hub{
-		cfg:      cfg,
-		attempts: auth.NewAttemptProver(func() state.View { return cfg.Backend.View() }, cfg.Keys),
-		sessions: map[state.WorkerID]*session{},
-		watchers: map[state.RunID]map[*Watcher]struct{}{},
-		feeds:    map[state.TenantID]*metadataFeed{},
-		gate:     newGate(),
-		stop:     make(chan struct{}),
+		cfg:       cfg,
+		attempts:  auth.NewAttemptProver(func() state.View { return cfg.Backend.View() }, cfg.Keys),
+		sessions:  map[state.WorkerID]*session{},
+		watchers:  map[state.RunID]map[*Watcher]struct{}{},
+		feeds:     map[state.TenantID]*metadataFeed{},
+		endSignal: newEndSignal(),
+		stop:      make(chan struct{}),
 	}
 }
 
@@ -170,9 +173,9 @@ func (h *Hub) SetIsolated(isolated bool) {
 	switch {
 	case h.stopped:
 	case isolated:
-		h.gate.close(ErrIsolated)
-	case h.gate.closed():
-		h.gate = newGate()
+		h.endSignal.close(ErrIsolated)
+	case h.endSignal.closed():
+		h.endSignal = newEndSignal()
 	}
 }
 
@@ -181,7 +184,7 @@ func (h *Hub) Shutdown(reason string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.stopped = true
-	h.gate.close(errors.New(reason))
+	h.endSignal.close(errors.New(reason))
 }
 
 // Close calls Shutdown, and waits until the end of all sessions has been reported to the cluster. If ctx ends first,
@@ -202,15 +205,15 @@ func (h *Hub) Close(ctx context.Context) error {
 	}
 }
 
-// EndSignal returns the current [EndSignal], which tells a long stream when it must end. If this node accepts no streams, EndSignal
-// returns a status error.
+// EndSignal returns the current [EndSignal], which tells a long stream when it must end. If this node accepts no
+// streams, EndSignal returns a status error.
 func (h *Hub) EndSignal() (*EndSignal, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.gate.closed() {
-		return nil, h.gate.Err()
+	if h.endSignal.closed() {
+		return nil, h.endSignal.Err()
 	}
-	return h.gate, nil
+	return h.endSignal, nil
 }
 
 // IsStopped reports whether this node permanently accepts no more streams.
@@ -224,8 +227,8 @@ func (h *Hub) IsStopped() bool {
 func (h *Hub) openSession(st Stream) (*session, *EndSignal, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.gate.closed() {
-		return nil, nil, h.gate.Err()
+	if h.endSignal.closed() {
+		return nil, nil, h.endSignal.Err()
 	}
 	s := &session{
 		hub:          h,
@@ -239,9 +242,10 @@ func (h *Hub) openSession(st Stream) (*session, *EndSignal, error) {
 		close(old.superseded)
 	}
 	h.sessions[st.Worker] = s
-	h.background.Add(1) // removeSession calls Done
+	// removeSession calls Done.
+	h.background.Add(1)
 	h.cfg.Metrics.Sessions.Inc()
-	return s, h.gate, nil
+	return s, h.endSignal, nil
 }
 
 func (h *Hub) nextSessionID() state.SessionID {
@@ -263,15 +267,15 @@ func (h *Hub) removeSession(ctx context.Context, s *session, why cause.Code) {
 	h.background.Go(func() { h.reportStreamEnd(ctx, s, why) })
 }
 
-// EndSignal tells the streams of this node when they must end: because the node stops, or because it has lost the majority
-// of the cluster.
+// EndSignal tells the streams of this node when they must end: because the node stops, or because it has lost the
+// majority of the cluster.
 type EndSignal struct {
 	ctx    context.Context //nolint:containedctx // cancelled when streams must end
 	cancel context.CancelFunc
 	reason error // set before ctx is cancelled
 }
 
-func newGate() *EndSignal {
+func newEndSignal() *EndSignal {
 	g := &EndSignal{}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	return g

@@ -137,7 +137,7 @@ func childKey(run *state.Run) *string {
 // taskPayload returns the JSON object that a task receives. It copies the input and the outputs of the parents byte for
 // byte, because decoding and encoding them again would change large numbers.
 func taskPayload(view state.View, run *state.Run, task *definition.Task, t *state.TaskRun) string {
-	version, _ := view.Version(t.Version)
+	version := view.MustVersion(t.Version)
 	sdk := ""
 	if w, ok := view.Worker(t.Worker); ok {
 		sdk = w.SDK

@@ -52,17 +52,19 @@ func (l *sentAttempts) update(view state.View, w state.WorkerID) (unsent []*stat
 
 // endedByOther reports whether the cluster or a caller has ended an attempt, and not the worker itself. Then the worker
 // may still be working on it.
-func (was sentAttempt) endedByOther(t *state.TaskRun) bool {
+func (sent sentAttempt) endedByOther(t *state.TaskRun) bool {
 	switch {
 	case t.Status == state.Cancelled:
 		return true
 	case t.Status == state.Completed || t.Status == state.Skipped:
 		return false
-	case t.Requeues > was.requeues: // the worker didn't start the attempt in time
+	case t.Requeues > sent.requeues:
+		// The worker didn't start the attempt in time.
 		return true
-	default: // the attempt has failed: by a timeout, or by a report of the worker
+	default:
+		// The attempt has failed: by a timeout, or by a report of the worker.
 		return slices.ContainsFunc(t.Events(), func(e taskevent.Event) bool {
-			return e.Kind == taskevent.Failed && e.Cause == cause.ExecutionTimeout && e.Attempt == was.attempt
+			return e.Kind == taskevent.Failed && e.Cause == cause.ExecutionTimeout && e.Attempt == sent.attempt
 		})
 	}
 }

@@ -28,11 +28,12 @@ const (
 	heartbeatInterval = 4 * time.Second
 	// leaveTimeout limits how long the stream of a worker stays open after the worker has left the cluster.
 	leaveTimeout = 10 * time.Second
-	// durableReconnectTime is how long SDKs need to open their stream for the steps of durable tasks again. If a node dies,
-	// both streams of a worker usually break, and a step that a task takes before is lost.
+	// durableReconnectTime is how long SDKs need to open their stream for the steps of durable tasks again. If a node
+	// dies, both streams of a worker usually break, and a step that a task takes before is lost.
 	durableReconnectTime = 4 * time.Second
-	// evictedTaskDelay is how long a durable task that had to leave its worker is not sent to the same worker again. Hatchet's
-	// Go SDK stops the earlier invocation by the id of the task, so it could stop the next invocation instead.
+	// evictedTaskDelay is how long a durable task that had to leave its worker is not sent to the same worker again.
+	// Hatchet's Go SDK stops the earlier invocation by the id of the task, so it could stop the next invocation
+	// instead.
 	evictedTaskDelay = time.Second
 )
 
@@ -59,8 +60,42 @@ type Stream struct {
 	IsHeartbeat bool
 }
 
-// session is the state of one stream of a worker. Only the goroutine of the stream uses it, except for notify, which
-// any goroutine may call.
+// session serves one stream of a worker: it tells the worker which attempts to start and which to cancel.
+//
+// A session has no queue of messages. Whenever it wakes up, it compares the worker's attempts in the state with
+// sentAttempts, and sends the difference:
+//
+//	in the state   sent   message
+//	yes            no     start, unless the worker has already started the attempt
+//	yes            yes    none
+//	no             yes    cancel, unless the worker has ended the attempt itself
+//
+// So notifications carry no data and can be merged or repeated, a slow worker never blocks the state machine, and a
+// worker can reconnect to any node.
+//
+// [Hub.Serve] takes these steps:
+//
+//  1. It checks that the caller is the worker's process. Then openSession ends the worker's older session at this node.
+//  2. delayRedelivery records the attempts that an earlier stream may have delivered.
+//  3. attachToLease proposes the command AttachSession, which makes this session the holder of the worker's lease. An
+//     older session at another node sees this in the state, and ends.
+//  4. run calls sendTaskChanges after each notification. It returns when the stream breaks, another session holds the
+//     lease, the lease is lost, or the node stops or loses the majority. If the worker has left the cluster,
+//     waitForClose gives it leaveTimeout to end the stream itself.
+//  5. removeSession proposes DetachSession in the background, unless the worker has a newer session at this node.
+//
+// These rules always hold:
+//
+//   - A session starts attempts only if its view of the state shows that it holds a live lease.
+//   - It sends each attempt at most once. A restore from a backup clears this record, because attempt numbers repeat.
+//   - It sends cancellations before starts, because a new attempt of the same task run may follow.
+//   - It fails an attempt that is too large or not valid UTF-8, because the message would break every new stream.
+//
+// Three timers hold back a start, for the reasons at [DefaultRedeliverAfter], durableReconnectTime and
+// evictedTaskDelay. Each wakes the session when it expires.
+//
+// A session has no lock. Only the goroutine of the stream changes its fields, and other goroutines only signal through
+// wake and superseded. The session holds no lock of the [Hub] while it sends or proposes.
 type session struct {
 	hub        *Hub
 	stream     Stream
@@ -79,11 +114,11 @@ type session struct {
 	// delivered them. It becomes nil after redeliverAfter. Then the session sends those attempts that the worker has
 	// not started.
 	maybeDelivered map[state.TaskRunID]int32
-	// evictedTasks contains the durable tasks that had to leave the worker, and when. The worker can get them again after
-	// evictedTaskDelay.
+	// evictedTasks contains the durable tasks that had to leave the worker, and when. The worker can get them again
+	// after evictedTaskDelay.
 	evictedTasks map[state.TaskRunID]time.Time
-	// durableTasksAt is the time from which the worker gets new attempts of durable tasks. It is zero for the first stream of a
-	// process.
+	// durableTasksAt is the time from which the worker gets new attempts of durable tasks. It is zero for the first
+	// stream of a process.
 	durableTasksAt time.Time
 	// redeliverAfter is how long the session waits before it sends the attempts in maybeDelivered.
 	redeliverAfter time.Duration
@@ -98,22 +133,22 @@ func (h *Hub) Serve(ctx context.Context, st Stream) error {
 			return no
 		}
 	}
-	s, gate, err := h.openSession(st)
+	s, endSignal, err := h.openSession(st)
 	if err != nil {
 		return err
 	}
 	h.cfg.Backend.RecordHeartbeat(st.Worker)
 	s.delayRedelivery(h.cfg.Backend.View(), h.cfg.RedeliverAfter)
-	within, stop := gate.Context(ctx)
+	sessionCtx, stop := endSignal.Context(ctx)
 	defer stop()
-	if err = s.attachToLease(within); err == nil {
+	if err = s.attachToLease(sessionCtx); err == nil {
 		if st.Opened != nil {
 			st.Opened()
 		}
 		h.cfg.Logger.Debug("session opened", "worker", st.Worker, "session", s.id)
-		err = s.run(within)
+		err = s.run(sessionCtx)
 	}
-	err = gate.Reason(err)
+	err = endSignal.Reason(err)
 	h.cfg.Logger.Debug("session ended", "worker", st.Worker, "session", s.id, "reason", err)
 	h.removeSession(ctx, s, streamEndCause(ctx))
 	return err
@@ -123,11 +158,17 @@ func (h *Hub) Serve(ctx context.Context, st Stream) error {
 // them again only after wait, so that the worker can first report that it has started them. If the earlier stream has
 // ended, the time counts from its end, because the worker could report through another node since then.
 func (s *session) delayRedelivery(view state.View, wait time.Duration) {
-	s.maybeDelivered, s.redeliverAfter, s.era = unstartedAttempts(view, s.stream.Worker), wait, view.Era()
-	if w, ok := view.Worker(s.stream.Worker); ok && w.Lease.Session != "" {
+	s.maybeDelivered = unstartedAttempts(view, s.stream.Worker)
+	s.redeliverAfter = wait
+	s.era = view.Era()
+	w, ok := view.Worker(s.stream.Worker)
+	if !ok {
+		return
+	}
+	if w.Lease.Session != "" {
 		s.durableTasksAt = time.Now().Add(durableReconnectTime)
 	}
-	if w, ok := view.Worker(s.stream.Worker); ok && w.Lease.State == state.LeaseSuspect {
+	if w.Lease.State == state.LeaseSuspect {
 		s.redeliverAfter = max(0, wait-view.Now().Sub(w.Lease.Since))
 	}
 }
@@ -161,12 +202,13 @@ func (s *session) notify() {
 
 // attachToLease makes this session the holder of the worker's lease.
 func (s *session) attachToLease(ctx context.Context) error {
-	res, err := s.hub.cfg.Backend.ProposeWithin(ctx, attachTimeout, &limpetv1.Command{Kind: &limpetv1.Command_AttachSession{
+	cmd := &limpetv1.Command{Kind: &limpetv1.Command_AttachSession{
 		AttachSession: &limpetv1.AttachSession{
 			WorkerId: string(s.stream.Worker), Node: string(s.hub.cfg.Backend.Name()), Session: string(s.id),
 			Token: s.stream.Caller.Token, Incarnation: s.stream.Caller.Incarnation,
 		},
-	}})
+	}}
+	res, err := s.hub.cfg.Backend.ProposeWithin(ctx, attachTimeout, cmd)
 	if err != nil {
 		return apierror.Unavailable("open the stream of worker %q: %w: %s", s.stream.Worker, ErrNotConfirmed, err.Error())
 	}
@@ -250,32 +292,36 @@ func (s *session) sendTaskChanges(ctx context.Context) error {
 	return s.startBatches(ctx, view)
 }
 
-// clearAfterRestore makes the session forget which attempts it has sent if the cluster was restored from a backup since then,
-// because attempt numbers repeat after that. The parameter now is the current era.
-func (s *session) clearAfterRestore(now int64) {
-	if s.era != now {
-		s.era, s.maybeDelivered, s.sentAttempts = now, nil, nil
+// clearAfterRestore makes the session forget which attempts it has sent if the cluster was restored from a backup since
+// then, because attempt numbers repeat after that.
+func (s *session) clearAfterRestore(currentEra int64) {
+	if s.era != currentEra {
+		s.era = currentEra
+		s.maybeDelivered = nil
+		s.sentAttempts = nil
 	}
 }
 
-// startAttempt sends an attempt that this stream has not sent yet, unless the attempt must wait. Members of a batch are not sent
-// at once, but added to batchedTasks. If the attempt is running, it was delivered on an earlier stream, so startAttempt
-// only records it.
+// startAttempt sends an attempt that this stream has not sent yet, unless the attempt must wait. Members of a batch are
+// not sent at once, but added to batchedTasks. If the attempt is running, it was delivered on an earlier stream, so
+// startAttempt only records it.
 func (s *session) startAttempt(ctx context.Context, view state.View, t *state.TaskRun) error {
 	if at, ok := s.evictedTasks[t.ID]; ok {
 		if time.Since(at) < evictedTaskDelay {
-			return nil // the timer that cancelEndedAttempts has started calls notify
+			// The timer that cancelEndedAttempts has started calls notify.
+			return nil
 		}
 		delete(s.evictedTasks, t.ID)
 	}
 	if t.Status == state.Assigned && time.Now().Before(s.durableTasksAt) && view.Task(t).Durable {
 		return nil
 	}
-	if attempt, doubtful := s.maybeDelivered[t.ID]; doubtful && attempt == t.Attempt && t.Status == state.Assigned {
+	if attempt, ok := s.maybeDelivered[t.ID]; ok && attempt == t.Attempt && t.Status == state.Assigned {
 		return nil
 	}
 	switch {
 	case t.Status != state.Assigned:
+		// The worker has started the attempt.
 	case t.Batch != nil:
 		s.batchedTasks = append(s.batchedTasks, t)
 	default:
@@ -293,7 +339,8 @@ func (s *session) dispatch(ctx context.Context, view state.View, t *state.TaskRu
 	}
 	action := newStartMessage(view, t, s.hub.attempts.Proof(view.Era(), t.ID, t.Attempt))
 	if action == nil {
-		return nil // nothing to send, because the run has been deleted
+		// Nothing to send, because the run has been deleted.
+		return nil
 	}
 	if n := proto.Size(action); n > s.hub.cfg.MaxMessage {
 		return s.failTooLarge(ctx, t, n)
@@ -322,13 +369,13 @@ func (s *session) failTooLarge(ctx context.Context, t *state.TaskRun, size int) 
 // failUndeliverable fails an attempt that can't be sent to its worker. Otherwise, each new stream of the worker would
 // try to send it, and break.
 func (s *session) failUndeliverable(ctx context.Context, t *state.TaskRun, why string) error {
-	_, err := s.hub.cfg.Backend.ProposeWithin(ctx, attachTimeout, &limpetv1.Command{Kind: &limpetv1.Command_ReportFailed{
+	cmd := &limpetv1.Command{Kind: &limpetv1.Command_ReportFailed{
 		ReportFailed: &limpetv1.ReportFailed{
 			TenantId: string(t.Tenant), TaskRunId: string(t.ID), Attempt: t.Attempt,
 			Error: why, NoRetry: true, Era: s.era,
 		},
-	}})
-	if err != nil {
+	}}
+	if _, err := s.hub.cfg.Backend.ProposeWithin(ctx, attachTimeout, cmd); err != nil {
 		return apierror.Unavailable("fail task run %q, which cannot be delivered: %v", t.ID, err)
 	}
 	return nil
@@ -336,27 +383,29 @@ func (s *session) failUndeliverable(ctx context.Context, t *state.TaskRun, why s
 
 // cancelEndedAttempts tells the worker to cancel the attempts that it must no longer work on.
 func (s *session) cancelEndedAttempts(view state.View, w *state.Worker, ended []sentAttempt) error {
-	maps.DeleteFunc(s.evictedTasks, func(_ state.TaskRunID, at time.Time) bool { return time.Since(at) >= evictedTaskDelay })
-	cancelledBatches := map[string]bool{} // by batch id
-	for _, was := range ended {
-		id := was.task
+	maps.DeleteFunc(s.evictedTasks, func(_ state.TaskRunID, evictedAt time.Time) bool {
+		return time.Since(evictedAt) >= evictedTaskDelay
+	})
+	cancelledBatchIDs := map[string]bool{}
+	for _, sent := range ended {
+		id := sent.task
 		if l, ok := view.DurableLog(id); ok && l.Evictions > 0 {
 			s.evictedTasks[id] = time.Now()
 			time.AfterFunc(evictedTaskDelay, s.notify)
 		}
 		t, ok := view.TaskRun(id)
 		// A Ruby worker is not told, because its SDK would start the task instead of cancelling it.
-		if !ok || !was.endedByOther(t) || strings.EqualFold(w.SDK, compat.SDKS_RUBY.String()) {
+		if !ok || !sent.endedByOther(t) || strings.EqualFold(w.SDK, compat.SDKS_RUBY.String()) {
 			continue
 		}
-		action := newCancelMessage(view, t, was.attempt)
+		action := newCancelMessage(view, t, sent.attempt)
 		// A worker can only cancel a whole batch, so it is told only when all members of the batch have ended.
-		if action == nil || cancelledBatches[was.batch] || view.BatchIsRunning(was.batch) {
+		if action == nil || cancelledBatchIDs[sent.batch] || view.BatchIsRunning(sent.batch) {
 			continue
 		}
-		if was.batch != "" {
-			cancelledBatches[was.batch] = true
-			setBatchID(action, was.batch)
+		if sent.batch != "" {
+			cancelledBatchIDs[sent.batch] = true
+			setBatchID(action, sent.batch)
 		}
 		if err := s.stream.Send(action); err != nil {
 			return err
@@ -413,9 +462,11 @@ func (h *Hub) reportStreamEnd(ctx context.Context, s *session, why cause.Code) {
 		case <-ctx.Done():
 		}
 	}()
-	cmd := fsm.ForLevel(h.cfg.Backend.View(), &limpetv1.Command{Kind: &limpetv1.Command_DetachSession{DetachSession: &limpetv1.DetachSession{
+	detach := &limpetv1.DetachSession{
 		WorkerId: string(s.stream.Worker), Session: string(s.id), Why: fsm.ReasonToProto(cause.Because(why)),
-	}}})
+	}
+	cmd := &limpetv1.Command{Kind: &limpetv1.Command_DetachSession{DetachSession: detach}}
+	cmd = fsm.ForLevel(h.cfg.Backend.View(), cmd)
 	for {
 		_, err := h.cfg.Backend.ProposeWithin(ctx, detachTimeout, cmd)
 		if err == nil {
