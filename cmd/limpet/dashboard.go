@@ -19,10 +19,9 @@ import (
 
 // newDashboard creates the web dashboard, which the HTTP port of the node serves.
 func (p *program) newDashboard(verifier *auth.Verifier) *dashboard.Dashboard {
-	const hold = 8 * time.Second
 	cfg := dashboard.Config{
 		Node: p.node, Calls: p.grpc, Verifier: verifier, Keys: p.keys, Now: p.wallClock, Files: web.Dist(), URL: p.settings.ServerURL, Version: version(), OldestWait: p.timeline.OldestWait,
-		OIDC: p.oidc, Cluster: &call.Cluster{Backend: p.node, LeaderTimeout: hold, ReadTimeout: hold}, Logger: p.log.Named("dashboard"),
+		OIDC: p.oidc, Cluster: &call.Cluster{Backend: p.node}, Logger: p.log.Named("dashboard"),
 	}
 	if p.devClusterDir != "" {
 		cfg.Lab = &devLab{dir: p.devClusterDir, self: p.settings.Name}

@@ -72,11 +72,8 @@ func New(cfg Config) *Service {
 	if cfg.Timeline == nil {
 		cfg.Timeline = timeline.New(cfg.Now)
 	}
-	return &Service{cfg: cfg, calls: &call.Cluster{Backend: cfg.Backend, LeaderTimeout: callTimeout, ReadTimeout: callTimeout, Logger: cfg.Logger}}
+	return &Service{cfg: cfg, calls: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}}
 }
-
-// callTimeout limits how long a call waits for the leader or for other nodes.
-const callTimeout = 15 * time.Second
 
 // view returns the current state with the current time. The clock in the state itself stands still between two changes,
 // so ages and remaining times would be wrong.

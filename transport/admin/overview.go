@@ -167,6 +167,9 @@ func (s *Service) addNodes(ctx context.Context, out *limpetv1.GetOverviewRespons
 	slices.SortFunc(out.GetNodes(), compareNodeNames)
 }
 
+// nodeStatusTimeout limits how long the overview waits for the status of the other nodes.
+const nodeStatusTimeout = 15 * time.Second
+
 // nodeStatuses returns the status of all nodes. It requests the status again if the last request is older than
 // [maxNodeStatusAge].
 func (s *Service) nodeStatuses(ctx context.Context) []clusterapi.NodeStatus {
@@ -179,7 +182,7 @@ func (s *Service) nodeStatuses(ctx context.Context) []clusterapi.NodeStatus {
 	if time.Since(asked) < maxNodeStatusAge {
 		return list
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout) // go on if this caller disconnects, because other callers wait for the result too
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), nodeStatusTimeout) // go on if this caller disconnects, because other callers wait for the result too
 	defer cancel()
 	if s.cfg.Nodes != nil {
 		list = s.cfg.Nodes(ctx)

@@ -161,7 +161,7 @@ func TestCallsWithoutLeaderEndInTime(t *testing.T) {
 					t.Errorf("got %v, %v; want an explanation that may be outdated", got, err)
 				}
 			})
-			testkit.Takes(t, 15*time.Second, func() {
+			testkit.Takes(t, 8*time.Second, func() {
 				_, err := pause()
 				transporttest.WantError(t, err, transporttest.Error{Code: codes.Unavailable})
 			})

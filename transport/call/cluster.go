@@ -20,15 +20,22 @@ import (
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
+const (
+	// LeaderTimeout is how long a change waits for a leader, in all services. An election takes up to about 2 s, so
+	// several fit. The node must answer before its clients give up: a stopping SDK waits 10 s for its last HTTP call,
+	// SDKs give up other calls after 8 to 13 s, and the command line and the dashboard after 15 s.
+	LeaderTimeout = 8 * time.Second
+	// ReadTimeout is how long a read waits for the confirmation that this node is up to date, in all services. It is
+	// shorter, because SDKs give up a heartbeat after 5 s.
+	ReadTimeout = 3 * time.Second
+)
+
 // ErrNotUpToDate means that a node could not make sure that it has applied all committed entries.
 var ErrNotUpToDate = errors.New("this node cannot confirm that its data is up to date")
 
 // Cluster proposes commands to the cluster and reads its state, through one node.
 type Cluster struct {
 	Backend clusterapi.Backend
-	// LeaderTimeout is how long a change waits for a leader, and ReadTimeout how long a read waits for the confirmation
-	// that this node is up to date.
-	LeaderTimeout, ReadTimeout time.Duration
 	// Logger receives the warnings about requests. It can be nil.
 	Logger hclog.Logger
 
@@ -63,7 +70,7 @@ func (d *Cluster) Propose(ctx context.Context, what string, cmd fsm.Command) (fs
 	if fsm.TraitsOf(cmd).Report == fsm.NoReport {
 		request.SetID(ctx, cmd)
 	}
-	return d.ProposeFor(ctx, what, d.LeaderTimeout, cmd)
+	return d.ProposeFor(ctx, what, LeaderTimeout, cmd)
 }
 
 // ProposeFor is like Propose, for a command that already has a request id or needs none. It waits for a leader until timeout.
@@ -83,7 +90,7 @@ func (d *Cluster) ProposeFor(ctx context.Context, what string, timeout time.Dura
 // WaitUpToDate waits until this node has applied everything that was committed when the call began.
 func (d *Cluster) WaitUpToDate(ctx context.Context) error {
 	return cpubudget.Wait(ctx, func() error {
-		ctx, cancel := context.WithTimeout(ctx, d.ReadTimeout)
+		ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 		defer cancel()
 		if err := d.Backend.Barrier(ctx); err != nil {
 			return apierror.Unavailable("%w: %s", ErrNotUpToDate, err.Error())

@@ -137,7 +137,7 @@ func definition(t *testing.T) []byte {
 // node. Reports of workers get no ids, because the state machine ignores reports about attempts that have ended.
 func TestRepeatedCallReusesCommandIDs(t *testing.T) {
 	n := &laggingNode{}
-	d := &call.Cluster{Backend: n, LeaderTimeout: time.Minute}
+	d := &call.Cluster{Backend: n}
 	cancel := func() fsm.Command { return &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{}} }
 	report := func() fsm.Command {
 		return &limpetv1.Command{Kind: &limpetv1.Command_ReportStarted{ReportStarted: &limpetv1.ReportStarted{}}}
@@ -157,8 +157,8 @@ func TestRepeatedCallReusesCommandIDs(t *testing.T) {
 	if id := n.proposed[2].GetRequestId(); len(id) != 0 {
 		t.Errorf("a report got the command id %x", id)
 	}
-	if n.timeout != time.Minute {
-		t.Errorf("a change waited for a leader for %v, want 1m", n.timeout)
+	if n.timeout != call.LeaderTimeout {
+		t.Errorf("a change waited for a leader for %v, want %v", n.timeout, call.LeaderTimeout)
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/uuid"
@@ -53,7 +52,7 @@ type eventCluster struct {
 func newEventCluster(t *testing.T, cfg transporttest.Config) *eventCluster {
 	t.Helper()
 	c := transporttest.New(t, cfg)
-	return &eventCluster{c, t, c.Nodes[0].Client(t), &call.Cluster{Backend: c.Nodes[0], LeaderTimeout: time.Minute, ReadTimeout: time.Minute}}
+	return &eventCluster{c, t, c.Nodes[0].Client(t), &call.Cluster{Backend: c.Nodes[0]}}
 }
 
 // putWorkflow registers a workflow with one task that the event key triggers.

@@ -27,7 +27,7 @@ func TestTenantFindsOnlyItsOwnObjects(t *testing.T) {
 		c := transporttest.New(t, transporttest.Config{})
 		client := c.Nodes[0].Client(t)
 		client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{Name: "w", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "w", Action: "w:w"}}})
-		d, ctx := &call.Cluster{Backend: c.Nodes[0], LeaderTimeout: time.Minute, ReadTimeout: time.Minute}, transporttest.Context(t)
+		d, ctx := &call.Cluster{Backend: c.Nodes[0]}, transporttest.Context(t)
 		must := func(err error) {
 			t.Helper()
 			if err != nil {
@@ -102,7 +102,7 @@ func TestTenantInfoReportsUsage(t *testing.T) {
 			}
 		}
 		client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w"})
-		d := &call.Cluster{Backend: c.Nodes[0], LeaderTimeout: time.Minute, ReadTimeout: time.Minute}
+		d := &call.Cluster{Backend: c.Nodes[0]}
 		ctx := auth.WithClaims(transporttest.Context(t), &auth.Claims{Tenant: c.Tenant})
 		limits := &limpetv1.TenantLimits{LiveRuns: new(int64(1)), LiveBytes: new(int64(2)), NewRuns: new(int64(3))}
 		second, err := d.CreateTenant(ctx, "", "second", limits)

@@ -61,7 +61,7 @@ func newTestClusterWith(t *testing.T, change func(*dashboard.Config)) *testClust
 	for _, n := range b.cluster.Nodes {
 		n.WaitReady(t)
 		cfg := dashboard.Config{
-			Node: n, Calls: n.Server(), Verifier: n.Verifier, Now: b.cluster.Wall, Version: "v1", Cluster: &call.Cluster{Backend: n, LeaderTimeout: transporttest.Timeout},
+			Node: n, Calls: n.Server(), Verifier: n.Verifier, Now: b.cluster.Wall, Version: "v1", Cluster: &call.Cluster{Backend: n},
 			Files: fstest.MapFS{"index.html": {Data: []byte("<!doctype html>")}, "app.js": {Data: []byte(strings.Repeat("let a;", 100))}},
 		}
 		change(&cfg)

@@ -41,11 +41,6 @@ const (
 	// allows the same input as gRPC, and the JSON around it.
 	maxBodySize    = 1 << 20
 	maxPayloadSize = grpcserver.DefaultMaxMessage + 1<<16
-	// leaderTimeout is how long a write waits for a leader. It must be shorter than 10 s, because a stopping SDK waits
-	// only this long for its last call.
-	leaderTimeout = 8 * time.Second
-	// readTimeout is how long a read waits for the confirmation that this node is up to date.
-	readTimeout = 3 * time.Second
 	// maxWebhookLookups limits how often per second a node asks the leader for webhooks that it does not know.
 	maxWebhookLookups = 20
 )
@@ -125,7 +120,7 @@ func New(cfg Config) http.Handler {
 	if cfg.Logger == nil {
 		cfg.Logger = hclog.NewNullLogger()
 	}
-	s := &server{Config: cfg, calls: &call.Cluster{Backend: cfg.Backend, LeaderTimeout: leaderTimeout, ReadTimeout: readTimeout, Logger: cfg.Logger}, clusterStatus: newStatusCache(cfg.Backend), webhookLimits: inbound.NewRateLimiter(), webhookLookups: rate.NewLimiter(maxWebhookLookups, maxWebhookLookups), unverifiedBodies: semaphore.NewWeighted(maxUnverifiedBytes)}
+	s := &server{Config: cfg, calls: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}, clusterStatus: newStatusCache(cfg.Backend), webhookLimits: inbound.NewRateLimiter(), webhookLookups: rate.NewLimiter(maxWebhookLookups, maxWebhookLookups), unverifiedBodies: semaphore.NewWeighted(maxUnverifiedBytes)}
 	mux := http.NewServeMux()
 	patterns := s.registerRoutes(mux.HandleFunc)
 	mux.HandleFunc("/", s.notFound)

@@ -279,7 +279,7 @@ func TestHeaderOfRegistrationSetsCleanupWorkflow(t *testing.T) {
 }
 
 func TestCleanupWorkflowsApplyAfterTheUpgrade(t *testing.T) {
-	for _, election := range []time.Duration{0, 15 * time.Second} { // a command waits 10 s for a leader
+	for _, election := range []time.Duration{0, 15 * time.Second} { // a command waits 8 s for a leader
 		testkit.Within(t, time.Minute+election+time.Second, func(t *testing.T) {
 			f := newFixtureWith(t, transporttest.Config{Level: 5})
 			cleanups := map[string]string{"v": "free", "w": "drop", "x": "free"}

@@ -29,12 +29,6 @@ import (
 )
 
 const (
-	// DefaultLeaderTimeout is how long a call waits for a leader. SDKs give up after 8 to 13 seconds, and most
-	// elections are much shorter.
-	DefaultLeaderTimeout = 10 * time.Second
-	// DefaultReadTimeout is how long a read waits for the confirmation that this node is up to date. SDKs give up a
-	// heartbeat after 5 seconds.
-	DefaultReadTimeout = 3 * time.Second
 	// DefaultRegisterTimeout is how long a registration waits until no other process has the worker's identity. This is
 	// longer than the lease of a dead process lasts, and shorter than the 30 seconds after which SDKs give up.
 	DefaultRegisterTimeout = 25 * time.Second
@@ -64,9 +58,6 @@ type Config struct {
 	Logger  hclog.Logger
 	// MaxMessage limits payloads and results in bytes. 0 means [grpcserver.DefaultMaxMessage].
 	MaxMessage int
-	// LeaderTimeout is how long a call waits for a leader, and ReadTimeout how long a read waits for the confirmation
-	// that this node is up to date. 0 means [DefaultLeaderTimeout] and [DefaultReadTimeout].
-	LeaderTimeout, ReadTimeout time.Duration
 	// RegisterTimeout is how long a registration waits until no other process has the worker's identity. 0 means
 	// [DefaultRegisterTimeout].
 	RegisterTimeout time.Duration
@@ -95,17 +86,11 @@ func New(cfg Config) *Services {
 	if cfg.MaxMessage == 0 {
 		cfg.MaxMessage = grpcserver.DefaultMaxMessage
 	}
-	if cfg.LeaderTimeout == 0 {
-		cfg.LeaderTimeout = DefaultLeaderTimeout
-	}
-	if cfg.ReadTimeout == 0 {
-		cfg.ReadTimeout = DefaultReadTimeout
-	}
 	if cfg.RegisterTimeout == 0 {
 		cfg.RegisterTimeout = DefaultRegisterTimeout
 	}
 	return &Services{
-		cfg: cfg, cluster: &call.Cluster{Backend: cfg.Backend, LeaderTimeout: cfg.LeaderTimeout, ReadTimeout: cfg.ReadTimeout, Logger: cfg.Logger},
+		cfg: cfg, cluster: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger},
 		attempts: auth.NewAttemptProver(cfg.Backend.View, cfg.Keys), waitLimiter: newWaitLimiter(cfg.MaxAwaitedRuns),
 	}
 }

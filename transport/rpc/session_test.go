@@ -285,8 +285,8 @@ func TestCallsWaitForLeader(t *testing.T) {
 }
 
 func TestCallsWithoutLeaderTimeOut(t *testing.T) {
-	testkit.Within(t, 30*time.Millisecond, func(t *testing.T) { // three calls wait for 10 ms each
-		f := newFixtureWith(t, transporttest.Config{LeaderTimeout: 10 * time.Millisecond}, oneTaskWorkflow("w"))
+	testkit.Within(t, call.LeaderTimeout+2*call.ReadTimeout, func(t *testing.T) { // one change and two reads
+		f := newFixture(t, oneTaskWorkflow("w"))
 		f.cluster.SetLeader(false)
 		_, err := f.client.Workflows.TriggerWorkflow(transporttest.Context(t), triggerRequest("w", "{}"))
 		transporttest.WantError(t, err, transporttest.Unavailable(apierror.ErrUnknownOutcome, "workflow w"))

@@ -12,6 +12,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -63,9 +64,9 @@ func TestManyRunsInHistoryAreAnsweredWithoutPauses(t *testing.T) {
 }
 
 func TestSearchForUnknownRunsContinuesAfterEachElection(t *testing.T) {
-	const election = 4 * time.Second
+	const election = call.ReadTimeout + 3*time.Second
 	testkit.Within(t, 2*(election+searchInterval), func(t *testing.T) {
-		cluster, _, run := newRunInHistoryOf(t, transporttest.Config{LeaderTimeout: time.Second})
+		cluster, _, run := newRunInHistoryOf(t, transporttest.Config{})
 		s := subscribe(t, cluster.Nodes[0].Client(t))
 		for range 2 {
 			cluster.SetLeader(false)

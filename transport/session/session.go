@@ -16,11 +16,10 @@ import (
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 const (
-	// attachTimeout limits how long a new stream waits for a leader.
-	attachTimeout = 10 * time.Second
 	// detachTimeout limits how long the hub tries to report to the cluster that a session has ended.
 	detachTimeout    = 30 * time.Second
 	detachRetryDelay = 200 * time.Millisecond
@@ -208,7 +207,7 @@ func (s *session) attachToLease(ctx context.Context) error {
 			Token: s.stream.Caller.Token, Incarnation: s.stream.Caller.Incarnation,
 		},
 	}}
-	res, err := s.hub.cfg.Backend.ProposeWithin(ctx, attachTimeout, cmd)
+	res, err := s.hub.cfg.Backend.ProposeWithin(ctx, call.LeaderTimeout, cmd)
 	if err != nil {
 		return apierror.Unavailable("open the stream of worker %q: %w: %s", s.stream.Worker, ErrNotConfirmed, err.Error())
 	}
@@ -375,7 +374,7 @@ func (s *session) failUndeliverable(ctx context.Context, t *state.TaskRun, why s
 			Error: why, NoRetry: true, Era: s.era,
 		},
 	}}
-	if _, err := s.hub.cfg.Backend.ProposeWithin(ctx, attachTimeout, cmd); err != nil {
+	if _, err := s.hub.cfg.Backend.ProposeWithin(ctx, call.LeaderTimeout, cmd); err != nil {
 		return apierror.Unavailable("fail task run %q, which cannot be delivered: %v", t.ID, err)
 	}
 	return nil

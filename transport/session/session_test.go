@@ -21,6 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -308,7 +309,7 @@ func TestOtherProcessGetsNoStream(t *testing.T) {
 }
 
 func TestNewStreamWaitsForLeader(t *testing.T) {
-	const hold = 10 * time.Second
+	const hold = call.LeaderTimeout
 	testkit.Within(t, hold, func(t *testing.T) {
 		b := newTestNode(t, session.Config{})
 		w := b.registerWorker(&limpetv1.RegisterWorker{})

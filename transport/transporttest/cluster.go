@@ -43,8 +43,6 @@ type Config struct {
 	Decide func(state.View, state.Instant) []fsm.Command
 	// MaxMessage is the maximum size of messages in bytes, or 0 for the default.
 	MaxMessage int
-	// LeaderTimeout is how long calls wait for a leader, or 0 for the default.
-	LeaderTimeout time.Duration
 	// RegisterTimeout is how long a registration waits for the worker's identity, or 0 for the default.
 	RegisterTimeout time.Duration
 	// RedeliverAfter is how long a new session waits before it repeats task runs that an earlier session may have

@@ -75,7 +75,7 @@ func newNode(tb testing.TB, c *Cluster, name string) *Node {
 	})
 	rpc.New(rpc.Config{
 		Backend: n, Hub: n.Hub, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage,
-		LeaderTimeout: c.cfg.LeaderTimeout, ReadTimeout: c.cfg.LeaderTimeout, RegisterTimeout: c.cfg.RegisterTimeout, MaxAwaitedRuns: c.cfg.MaxAwaitedRuns,
+		RegisterTimeout: c.cfg.RegisterTimeout, MaxAwaitedRuns: c.cfg.MaxAwaitedRuns,
 	}).Register(n.server)
 	if c.cfg.Services != nil {
 		c.cfg.Services(n, n.server)
