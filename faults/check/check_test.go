@@ -78,6 +78,7 @@ var (
 	subscribedEvent     = ev{Kind: history.Subscribed, Run: "r", Client: "c"}
 	gaveUpEvent         = ev{Kind: history.GaveUp, Run: "r", Client: "c"}
 	replayEvent         = ev{Kind: history.Invoke, Op: history.OpReplay, Run: "r"}
+	replayedEvent       = ev{Kind: history.Replayed, Run: "r"}
 	restartedEvent      = ev{Kind: history.Restarted, Run: "r"}
 	releaseEvent        = ev{Kind: history.Invoke, Op: history.OpRelease, Run: "r"}
 	readCallEvent       = ev{Kind: history.Invoke, Op: history.OpRead, Run: "r", Call: "x"}
@@ -270,7 +271,16 @@ var plantedHistories = []struct {
 	}},
 	{"a late result", "I8b", "the result of a run (r c) came 30s late", history.History{subscribedEvent, withTime(runFinalEvent("1"), 30*time.Second), withTime(deliveredEvent("c", "1"), time.Minute)}},
 	{"a result of a run that was replayed", "I8b", "", history.History{
-		subscribedEvent, runFinalEvent("1"), assignedEvent("t", 1, "w"), withTime(runFinalEvent("1"), 50*time.Second), withTime(deliveredEvent("c", "1"), time.Minute),
+		subscribedEvent, runFinalEvent("1"), replayedEvent, withTime(runFinalEvent("1"), 50*time.Second), withTime(deliveredEvent("c", "1"), time.Minute),
+	}},
+	{"a result that is requested after a replay", "I8b", "", history.History{
+		runFinalEvent("1"), replayedEvent, subscribedEvent, withTime(runFinalEvent("1"), 50*time.Second), withTime(deliveredEvent("c", "1"), time.Minute),
+	}},
+	{"a result that was late before a replay", "I8b", "(r c) came 30s late", history.History{
+		subscribedEvent, runFinalEvent("1"), withTime(replayedEvent, 30*time.Second),
+	}},
+	{"a late result after a replay", "I8b", "(r c) came 50s late", history.History{
+		subscribedEvent, runFinalEvent("1"), replayedEvent, withTime(runFinalEvent("1"), 10*time.Second), withTime(deliveredEvent("c", "1"), time.Minute),
 	}},
 	{"a late order", "I8b", "the delivery of a task run (t 0 w)", history.History{workerAttachEvent, assignedEvent("t", 0, "w"), receivedEvent(time.Minute)}},
 	{"an order without a stream", "I8b", "", history.History{assignedEvent("t", 0, "w"), workerAttachEvent, receivedEvent(time.Minute)}},

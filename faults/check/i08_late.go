@@ -131,9 +131,14 @@ func (l *lateChecker) record(e history.Event) {
 		for _, client := range l.subscribers[e.Run] {
 			l.expect(e, expectation{result.description, e.Run, client})
 		}
+	case history.Replayed:
+		// A node can't send the old result after the replay, so the clients wait for the next end of the run. Their
+		// wait until the replay still counts.
+		delete(l.endedRuns, e.Run)
+		for _, client := range l.subscribers[e.Run] {
+			l.markFulfilled(e, expectation{result.description, e.Run, client})
+		}
 	case history.Assigned:
-		delete(l.endedRuns, e.Run) // a replay restarted the run
-		l.dropWhere(func(w expectation) bool { return w.description == result.description && w.subject == e.Run })
 		if l.connected[e.Worker] {
 			l.expect(e, order)
 		}

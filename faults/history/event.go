@@ -116,6 +116,9 @@ const (
 	Ended Kind = "state.ended"
 	// RunFinal records that Run ended with Status and Output.
 	RunFinal Kind = "state.final"
+	// Replayed records that Run had ended, and that a replay made it unfinished again. Run has no result until its next
+	// RunFinal.
+	Replayed Kind = "state.replayed"
 	// EndedAndReplayed records that Run ended and was replayed within one log entry, so that no observed state contains
 	// its end.
 	EndedAndReplayed Kind = "state.ended-and-replayed"

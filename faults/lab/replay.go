@@ -115,7 +115,7 @@ func (r *replayer) recordLease(v state.View, id state.WorkerID) {
 	}
 }
 
-// recordRun records changes of a run: its start, its pin, its assignments and its end.
+// recordRun records changes of a run: its start, its replay, its pin, its assignments and its end.
 func (r *replayer) recordRun(v state.View, run *state.Run) {
 	strategy := ""
 	if version, ok := v.Version(run.Version); ok {
@@ -124,6 +124,9 @@ func (r *replayer) recordRun(v state.View, run *state.Run) {
 	before, known := r.status[run.ID]
 	if !known {
 		r.recordCall(run)
+	}
+	if known && before.Final() && !run.Status.Final() {
+		r.add(history.Event{Kind: history.Replayed, Run: string(run.ID)})
 	}
 	for _, id := range run.Tasks { // an attempt must end before the next assignment is recorded
 		r.recordEnd(v, id)

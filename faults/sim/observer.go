@@ -251,6 +251,9 @@ func (d *entryDiff) recordChanges() {
 			} else if r.Restarts > old.Restarts {
 				d.pins = append(d.pins, history.Event{Kind: history.Restarted, Run: string(r.ID)})
 			}
+			if old != nil && old.Status.Final() && !r.Status.Final() {
+				d.ends = append(d.ends, history.Event{Kind: history.Replayed, Run: string(r.ID)})
+			}
 			if r.Status.Final() && (old == nil || !old.Status.Final() || old.FinishedAt != r.FinishedAt) {
 				d.finals = append(d.finals, history.Event{Kind: history.RunFinal, Run: string(r.ID), Status: r.Status.String(), Output: runOutcome(d.view, r)})
 			}
