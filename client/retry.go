@@ -19,7 +19,8 @@ import (
 const (
 	// maxPause limits the pause between two tries.
 	maxPause = time.Second
-	// tryTimeout limits one try at one node. A node holds a call for up to 10 s during an election.
+	// tryTimeout limits one try at one node. During an election, a node holds a call for up to 8 s, and a node of an
+	// older release for up to 10 s.
 	tryTimeout = 12 * time.Second
 )
 

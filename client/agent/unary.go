@@ -21,7 +21,8 @@ import (
 const (
 	// callTimeout limits a call for which the program has set no shorter deadline.
 	callTimeout = 60 * time.Second
-	// attemptTimeout limits one attempt. During an election, a node can hold a call for 10 seconds.
+	// attemptTimeout limits one attempt. During an election, a node can hold a call for up to 8 s, and a node of an older
+	// release for up to 10 s.
 	attemptTimeout = 12 * time.Second
 	// registerTimeout limits one attempt to register. The node holds the call until the identity of the worker is free.
 	registerTimeout = 28 * time.Second
