@@ -332,6 +332,7 @@ type busyNode struct {
 }
 
 func (n *busyNode) Standing() clusterapi.Standing { return clusterapi.Standing{Term: uint64(n.factor)} }
+
 func (n *busyNode) Load() clusterapi.Load {
 	return clusterapi.Load{Refused: 2 * n.factor, Repeats: 3 * n.factor}
 }
