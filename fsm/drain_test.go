@@ -237,3 +237,19 @@ func TestDrainDeadlinesPerEntryAreLimited(t *testing.T) {
 		}
 	}
 }
+
+// A drain ends as soon as the last task run leaves the worker, and not at the end of the command. Released logs depend
+// on this, but simulated scenarios hardly ever show the difference.
+func TestReplayThatCompletesDrainRemovesPin(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(`
+		workflow w SOFT a
+		worker one 1 w
+		trigger r w
+		worker two 1 w
+		drain one
+		replay r
+		? r.a => ASSIGNED attempt=1 on two LEAST_LOADED
+		? pin r => SOFT two (pinned anew) moves=1 overflows=0
+	`)
+}

@@ -345,9 +345,9 @@ func TestTasksWithoutWorkerDoNotBlockOthers(t *testing.T) {
 
 func TestRateKeysWithSpaces(t *testing.T) {
 	b := newRateLimitCluster(t, rateLimitedWorkflow{rates: []*limpetv1.RateLimit{{KeyExpression: "input.user", UnitsExpression: "1", LimitExpression: "1", Window: minuteWindow}}})
-	for run, user := range map[string]string{"a": "Jane Doe", "b": "Jane Roe", "c": "Jane"} {
-		b.triggerWithInput(run, "w", fmt.Sprintf(`{"user":%q}`, user))
-	}
+	b.triggerWithInput("a", "w", `{"user":"Jane Doe"}`)
+	b.triggerWithInput("b", "w", `{"user":"Jane Roe"}`)
+	b.triggerWithInput("c", "w", `{"user":"Jane"}`)
 	b.expectRunStates("ASSIGNED ASSIGNED ASSIGNED", "a", "b", "c")
 	verifyReplay(t, b)
 }
