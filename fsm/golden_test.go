@@ -2,6 +2,7 @@ package fsm_test
 
 import (
 	"bytes"
+	"flag"
 	"fmt"
 	"path/filepath"
 	"testing"
@@ -11,11 +12,13 @@ import (
 	"github.com/limpet-dev/limpet/internal/golden"
 )
 
+var logDir = flag.String("logs", "testdata/golden", "replay the recorded logs in this folder")
+
 // TestRecordedLogsLeadToTheSameState replays logs that earlier builds have recorded. An upgraded node does the same
 // with the log on its disk, and must reach the state of the other nodes. Never record a log again to make this test
 // pass: the effect of a command may only change with the level.
 func TestRecordedLogsLeadToTheSameState(t *testing.T) {
-	dirs, err := filepath.Glob("testdata/golden/level-*/*")
+	dirs, err := filepath.Glob(filepath.Join(*logDir, "level-*", "*"))
 	if err != nil || len(dirs) == 0 {
 		t.Fatalf("no recorded logs: %v", err)
 	}

@@ -13,7 +13,10 @@ import (
 	"github.com/limpet-dev/limpet/internal/golden"
 )
 
-var recordDir = flag.String("record", "", "write the logs of some scenarios into this folder")
+var (
+	recordDir = flag.String("record", "", "write the logs of some scenarios into this folder")
+	recordAll = flag.Bool("record-all", false, "with -record, write the log of every scenario")
+)
 
 // TestRecordLogs writes the logs of scenarios to files until they contain every kind of command. The tests of the state
 // machine replay these logs.
@@ -25,7 +28,7 @@ func TestRecordLogs(t *testing.T) {
 	for _, kind := range sim.CommandKinds() {
 		missing[kind] = true
 	}
-	for seed := *firstSeed; len(missing) > 0 && seed < *firstSeed+seedCount(); seed++ {
+	for seed := *firstSeed; (len(missing) > 0 || *recordAll) && seed < *firstSeed+seedCount(); seed++ {
 		p, log := sim.NewPlan(seed), &golden.Log{}
 		var last state.View
 		p.OnApplied = func(e *fsm.Entry, v state.View) {
@@ -46,7 +49,7 @@ func TestRecordLogs(t *testing.T) {
 				delete(missing, kind)
 			}
 		}
-		if found == 0 || out.Failed() {
+		if found == 0 && !*recordAll || out.Failed() {
 			continue
 		}
 		if len(log.Entries)%golden.HashEvery != 0 {
@@ -62,6 +65,9 @@ func TestRecordLogs(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Logf("%s: %d entries, %d kinds of command more", dir, len(log.Entries), found)
+	}
+	if *recordAll {
+		return
 	}
 	for kind := range missing {
 		t.Errorf("no scenario contained the command %s: play more -seeds", kind)
