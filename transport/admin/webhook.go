@@ -8,7 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/trigger"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
-	"github.com/limpet-dev/limpet/transport/inbound"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 // ListWebhooks returns the webhooks, sorted by name.
@@ -33,8 +33,8 @@ func (s *Service) ListWebhooks(ctx context.Context, r *limpetv1.ListWebhooksRequ
 
 func webhookInfo(t state.TenantID, x *trigger.Webhook) *limpetv1.WebhookInfo {
 	return &limpetv1.WebhookInfo{
-		Name: x.Name, Source: inbound.SourceName(x.Source), AuthType: inbound.AuthName(x.Auth.Type), EventKey: x.Key, Scope: x.Scope, Payload: string(x.Payload), Quiet: x.Quiet,
-		Path: inbound.Path(t, x.Name),
+		Name: x.Name, Source: webhooks.SourceName(x.Source), AuthType: webhooks.AuthName(x.Auth.Type), EventKey: x.Key, Scope: x.Scope, Payload: string(x.Payload), Quiet: x.Quiet,
+		Path: webhooks.Path(t, x.Name),
 	}
 }
 

@@ -17,8 +17,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/trigger"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
-	"github.com/limpet-dev/limpet/transport/inbound"
 	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 // Each value that the caller passes must be in the right field of the command.
@@ -135,7 +135,7 @@ func TestCreateWebhookKeepsAllFields(t *testing.T) {
 			t.Fatalf("%s: got %d commands and error %v, want 1 command", name, len(n.proposed), err)
 		}
 		got := n.proposed[0].GetPutWebhook()
-		if text, _, err := inbound.DecryptSecret(nil, &trigger.Webhook{ID: got.GetWebhookId(), Auth: trigger.WebhookAuth{Secret: got.GetAuth().GetSecret()}}); string(text) != c.text || err != nil {
+		if text, _, err := webhooks.DecryptSecret(nil, &trigger.Webhook{ID: got.GetWebhookId(), Auth: trigger.WebhookAuth{Secret: got.GetAuth().GetSecret()}}); string(text) != c.text || err != nil {
 			t.Errorf("%s: got secret %q, %v", name, text, err)
 		}
 		want := &limpetv1.PutWebhook{

@@ -17,7 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/secret"
-	"github.com/limpet-dev/limpet/transport/inbound"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 // maxSecretSize limits the password, key or secret of a webhook, in bytes.
@@ -44,7 +44,7 @@ func (d *Cluster) CreateWebhook(ctx context.Context, keys *secret.Keys, t state.
 	if c.WebhookId, err = NewID(); err != nil {
 		return nil, err
 	}
-	if c.Auth.Secret, err = inbound.EncryptSecret(keys, c.GetWebhookId(), text); err != nil {
+	if c.Auth.Secret, err = webhooks.EncryptSecret(keys, c.GetWebhookId(), text); err != nil {
 		return nil, err
 	}
 	return d.PutWebhook(ctx, t, c)
@@ -93,8 +93,8 @@ func setAuth(r *limpetv1.CreateWebhookRequest, c *limpetv1.PutWebhook) (string, 
 			return "", err
 		}
 		a.Algorithm, a.Encoding = limpetv1.WebhookAlgorithm(values[0]), limpetv1.WebhookEncoding(values[1])
-		needsHeader = !inbound.HasOwnHeaders(c.GetSource())
-		if _, err := inbound.SvixKey(text); err != nil && c.GetSource() == limpetv1.WebhookSource_WEBHOOK_SOURCE_SVIX {
+		needsHeader = !webhooks.HasOwnHeaders(c.GetSource())
+		if _, err := webhooks.SvixKey(text); err != nil && c.GetSource() == limpetv1.WebhookSource_WEBHOOK_SOURCE_SVIX {
 			return "", input.Invalid("secret", strconv.Itoa(len(text))+" bytes", "must be a Svix secret: whsec_ and at least 16 bytes in Base64", "")
 		}
 	case limpetv1.WebhookAuthType_WEBHOOK_AUTH_TYPE_API_KEY, limpetv1.WebhookAuthType_WEBHOOK_AUTH_TYPE_UNSPECIFIED:

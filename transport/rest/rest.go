@@ -31,9 +31,9 @@ import (
 	"github.com/limpet-dev/limpet/transport/dashboard"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/handbook"
-	"github.com/limpet-dev/limpet/transport/inbound"
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/request"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 const (
@@ -89,7 +89,7 @@ type server struct {
 	Config
 	calls          *call.Cluster
 	clusterStatus  *statusCache
-	webhookLimits  *inbound.RateLimiter
+	webhookLimits  *webhooks.RateLimiter
 	webhookLookups *rate.Limiter // limits how often the leader is asked for unknown webhooks
 	// unverifiedBodies limits the memory for request bodies whose origin is not verified yet. Its unit is bytes.
 	unverifiedBodies *semaphore.Weighted
@@ -120,7 +120,7 @@ func New(cfg Config) http.Handler {
 	if cfg.Logger == nil {
 		cfg.Logger = hclog.NewNullLogger()
 	}
-	s := &server{Config: cfg, calls: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}, clusterStatus: newStatusCache(cfg.Backend), webhookLimits: inbound.NewRateLimiter(), webhookLookups: rate.NewLimiter(maxWebhookLookups, maxWebhookLookups), unverifiedBodies: semaphore.NewWeighted(maxUnverifiedBytes)}
+	s := &server{Config: cfg, calls: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}, clusterStatus: newStatusCache(cfg.Backend), webhookLimits: webhooks.NewRateLimiter(), webhookLookups: rate.NewLimiter(maxWebhookLookups, maxWebhookLookups), unverifiedBodies: semaphore.NewWeighted(maxUnverifiedBytes)}
 	mux := http.NewServeMux()
 	patterns := s.registerRoutes(mux.HandleFunc)
 	mux.HandleFunc("/", s.notFound)

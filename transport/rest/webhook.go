@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/trigger"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport/inbound"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 // webhookItem is a webhook without its secret.
@@ -33,8 +33,8 @@ type webhookList struct {
 
 func describeWebhook(t state.TenantID, x *trigger.Webhook) webhookItem {
 	return webhookItem{
-		Metadata: newResourceMeta(x.ID, x.CreatedWall, x.ChangedWall), Tenant: string(t), Name: x.Name, Source: inbound.SourceName(x.Source), Key: x.Key, Scope: x.Scope,
-		Payload: x.Payload, AuthType: inbound.AuthName(x.Auth.Type), ReturnsEvent: !x.Quiet,
+		Metadata: newResourceMeta(x.ID, x.CreatedWall, x.ChangedWall), Tenant: string(t), Name: x.Name, Source: webhooks.SourceName(x.Source), Key: x.Key, Scope: x.Scope,
+		Payload: x.Payload, AuthType: webhooks.AuthName(x.Auth.Type), ReturnsEvent: !x.Quiet,
 	}
 }
 

@@ -22,8 +22,8 @@ import (
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
-	"github.com/limpet-dev/limpet/transport/inbound"
 	"github.com/limpet-dev/limpet/transport/request"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 // webhookAnswer is the answer to a request to a webhook. It contains neither the payload nor the runs that the event
@@ -63,17 +63,17 @@ func (s *server) receiveWebhook(w http.ResponseWriter, r *http.Request) {
 
 // createWebhookEvent creates an event from a request, or returns the reason why it doesn't. The order of its steps limits how much
 // work a stranger can cause, and how much the answer reveals.
-func (s *server) createWebhookEvent(r *http.Request) (*webhookAnswer, inbound.Reason, error) {
+func (s *server) createWebhookEvent(r *http.Request) (*webhookAnswer, webhooks.Reason, error) {
 	if why := s.Outside(); why != "" {
-		return nil, inbound.EventRefused, apierror.Unavailable("%s", why)
+		return nil, webhooks.EventRefused, apierror.Unavailable("%s", why)
 	}
 	tenant, name, now := state.TenantID(strings.ToLower(r.PathValue("tenant"))), r.PathValue("webhook"), time.Now()
 	if !s.webhookLimits.Allow(string(tenant), name, now) {
-		return nil, inbound.TooMany, &httpError{http.StatusTooManyRequests, "too many requests to this webhook; send fewer, or try again later"}
+		return nil, webhooks.TooMany, &httpError{http.StatusTooManyRequests, "too many requests to this webhook; send fewer, or try again later"}
 	}
 	x, err := s.findCalledWebhook(r, tenant, name)
 	if err != nil {
-		return nil, inbound.Unknown, err
+		return nil, webhooks.Unknown, err
 	}
 	out, no, err := s.handleKnownWebhook(r, tenant, x, now)
 	switch {
@@ -86,7 +86,7 @@ func (s *server) createWebhookEvent(r *http.Request) (*webhookAnswer, inbound.Re
 		return nil, no.Reason, no.Err
 	case err != nil:
 		s.Logger.Warn("failed to push webhook event", "tenant", tenant, "webhook", name, "error", apierror.ErrorForLog(err), "from", r.RemoteAddr)
-		return nil, inbound.EventRefused, err
+		return nil, webhooks.EventRefused, err
 	}
 	return out, "", nil
 }
@@ -115,8 +115,8 @@ const maxWebhookBodySize = 3*grpcserver.DefaultMaxMessage + 1<<16
 const maxUnverifiedBytes = 64 << 20
 
 // handleKnownWebhook handles a request to an existing webhook.
-func (s *server) handleKnownWebhook(r *http.Request, tenant state.TenantID, x *trigger.Webhook, now time.Time) (*webhookAnswer, *inbound.Refusal, error) {
-	c := &inbound.Call{Header: r.Header, At: now}
+func (s *server) handleKnownWebhook(r *http.Request, tenant state.TenantID, x *trigger.Webhook, now time.Time) (*webhookAnswer, *webhooks.Refusal, error) {
+	c := &webhooks.Call{Header: r.Header, At: now}
 	challenge, no := s.readVerifiedBody(r, x, c)
 	if no != nil {
 		return nil, no, nil
@@ -135,10 +135,10 @@ func (s *server) handleKnownWebhook(r *http.Request, tenant state.TenantID, x *t
 
 // readVerifiedBody reads the body of a request and verifies the request's origin. If the request is a challenge, it returns
 // the text with which to answer: Slack sends an unsigned challenge to a new address before it signs anything.
-func (s *server) readVerifiedBody(r *http.Request, x *trigger.Webhook, c *inbound.Call) (challenge string, no *inbound.Refusal) {
-	secret, _, err := inbound.DecryptSecret(s.Keys, x)
+func (s *server) readVerifiedBody(r *http.Request, x *trigger.Webhook, c *webhooks.Call) (challenge string, no *webhooks.Refusal) {
+	secret, _, err := webhooks.DecryptSecret(s.Keys, x)
 	if err != nil {
-		return "", &inbound.Refusal{Reason: inbound.UndecryptableSecret, Err: apierror.Unavailable("this node cannot decrypt the secret of the webhook; an operator must create the webhook again")}
+		return "", &webhooks.Refusal{Reason: webhooks.UndecryptableSecret, Err: apierror.Unavailable("this node cannot decrypt the secret of the webhook; an operator must create the webhook again")}
 	}
 	if no = c.AuthenticateHeader(x, secret); no != nil {
 		return "", no
@@ -150,7 +150,7 @@ func (s *server) readVerifiedBody(r *http.Request, x *trigger.Webhook, c *inboun
 	}
 	c.Body = body
 	if err := cpubudget.Acquire(r.Context()); err != nil { // the signature and the expressions are expensive
-		return "", &inbound.Refusal{Reason: inbound.TooMany, Err: err}
+		return "", &webhooks.Refusal{Reason: webhooks.TooMany, Err: err}
 	}
 	if text, ok := c.Challenge(x); ok {
 		return text, nil
@@ -161,7 +161,7 @@ func (s *server) readVerifiedBody(r *http.Request, x *trigger.Webhook, c *inboun
 // readUnverifiedBody reads the body of a request whose signature is not checked yet. All such bodies together are limited
 // to [maxUnverifiedBytes]. readUnverifiedBody reserves memory only as the bytes arrive, so that a caller can't keep others
 // out with a large Content-Length. The caller must call release when the signature is checked.
-func (s *server) readUnverifiedBody(r *http.Request) (body []byte, release func(), no *inbound.Refusal) {
+func (s *server) readUnverifiedBody(r *http.Request) (body []byte, release func(), no *webhooks.Refusal) {
 	const step = 1 << 20
 	reserved, next := int64(0), int64(step)
 	if n := r.ContentLength; n >= 0 {
@@ -172,7 +172,7 @@ func (s *server) readUnverifiedBody(r *http.Request) (body []byte, release func(
 	var all bytes.Buffer
 	for {
 		if !s.unverifiedBodies.TryAcquire(next) {
-			return nil, release, &inbound.Refusal{Reason: inbound.TooMany, Err: apierror.Unavailable("this node is receiving too many webhook requests at once; send the request again")}
+			return nil, release, &webhooks.Refusal{Reason: webhooks.TooMany, Err: apierror.Unavailable("this node is receiving too many webhook requests at once; send the request again")}
 		}
 		reserved, next = reserved+next, step
 		_, err := io.CopyN(&all, from, reserved-int64(all.Len())+1) // one more byte shows whether the body goes on
@@ -184,21 +184,21 @@ func (s *server) readUnverifiedBody(r *http.Request) (body []byte, release func(
 			return all.Bytes(), release, nil
 		}
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			return nil, release, &inbound.Refusal{Reason: inbound.TooMany, Err: errBodyTooSlow}
+			return nil, release, &webhooks.Refusal{Reason: webhooks.TooMany, Err: errBodyTooSlow}
 		}
 		if err != nil {
-			return nil, release, &inbound.Refusal{Reason: inbound.InvalidBody, Err: input.Invalid("body", "", "could not be read", "")}
+			return nil, release, &webhooks.Refusal{Reason: webhooks.InvalidBody, Err: input.Invalid("body", "", "could not be read", "")}
 		}
 	}
 }
 
-func newTooLargeRefusal(what string, most int) *inbound.Refusal {
-	return &inbound.Refusal{Reason: inbound.TooLarge, Err: &httpError{http.StatusRequestEntityTooLarge, fmt.Sprintf("the %s is larger than %d MiB; send less", what, most>>20)}}
+func newTooLargeRefusal(what string, most int) *webhooks.Refusal {
+	return &webhooks.Refusal{Reason: webhooks.TooLarge, Err: &httpError{http.StatusRequestEntityTooLarge, fmt.Sprintf("the %s is larger than %d MiB; send less", what, most>>20)}}
 }
 
 // pushWebhookEvent pushes the event of a request to the cluster. If the sender repeats a message, pushWebhookEvent finds the
 // first event and creates no second one.
-func (s *server) pushWebhookEvent(r *http.Request, tenant state.TenantID, x *trigger.Webhook, e *inbound.Event, now time.Time) (*webhookAnswer, *inbound.Refusal, error) {
+func (s *server) pushWebhookEvent(r *http.Request, tenant state.TenantID, x *trigger.Webhook, e *webhooks.Event, now time.Time) (*webhookAnswer, *webhooks.Refusal, error) {
 	if len(e.Payload) > grpcserver.DefaultMaxMessage {
 		return nil, newTooLargeRefusal("payload", grpcserver.DefaultMaxMessage), nil
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/transport/auth"
-	"github.com/limpet-dev/limpet/transport/inbound"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 // RenewKeys encrypts secrets with the current cluster key while this node is the leader. After a change of the cluster
@@ -22,7 +22,7 @@ func RenewKeys(ctx context.Context, node *cluster.Node, keys *secret.Keys, log h
 	const every = time.Second
 	tick := time.NewTicker(every)
 	defer tick.Stop()
-	said, webhooks := "", inbound.SecretRotator{}
+	said, webhooks := "", webhooks.SecretRotator{}
 	for {
 		select {
 		case <-ctx.Done():
@@ -41,7 +41,7 @@ func RenewKeys(ctx context.Context, node *cluster.Node, keys *secret.Keys, log h
 }
 
 // reencryptWebhookSecrets encrypts secrets of webhooks again that are encrypted with an earlier cluster key.
-func reencryptWebhookSecrets(ctx context.Context, node *cluster.Node, keys *secret.Keys, of *inbound.SecretRotator, log hclog.Logger) {
+func reencryptWebhookSecrets(ctx context.Context, node *cluster.Node, keys *secret.Keys, of *webhooks.SecretRotator, log hclog.Logger) {
 	due, errs := of.Rotate(node.View(), keys)
 	for _, err := range errs {
 		log.Error("requests to a webhook are refused; delete the webhook, and create it again", "error", err)

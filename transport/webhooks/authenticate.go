@@ -1,6 +1,6 @@
-// Package inbound authenticates the calls that other services make to webhooks, and converts them to events. The key,
+// Package webhooks authenticates the calls that other services make to webhooks, and converts them to events. The key,
 // scope and payload of an event depend only on the call and the webhook.
-package inbound
+package webhooks
 
 import (
 	"crypto/hmac"

@@ -1,15 +1,15 @@
-package inbound_test
+package webhooks_test
 
 import (
 	"fmt"
 	"testing"
 	"time"
 
-	"github.com/limpet-dev/limpet/transport/inbound"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 func TestCallsPerWebhookAreLimited(t *testing.T) {
-	l := inbound.NewRateLimiter()
+	l := webhooks.NewRateLimiter()
 	of := func(tenant, name string, at time.Time) (n int) {
 		for range 500 {
 			if l.Allow(tenant, name, at) {

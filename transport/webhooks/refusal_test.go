@@ -1,16 +1,16 @@
-package inbound_test
+package webhooks_test
 
 import (
 	"slices"
 	"testing"
 
-	"github.com/limpet-dev/limpet/transport/inbound"
 	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 func TestReasonsMatchMetrics(t *testing.T) {
 	var all []string
-	for _, reason := range inbound.Reasons() {
+	for _, reason := range webhooks.Reasons() {
 		all = append(all, string(reason))
 	}
 	if !slices.Equal(all, metrics.WebhookReasons()) {

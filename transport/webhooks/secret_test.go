@@ -1,4 +1,4 @@
-package inbound_test
+package webhooks_test
 
 import (
 	"bytes"
@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/trigger"
 	"github.com/limpet-dev/limpet/internal/secret"
-	"github.com/limpet-dev/limpet/transport/inbound"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 const tenant = "11111111-1111-4111-8111-111111111111"
@@ -19,7 +19,7 @@ const tenant = "11111111-1111-4111-8111-111111111111"
 func newMachine(t *testing.T, keys *secret.Keys) *fsm.Machine {
 	t.Helper()
 	m, id, event := fsm.NewMachine(), "0190a5c2-7b1e-7c3a-9d4e-5f6a7b8c9d0e", "'k'"
-	sealed, err := inbound.EncryptSecret(keys, id, key)
+	sealed, err := webhooks.EncryptSecret(keys, id, key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,14 +59,14 @@ func TestSnapshotContainsNoSecret(t *testing.T) {
 	if bytes.Contains(snapshot.Bytes(), []byte(key)) {
 		t.Error("the snapshot contains the unencrypted secret")
 	}
-	if text, current, err := inbound.DecryptSecret(keys, findWebhook(t, m)); string(text) != key || !current || err != nil {
+	if text, current, err := webhooks.DecryptSecret(keys, findWebhook(t, m)); string(text) != key || !current || err != nil {
 		t.Errorf("got secret %q, %t, %v", text, current, err)
 	}
 }
 
 func TestNewClusterKeyReencryptsSecrets(t *testing.T) {
 	old, next := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
-	keys, s := secret.NewKeys(old, nil), inbound.SecretRotator{}
+	keys, s := secret.NewKeys(old, nil), webhooks.SecretRotator{}
 	m := newMachine(t, keys)
 	if due, errs := s.Rotate(m.View(), keys); len(due)+len(errs) > 0 {
 		t.Fatalf("got %v, %v without a new key, want nothing", due, errs)
@@ -85,7 +85,7 @@ func TestNewClusterKeyReencryptsSecrets(t *testing.T) {
 	}
 	apply(t, m, &limpetv1.Command{Kind: &limpetv1.Command_PutWebhook{PutWebhook: due[0]}})
 	keys.Set(next, nil)
-	if text, current, err := inbound.DecryptSecret(keys, findWebhook(t, m)); string(text) != key || !current || err != nil {
+	if text, current, err := webhooks.DecryptSecret(keys, findWebhook(t, m)); string(text) != key || !current || err != nil {
 		t.Errorf("got secret %q, %t, %v without the old key", text, current, err)
 	}
 	if due, errs := s.Rotate(m.View(), keys); len(due)+len(errs) > 0 {
@@ -105,7 +105,7 @@ func TestReencryptionSkipsBrokenSecrets(t *testing.T) {
 	for i, with := range [][]byte{next, lost, old} { // these webhooks are processed before the webhook w, because the list is sorted by name
 		name := string(rune('a' + i))
 		id := "0190a5c2-7b1e-7c3a-9d4e-5f6a7b8c9d1" + name
-		sealed, err := inbound.EncryptSecret(secret.NewKeys(with, nil), id, key)
+		sealed, err := webhooks.EncryptSecret(secret.NewKeys(with, nil), id, key)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -113,7 +113,7 @@ func TestReencryptionSkipsBrokenSecrets(t *testing.T) {
 			TenantId: tenant, Name: name, WebhookId: id, EventKey: &event, Auth: &limpetv1.WebhookAuth{Type: 2, Header: "X-Key", Secret: sealed},
 		}}})
 	}
-	due, errs := new(inbound.SecretRotator).Rotate(m.View(), secret.NewKeys(next, [][]byte{old}))
+	due, errs := new(webhooks.SecretRotator).Rotate(m.View(), secret.NewKeys(next, [][]byte{old}))
 	var names []string
 	for _, x := range due {
 		names = append(names, x.GetName())
@@ -126,11 +126,11 @@ func TestReencryptionSkipsBrokenSecrets(t *testing.T) {
 // A development node has no cluster key, so it stores secrets as they are. This must also work for a secret that looks
 // like an encrypted one.
 func TestSecretWithoutClusterKey(t *testing.T) {
-	sealed, err := inbound.EncryptSecret(nil, "i", "sealed1:x")
+	sealed, err := webhooks.EncryptSecret(nil, "i", "sealed1:x")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if text, _, err := inbound.DecryptSecret(nil, &trigger.Webhook{ID: "i", Auth: trigger.WebhookAuth{Secret: sealed}}); err != nil || string(text) != "sealed1:x" {
+	if text, _, err := webhooks.DecryptSecret(nil, &trigger.Webhook{ID: "i", Auth: trigger.WebhookAuth{Secret: sealed}}); err != nil || string(text) != "sealed1:x" {
 		t.Errorf("got secret %q, %v", text, err)
 	}
 }

@@ -1,4 +1,4 @@
-package inbound
+package webhooks
 
 import (
 	"net/url"

@@ -9,7 +9,7 @@ import (
 )
 
 // This file contains the calls about all tenants, for operators of the cluster. The call for a token's own tenant is in
-// tenant.go.
+// tenant_get.go.
 
 type tenantLimitsRequest struct {
 	LiveRuns  *int64 `json:"liveRuns"`

@@ -1,4 +1,4 @@
-package inbound_test
+package webhooks_test
 
 import (
 	"crypto/hmac"
@@ -19,7 +19,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/trigger"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport/inbound"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 const (
@@ -92,70 +92,70 @@ func TestAuthenticate(t *testing.T) {
 		of     trigger.Webhook
 		secret string
 		header http.Header
-		want   inbound.Reason
+		want   webhooks.Reason
 		told   bool
 	}{
 		{"basic: right", named, "ada:" + key, basicAuthHeader("ada", key), "", false},
-		{"basic: wrong password", named, "ada:" + key, basicAuthHeader("ada", "x"), inbound.WrongProof, false},
-		{"basic: wrong name", named, "ada:" + key, basicAuthHeader("bob", key), inbound.WrongProof, false},
-		{"basic: empty", named, "ada:" + key, basicAuthHeader("", ""), inbound.WrongProof, false},
-		{"basic: missing", named, "ada:" + key, nil, inbound.MissingProof, false},
-		{"basic: malformed", named, "ada:" + key, newHeader("Authorization", "Basic !"), inbound.MissingProof, false},
+		{"basic: wrong password", named, "ada:" + key, basicAuthHeader("ada", "x"), webhooks.WrongProof, false},
+		{"basic: wrong name", named, "ada:" + key, basicAuthHeader("bob", key), webhooks.WrongProof, false},
+		{"basic: empty", named, "ada:" + key, basicAuthHeader("", ""), webhooks.WrongProof, false},
+		{"basic: missing", named, "ada:" + key, nil, webhooks.MissingProof, false},
+		{"basic: malformed", named, "ada:" + key, newHeader("Authorization", "Basic !"), webhooks.MissingProof, false},
 
 		{"key: right", keyed, key, newHeader("X-Api-Key", key), "", false},
-		{"key: wrong", keyed, key, newHeader("X-Api-Key", key+"x"), inbound.WrongProof, false},
-		{"key: half", keyed, key, newHeader("X-Api-Key", key[:5]), inbound.WrongProof, false},
-		{"key: missing", keyed, key, nil, inbound.MissingProof, false},
-		{"key: empty", keyed, key, newHeader("X-Api-Key", ""), inbound.MissingProof, false},
+		{"key: wrong", keyed, key, newHeader("X-Api-Key", key+"x"), webhooks.WrongProof, false},
+		{"key: half", keyed, key, newHeader("X-Api-Key", key[:5]), webhooks.WrongProof, false},
+		{"key: missing", keyed, key, nil, webhooks.MissingProof, false},
+		{"key: empty", keyed, key, newHeader("X-Api-Key", ""), webhooks.MissingProof, false},
 
 		{"HMAC: right", hex256, key, newHeader("X-Signature", hexHMAC(body)), "", false},
 		{"HMAC: capitals and a prefix", hex256, key, newHeader("X-Signature", "sha256="+strings.ToUpper(hexHMAC(body))), "", false},
-		{"HMAC: of another body", hex256, key, newHeader("X-Signature", hexHMAC(body+" ")), inbound.WrongProof, false},
-		{"HMAC: shorter", hex256, key, newHeader("X-Signature", hexHMAC(body)[:32]), inbound.WrongProof, false},
-		{"HMAC: missing", hex256, key, nil, inbound.MissingProof, false},
-		{"HMAC: malformed", hex256, key, newHeader("X-Signature", "no hex"), inbound.MalformedProof, false},
+		{"HMAC: of another body", hex256, key, newHeader("X-Signature", hexHMAC(body+" ")), webhooks.WrongProof, false},
+		{"HMAC: shorter", hex256, key, newHeader("X-Signature", hexHMAC(body)[:32]), webhooks.WrongProof, false},
+		{"HMAC: missing", hex256, key, nil, webhooks.MissingProof, false},
+		{"HMAC: malformed", hex256, key, newHeader("X-Signature", "no hex"), webhooks.MalformedProof, false},
 		{"HMAC: SHA-1", signedWebhook(generic, limpetv1.WebhookAlgorithm_WEBHOOK_ALGORITHM_SHA1, 1), key, newHeader("X-Signature", "sha1="+hex.EncodeToString(computeHMAC(sha1.New, body))), "", false},
 		{"HMAC: MD5", signedWebhook(generic, limpetv1.WebhookAlgorithm_WEBHOOK_ALGORITHM_MD5, 1), key, newHeader("X-Signature", "md5="+hex.EncodeToString(computeHMAC(md5.New, body))), "", false},
 		{"HMAC: SHA-512 in Base64", signedWebhook(generic, limpetv1.WebhookAlgorithm_WEBHOOK_ALGORITHM_SHA512, limpetv1.WebhookEncoding_WEBHOOK_ENCODING_BASE64), key, newHeader("X-Signature", base64.StdEncoding.EncodeToString(computeHMAC(sha512.New, body))), "", false},
 		{"HMAC: SHA-512 in Base64 for URLs", signedWebhook(generic, limpetv1.WebhookAlgorithm_WEBHOOK_ALGORITHM_SHA512, limpetv1.WebhookEncoding_WEBHOOK_ENCODING_BASE64URL), key, newHeader("X-Signature", base64.URLEncoding.EncodeToString(computeHMAC(sha512.New, body))), "", false},
-		{"HMAC: another algorithm", hex256, key, newHeader("X-Signature", hex.EncodeToString(computeHMAC(sha1.New, body))), inbound.WrongProof, false},
+		{"HMAC: another algorithm", hex256, key, newHeader("X-Signature", hex.EncodeToString(computeHMAC(sha1.New, body))), webhooks.WrongProof, false},
 
 		{"Stripe: right", ofStripe, key, stripeHeader(at), "", false},
 		{"Stripe: the second of two secrets", ofStripe, key, newHeader("Stripe-Signature", fmt.Sprintf("t=%d,v1=%s,v1=%s", at, hexHMAC(fmt.Sprintf("%d.%s", at, body)), hexHMAC("another"))), "", false},
 		{"Stripe: just young enough", ofStripe, key, stripeHeader(at - 600), "", false},
-		{"Stripe: too old", ofStripe, key, stripeHeader(at - 601), inbound.TooOld, told},
-		{"Stripe: too new", ofStripe, key, stripeHeader(at + 601), inbound.TooNew, told},
-		{"Stripe: wrong", ofStripe, "x", stripeHeader(at), inbound.WrongProof, false},
-		{"Stripe: missing", ofStripe, key, nil, inbound.MissingProof, told},
-		{"Stripe: without a signature", ofStripe, key, newHeader("Stripe-Signature", "t=1"), inbound.MalformedProof, told},
-		{"Stripe: without a time", ofStripe, key, newHeader("Stripe-Signature", "v1="+hexHMAC("."+body)), inbound.MalformedProof, told},
+		{"Stripe: too old", ofStripe, key, stripeHeader(at - 601), webhooks.TooOld, told},
+		{"Stripe: too new", ofStripe, key, stripeHeader(at + 601), webhooks.TooNew, told},
+		{"Stripe: wrong", ofStripe, "x", stripeHeader(at), webhooks.WrongProof, false},
+		{"Stripe: missing", ofStripe, key, nil, webhooks.MissingProof, told},
+		{"Stripe: without a signature", ofStripe, key, newHeader("Stripe-Signature", "t=1"), webhooks.MalformedProof, told},
+		{"Stripe: without a time", ofStripe, key, newHeader("Stripe-Signature", "v1="+hexHMAC("."+body)), webhooks.MalformedProof, told},
 
 		{"Slack: right", ofSlack, key, slackHeader(at - 300), "", false},
-		{"Slack: too old", ofSlack, key, slackHeader(at - 301), inbound.TooOld, false},
-		{"Slack: too new", ofSlack, key, slackHeader(at + 301), inbound.TooNew, false},
-		{"Slack: an impossible time", ofSlack, key, slackHeader(-1 << 63), inbound.TooOld, false},
-		{"Slack: wrong", ofSlack, "x", slackHeader(at), inbound.WrongProof, false},
-		{"Slack: missing", ofSlack, key, nil, inbound.MissingProof, false},
-		{"Slack: malformed", ofSlack, key, http.Header{"X-Slack-Request-Timestamp": {"1"}, "X-Slack-Signature": {"x"}}, inbound.MalformedProof, false},
+		{"Slack: too old", ofSlack, key, slackHeader(at - 301), webhooks.TooOld, false},
+		{"Slack: too new", ofSlack, key, slackHeader(at + 301), webhooks.TooNew, false},
+		{"Slack: an impossible time", ofSlack, key, slackHeader(-1 << 63), webhooks.TooOld, false},
+		{"Slack: wrong", ofSlack, "x", slackHeader(at), webhooks.WrongProof, false},
+		{"Slack: missing", ofSlack, key, nil, webhooks.MissingProof, false},
+		{"Slack: malformed", ofSlack, key, http.Header{"X-Slack-Request-Timestamp": {"1"}, "X-Slack-Signature": {"x"}}, webhooks.MalformedProof, false},
 
 		{"Svix: right", ofSvix, svixSecret, svixHeader(at + 300), "", false},
 		{"Standard Webhooks: right", ofSvix, svixSecret, standardHeader(at), "", false},
-		{"Standard Webhooks: wrong", ofSvix, "whsec_AAAA", standardHeader(at), inbound.WrongProof, false},
+		{"Standard Webhooks: wrong", ofSvix, "whsec_AAAA", standardHeader(at), webhooks.WrongProof, false},
 		{"Svix: the second of two secrets", ofSvix, svixSecret, twoOfSvix, "", false},
-		{"Svix: too old", ofSvix, svixSecret, svixHeader(at - 301), inbound.TooOld, told},
-		{"Svix: too new", ofSvix, svixSecret, svixHeader(at + 301), inbound.TooNew, told},
-		{"Svix: wrong", ofSvix, "whsec_AAAA", svixHeader(at), inbound.WrongProof, false},
-		{"Svix: missing", ofSvix, svixSecret, nil, inbound.MissingProof, told},
-		{"Svix: malformed", ofSvix, svixSecret, http.Header{"Svix-Id": {"1"}, "Svix-Timestamp": {fmt.Sprint(at)}, "Svix-Signature": {"v1"}}, inbound.MalformedProof, told},
-		{"Svix: an invalid time", ofSvix, svixSecret, http.Header{"Svix-Id": {"1"}, "Svix-Timestamp": {"soon"}, "Svix-Signature": {"v1,AAAA"}}, inbound.MalformedProof, told},
+		{"Svix: too old", ofSvix, svixSecret, svixHeader(at - 301), webhooks.TooOld, told},
+		{"Svix: too new", ofSvix, svixSecret, svixHeader(at + 301), webhooks.TooNew, told},
+		{"Svix: wrong", ofSvix, "whsec_AAAA", svixHeader(at), webhooks.WrongProof, false},
+		{"Svix: missing", ofSvix, svixSecret, nil, webhooks.MissingProof, told},
+		{"Svix: malformed", ofSvix, svixSecret, http.Header{"Svix-Id": {"1"}, "Svix-Timestamp": {fmt.Sprint(at)}, "Svix-Signature": {"v1"}}, webhooks.MalformedProof, told},
+		{"Svix: an invalid time", ofSvix, svixSecret, http.Header{"Svix-Id": {"1"}, "Svix-Timestamp": {"soon"}, "Svix-Signature": {"v1,AAAA"}}, webhooks.MalformedProof, told},
 
-		{"a type of a newer version", trigger.Webhook{Auth: trigger.WebhookAuth{Type: 9}}, "", nil, inbound.WrongProof, false},
+		{"a type of a newer version", trigger.Webhook{Auth: trigger.WebhookAuth{Type: 9}}, "", nil, webhooks.WrongProof, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if c.header == nil {
 				c.header = http.Header{}
 			}
-			no := (&inbound.Call{Header: c.header, Body: []byte(body), At: now}).Authenticate(&c.of, []byte(c.secret))
+			no := (&webhooks.Call{Header: c.header, Body: []byte(body), At: now}).Authenticate(&c.of, []byte(c.secret))
 			if c.want == "" {
 				if no != nil {
 					t.Errorf("the call was refused: %v %v", no.Reason, no.Err)
@@ -186,7 +186,7 @@ func TestOldSignatureIsRefused(t *testing.T) {
 	} {
 		x := signedWebhook(c.source, 0, 0)
 		for at, want := range map[time.Duration]bool{c.within: true, c.within + time.Second: false} {
-			if no := (&inbound.Call{Header: c.header, Body: []byte(body), At: now.Add(at)}).Authenticate(&x, []byte(c.secret)); (no == nil) != want {
+			if no := (&webhooks.Call{Header: c.header, Body: []byte(body), At: now.Add(at)}).Authenticate(&x, []byte(c.secret)); (no == nil) != want {
 				t.Errorf("%s after %v: %v", c.source, at, no)
 			}
 		}
@@ -202,17 +202,17 @@ func TestAuthenticateHeaderBeforeBody(t *testing.T) {
 		name   string
 		of     trigger.Webhook
 		header http.Header
-		want   inbound.Reason
+		want   webhooks.Reason
 	}{
 		{"a signature of the body", hex256, newHeader("X-Signature", hexHMAC(body)), ""},
-		{"no signature", hex256, http.Header{}, inbound.MissingProof},
-		{"a malformed signature", hex256, newHeader("X-Signature", "no hex"), inbound.MalformedProof},
-		{"an old signature", ofStripe, stripeHeader(now.Unix() - 601), inbound.TooOld},
+		{"no signature", hex256, http.Header{}, webhooks.MissingProof},
+		{"a malformed signature", hex256, newHeader("X-Signature", "no hex"), webhooks.MalformedProof},
+		{"an old signature", ofStripe, stripeHeader(now.Unix() - 601), webhooks.TooOld},
 		{"Slack, which may send a challenge", ofSlack, http.Header{}, ""},
 		{"a key", keyed, newHeader("X-Api-Key", key), ""},
-		{"a wrong key", keyed, newHeader("X-Api-Key", "x"), inbound.WrongProof},
+		{"a wrong key", keyed, newHeader("X-Api-Key", "x"), webhooks.WrongProof},
 	} {
-		no := (&inbound.Call{Header: c.header, At: now}).AuthenticateHeader(&c.of, []byte(key))
+		no := (&webhooks.Call{Header: c.header, At: now}).AuthenticateHeader(&c.of, []byte(key))
 		if (no != nil) != (c.want != "") || no != nil && no.Reason != c.want {
 			t.Errorf("%s: %+v, want %q", c.name, no, c.want)
 		}
@@ -222,7 +222,7 @@ func TestAuthenticateHeaderBeforeBody(t *testing.T) {
 func TestOnlySixteenSignaturesAreChecked(t *testing.T) {
 	text := strings.Repeat(" v1,AAAA", 15) + " v1," + base64.StdEncoding.EncodeToString(computeHMAC(sha256.New, fmt.Sprintf("msg_1.%d.%s", now.Unix(), body)))
 	many := strings.Repeat(",v1=00", 15) + ",v1=" + hexHMAC(fmt.Sprintf("%d.%s", now.Unix(), body))
-	for more, want := range map[bool]inbound.Reason{false: "", true: inbound.WrongProof} {
+	for more, want := range map[bool]webhooks.Reason{false: "", true: webhooks.WrongProof} {
 		ofSvix, ofStripe := svixHeader(now.Unix()), newHeader("Stripe-Signature", fmt.Sprintf("t=%d%s", now.Unix(), many))
 		ofSvix.Set("Svix-Signature", text)
 		if more {
@@ -234,7 +234,7 @@ func TestOnlySixteenSignaturesAreChecked(t *testing.T) {
 			if source == limpetv1.WebhookSource_WEBHOOK_SOURCE_SVIX {
 				secret = svixSecret
 			}
-			if no := (&inbound.Call{Header: header, Body: []byte(body), At: now}).Authenticate(&x, []byte(secret)); (no != nil) != (want != "") || no != nil && no.Reason != want {
+			if no := (&webhooks.Call{Header: header, Body: []byte(body), At: now}).Authenticate(&x, []byte(secret)); (no != nil) != (want != "") || no != nil && no.Reason != want {
 				t.Errorf("%s with a seventeenth signature, %t: got %+v", source, more, no)
 			}
 		}
@@ -244,7 +244,7 @@ func TestOnlySixteenSignaturesAreChecked(t *testing.T) {
 func TestShortSvixKeyIsRefused(t *testing.T) {
 	for size, want := range map[int]bool{0: false, 15: false, 16: true} {
 		raw := strings.Repeat("k", size)
-		if got, err := inbound.SvixKey("whsec_" + base64.StdEncoding.EncodeToString([]byte(raw))); (err == nil) != want || want && string(got) != raw {
+		if got, err := webhooks.SvixKey("whsec_" + base64.StdEncoding.EncodeToString([]byte(raw))); (err == nil) != want || want && string(got) != raw {
 			t.Errorf("a key of %d bytes returned %q, %v", size, got, err)
 		}
 	}

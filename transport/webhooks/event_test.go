@@ -1,4 +1,4 @@
-package inbound_test
+package webhooks_test
 
 import (
 	"encoding/json"
@@ -18,7 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/call"
-	"github.com/limpet-dev/limpet/transport/inbound"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 const formType = "application/x-www-form-urlencoded"
@@ -76,7 +76,7 @@ func TestEventFromCall(t *testing.T) {
 			if c.header == nil {
 				c.header = http.Header{}
 			}
-			got, no := (&inbound.Call{Header: c.header, Body: []byte(c.body), At: now}).Event(t.Context(), &c.of)
+			got, no := (&webhooks.Call{Header: c.header, Body: []byte(c.body), At: now}).Event(t.Context(), &c.of)
 			if c.fault != "" {
 				if no == nil || no.Err == nil || !strings.Contains(no.Err.Error(), c.fault) {
 					t.Errorf("got %+v, %+v, want an error with %q", got, no, c.fault)
@@ -98,7 +98,7 @@ func TestRepeatedMessageKeepsEventID(t *testing.T) {
 	var kept []string
 	at := time.Date(2030, 1, 1, 10, 9, 59, 0, time.UTC)
 	id := func(x *trigger.Webhook, delivery string) string {
-		id, err := (&inbound.Event{Delivery: delivery}).ID(x, at, false, func(id string) bool { return slices.Contains(kept, id) }, call.NewID)
+		id, err := (&webhooks.Event{Delivery: delivery}).ID(x, at, false, func(id string) bool { return slices.Contains(kept, id) }, call.NewID)
 		if err != nil || len(id) != 36 {
 			t.Fatal(id, err)
 		}
@@ -142,7 +142,7 @@ func TestDeliveryIDOfEachSender(t *testing.T) {
 	} {
 		h := http.Header{}
 		h.Set(c.header, "d1")
-		e, no := (&inbound.Call{Header: h, Body: []byte(`{"id":"no"}`), At: now}).Event(t.Context(), &trigger.Webhook{Source: c.source, Key: "'k'"})
+		e, no := (&webhooks.Call{Header: h, Body: []byte(`{"id":"no"}`), At: now}).Event(t.Context(), &trigger.Webhook{Source: c.source, Key: "'k'"})
 		if no != nil || e.Delivery != "d1" {
 			t.Errorf("%s: got event %+v, %v", c.sender, e, no)
 		}
@@ -152,7 +152,7 @@ func TestDeliveryIDOfEachSender(t *testing.T) {
 func TestDeliveryIDIsStableForDays(t *testing.T) {
 	x, y := &trigger.Webhook{ID: "0190a5c2-7b1e-7c3a-9d4e-5f6a7b8c9d0e"}, &trigger.Webhook{ID: "0190a5c2-7b1e-7c3a-9d4e-5f6a7b8c9d0f"}
 	end := func(x *trigger.Webhook, delivery string, at time.Time) string {
-		id, err := (&inbound.Event{Delivery: delivery}).ID(x, at, true, func(string) bool { return false }, call.NewID)
+		id, err := (&webhooks.Event{Delivery: delivery}).ID(x, at, true, func(string) bool { return false }, call.NewID)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -178,7 +178,7 @@ func TestSlackChallenge(t *testing.T) {
 		{slack, `x`, "", false, "application/json"},
 		{other, `{"type":"url_verification","challenge":"x"}`, "", false, "application/json"},
 	} {
-		if got, ok := (&inbound.Call{Header: newHeader("Content-Type", c.kind), Body: []byte(c.body)}).Challenge(c.of); ok != c.ok || ok && got != c.want {
+		if got, ok := (&webhooks.Call{Header: newHeader("Content-Type", c.kind), Body: []byte(c.body)}).Challenge(c.of); ok != c.ok || ok && got != c.want {
 			t.Errorf("%s: got %q, %t", c.body, got, ok)
 		}
 	}
@@ -199,7 +199,7 @@ func FuzzCall(f *testing.F) {
 		}
 		h := http.Header{"X-Slack-Request-Timestamp": {"1800000000"}, "Svix-Timestamp": {"1800000000"}, "Svix-Id": {"1"}, "Content-Type": {content}}
 		h.Set(name, value)
-		c := &inbound.Call{Header: h, Body: []byte(text), At: now}
+		c := &webhooks.Call{Header: h, Body: []byte(text), At: now}
 		if no := c.Authenticate(x, []byte("dGhlIGZ1enplciBkb2VzIG5vdCBrbm93IGl0")); no == nil {
 			t.Errorf("a call with %s: %s was authenticated", name, value)
 		}
@@ -221,7 +221,7 @@ func FuzzCall(f *testing.F) {
 // Senders don't repeat a call after status 400, so the speed of the node must not make an expression fail.
 func TestBusyNodeDoesNotBlameSender(t *testing.T) {
 	hook := &trigger.Webhook{Key: "input.l.all(x, x == 1) ? 'ones' : 'other'"}
-	call := &inbound.Call{Header: http.Header{}, Body: []byte(`{"l":[` + strings.Repeat("1,", 1000) + `1]}`)}
+	call := &webhooks.Call{Header: http.Header{}, Body: []byte(`{"l":[` + strings.Repeat("1,", 1000) + `1]}`)}
 	for name, maxWait := range map[string]time.Duration{"the call waits": time.Hour, "the call is refused": time.Second} {
 		testkit.Within(t, 3*time.Minute, func(t *testing.T) { // after a busy minute, the budget needs two minutes to recover
 			budget := cpubudget.New(cpubudget.Config{Processors: 2, MaxWait: maxWait})
@@ -237,7 +237,7 @@ func TestBusyNodeDoesNotBlameSender(t *testing.T) {
 				if no != nil || e.Key != "ones" {
 					t.Errorf("%s: got %v and the refusal %v, want the event", name, e, no)
 				}
-			} else if no == nil || no.Reason != inbound.TooMany || !errors.As(no.Err, new(*cpubudget.BusyError)) {
+			} else if no == nil || no.Reason != webhooks.TooMany || !errors.As(no.Err, new(*cpubudget.BusyError)) {
 				t.Errorf("%s: got %v and the refusal %v, want that the node is busy", name, e, no)
 			}
 		})

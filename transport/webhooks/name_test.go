@@ -1,18 +1,18 @@
-package inbound_test
+package webhooks_test
 
 import (
 	"slices"
 	"testing"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/transport/inbound"
+	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
 func TestWebhookNames(t *testing.T) {
 	for got, want := range map[string]string{
-		inbound.SourceName(limpetv1.WebhookSource_WEBHOOK_SOURCE_GITHUB):     "GITHUB",
-		inbound.AuthName(limpetv1.WebhookAuthType_WEBHOOK_AUTH_TYPE_API_KEY): "API_KEY",
-		inbound.Path("t", "a/b c"): "/api/v1/stable/tenants/t/webhooks/a%2Fb%20c",
+		webhooks.SourceName(limpetv1.WebhookSource_WEBHOOK_SOURCE_GITHUB):     "GITHUB",
+		webhooks.AuthName(limpetv1.WebhookAuthType_WEBHOOK_AUTH_TYPE_API_KEY): "API_KEY",
+		webhooks.Path("t", "a/b c"):                                           "/api/v1/stable/tenants/t/webhooks/a%2Fb%20c",
 	} {
 		if got != want {
 			t.Errorf("got %q, want %q", got, want)
@@ -23,8 +23,8 @@ func TestWebhookNames(t *testing.T) {
 func TestSourcesWithOwnHeaders(t *testing.T) {
 	var own []string
 	for i := range limpetv1.WebhookSource_name {
-		if x := limpetv1.WebhookSource(i); inbound.HasOwnHeaders(x) {
-			own = append(own, inbound.SourceName(x))
+		if x := limpetv1.WebhookSource(i); webhooks.HasOwnHeaders(x) {
+			own = append(own, webhooks.SourceName(x))
 		}
 	}
 	if slices.Sort(own); !slices.Equal(own, []string{"SLACK", "STRIPE", "SVIX"}) {

@@ -1,4 +1,4 @@
-package inbound
+package webhooks
 
 // Reason is the reason why a call to a webhook was refused. It is used in the log and as a label of a metric.
 type Reason string
