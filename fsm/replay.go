@@ -122,6 +122,11 @@ func (m *Machine) replayRun(id state.RunID, chosen []int, why taskevent.Event) (
 	return replayed
 }
 
+// replayRemovesPin reports whether the replay of a run removes its pin. Otherwise, the run returns to the pinned worker.
+func replayRemovesPin(s state.View, p *state.Pin) bool {
+	return isWorkerLost(s, p.Worker)
+}
+
 // withDependentTasks returns the indexes of the given tasks, of all tasks that depend on them, and of the on-failure task,
 // in ascending order.
 func withDependentTasks(v *state.Version, from []int) (out []int) {

@@ -284,7 +284,7 @@ func (m *Machine) startAttempt(t *state.TaskRun) {
 	m.markRunStarted(t.Run)
 }
 
-// attemptEnd says why a task run leaves its worker.
+// attemptEnd is the reason why a task run leaves its worker.
 type attemptEnd uint8
 
 const (
@@ -387,7 +387,7 @@ func (m *Machine) resetTaskRun(t *state.TaskRun, why taskevent.Event) {
 	m.endAttempt(t, next, attemptFinal)
 }
 
-// endTaskRun gives a task run its final status. It also ends or queues the task runs that depend on it, and ends the
+// endTaskRun sets the final status of a task run. It also ends or queues the task runs that depend on it, and ends the
 // run after its last task run.
 func (m *Machine) endTaskRun(t *state.TaskRun, status state.Status, why endReason) {
 	// A list replaces recursion, because the end of one task run can end a chain of a thousand others.
@@ -492,7 +492,7 @@ func (m *Machine) reopenRun(r *state.Run, v *state.Version) (needsKeys bool) {
 	}
 	s.SetRun(&next)
 	if p, isPinned := s.Pin(r.ID); isPinned {
-		if isWorkerLost(s.View, p.Worker) {
+		if replayRemovesPin(s.View, p) {
 			m.clearPin(&next, p)
 		} else {
 			m.cancelCleanup(r.ID, p.Worker)
