@@ -2,16 +2,20 @@ package cluster
 
 import (
 	"cmp"
+	"context"
+	"net"
 	"regexp"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/memberlist"
 
 	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/cluster/group"
 	"github.com/limpet-dev/limpet/cluster/lease"
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
+	"github.com/limpet-dev/limpet/cluster/peer"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -195,3 +199,19 @@ func (c *Config) validateTimes() error {
 	}
 	return cmp.Or(c.Disk.Validate(), c.History.Validate(), c.Lease.Validate(c.VouchInterval))
 }
+
+// Network connects a node with other nodes. Simulations can replace it.
+type Network interface {
+	// Listen opens the peer port.
+	Listen(addr string) (net.Listener, error)
+	// Dial connects to the peer port of another node.
+	Dial(ctx context.Context, addr string) (net.Conn, error)
+	// Gossip returns the transport for memberlist, or nil to use TCP and UDP.
+	Gossip() (memberlist.Transport, error)
+}
+
+// tcpNetwork is the Network of real nodes.
+type tcpNetwork struct{ peer.TCP }
+
+// Gossip implements Network.
+func (tcpNetwork) Gossip() (memberlist.Transport, error) { return nil, nil }

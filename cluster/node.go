@@ -53,7 +53,7 @@ import (
 //
 //   - [group.Await] waits for a future of Raft, which may never complete after Raft's shutdown.
 //   - A write, or the closing of a store, never returns if the disk hangs. The node gives the disk up after a deadline
-//     (logstore/guard.go). Close then doesn't wait for wg either.
+//     (logstore/disk_failures.go). Close then doesn't wait for wg either.
 //   - Package raftnet doesn't wait for its goroutines. They return soon after the transport and its connections close.
 //   - memberlist doesn't wait for its own periodic tasks.
 type Node struct {

@@ -232,45 +232,6 @@ func (d *databaseFiles) targetFileSize() int64 {
 	return min(max(d.cfg.MaxBytes/filesPerStore, minFileBytes), maxFileBytes)
 }
 
-// deleteExcessFiles deletes the oldest files until the total size is within the limit.
-func (d *databaseFiles) deleteExcessFiles() {
-	_, total := d.size()
-	for total > d.cfg.MaxBytes {
-		size, ok := d.deleteOldestIf(func(*historyFile) bool { return true })
-		if !ok {
-			return
-		}
-		total -= size
-	}
-}
-
-// deleteExpiredFiles deletes the files whose runs are all too old.
-func (d *databaseFiles) deleteExpiredFiles(now time.Time) {
-	before := now.Add(-d.cfg.MaxAge).UnixNano()
-	for {
-		if _, ok := d.deleteOldestIf(func(f *historyFile) bool { return f.latestRunEnd() < before }); !ok {
-			return
-		}
-	}
-}
-
-// deleteOldestIf deletes the oldest file if condition returns true for it. It never deletes the file that receives new
-// runs.
-func (d *databaseFiles) deleteOldestIf(condition func(*historyFile) bool) (size int64, ok bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if len(d.files) < 2 || !condition(d.files[0]) {
-		return 0, false
-	}
-	f := d.files[0]
-	d.files = slices.Delete(d.files, 0, 1)
-	size = f.size()
-	if err := errors.Join(f.close(), os.Remove(f.path)); err != nil {
-		d.log.Warn("failed to remove old history file", "file", f.path, "error", err)
-	}
-	return size, true
-}
-
 func (d *databaseFiles) size() (files int, bytes int64) {
 	d.mu.RLock()
 	defer d.mu.RUnlock()

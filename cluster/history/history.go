@@ -18,7 +18,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
@@ -47,24 +46,6 @@ type Config struct {
 	Dir string
 	Bounds
 	Logger hclog.Logger
-}
-
-// Bounds limit the age and the size of a store. A file is deleted when all its runs are older than MaxAge, or when it
-// is the oldest and all files together have more than MaxBytes.
-type Bounds struct {
-	MaxAge   time.Duration
-	MaxBytes int64
-}
-
-// Validate returns an error for the first setting that is too small.
-func (b Bounds) Validate() error {
-	switch {
-	case b.MaxAge < time.Minute:
-		return configcheck.Invalid("History.MaxAge", b.MaxAge, "must be 1m or more")
-	case b.MaxBytes < 1<<24:
-		return configcheck.Invalid("History.MaxBytes", b.MaxBytes, "must be 16 MiB or more")
-	}
-	return nil
 }
 
 // Store stores finished runs. Its methods may be called by any goroutine.
@@ -309,13 +290,6 @@ func (s *Store) maintain() {
 	}
 }
 
-// Expire deletes files whose runs are all too old. The store also does this regularly.
-func (s *Store) Expire(now time.Time) {
-	if s.disk != nil {
-		s.disk.deleteExpiredFiles(now)
-	}
-}
-
 // reopen tries to open files that could not be opened before.
 func (s *Store) reopen(now time.Time) {
 	if s.disk == nil {
@@ -360,17 +334,6 @@ func (s *Store) Flush() error {
 	s.diskStuck = false
 	s.spaceFreed.Broadcast()
 	return nil
-}
-
-// removeOldestInMemory removes the oldest runs from a store without a directory when it holds too many. The caller must
-// hold mu.
-func (s *Store) removeOldestInMemory() {
-	for s.unwrittenBytes > min(int(s.cfg.MaxBytes), maxWaitingBytes/2) && len(s.unwrittenRuns) > 0 {
-		s.updateIndex(s.unwrittenRuns[0], -1)
-		s.unwrittenRuns[0] = nil
-		s.unwrittenRuns = s.unwrittenRuns[1:]
-	}
-	s.spaceFreed.Broadcast()
 }
 
 // Close flushes and closes the store. Further calls do nothing.

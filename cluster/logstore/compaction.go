@@ -6,9 +6,13 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"path/filepath"
+	"time"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+
+	"github.com/limpet-dev/limpet/internal/boltfile"
 )
 
 const (
@@ -204,4 +208,61 @@ func (s *boltStore) replaceFile() error {
 		err = openErr
 	}
 	return err
+}
+
+// minFreeDiskBytes is the free disk space that a compaction leaves for others.
+const minFreeDiskBytes = 64 << 20
+
+// compact shrinks the file if more than half of it, and more than slack bytes, are unused. It returns the length of the
+// file before and after, in bytes. Both are 0 if the file was not compacted.
+func (s checkedStore) compact(ctx context.Context, slack int64) (before, after int64, err error) {
+	err = s.explainError(boltfile.Guard(func() error {
+		size, unused, err := s.store.fileUsage()
+		if err != nil || unused <= max(slack, size/2) {
+			return err
+		}
+		// The copy must not use up the disk space that the log needs to grow.
+		if free, known := DiskSpace(filepath.Dir(s.store.path)); known > 0 && int64(free) < 2*(size-unused)+minFreeDiskBytes {
+			return nil
+		}
+		if err := s.store.compact(ctx); err != nil {
+			return err
+		}
+		before = size
+		after, _, err = s.store.fileUsage()
+		return err
+	}))
+	return before, after, err
+}
+
+const (
+	// maxUnusedBytes is how many bytes of the log file may be unused before the file is compacted. The file of a busy
+	// node has many unused bytes, and reuses them.
+	maxUnusedBytes = 256 << 20
+	// compactRetryPause is the pause after a failed compaction.
+	compactRetryPause = time.Minute
+)
+
+// Trim limits the size of the log. While the entries have more than limit bytes in total, it deletes the oldest. It
+// keeps all entries after the given snapshot index, and the newest 64. Then it returns unused space of the file to the
+// file system if there is much of it, which can take some seconds. Only one goroutine may call Trim.
+func (s *Store) Trim(ctx context.Context, snapshot, limit uint64) error {
+	if s.IsAbandoned() {
+		return nil // the node has stopped, so nothing may be deleted
+	}
+	if err := s.cache.trim(snapshot, int(min(limit, math.MaxInt))); err != nil {
+		return err
+	}
+	if s.disk.store == nil || time.Now().Before(s.nextCompaction) {
+		return nil
+	}
+	before, after, err := s.disk.compact(ctx, maxUnusedBytes)
+	switch {
+	case err != nil && ctx.Err() == nil:
+		s.nextCompaction = time.Now().Add(compactRetryPause)
+		return fmt.Errorf("compact %q: %w", s.disk.store.path, err)
+	case err == nil && before > 0:
+		s.log.Info("compacted the log", "file", s.disk.store.path, "bytes_before", before, "bytes_now", after)
+	}
+	return nil
 }

@@ -1,16 +1,11 @@
 package logstore
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"math"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -106,38 +101,6 @@ func (s *Store) addGuard(dir string, cfg DiskConfig, fatal func(error)) error {
 		return err
 	}
 	s.Logs = s.cache
-	return nil
-}
-
-const (
-	// maxUnusedBytes is how many bytes of the log file may be unused before the file is compacted. The file of a busy
-	// node has many unused bytes, and reuses them.
-	maxUnusedBytes = 256 << 20
-	// compactRetryPause is the pause after a failed compaction.
-	compactRetryPause = time.Minute
-)
-
-// Trim limits the size of the log. While the entries have more than limit bytes in total, it deletes the oldest. It
-// keeps all entries after the given snapshot index, and the newest 64. Then it returns unused space of the file to the
-// file system if there is much of it, which can take some seconds. Only one goroutine may call Trim.
-func (s *Store) Trim(ctx context.Context, snapshot, limit uint64) error {
-	if s.IsAbandoned() {
-		return nil // the node has stopped, so nothing may be deleted
-	}
-	if err := s.cache.trim(snapshot, int(min(limit, math.MaxInt))); err != nil {
-		return err
-	}
-	if s.disk.store == nil || time.Now().Before(s.nextCompaction) {
-		return nil
-	}
-	before, after, err := s.disk.compact(ctx, maxUnusedBytes)
-	switch {
-	case err != nil && ctx.Err() == nil:
-		s.nextCompaction = time.Now().Add(compactRetryPause)
-		return fmt.Errorf("compact %q: %w", s.disk.store.path, err)
-	case err == nil && before > 0:
-		s.log.Info("compacted the log", "file", s.disk.store.path, "bytes_before", before, "bytes_now", after)
-	}
 	return nil
 }
 
@@ -273,53 +236,4 @@ func openLog(path string) (*Store, error) {
 		Stores: Stores{Logs: before, Stable: failStop}, failStop: failStop, disk: bolt,
 		close: func() error { return errors.Join(before.Close(), bolt.Close()) },
 	}, nil
-}
-
-// claimDirectory writes the node's name into a new data directory. It refuses a directory that belongs to another node,
-// because two nodes with the same log could both vote in one election.
-func claimDirectory(path, name string) error {
-	b, err := os.ReadFile(path)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return writeNodeName(path, name)
-	case err != nil:
-		return fmt.Errorf("read node name: %w", err)
-	}
-	got := strings.TrimSpace(string(b))
-	if _, err := os.Lstat(filepath.Join(filepath.Dir(path), logFile)); got == "" && errors.Is(err, fs.ErrNotExist) {
-		return writeNodeName(path, name) // the first start failed on a full disk and stored nothing
-	}
-	if got == "" || len(got) > maxNameLength || strings.ContainsFunc(got, func(r rune) bool { return r <= ' ' || r == utf8.RuneError }) {
-		return clusterapi.Mark(fmt.Errorf("file %q is damaged: it must contain the name of a node. If this is the directory of node %q, write that name into the file; otherwise, give this node its own directory",
-			path, name), ErrDirectory)
-	}
-	if got != name {
-		return clusterapi.Mark(fmt.Errorf("data directory %q belongs to node %q, not %q: start this node as %q, or give it its own directory",
-			filepath.Dir(path), got, name, got), ErrDirectory)
-	}
-	return nil
-}
-
-// Home returns the directory that contains the data of a node whose data directory is set to dir. It is a subdirectory
-// if dir is a volume that other users can access.
-func Home(dir string) string { return files.PrivateHome(dir, nameFile) }
-
-// Owner returns the name of the node that the data directory belongs to. It returns an error if the directory contains
-// no node, and creates nothing.
-func Owner(dir string) (string, error) {
-	b, err := os.ReadFile(filepath.Join(dir, nameFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("%q is %w: the file %s is missing", dir, ErrNoDataDirectory, nameFile)
-	}
-	if err != nil {
-		return "", fmt.Errorf("read node name: %w", err)
-	}
-	return strings.TrimSpace(string(b)), nil
-}
-
-func writeNodeName(path, name string) error {
-	if err := files.WriteAtomically(path, []byte(name+"\n")); err != nil {
-		return fmt.Errorf("write node name: %w", err)
-	}
-	return nil
 }

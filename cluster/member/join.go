@@ -11,7 +11,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/levels"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -24,10 +23,6 @@ const (
 	// up to verifyRetryMax.
 	verifyRetryMin = time.Second
 	verifyRetryMax = time.Minute
-	// responsiveTimeout is how recently a server must have answered the leader to count as responsive.
-	responsiveTimeout = 2 * time.Second
-	// maxMissingEntries is how many log entries a node may lack when it gets its vote.
-	maxMissingEntries = 250
 )
 
 // serverManager adds nodes to the cluster while this node is the leader; see [Nodes.ManageServers]. Gossip announces new
@@ -137,23 +132,6 @@ func (c *serverManager) handleVerified(ctx context.Context, v *joiner) {
 	v.retryPause = min(2*v.retryPause, verifyRetryMax)
 }
 
-// isResponsive reports whether a server has answered this leader recently. It is always true for the leader itself.
-func (n *Nodes) isResponsive(id raft.ServerID) bool {
-	return string(id) == n.cfg.Name || n.cfg.Leadership.Answered(id, time.Now().Add(-responsiveTimeout))
-}
-
-// promoteVoter makes a new node a voter after it has been healthy for long enough.
-func (c *serverManager) promoteVoter(ctx context.Context) {
-	n := c.nodes
-	name := c.updateHealth()
-	if name == "" {
-		return
-	}
-	if err := n.grantVote(ctx, name); err != nil && ctx.Err() == nil {
-		n.log.Warn("failed to give a node its vote, retrying", "node", name, "error", err)
-	}
-}
-
 // verifyMember checks that a member proves the name it has in gossip, and that it doesn't belong to another cluster.
 func (n *Nodes) verifyMember(ctx context.Context, m Member) error {
 	ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
@@ -185,40 +163,4 @@ func (n *Nodes) addMember(ctx context.Context, m Member) error {
 	}
 	n.log.Info("adding node to the cluster", "node", m.Name, "addr", addr)
 	return n.cfg.Raft.AddNonvoter(ctx, raft.ServerID(m.Name), raft.ServerAddress(addr))
-}
-
-// grantVote makes a node a voter, if the node is still in the configuration.
-func (n *Nodes) grantVote(ctx context.Context, name string) error {
-	unlock, err := n.lockMembership(ctx)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	for _, s := range n.Servers() {
-		if string(s.ID) == name && s.Suffrage != raft.Voter {
-			err := n.addVoter(ctx, s)
-			if err == nil {
-				n.log.Info("node can vote now", "node", name)
-			}
-			return err
-		}
-	}
-	return nil
-}
-
-const errAbstains = clusterapi.SentinelError("the node has not caught up yet")
-
-// addVoter gives a server its vote, unless the server abstains. The leader's own view of the server can be from before
-// the loss of its disk, and as the second voter, such a server could never be confirmed.
-func (n *Nodes) addVoter(ctx context.Context, s raft.Server) error {
-	ask, cancel := context.WithTimeout(ctx, verifyTimeout)
-	defer cancel()
-	status, err := n.askStatus(ask, string(s.ID), n.PeerAddrOf(s), &limpetv1.NodeStatusRequest{})
-	switch {
-	case err != nil:
-		return err
-	case status.GetAbstains():
-		return errAbstains
-	}
-	return n.cfg.Raft.AddVoter(ctx, s.ID, s.Address)
 }

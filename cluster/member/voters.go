@@ -1,6 +1,14 @@
 package member
 
-import "time"
+import (
+	"context"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
+)
 
 const (
 	// Probation is how long a new server must be healthy before it gets a vote. hashicorp/raft-autopilot uses the same
@@ -9,6 +17,8 @@ const (
 	// maxHealthCheckGap is the longest allowed time between two calls of Next. After a longer gap, the health of the
 	// servers in between is unknown, so their probation starts again.
 	maxHealthCheckGap = 3 * time.Second
+	// maxMissingEntries is how many log entries a node may lack when it gets its vote.
+	maxMissingEntries = 250
 )
 
 // VoteCandidate is the state of a server, as the leader sees it.
@@ -69,4 +79,52 @@ func (w *VoteTracker) Next(now time.Time, servers []VoteCandidate) (name string)
 func (w *VoteTracker) HealthySince(name string) (at time.Time, healthy bool) {
 	at, healthy = w.healthySince[name]
 	return at, healthy
+}
+
+// promoteVoter makes a new node a voter after it has been healthy for long enough.
+func (c *serverManager) promoteVoter(ctx context.Context) {
+	n := c.nodes
+	name := c.updateHealth()
+	if name == "" {
+		return
+	}
+	if err := n.grantVote(ctx, name); err != nil && ctx.Err() == nil {
+		n.log.Warn("failed to give a node its vote, retrying", "node", name, "error", err)
+	}
+}
+
+// grantVote makes a node a voter, if the node is still in the configuration.
+func (n *Nodes) grantVote(ctx context.Context, name string) error {
+	unlock, err := n.lockMembership(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	for _, s := range n.Servers() {
+		if string(s.ID) == name && s.Suffrage != raft.Voter {
+			err := n.addVoter(ctx, s)
+			if err == nil {
+				n.log.Info("node can vote now", "node", name)
+			}
+			return err
+		}
+	}
+	return nil
+}
+
+const errAbstains = clusterapi.SentinelError("the node has not caught up yet")
+
+// addVoter gives a server its vote, unless the server abstains. The leader's own view of the server can be from before
+// the loss of its disk, and as the second voter, such a server could never be confirmed.
+func (n *Nodes) addVoter(ctx context.Context, s raft.Server) error {
+	ask, cancel := context.WithTimeout(ctx, verifyTimeout)
+	defer cancel()
+	status, err := n.askStatus(ask, string(s.ID), n.PeerAddrOf(s), &limpetv1.NodeStatusRequest{})
+	switch {
+	case err != nil:
+		return err
+	case status.GetAbstains():
+		return errAbstains
+	}
+	return n.cfg.Raft.AddVoter(ctx, s.ID, s.Address)
 }

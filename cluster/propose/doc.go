@@ -3,5 +3,5 @@
 //
 // A [Proposer] serves one leadership, until its first error. It does not depend on Raft, on connections or on the node:
 // [Config] provides the log, the initial state and callbacks. Start reading at [Proposer]. saturation.go explains the
-// load control, and memory.go the refusals while a node is short of memory.
+// load control, and low_memory.go the refusals while a node is short of memory.
 package propose

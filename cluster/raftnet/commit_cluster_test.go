@@ -25,7 +25,7 @@ var commitSeeds = flag.Uint64("commit-seeds", 32, "number of scenarios of TestEa
 // and nodes restart. No two nodes may apply different commands. A seed determines the faults, but not the order of
 // goroutines or Raft's timeouts.
 //
-// The test fails with the deliberate bugs of commit.go. After `make bugs`, run:
+// The test fails with the deliberate bugs of early_commit.go. After `make bugs`, run:
 //
 //	LIMPET_BUG=commit-with-two-of-five go test -overlay .cache/bugs/overlay.json -run EarlyCommits ./cluster/raftnet
 func TestEarlyCommitsAreNeverReplaced(t *testing.T) {

@@ -13,6 +13,8 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
+
+	"github.com/limpet-dev/limpet/internal/memlimit"
 )
 
 const (
@@ -120,3 +122,6 @@ func readMetric(name string) uint64 {
 	}
 	return s[0].Value.Uint64()
 }
+
+// Memory returns the number of bytes of memory that this process can use, or 0 if it is unknown.
+func Memory() uint64 { return memlimit.Process().Bytes }

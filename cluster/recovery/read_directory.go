@@ -19,22 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/lostdata"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/peer"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
-
-// Reasons why CheckRecovery refuses a recovery. Its errors also match [member.ErrRefused].
-const (
-	ErrNewerLog        = clusterapi.SentinelError("another directory has a newer log")
-	ErrOtherCluster    = clusterapi.SentinelError("the data belongs to another cluster")
-	ErrSameNode        = clusterapi.SentinelError("two directories belong to the same node")
-	ErrNodeAnswers     = clusterapi.SentinelError("a node of the cluster seems to be running")
-	ErrDamagedSnapshot = clusterapi.SentinelError("the newest snapshot is damaged")
-)
-
-// refuse returns an error that matches [member.ErrRefused] and reason. Its text explains the refusal to the operator.
-func refuse(reason clusterapi.SentinelError, format string, args ...any) error {
-	return clusterapi.Mark(fmt.Errorf("%w: %s", member.ErrRefused, fmt.Sprintf(format, args...)), reason)
-}
 
 // StoppedNode is the data directory of a stopped node, for the recovery of a cluster that has lost its majority.
 type StoppedNode struct {
@@ -156,42 +141,6 @@ func SortByLog(all []*StoppedNode) []*StoppedNode {
 	return slices.SortedStableFunc(slices.Values(all), func(a, b *StoppedNode) int {
 		return cmp.Or(cmp.Compare(b.Term, a.Term), cmp.Compare(b.Index, a.Index))
 	})
-}
-
-// CheckRecovery returns an error if the cluster shouldn't be recovered from this node together with the others, for
-// example because another node has a newer log or a node of the cluster is still running.
-func (s *StoppedNode) CheckRecovery(ctx context.Context, others ...*StoppedNode) error {
-	if s.snapshotDamage != nil {
-		return s.snapshotDamage
-	}
-	for _, o := range others {
-		if s.isBehind(o) {
-			return refuse(ErrNewerLog, "%s, of node %q, has a newer log (term %d, entry %d) than %s (term %d, entry %d): recover from the newer one",
-				o.Dir, o.Name, o.Term, o.Index, s.Dir, s.Term, s.Index)
-		}
-		if s.ClusterID != "" && o.ClusterID != "" && o.ClusterID != s.ClusterID {
-			return refuse(ErrOtherCluster, "%s belongs to cluster %s, but %s belongs to %s: use only the directories of one cluster, and let the other nodes join it with empty data directories", o.Dir, o.ClusterID, s.Dir, s.ClusterID)
-		}
-		if o.Name == s.Name {
-			return refuse(ErrSameNode, "%s and %s both belong to node %q: use only one of them", s.Dir, o.Dir, s.Name)
-		}
-	}
-	const patience = time.Second
-	for _, server := range s.Servers {
-		if string(server.ID) == s.Name {
-			continue
-		}
-		connecting, cancel := context.WithTimeout(ctx, patience)
-		conn, err := s.Dial(connecting, string(server.Address))
-		cancel()
-		if err != nil {
-			continue
-		}
-		_ = conn.Close()
-		return refuse(ErrNodeAnswers, "a program answers at %s, the peer address of node %q. If it is the node and it has lost its data, stop it until the recovery is done. If it has its data, the node is not lost: start all remaining nodes, and if they find no leader, stop them and recover from all of them",
-			server.Address, server.ID)
-	}
-	return nil
 }
 
 // LostNodes returns the names of the cluster's other nodes, except those in with.

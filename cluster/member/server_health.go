@@ -9,6 +9,9 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
+// responsiveTimeout is how recently a server must have answered the leader to count as responsive.
+const responsiveTimeout = 2 * time.Second
+
 // hasRecentLog reports whether a server lacks at most maxMissing of the newest log entries.
 func (n *Nodes) hasRecentLog(id raft.ServerID, maxMissing uint64) bool {
 	if string(id) == n.cfg.Name {
@@ -77,4 +80,9 @@ func describeHealth(h *limpetv1.ServerHealth, votes, quorum bool) (healthy bool,
 		return true, "healthy, can vote when most of the other nodes answer"
 	}
 	return true, "healthy, can vote soon"
+}
+
+// isResponsive reports whether a server has answered this leader recently. It is always true for the leader itself.
+func (n *Nodes) isResponsive(id raft.ServerID) bool {
+	return string(id) == n.cfg.Name || n.cfg.Leadership.Answered(id, time.Now().Add(-responsiveTimeout))
 }

@@ -2,12 +2,10 @@ package logstore
 
 import (
 	"cmp"
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"path/filepath"
 
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
@@ -31,31 +29,6 @@ func openChecked(path string, options *bbolt.Options) (s checkedStore, err error
 		return err
 	}))
 	return s, err
-}
-
-// minFreeDiskBytes is the free disk space that a compaction leaves for others.
-const minFreeDiskBytes = 64 << 20
-
-// compact shrinks the file if more than half of it, and more than slack bytes, are unused. It returns the length of the
-// file before and after, in bytes. Both are 0 if the file was not compacted.
-func (s checkedStore) compact(ctx context.Context, slack int64) (before, after int64, err error) {
-	err = s.explainError(boltfile.Guard(func() error {
-		size, unused, err := s.store.fileUsage()
-		if err != nil || unused <= max(slack, size/2) {
-			return err
-		}
-		// The copy must not use up the disk space that the log needs to grow.
-		if free, known := DiskSpace(filepath.Dir(s.store.path)); known > 0 && int64(free) < 2*(size-unused)+minFreeDiskBytes {
-			return nil
-		}
-		if err := s.store.compact(ctx); err != nil {
-			return err
-		}
-		before = size
-		after, _, err = s.store.fileUsage()
-		return err
-	}))
-	return before, after, err
 }
 
 // explainError returns the error of an operation on the file. It tells the operator what to do if the file is damaged,

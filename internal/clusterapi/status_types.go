@@ -1,6 +1,7 @@
 package clusterapi
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm"
@@ -106,4 +107,43 @@ type Check struct {
 	Wrong string
 	// Next describes how to solve the problem.
 	Next string
+}
+
+// Membership contains what a worker process needs to join the gossip of the cluster.
+type Membership struct {
+	ClusterID string
+	// Label and Keys are the label and the encryption keys of gossip. The first key encrypts
+	// messages, and all keys decrypt them.
+	Label string
+	Keys  [][]byte
+	Nodes []MemberNode
+	// LeaseTTL is the time after which a silent worker loses its lease.
+	LeaseTTL time.Duration
+}
+
+// MemberNode contains the addresses of a node, as host:port.
+type MemberNode struct {
+	Name, GRPC, HTTP, Gossip string
+	Alive                    bool
+}
+
+// Memory is the memory limit of a node and the memory that the node needs, in bytes.
+type Memory struct {
+	Node string
+	// Limit is the maximum, or 0 if it is unknown.
+	Limit uint64
+	Used  uint64
+}
+
+// Size returns a number of bytes with a unit, such as 1.5 GiB.
+func Size(bytes uint64) string {
+	const step = 1024
+	if bytes < step {
+		return fmt.Sprintf("%d bytes", bytes)
+	}
+	value, unit := float64(bytes)/step, 0
+	for units := "KMGTPE"; value >= step && unit < len(units)-1; unit++ {
+		value /= step
+	}
+	return fmt.Sprintf("%.1f %ciB", value, "KMGTPE"[unit])
 }

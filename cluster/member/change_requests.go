@@ -166,3 +166,18 @@ func (n *Nodes) executeRequest(ctx context.Context, r *limpetv1.MembershipReques
 
 // reachableTimeout limits how long reachableNodes waits for answers.
 const reachableTimeout = 500 * time.Millisecond
+
+// Transfer transfers the leadership to another node that answers and has a recent log.
+func (n *Nodes) Transfer(ctx context.Context) error {
+	return n.askLeader(ctx, &limpetv1.MembershipRequest{Action: limpetv1.MembershipRequest_TRANSFER})
+}
+
+func (n *Nodes) transferLeadership(ctx context.Context) error {
+	if CountVoters(n.Servers()) < 2 {
+		return fmt.Errorf("%w: no other node can vote", ErrRefused)
+	}
+	if err := n.cfg.Leadership.HandOver(ctx); err != nil {
+		return fmt.Errorf("transfer leadership: %w", err)
+	}
+	return nil
+}

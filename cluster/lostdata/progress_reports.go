@@ -81,34 +81,6 @@ func (v *Voter) logReason(logged string) string {
 	return why
 }
 
-// finishCatchingUp ends the abstention if this node has applied the barrier of its confirmation. It also ends it on a
-// leader, which an old copy can become before another node notices it. No node could confirm a leader.
-func (v *Voter) finishCatchingUp() {
-	v.mu.Lock()
-	abstains, c := v.record.Abstains, v.confirmation
-	v.mu.Unlock()
-	if !abstains {
-		return
-	}
-	switch at := v.host.Position(); {
-	case c != nil && at.Applied >= c.index:
-		v.startVoting(c.index, "this node has caught up with the cluster")
-	case at.IsLeader:
-		v.startVoting(at.Commit, "this node stays the leader, although its data was an old copy")
-	}
-}
-
-// startVoting ends the abstention of a node that has all entries up to index, and logs the reason.
-func (v *Voter) startVoting(index uint64, reason string) {
-	if err := v.endAbstention(index); err != nil {
-		v.cfg.Log.Warn("this node can't vote yet, retrying", "error", err)
-		return
-	}
-	v.updateCandidacy()
-	v.host.DataComplete()
-	v.cfg.Log.Info(reason)
-}
-
 // takeDuePeers returns the addresses of the nodes that should get a report now, by name, and marks their requests as
 // running. It forgets all nodes that this node no longer reports to.
 func (v *Voter) takeDuePeers() map[string]string {

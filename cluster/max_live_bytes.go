@@ -8,17 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/awake"
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/fsm/settings"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
-
-// memoryUse returns how much memory this node may use, and how much it uses.
-func (n *Node) memoryUse() clusterapi.Memory {
-	m := clusterapi.Memory{Node: n.cfg.Name}
-	if n.cfg.Memory != nil {
-		m.Limit, m.Used = n.cfg.Memory(propose.StateBytes(n.View()))
-	}
-	return m
-}
 
 // adjustMaxLiveBytes sets the setting max-live-bytes to a value that fits the memory of the smallest node, unless an
 // operator has set it. It is one of the leader's duties, and returns when ctx ends.
