@@ -24,13 +24,9 @@ import (
 )
 
 const (
-	heartbeatInterval = 4 * time.Second
 	// registerTimeout limits one try to register. A node holds a registration until the identity is
 	// free.
 	registerTimeout = 28 * time.Second
-	// DefaultDrainTimeout is the time that a stopping worker has for its tasks if
-	// [WithDrainTimeout] is not used.
-	DefaultDrainTimeout = 30 * time.Second
 	// DefaultSlots is the number of slots of a worker if [WithSlots] is not used.
 	DefaultSlots = 100
 )

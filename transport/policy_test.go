@@ -44,12 +44,12 @@ func TestEveryMethodHasPolicyRow(t *testing.T) {
 	}
 	for _, m := range allMethods() {
 		if !rows[methodName(m)] {
-			t.Errorf("transport/auth/policy.go has no row for %s", methodName(m))
+			t.Errorf("transport/auth/role_permissions.go has no row for %s", methodName(m))
 		}
 		delete(rows, methodName(m))
 	}
 	for call := range rows {
-		t.Errorf("transport/auth/policy.go has a row for %s, which no service has", call)
+		t.Errorf("transport/auth/role_permissions.go has a row for %s, which no service has", call)
 	}
 }
 
@@ -104,6 +104,6 @@ func TestEveryStreamMessageHasCost(t *testing.T) {
 		}
 	}
 	if slices.Sort(kinds); !slices.Equal(kinds, auth.MessageKinds()) {
-		t.Errorf("messageCosts in transport/auth/policy.go has rows for\n%q, but the streams have\n%q", auth.MessageKinds(), kinds)
+		t.Errorf("messageCosts in transport/auth/role_permissions.go has rows for\n%q, but the streams have\n%q", auth.MessageKinds(), kinds)
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"os/signal"
 	"slices"
 	"strings"
 	"syscall"
@@ -22,13 +21,6 @@ import (
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
-)
-
-const (
-	// The agent waits for minRestartPause before the first restart. Each further pause is twice as long, up to the
-	// configured maximum. After the program has run for steadyRunTime, the next pause is minRestartPause again.
-	minRestartPause = 500 * time.Millisecond
-	steadyRunTime   = time.Minute
 )
 
 // ErrFenced is returned by [Run] if another process with the same identity has replaced the worker. The agent does not
@@ -161,72 +153,6 @@ func (a *Agent) environment() []string {
 		}
 	}
 	return append(out, a.addedEnv...)
-}
-
-// runWithRestarts runs the program, and restarts it as the restart policy says. It returns the exit code.
-func (a *Agent) runWithRestarts(ctx context.Context) (int, error) {
-	const several = 16
-	a.caughtSignals, a.terminal = make(chan os.Signal, several), openTerminal(a.log)
-	signal.Notify(a.caughtSignals, signalsToForward()...)
-	done := make(chan struct{})
-	defer func() {
-		signal.Stop(a.caughtSignals)
-		a.terminal.close()
-		close(done)
-	}()
-	if adoptsOrphans() {
-		go a.reaper.run(done)
-	}
-	pauses := restartBackoff{longestPause: a.cfg.RestartMax}
-	for {
-		started := time.Now()
-		p, err := a.startProgram()
-		if err != nil {
-			return 0, err
-		}
-		stopped := a.superviseProgram(ctx, p)
-		asked := a.wasAskedToEnd(p)
-		a.terminal.moveAgentToForeground(p.exitCode > signalExitBase)
-		a.log.Info("the program "+p.exitText, "pid", p.cmd.Process.Pid, "asked_to_stop", stopped)
-		a.proxy.closeStreams()
-		select {
-		case <-a.proxy.fenced:
-			return 0, ErrFenced
-		default:
-		}
-		a.reportProgramExit(ctx, "its program "+p.exitText)
-		switch {
-		case stopped:
-			left, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
-			defer cancel()
-			if err := a.member.Leave(left); err != nil {
-				a.log.Debug("leave gossip", "error", err)
-			}
-			if p.exitCode == signalExitBase+int(syscall.SIGTERM) || p.exitCode == signalExitBase+int(syscall.SIGINT) {
-				return 0, nil // the agent itself has ended the program with this signal, so exit without an error
-			}
-			return p.exitCode, nil
-		case asked, a.cfg.Restart == RestartNever, a.cfg.Restart == RestartOnFailure && p.exitCode == 0:
-			return p.exitCode, nil
-		}
-		wait := pauses.nextPause(time.Since(started))
-		a.log.Info("restarting the program", "in", wait)
-		if !a.pauseBeforeRestart(ctx, wait) {
-			return p.exitCode, nil
-		}
-	}
-}
-
-// restartBackoff calculates the pauses between restarts.
-type restartBackoff struct{ longestPause, lastPause time.Duration }
-
-// nextPause returns the pause before the next restart. The parameter up is the time for which the program ran.
-func (r *restartBackoff) nextPause(up time.Duration) time.Duration {
-	if up > steadyRunTime {
-		r.lastPause = 0
-	}
-	r.lastPause = min(r.longestPause, max(minRestartPause, 2*r.lastPause))
-	return r.lastPause
 }
 
 // startProgram starts the program with a new incarnation, an ID with which the cluster distinguishes this start from

@@ -44,7 +44,7 @@ func TestCopiesOfListsAreComplete(t *testing.T) {
 
 		{roles, views + "settings.tsx", `name: 'role'.*?options: \[(.*?)\]`, quoted},
 		{dashboardRoles(), "web/src/lib/api.ts", `const ranks.*= \{(.*)\}`, `(\w+):`},
-		{dashboardRoles(), "cmd/limpet/settings.go", `ROLE is (.*?)\.`, word},
+		{dashboardRoles(), "cmd/limpet/server_settings.go", `ROLE is (.*?)\.`, word},
 
 		{modes, openAPI, `\bmode: \{type: string, enum: \[(.*?)\]`, word},
 		{modes, "fsm/say/sentence.go", `cause.ModeUnknown:.*"must be (.*)"`, word},

@@ -11,6 +11,9 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/spf13/cobra"
+
+	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/textfile"
 )
@@ -106,5 +109,22 @@ func (p *program) reloadOnSIGHUP(ctx context.Context) {
 			continue
 		}
 		p.keys.Set(primary, others)
+	}
+}
+
+func newKeygen(io stdio) *cobra.Command {
+	return &cobra.Command{
+		Use: "keygen", Short: "Generate a cluster key, the shared secret of all nodes", Args: cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			key, err := devcluster.NewKey()
+			if err != nil {
+				return err
+			}
+			if othersCanRead(io.out) {
+				_, _ = fmt.Fprintln(io.err, "limpet: warning: other users of this machine can read the file with the cluster key; run `chmod go= FILE`, and next time `(umask 077; limpet keygen > FILE)`")
+			}
+			_, err = fmt.Fprintln(io.out, key)
+			return err
+		},
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -138,61 +137,4 @@ func (c *client) printNewElements(list any, n int) error {
 		return nil
 	}
 	return c.printValue(list)
-}
-
-func newEvents(c *client) *cobra.Command {
-	req := &limpetv1.ListEventsRequest{}
-	var follow bool
-	cmd := &cobra.Command{
-		Use: "events", Short: "List events of the cluster: elections, nodes, leases, pins and operator actions",
-		Long: "List events of the cluster: elections, nodes, leases, pins and operator actions. Each node keeps its own list,\nand the command shows the list of the node that answers.", Args: cobra.NoArgs,
-		Annotations: map[string]string{"types": "--type"},
-		Example:     "  limpet events --type lease,pin --follow",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := checkLimit(req.GetLimit()); err != nil {
-				return err
-			}
-			return c.follow(cmd.Context(), follow, c.newEventPoller(req))
-		},
-	}
-	cmd.Flags().StringSliceVar(&req.Types, "type", nil, "list only these types, separated by commas: election, node, lease, pin, act, or push for events that clients sent")
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "print new events as they happen, until Ctrl-C")
-	cmd.Flags().Int32Var(&req.Limit, "limit", 100, "print only this many of the latest existing events")
-	return cmd
-}
-
-// newEventPoller returns a function that prints the events since its previous call. The newest event comes last.
-func (c *client) newEventPoller(req *limpetv1.ListEventsRequest) pollFunc {
-	own, first := *c, true
-	return func(ctx context.Context, a limpetv1.AdminClient) (ended bool, err error) {
-		res, err := a.ListEvents(ctx, req)
-		if err != nil {
-			return false, err
-		}
-		list := res.GetEvents()
-		slices.Reverse(list)
-		for _, e := range list {
-			req.After = max(req.GetAfter(), e.GetSeq())
-		}
-		if len(list) > 0 || first {
-			err = own.showClusterEvents(list)
-		}
-		req.Limit = math.MaxInt32 // --limit applies only to events that existed at the start
-		own.noHeaders, first = own.noHeaders || len(list) > 0, false
-		return false, err
-	}
-}
-
-func (c *client) showClusterEvents(list []*limpetv1.ClusterEvent) error {
-	if c.isForPrograms() {
-		return c.printNewElements(messageToMap(&limpetv1.ListEventsResponse{Events: list})["events"], len(list))
-	}
-	if len(list) == 0 {
-		return c.printNote("no events found")
-	}
-	rows := make([][]string, len(list))
-	for i, e := range list {
-		rows[i] = []string{time.UnixMilli(e.GetAtMs()).Format(time.DateTime), e.GetType(), e.GetCode(), orDash(e.GetSubject()), e.GetText()}
-	}
-	return c.printTable("TIME TYPE EVENT +SUBJECT DETAILS", rows)
 }

@@ -27,6 +27,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/gcpace"
 	"github.com/limpet-dev/limpet/internal/logs"
 	"github.com/limpet-dev/limpet/internal/memlimit"
@@ -393,4 +394,17 @@ func (p *program) closeNode(ctx context.Context) error {
 	case <-ctx.Done():
 		return errors.New("the node did not stop in time")
 	}
+}
+
+// budget is the processor time that all expensive work in the process shares.
+type budget = cpubudget.Budget
+
+func newBudget() *budget {
+	return cpubudget.New(cpubudget.Config{Quota: cpubudget.Quota(os.DirFS("/"))})
+}
+
+// conditionContext returns a context for evaluating the conditions of waiting tasks, which can need much processor
+// time. The budget treats all evaluations in such contexts as one caller. Call end after the evaluation.
+func (p *program) conditionContext(ctx context.Context) (within context.Context, end func()) {
+	return p.budget.BeginPatient(ctx, cpubudget.Caller{Tenant: "conditions"})
 }

@@ -5,15 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/textfile"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -237,23 +238,6 @@ func (c *client) inspectToken(ctx context.Context, token string, offline bool) e
 	return c.printResult(facts, format+"\nname     %s\ncluster  %s accepts this token", append(args, orDash(res.GetToken().GetName()), res.GetClusterId())...)
 }
 
-func newKeygen(io stdio) *cobra.Command {
-	return &cobra.Command{
-		Use: "keygen", Short: "Generate a cluster key, the shared secret of all nodes", Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error {
-			key, err := devcluster.NewKey()
-			if err != nil {
-				return err
-			}
-			if othersCanRead(io.out) {
-				_, _ = fmt.Fprintln(io.err, "limpet: warning: other users of this machine can read the file with the cluster key; run `chmod go= FILE`, and next time `(umask 077; limpet keygen > FILE)`")
-			}
-			_, err = fmt.Fprintln(io.out, key)
-			return err
-		},
-	}
-}
-
 func newTokenRetireKeys(c *client) *cobra.Command {
 	req := &limpetv1.RevokeTokenRequest{OldKeys: true}
 	cmd := &cobra.Command{
@@ -279,4 +263,15 @@ admin.token in its data directory.`,
 	}
 	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to record in the audit log")
 	return cmd
+}
+
+// othersCanRead reports whether out is a file that other users of this machine can read. Shells create files for `>`
+// with the umask, which most often lets everybody read them.
+func othersCanRead(out io.Writer) bool {
+	f, ok := out.(*os.File)
+	if !ok || runtime.GOOS == "windows" {
+		return false
+	}
+	info, err := f.Stat()
+	return err == nil && info.Mode().IsRegular() && info.Mode().Perm()&files.OtherUsers != 0
 }

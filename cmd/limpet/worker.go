@@ -1,13 +1,10 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -80,130 +77,6 @@ func endedLeaseNote(w *limpetv1.WorkerInfo) string {
 		return "; it is not connected, and a program that starts again without an identity is a new worker, which is active"
 	}
 	return "; it receives tasks when it has reconnected, which takes some seconds if its program still runs"
-}
-
-func newDrain(c *client) *cobra.Command {
-	req := &limpetv1.SetModeRequest{Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING}
-	var deadline time.Duration
-	var wait bool
-	cmd := &cobra.Command{
-		Use: "drain WORKER", Short: "Drain a worker, so that it can be stopped", Args: cobra.ExactArgs(1),
-		Annotations: map[string]string{"worker": "WORKER", "worker_id": "WORKER"},
-		Long: `Drain a worker, so that it can be stopped. A draining worker accepts only tasks of runs that are pinned HARD to it. Runs
-that are pinned SOFT continue on other workers. The command lists the unfinished tasks and HARD runs that the drain waits for.
-
-At the deadline, the worker counts as drained even if tasks are unfinished. SOFT tasks are queued for other workers. HARD runs
-wait, fail or move to another worker, as the on_lost setting of their workflow says. A second call can shorten the deadline,
-but not extend it. To end a drain, use "limpet worker resume".`,
-		Example: "  limpet worker drain gpu-2 --deadline 10m --reason 'kernel update' --wait",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if deadline < 0 || deadline > 0 && deadline < time.Millisecond {
-				return &exitError{code: exitUsage, err: fmt.Errorf("--deadline is %s: must be positive, or 0 for no deadline", deadline)}
-			}
-			req.Worker, req.DeadlineMs = args[0], deadline.Milliseconds()
-			return c.drain(cmd.Context(), req, wait)
-		},
-	}
-	cmd.Flags().DurationVar(&deadline, "deadline", 0, "time after which the drain ends, even if tasks are unfinished; 0 for no deadline")
-	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to record in the audit log")
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the worker has drained; exit with 5 if it is resumed")
-	return cmd
-}
-
-// drainPollInterval is the time between two requests while a command waits for a drain.
-const drainPollInterval = 500 * time.Millisecond
-
-func (c *client) drain(ctx context.Context, req *limpetv1.SetModeRequest, wait bool) error {
-	timeout := c.timeout
-	if wait {
-		timeout = 0
-	}
-	return c.do(ctx, timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
-		res, err := a.SetMode(ctx, req)
-		if err != nil {
-			return err
-		}
-		id, drain := res.GetWorkerId(), res.GetDrain()
-		for last := -1; wait && !drain.GetDrained(); {
-			if n := len(drain.GetBlockers()); n != last && !c.isForPrograms() {
-				_, _ = fmt.Fprintln(c.io.err, "waiting for "+describeDrain(drain))
-				last = n
-			}
-			select {
-			case <-time.After(drainPollInterval):
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-			got, err := a.GetWorker(ctx, &limpetv1.GetWorkerRequest{Worker: id})
-			if err != nil {
-				return fmt.Errorf("worker %s is draining, but the command could not wait for the end: %w", id, err)
-			}
-			if drain = got.GetDrain(); drain == nil {
-				return &exitError{code: exitConflict, err: errors.New("worker " + id + " was resumed before it had drained")}
-			}
-		}
-		if c.isForPrograms() {
-			return c.printValue(map[string]any{"worker_id": id, "mode": "draining", "drain": messageToMap(drain)})
-		}
-		if drain.GetDrained() {
-			c.printLine("worker %s has drained%s", id, pinsAfterDrain(drain))
-			c.explainPinsAfterDrain(drain)
-			return nil
-		}
-		c.printLine("worker %s is draining", id)
-		return c.showDrain(drain)
-	})
-}
-
-func describeDrain(d *limpetv1.DrainInfo) string {
-	text := fmt.Sprintf("%d unfinished task(s) and HARD run(s)", len(d.GetBlockers()))
-	if d.GetEtaSeconds() >= 0 {
-		text += ", which end within " + formatSeconds(d.GetEtaSeconds())
-	}
-	if d.GetDeadlineSeconds() >= 0 {
-		text += "; deadline in " + formatSeconds(d.GetDeadlineSeconds())
-	}
-	return text
-}
-
-// pinsAfterDrain returns how many unfinished runs are still pinned to a drained worker, or "" if there are none.
-func pinsAfterDrain(d *limpetv1.DrainInfo) string {
-	if d.GetHardPins()+d.GetSoftPins() == 0 {
-		return ""
-	}
-	return fmt.Sprintf(", but unfinished runs are still pinned to it: %d HARD, %d SOFT", d.GetHardPins(), d.GetSoftPins())
-}
-
-// explainPinsAfterDrain prints what happens to the unfinished runs that are still pinned to a drained worker.
-func (c *client) explainPinsAfterDrain(d *limpetv1.DrainInfo) {
-	if d.GetHardPins() > 0 {
-		c.printLine("HARD runs with on_lost=wait wait until the worker is resumed; to continue them without their state in this worker, use `limpet pin release`")
-	}
-	if d.GetSoftPins() > 0 {
-		c.printLine("SOFT runs continue on other workers, without their state in this worker")
-	}
-}
-
-func (c *client) showDrain(d *limpetv1.DrainInfo) error {
-	if d.GetDrained() {
-		c.printLine("drained%s", cmp.Or(pinsAfterDrain(d), "; you can stop the worker"))
-		c.explainPinsAfterDrain(d)
-		return nil
-	}
-	c.printLine("waiting for %s", describeDrain(d))
-	if len(d.GetBlockers()) == 0 {
-		return nil
-	}
-	var rows [][]string
-	for _, b := range d.GetBlockers() {
-		ends := "-"
-		if b.GetEndsInSeconds() >= 0 {
-			ends = formatSeconds(b.GetEndsInSeconds())
-		}
-		rows = append(rows, []string{b.GetRunId(), b.GetWorkflow(), orDash(b.GetTask()), b.GetStatus(), ends})
-	}
-	c.printLine("")
-	return c.printTable("RUN WORKFLOW TASK STATUS TIMEOUT-IN", rows)
 }
 
 func (c *client) getWorker(ctx context.Context, id string) error {

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -15,6 +16,11 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
+)
+
+const (
+	maxRequestSize = 1 << 20 // size of a request, in bytes
+	callTimeout    = 15 * time.Second
 )
 
 // adminServicePath is the path of the admin service. The dashboard's page in the browser can call only this service, so

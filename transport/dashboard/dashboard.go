@@ -126,13 +126,3 @@ func (d *Dashboard) Routes() []Route {
 	}
 	return out
 }
-
-const (
-	// maxStreams limits the open streams of a node, each of which belongs to one page. Tenants share them: see
-	// [fairshare].
-	maxStreams       = 64
-	maxRepeatedCalls = 16
-	maxResponseSize  = 1 << 20 // size of one response in a stream, in bytes
-	maxRequestSize   = 1 << 20 // size of a request, in bytes
-	callTimeout      = 15 * time.Second
-)

@@ -15,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -241,4 +242,8 @@ func (a *failedLogins) countFailedLogin(from netip.Prefix, now time.Time, err er
 	}
 	w.failures++
 	return err
+}
+
+func tooManyLogins(wait time.Duration) error {
+	return apierror.WithRetryAfter(apierror.Exhausted("login", "", "too many logins from this address have failed", "try again in "+wait.Round(time.Second).String()), wait)
 }

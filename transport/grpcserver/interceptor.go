@@ -43,7 +43,7 @@ var errConnClosed = status.Error(codes.Unavailable, "the node has closed the con
 //
 //  1. It ends at once if its client has cancelled it, or if the node has closed its connection.
 //  2. authenticate checks that this node is still part of the cluster, verifies the token, and compares its role with
-//     the method's row in auth/policy.go. If the node has just started, most reads wait until it has caught up. Methods
+//     the method's row in auth/role_permissions.go. If the node has just started, most reads wait until it has caught up. Methods
 //     that need no token skip this step.
 //  3. If the row says that the call is expensive, withBudget waits for a permit to use a processor ([cpubudget]).
 //  4. decodeRequest reads the request, checks its size, decodes it, and warns about unknown fields. A request of 64 KiB

@@ -156,30 +156,6 @@ func optionalSeconds(seconds float64) *float64 {
 	return &seconds
 }
 
-type idempotencyKeyAnswer struct {
-	Run string `json:"workflowRunId"`
-	Key string `json:"idempotencyKey"`
-}
-
-// releaseIdempotencyKey frees the idempotency key of a run, so that another run can start with it.
-func (s *server) releaseIdempotencyKey(r *http.Request, tenant state.TenantID) (any, error) {
-	id, err := input.ID("run", r.PathValue("run"))
-	if err != nil {
-		return nil, err
-	}
-	_, run, err := s.calls.Run(r.Context(), tenant, "run", state.RunID(id))
-	if err != nil {
-		return nil, err
-	}
-	if run.Key == "" {
-		return nil, input.Invalid("run", id, "the run has no idempotency key", "only runs of workflows with an idempotency expression have one")
-	}
-	if _, err = s.calls.ReleaseKey(r.Context(), tenant, operatorName(r), run.Key, run.ID); err != nil {
-		return nil, err
-	}
-	return idempotencyKeyAnswer{Run: id, Key: run.Key}, nil
-}
-
 // releasePin removes the pin of a run. The run's next assignment sets a new one.
 func (s *server) releasePin(r *http.Request, tenant state.TenantID) (any, error) {
 	in, run, err := s.readPinRequest(r, tenant)

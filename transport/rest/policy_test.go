@@ -23,7 +23,7 @@ func TestEveryRouteHasPolicyRow(t *testing.T) {
 	}
 	for _, pattern := range served {
 		if !rows[pattern] {
-			t.Errorf("transport/auth/policy.go lacks a row for %s", pattern)
+			t.Errorf("transport/auth/role_permissions.go lacks a row for %s", pattern)
 		}
 	}
 }

@@ -26,6 +26,9 @@ import (
 	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
+// maxWebhookLookups limits how often per second a node asks the leader for webhooks that it does not know.
+const maxWebhookLookups = 20
+
 // webhookAnswer is the answer to a request to a webhook. It contains neither the payload nor the runs that the event
 // started, because the webhook may have added data to the payload that is not meant for the caller.
 type webhookAnswer struct {

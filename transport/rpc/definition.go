@@ -9,13 +9,18 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/naming"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // Slot types that every SDK knows.
@@ -224,4 +229,93 @@ func concurrencyLimitsOf(r *compatv1.CreateWorkflowVersionRequest) []*compatv1.C
 		}
 	}
 	return list
+}
+
+// PutWorkflow registers a workflow in the first registration format.
+func (w *workflowService) PutWorkflow(ctx context.Context, r *compat.PutWorkflowRequest) (*compat.WorkflowVersion, error) {
+	d, err := convertDefinitionV0(ctx, r.GetOpts())
+	version, workflow, err := w.putWorkflow(ctx, r, d, err, func() *limpetv1.WorkflowDefinition {
+		var steps []*compat.CreateWorkflowStepOpts
+		for _, job := range r.GetOpts().GetJobs() {
+			steps = append(steps, job.GetSteps()...)
+		}
+		return outlineDefinition(r.GetOpts(), steps)
+	})
+	if err != nil {
+		return nil, err
+	}
+	out := &compat.WorkflowVersion{Id: string(version), WorkflowId: string(workflow), Version: cleanVersionName(r.GetOpts().GetVersion())}
+	if v, ok := w.cfg.Backend.View().Version(version); ok {
+		out.Order = v.Order
+		out.CreatedAt = timestamppb.New(time.Unix(0, v.CreatedWall))
+		out.UpdatedAt = out.GetCreatedAt()
+	}
+	return out, nil
+}
+
+// putWorkflow registers the workflow d. err is the error from the conversion of the SDK's request to d, or nil. If
+// Limpet can't run the workflow but must not refuse it, putWorkflow registers the result of outline instead.
+func (s *Services) putWorkflow(
+	ctx context.Context, request proto.Message, d *limpetv1.WorkflowDefinition, err error, outline func() *limpetv1.WorkflowDefinition,
+) (version state.VersionID, workflow state.WorkflowID, _ error) {
+	if err == nil {
+		markUnknownOptions(d, request)
+		version, workflow, err = s.putDefinition(ctx, d)
+	}
+	if err != nil && !mustRefuseRegistration(err) {
+		d = withRefusalReason(outline(), err)
+		version, workflow, err = s.putDefinition(ctx, d)
+	}
+	if err == nil {
+		s.cluster.Warn(ctx, workflowWarnings(s.cfg.Backend.View(), d, version, request)...)
+	}
+	return version, workflow, err
+}
+
+func (s *Services) putDefinition(ctx context.Context, d *limpetv1.WorkflowDefinition) (state.VersionID, state.WorkflowID, error) {
+	t, err := call.Tenant(ctx)
+	if err != nil {
+		return "", "", err
+	}
+	for i, cron := range d.GetCronTriggers() {
+		if err := call.CheckDeclaredCron(fmt.Sprintf("cron_triggers[%d]", i), cron); err != nil {
+			return "", "", err
+		}
+	}
+	// The state machine compares the encoded definitions, so equal registrations must have equal encodings.
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(d)
+	if err != nil {
+		return "", "", input.Invalid("name", d.GetName(), "could not encode the definition: "+err.Error(), "")
+	}
+	if no := fsm.CheckDefinition(b); no != nil {
+		return "", "", no
+	}
+	workflow, err := call.NewID()
+	if err != nil {
+		return "", "", err
+	}
+	version, err := call.NewID()
+	if err != nil {
+		return "", "", err
+	}
+	res, err := s.cluster.Propose(ctx, "register workflow "+d.GetName(), &limpetv1.Command{Kind: &limpetv1.Command_PutWorkflow{
+		PutWorkflow: &limpetv1.PutWorkflow{TenantId: string(t), WorkflowId: workflow, VersionId: version, Definition: b},
+	}})
+	if err != nil {
+		return "", "", err
+	}
+	return state.VersionID(res.IDs[0]), state.WorkflowID(res.IDs[1]), nil
+}
+
+// PutWorkflow registers a workflow in the current registration format.
+func (a *adminService) PutWorkflow(ctx context.Context, r *compatv1.CreateWorkflowVersionRequest) (*compatv1.CreateWorkflowVersionResponse, error) {
+	d, err := convertDefinition(ctx, r)
+	version, workflow, err := a.putWorkflow(ctx, r, d, err, func() *limpetv1.WorkflowDefinition { return outlineDefinition(r, r.GetTasks()) })
+	if err != nil {
+		return nil, err
+	}
+	if err := a.setCleanupWorkflow(ctx, workflow, request.Header(ctx, limpetv1.HeaderCleanup)); err != nil {
+		return nil, err
+	}
+	return &compatv1.CreateWorkflowVersionResponse{Id: string(version), WorkflowId: string(workflow)}, nil
 }

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -8,7 +9,9 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // defaultLabelWeight is the weight of a label that a task asks for without a weight. A worker's score is the sum of the
@@ -89,4 +92,31 @@ func convertSlotRequests(field string, in map[string]int32) ([]*limpetv1.SlotReq
 		}
 	}
 	return out, nil
+}
+
+// UpsertWorkerLabels sets the given labels of a worker. Its other labels stay as they are.
+func (d *dispatcherService) UpsertWorkerLabels(ctx context.Context, r *compat.UpsertWorkerLabelsRequest) (*compat.UpsertWorkerLabelsResponse, error) {
+	t, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	id, err := input.ID("worker_id", r.GetWorkerId())
+	if err != nil {
+		return nil, err
+	}
+	labels, err := convertWorkerLabels("labels", r.GetLabels())
+	if err != nil {
+		return nil, err
+	}
+	by := callerForWorker(ctx, d.cfg.Backend.View(), id)
+	_, err = d.cluster.Propose(ctx, "label worker "+id, &limpetv1.Command{Kind: &limpetv1.Command_PutWorkerLabels{
+		PutWorkerLabels: &limpetv1.PutWorkerLabels{TenantId: string(t), WorkerId: id, Labels: labels, Token: by.Token, Incarnation: by.Incarnation},
+	}})
+	if err != nil {
+		return nil, err
+	}
+	if w, ok := d.cfg.Backend.View().Worker(state.WorkerID(id)); ok {
+		d.cluster.Warn(ctx, ignoredIdentityLabels(w, labels)...)
+	}
+	return &compat.UpsertWorkerLabelsResponse{TenantId: string(t), WorkerId: id}, nil
 }

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,9 +14,13 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/session"
 )
+
+// maxSDKMessageSize is the size in bytes of the largest message that SDKs accept by default.
+const maxSDKMessageSize = 4 << 20
 
 // oversizedOutputs returns the task runs whose outputs must be left out so that the other outputs fit into limit bytes.
 // It selects the largest outputs first. It reads only the lengths of the outputs, because a run can have a thousand
@@ -195,4 +200,24 @@ func shrinkRunDetails(d *compatv1.GetRunDetailsResponse, limit int) {
 // for skipped tasks, so sdkRunStatus returns the most similar one.
 func sdkRunStatus(s state.Status) compatv1.RunStatus {
 	return compatv1.RunStatus(compatv1.RunStatus_value[s.Simple().String()])
+}
+
+// GetRunDetails returns the state of a run and of its task runs. If the answer would be too large for an SDK, some
+// payloads are left out: see shrinkRunDetails.
+func (a *adminService) GetRunDetails(ctx context.Context, r *compatv1.GetRunDetailsRequest) (*compatv1.GetRunDetailsResponse, error) {
+	t, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	id, err := input.ID("external_id", r.GetExternalId())
+	if err != nil {
+		return nil, err
+	}
+	view, run, err := a.cluster.Run(ctx, t, "external_id", state.RunID(id))
+	if err != nil {
+		return nil, err
+	}
+	out := runDetails(view, run)
+	shrinkRunDetails(out, min(a.cfg.MaxMessage, maxSDKMessageSize))
+	return out, nil
 }

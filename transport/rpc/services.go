@@ -19,6 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -26,12 +27,6 @@ import (
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
-)
-
-const (
-	// DefaultRegisterTimeout is how long a registration waits until no other process has the worker's identity. This is
-	// longer than the lease of a dead process lasts, and shorter than the 30 seconds after which SDKs give up.
-	DefaultRegisterTimeout = 25 * time.Second
 )
 
 // callerForTaskRun returns the caller of a gRPC call about a task run: see [request.CallerForWorker].
@@ -138,3 +133,43 @@ func (s *Services) ownWorker(ctx context.Context, id state.WorkerID) (*state.Wor
 }
 
 func itoa[T ~int | ~int32 | ~int64](n T) string { return strconv.FormatInt(int64(n), 10) }
+
+// adminService implements v1.AdminService. Despite its name, this service is for SDKs, and its calls need no admin
+// token.
+type adminService struct {
+	compatv1.UnimplementedAdminServiceServer
+	*Services
+}
+
+// workflowService implements the service WorkflowService.
+type workflowService struct {
+	compat.UnimplementedWorkflowServiceServer
+	*Services
+}
+
+// dispatcherService implements the service Dispatcher.
+type dispatcherService struct {
+	compat.UnimplementedDispatcherServer
+	*Services
+}
+
+// checkEnum returns v as a number. It returns an error for a value that is not in names, which an SDK newer than this
+// build can send.
+func checkEnum[T ~int32](field string, v T, names map[int32]string) (int32, error) {
+	if _, ok := names[int32(v)]; !ok {
+		return 0, input.Invalid(field, itoa(int32(v)), "this version does not support the value", "")
+	}
+	return int32(v), nil
+}
+
+// parseNanos parses a duration and returns it in nanoseconds.
+func parseNanos(field, text string) (int64, error) {
+	d, err := input.Duration(field, text)
+	return int64(d), err
+}
+
+// millisToNanos converts n milliseconds to nanoseconds.
+func millisToNanos(field string, n int64) (int64, error) {
+	d, err := input.DurationOf(field, n, time.Millisecond)
+	return int64(d), err
+}

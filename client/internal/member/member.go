@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -228,4 +229,29 @@ func (m *Member) disableGossip(text string, err error) {
 		m.gossipDisabled = true
 		m.cfg.Logger.Debug(text, "error", err)
 	}
+}
+
+// IsIdle reports whether a draining worker has no task. Runs that are pinned to it can still be unfinished.
+func IsIdle(d *limpetv1.DrainInfo) bool {
+	return !slices.ContainsFunc(d.GetBlockers(), func(b *limpetv1.DrainBlocker) bool { return b.GetTaskRunId() != "" })
+}
+
+// HasRunningTask reports whether a draining worker has confirmed the start of a task that has not ended.
+func HasRunningTask(d *limpetv1.DrainInfo) bool {
+	return slices.ContainsFunc(d.GetBlockers(), func(b *limpetv1.DrainBlocker) bool { return b.GetTaskRunId() != "" && b.GetStatus() == "RUNNING" })
+}
+
+// WarnIdentityInUse logs a warning if another process uses the identity with which a worker is
+// about to register. The registration then waits until that process has ended. The argument fix
+// says how to choose another identity. If conn does not send the API token, ctx must contain it.
+func WarnIdentityInUse(ctx context.Context, conn grpc.ClientConnInterface, log *slog.Logger, identity, fix string) {
+	const timeout = time.Second // short, because the worker can't register before this call has returned
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	got, err := limpetv1.NewMemberClient(conn).GetPlace(ctx, &limpetv1.GetPlaceRequest{Identity: identity})
+	if err != nil || !got.GetHeld() {
+		return // no warning is needed: the identity is free, or the registration will return the same error
+	}
+	log.Warn("waiting to register: another process uses the identity of this worker. Stop that process, or "+fix,
+		"identity", identity, "worker", got.GetWorkerId(), "name", got.GetWorkerName(), "lease", got.GetLease(), "since", time.Duration(got.GetLeaseSeconds())*time.Second, "connected_to", got.GetNode())
 }

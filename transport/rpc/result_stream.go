@@ -31,8 +31,6 @@ const (
 	minSearchDelay     = 10 * time.Millisecond
 	// maxHistoryLookups limits the runs of one search.
 	maxHistoryLookups = 256
-	// maxStreamRuns limits the runs that one stream waits for.
-	maxStreamRuns = 100_000
 	// taskResultSize estimates the size of a task's result without its output and its error, in bytes.
 	taskResultSize = 128
 )

@@ -24,6 +24,8 @@ const (
 	// Then its connection is closed. Otherwise, a stream whose client doesn't read would never end and never release its
 	// memory.
 	evictionTimeout = time.Second
+	// maxStreamRuns limits the runs that one stream waits for.
+	maxStreamRuns = 100_000
 )
 
 func maxAwaitedRuns(memory uint64) int {

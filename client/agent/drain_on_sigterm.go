@@ -6,21 +6,15 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/member"
 )
 
-const (
-	// exitReportTimeout limits the time for reporting an exit to the cluster. drainPollInterval is the time between two
-	// requests for the progress of a drain.
-	exitReportTimeout = 30 * time.Second
-	drainPollInterval = 500 * time.Millisecond
-)
+// drainPollInterval is the time between two requests for the progress of a drain.
+const drainPollInterval = 500 * time.Millisecond
 
 // callAnyNode makes a call to one node after another, until one of them answers or ctx is done.
 func (a *Agent) callAnyNode(ctx context.Context, call func(context.Context, grpc.ClientConnInterface) error) error {
@@ -40,30 +34,6 @@ func (a *Agent) callAnyNode(ctx context.Context, call func(context.Context, grpc
 		a.nodes.MarkFailed(conn)
 		if !b.wait(ctx) {
 			return err
-		}
-	}
-}
-
-// reportProgramExit reports to the cluster that the program has ended. Otherwise, the cluster would only notice when
-// the leases expire.
-func (a *Agent) reportProgramExit(ctx context.Context, reason string) {
-	incarnation, workers := a.proxy.activeWorkers()
-	a.reportExit(ctx, startRecord{Incarnation: incarnation, Workers: workers}, reason)
-}
-
-func (a *Agent) reportExit(ctx context.Context, l startRecord, reason string) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), exitReportTimeout)
-	defer cancel()
-	for _, worker := range l.Workers {
-		err := a.callAnyNode(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) error {
-			res, err := limpetv1.NewMemberClient(conn).ReportExit(ctx, &limpetv1.ReportExitRequest{WorkerId: worker, Incarnation: l.Incarnation, Reason: reason})
-			if err == nil {
-				a.log.Info("reported the exit of the worker", "worker", worker, "requeued", res.GetRequeued())
-			}
-			return err
-		})
-		if code := status.Code(err); code != codes.OK && code != codes.NotFound && code != codes.Unimplemented {
-			a.log.Warn("failed to report the exit of the worker, its lease will expire", "worker", worker, "error", err)
 		}
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 )
 
+const heartbeatInterval = 4 * time.Second
+
 // listen receives assignments from one node at a time, and connects to the next node if the stream
 // breaks. It returns nil when ctx ends, or an error if the cluster rejects the worker.
 func (w *Worker) listen(ctx context.Context) error {

@@ -3,49 +3,16 @@ package rpc
 import (
 	"context"
 	"fmt"
-	"time"
-
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
 )
-
-// workflowService implements the service WorkflowService.
-type workflowService struct {
-	compat.UnimplementedWorkflowServiceServer
-	*Services
-}
-
-// PutWorkflow registers a workflow in the first registration format.
-func (w *workflowService) PutWorkflow(ctx context.Context, r *compat.PutWorkflowRequest) (*compat.WorkflowVersion, error) {
-	d, err := convertDefinitionV0(ctx, r.GetOpts())
-	version, workflow, err := w.putWorkflow(ctx, r, d, err, func() *limpetv1.WorkflowDefinition {
-		var steps []*compat.CreateWorkflowStepOpts
-		for _, job := range r.GetOpts().GetJobs() {
-			steps = append(steps, job.GetSteps()...)
-		}
-		return outlineDefinition(r.GetOpts(), steps)
-	})
-	if err != nil {
-		return nil, err
-	}
-	out := &compat.WorkflowVersion{Id: string(version), WorkflowId: string(workflow), Version: cleanVersionName(r.GetOpts().GetVersion())}
-	if v, ok := w.cfg.Backend.View().Version(version); ok {
-		out.Order = v.Order
-		out.CreatedAt = timestamppb.New(time.Unix(0, v.CreatedWall))
-		out.UpdatedAt = out.GetCreatedAt()
-	}
-	return out, nil
-}
 
 // TriggerWorkflow starts one run.
 func (w *workflowService) TriggerWorkflow(ctx context.Context, r *compatv1.TriggerWorkflowRequest) (*compat.TriggerWorkflowResponse, error) {
@@ -84,60 +51,6 @@ func (w *workflowService) BulkTriggerWorkflow(ctx context.Context, r *compat.Bul
 		return nil, err
 	}
 	return &compat.BulkTriggerWorkflowResponse{WorkflowRunIds: ids}, nil
-}
-
-// putWorkflow registers the workflow d. err is the error from the conversion of the SDK's request to d, or nil. If
-// Limpet can't run the workflow but must not refuse it, putWorkflow registers the result of outline instead.
-func (s *Services) putWorkflow(
-	ctx context.Context, request proto.Message, d *limpetv1.WorkflowDefinition, err error, outline func() *limpetv1.WorkflowDefinition,
-) (version state.VersionID, workflow state.WorkflowID, _ error) {
-	if err == nil {
-		markUnknownOptions(d, request)
-		version, workflow, err = s.putDefinition(ctx, d)
-	}
-	if err != nil && !mustRefuseRegistration(err) {
-		d = withRefusalReason(outline(), err)
-		version, workflow, err = s.putDefinition(ctx, d)
-	}
-	if err == nil {
-		s.cluster.Warn(ctx, workflowWarnings(s.cfg.Backend.View(), d, version, request)...)
-	}
-	return version, workflow, err
-}
-
-func (s *Services) putDefinition(ctx context.Context, d *limpetv1.WorkflowDefinition) (state.VersionID, state.WorkflowID, error) {
-	t, err := call.Tenant(ctx)
-	if err != nil {
-		return "", "", err
-	}
-	for i, cron := range d.GetCronTriggers() {
-		if err := call.CheckDeclaredCron(fmt.Sprintf("cron_triggers[%d]", i), cron); err != nil {
-			return "", "", err
-		}
-	}
-	// The state machine compares the encoded definitions, so equal registrations must have equal encodings.
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(d)
-	if err != nil {
-		return "", "", input.Invalid("name", d.GetName(), "could not encode the definition: "+err.Error(), "")
-	}
-	if no := fsm.CheckDefinition(b); no != nil {
-		return "", "", no
-	}
-	workflow, err := call.NewID()
-	if err != nil {
-		return "", "", err
-	}
-	version, err := call.NewID()
-	if err != nil {
-		return "", "", err
-	}
-	res, err := s.cluster.Propose(ctx, "register workflow "+d.GetName(), &limpetv1.Command{Kind: &limpetv1.Command_PutWorkflow{
-		PutWorkflow: &limpetv1.PutWorkflow{TenantId: string(t), WorkflowId: workflow, VersionId: version, Definition: b},
-	}})
-	if err != nil {
-		return "", "", err
-	}
-	return state.VersionID(res.IDs[0]), state.WorkflowID(res.IDs[1]), nil
 }
 
 func (s *Services) triggerRun(ctx context.Context, spec *limpetv1.RunSpec) (string, error) {
@@ -229,4 +142,30 @@ func setPayloads(at string, spec *limpetv1.RunSpec, payload, metadata []byte, li
 	}
 	spec.Metadata, spec.OnLost, err = request.Metadata(at+"additional_metadata", spec.GetMetadata())
 	return err
+}
+
+// TriggerWorkflowRun starts one run without a parent.
+func (a *adminService) TriggerWorkflowRun(ctx context.Context, r *compatv1.TriggerWorkflowRunRequest) (*compatv1.TriggerWorkflowRunResponse, error) {
+	spec := &limpetv1.RunSpec{Workflow: r.GetWorkflowName()}
+	err := input.Name("workflow_name", r.GetWorkflowName())
+	if err != nil {
+		return nil, err
+	}
+	if err = setPayloads("", spec, r.GetInput(), r.GetAdditionalMetadata(), a.cfg.MaxMessage); err != nil {
+		return nil, err
+	}
+	if spec.Priority, err = input.Priority("priority", r.Priority); err != nil {
+		return nil, err
+	}
+	if spec.Labels, err = convertDesiredLabels("desired_worker_labels", r.GetDesiredWorkerLabels()); err != nil {
+		return nil, err
+	}
+	if spec.RunId, err = call.NewID(); err != nil {
+		return nil, err
+	}
+	id, err := a.triggerRun(ctx, spec)
+	if err != nil {
+		return nil, err
+	}
+	return &compatv1.TriggerWorkflowRunResponse{ExternalId: id}, nil
 }

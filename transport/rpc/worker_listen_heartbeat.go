@@ -18,20 +18,10 @@ import (
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
-const (
-	// protocolVersion is the version of the SDK protocol that this server implements. SDKs use it to decide which features
-	// they can use. It is not Limpet's version. It stays below v0.82.0, which promises that the engine stores the traces of
-	// SDKs. No SDK turns off a feature because of this; docs/sdk-compatibility.md lists the versions that they check.
-	protocolVersion = "v0.80.0"
-	// defaultSlotCount is the number of slots of a worker that doesn't configure any.
-	defaultSlotCount = 100
-)
-
-// dispatcherService implements the service Dispatcher.
-type dispatcherService struct {
-	compat.UnimplementedDispatcherServer
-	*Services
-}
+// protocolVersion is the version of the SDK protocol that this server implements. SDKs use it to decide which features
+// they can use. It is not Limpet's version. It stays below v0.82.0, which promises that the engine stores the traces of
+// SDKs. No SDK turns off a feature because of this; docs/sdk-compatibility.md lists the versions that they check.
+const protocolVersion = "v0.80.0"
 
 // GetVersion returns the version of the SDK protocol. SDKs use it to decide which calls they can make.
 func (d *dispatcherService) GetVersion(context.Context, *compat.GetVersionRequest) (*compat.GetVersionResponse, error) {
@@ -114,31 +104,4 @@ func (d *dispatcherService) Unsubscribe(ctx context.Context, r *compat.WorkerUns
 		return nil, err
 	}
 	return &compat.WorkerUnsubscribeResponse{TenantId: string(t), WorkerId: id}, nil
-}
-
-// UpsertWorkerLabels sets the given labels of a worker. Its other labels stay as they are.
-func (d *dispatcherService) UpsertWorkerLabels(ctx context.Context, r *compat.UpsertWorkerLabelsRequest) (*compat.UpsertWorkerLabelsResponse, error) {
-	t, err := call.Tenant(ctx)
-	if err != nil {
-		return nil, err
-	}
-	id, err := input.ID("worker_id", r.GetWorkerId())
-	if err != nil {
-		return nil, err
-	}
-	labels, err := convertWorkerLabels("labels", r.GetLabels())
-	if err != nil {
-		return nil, err
-	}
-	by := callerForWorker(ctx, d.cfg.Backend.View(), id)
-	_, err = d.cluster.Propose(ctx, "label worker "+id, &limpetv1.Command{Kind: &limpetv1.Command_PutWorkerLabels{
-		PutWorkerLabels: &limpetv1.PutWorkerLabels{TenantId: string(t), WorkerId: id, Labels: labels, Token: by.Token, Incarnation: by.Incarnation},
-	}})
-	if err != nil {
-		return nil, err
-	}
-	if w, ok := d.cfg.Backend.View().Worker(state.WorkerID(id)); ok {
-		d.cluster.Warn(ctx, ignoredIdentityLabels(w, labels)...)
-	}
-	return &compat.UpsertWorkerLabelsResponse{TenantId: string(t), WorkerId: id}, nil
 }

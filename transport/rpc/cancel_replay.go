@@ -5,82 +5,12 @@ import (
 	"context"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
-	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
-
-// adminService implements v1.AdminService. Despite its name, this service is for SDKs, and its calls need no admin
-// token.
-type adminService struct {
-	compatv1.UnimplementedAdminServiceServer
-	*Services
-}
-
-// PutWorkflow registers a workflow in the current registration format.
-func (a *adminService) PutWorkflow(ctx context.Context, r *compatv1.CreateWorkflowVersionRequest) (*compatv1.CreateWorkflowVersionResponse, error) {
-	d, err := convertDefinition(ctx, r)
-	version, workflow, err := a.putWorkflow(ctx, r, d, err, func() *limpetv1.WorkflowDefinition { return outlineDefinition(r, r.GetTasks()) })
-	if err != nil {
-		return nil, err
-	}
-	if err := a.setCleanupWorkflow(ctx, workflow, request.Header(ctx, limpetv1.HeaderCleanup)); err != nil {
-		return nil, err
-	}
-	return &compatv1.CreateWorkflowVersionResponse{Id: string(version), WorkflowId: string(workflow)}, nil
-}
-
-// TriggerWorkflowRun starts one run without a parent.
-func (a *adminService) TriggerWorkflowRun(ctx context.Context, r *compatv1.TriggerWorkflowRunRequest) (*compatv1.TriggerWorkflowRunResponse, error) {
-	spec := &limpetv1.RunSpec{Workflow: r.GetWorkflowName()}
-	err := input.Name("workflow_name", r.GetWorkflowName())
-	if err != nil {
-		return nil, err
-	}
-	if err = setPayloads("", spec, r.GetInput(), r.GetAdditionalMetadata(), a.cfg.MaxMessage); err != nil {
-		return nil, err
-	}
-	if spec.Priority, err = input.Priority("priority", r.Priority); err != nil {
-		return nil, err
-	}
-	if spec.Labels, err = convertDesiredLabels("desired_worker_labels", r.GetDesiredWorkerLabels()); err != nil {
-		return nil, err
-	}
-	if spec.RunId, err = call.NewID(); err != nil {
-		return nil, err
-	}
-	id, err := a.triggerRun(ctx, spec)
-	if err != nil {
-		return nil, err
-	}
-	return &compatv1.TriggerWorkflowRunResponse{ExternalId: id}, nil
-}
-
-// GetRunDetails returns the state of a run and of its task runs. If the answer would be too large for an SDK, some
-// payloads are left out: see shrinkRunDetails.
-func (a *adminService) GetRunDetails(ctx context.Context, r *compatv1.GetRunDetailsRequest) (*compatv1.GetRunDetailsResponse, error) {
-	t, err := call.Tenant(ctx)
-	if err != nil {
-		return nil, err
-	}
-	id, err := input.ID("external_id", r.GetExternalId())
-	if err != nil {
-		return nil, err
-	}
-	view, run, err := a.cluster.Run(ctx, t, "external_id", state.RunID(id))
-	if err != nil {
-		return nil, err
-	}
-	out := runDetails(view, run)
-	shrinkRunDetails(out, min(a.cfg.MaxMessage, maxSDKMessageSize))
-	return out, nil
-}
-
-// maxSDKMessageSize is the size in bytes of the largest message that SDKs accept by default.
-const maxSDKMessageSize = 4 << 20
 
 // CancelTasks cancels the given runs and task runs, and the unfinished runs that match the filter.
 func (a *adminService) CancelTasks(ctx context.Context, r *compatv1.CancelTasksRequest) (*compatv1.CancelTasksResponse, error) {

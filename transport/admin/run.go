@@ -9,12 +9,14 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/ids"
+	"github.com/limpet-dev/limpet/fsm/label"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
@@ -272,4 +274,130 @@ func conflictError(field, got string, err error) error {
 		return &fsm.Refusal{Code: fsm.CodeNotFound, Field: field, Got: input.Shorten(got), Want: err.Error(), Hint: "see `limpet cluster status`"}
 	}
 	return &fsm.Refusal{Code: fsm.CodeConflict, Field: field, Got: input.Shorten(got), Want: err.Error()}
+}
+
+// TriggerRun starts a run. The desired worker can be given by id, by a prefix of the id, or by name.
+func (s *Service) TriggerRun(ctx context.Context, r *limpetv1.TriggerRunRequest) (*limpetv1.TriggerRunResponse, error) {
+	id, err := s.trigger(ctx, s.calls, r)
+	if err != nil {
+		return nil, err
+	}
+	return &limpetv1.TriggerRunResponse{Id: id}, nil
+}
+
+// runRequestFields contains the fields that TriggerRunRequest and PlanRunRequest have in common.
+type runRequestFields interface {
+	GetWorkflow() string
+	GetInput() string
+	GetMetadata() string
+	GetPriority() int32
+	GetDesiredWorker() string
+}
+
+// trigger checks a request for a new run, starts the run, and returns its id. PlanRun passes calls with a
+// [planningBackend], which only predicts the result, so that no run starts.
+func (s *Service) trigger(ctx context.Context, calls *call.Cluster, r runRequestFields) (string, error) {
+	tenant, err := call.Tenant(ctx)
+	if err != nil {
+		return "", err
+	}
+	if err := input.Name("name", r.GetWorkflow()); err != nil {
+		return "", err
+	}
+	payload, err := input.Payload("input", []byte(r.GetInput()))
+	if err != nil {
+		return "", err
+	}
+	metadata, err := input.Object("metadata", []byte(r.GetMetadata()))
+	if err != nil {
+		return "", err
+	}
+	priority := new(r.GetPriority())
+	if *priority == 0 {
+		priority = nil // use the priority of the workflow
+	}
+	if _, err := input.Priority("priority", priority); err != nil {
+		return "", err
+	}
+	metadata, onLost, err := request.Metadata("metadata", metadata)
+	if err != nil {
+		return "", err
+	}
+	desired := r.GetDesiredWorker()
+	if desired != "" {
+		if desired, err = s.desiredWorker(ctx, tenant, desired); err != nil {
+			return "", err
+		}
+	}
+	id, err := call.NewID()
+	if err != nil {
+		return "", err
+	}
+	id, err = calls.Trigger(ctx, tenant, &limpetv1.RunSpec{
+		RunId: id, Workflow: r.GetWorkflow(), Input: payload, Metadata: metadata,
+		Priority: r.GetPriority(), DesiredWorker: desired, OnLost: onLost,
+	})
+	if no, ok := errors.AsType[*fsm.Refusal](err); ok {
+		return "", no // without the details about a used idempotency key that calls.Trigger adds for SDKs
+	}
+	return id, err
+}
+
+// ReleaseKey releases an idempotency key, so that another run can start with it. The request contains either the key or
+// its run.
+func (s *Service) ReleaseKey(ctx context.Context, r *limpetv1.ReleaseKeyRequest) (*limpetv1.ReleaseKeyResponse, error) {
+	tenant, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if (r.GetRun() == "") == (r.GetKey() == "") {
+		return nil, input.Invalid("run", r.GetRun(), "name either the run or the key", "")
+	}
+	key, run := r.GetKey(), state.RunID("")
+	if r.GetRun() != "" {
+		_, x, err := s.findRunInStateOrHistory(ctx, tenant, r.GetRun())
+		if err != nil {
+			return nil, err
+		}
+		if x.Key == "" {
+			return nil, input.Invalid("run", string(x.ID), "the run has no idempotency key", "only runs of workflows with an idempotency expression have one")
+		}
+		key, run = x.Key, x.ID
+	}
+	holder, err := s.calls.ReleaseKey(ctx, tenant, callerActor(ctx), key, run)
+	if err != nil {
+		return nil, err
+	}
+	return &limpetv1.ReleaseKeyResponse{Key: key, Run: holder}, nil
+}
+
+// replayFromHistory starts a new run with the input and the settings of a run in the history. If the old run still
+// holds its idempotency key, the new run takes the key over.
+func (s *Service) replayFromHistory(ctx context.Context, tenant state.TenantID, old *state.Run) (*limpetv1.ReplayRunResponse, error) {
+	v := s.view()
+	w, ok := v.WorkflowByID(old.Workflow)
+	if !ok {
+		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "id", Got: string(old.ID), Want: "the workflow of the run no longer exists", Hint: "register it again, and use `limpet run trigger`"}
+	}
+	id, err := call.NewID()
+	if err != nil {
+		return nil, err
+	}
+	id, err = s.calls.Trigger(ctx, tenant, &limpetv1.RunSpec{
+		RunId: id, Workflow: w.Name, Input: old.Input, Metadata: old.Metadata, Priority: old.Priority,
+		Labels: label.Encode(old.Labels), OnLost: limpetv1.OnLost(old.OnLost), Repeats: string(old.ID),
+	})
+	if no, ok := apierror.RefusalOf(err); ok {
+		return nil, no
+	}
+	if err != nil {
+		return nil, err
+	}
+	out := &limpetv1.ReplayRunResponse{NewRun: id}
+	if r, ok := s.view().Run(state.RunID(id)); ok {
+		for _, t := range r.Tasks {
+			out.TaskRuns = append(out.TaskRuns, string(t))
+		}
+	}
+	return out, nil
 }

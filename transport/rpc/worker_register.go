@@ -3,20 +3,19 @@ package rpc
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/naming"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
 )
+
+// defaultSlotCount is the number of slots of a worker that doesn't configure any.
+const defaultSlotCount = 100
 
 // Register adds a worker to the cluster and returns its id. The worker uses the id until its process ends. A worker
 // with an identity gets the same id again after a restart, unless it has lost its local state.
@@ -90,68 +89,4 @@ func convertRegistration(t state.TenantID, r *compat.WorkerRegisterRequest) (*li
 		cmd.Slots = []*limpetv1.SlotRequest{{Type: defaultSlotType, Units: defaultSlotCount}}
 	}
 	return cmd, err
-}
-
-// maxIdentitySize limits the length of a worker's identity, and of its generation, in bytes: see setIdentityFromLabels.
-const maxIdentitySize = 256
-
-// setIdentityFromLabels reads two values of the worker from its labels. The identity stays the same when the worker restarts. The
-// generation identifies the worker's local state, and changes when this state is lost.
-func setIdentityFromLabels(cmd *limpetv1.RegisterWorker) error {
-	for _, l := range cmd.GetLabels() {
-		field := "labels[" + l.GetKey() + "]"
-		text := labelText(l)
-		switch l.GetKey() {
-		case limpetv1.LabelIdentity:
-			if strings.TrimSpace(text) == "" {
-				return input.Invalid(field, text, "must not be empty", "omit the label if the worker has no identity")
-			}
-			cmd.Identity = text
-		case limpetv1.LabelGeneration:
-			cmd.Generation = text
-		default:
-			continue
-		}
-		if err := input.Text(field, text, maxIdentitySize); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// registerWhenFree registers a worker. If another process has the requested identity, registerWhenFree waits up to
-// RegisterTimeout until the identity is free. Usually, the other process has just died, and its lease is about to end.
-func (d *dispatcherService) registerWhenFree(ctx context.Context, cmd *limpetv1.RegisterWorker) (fsm.Result, error) {
-	until := time.Now().Add(d.cfg.RegisterTimeout)
-	for {
-		res, err := d.cluster.Propose(ctx, "register worker "+cmd.GetName(), &limpetv1.Command{
-			Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: cmd},
-		})
-		var refusal *fsm.Refusal
-		if !errors.As(err, &refusal) || refusal.Code != fsm.CodeBusy {
-			return res, err
-		}
-		if !d.waitUntilIdentityIsFree(ctx, state.TenantID(cmd.GetTenantId()), cmd.GetIdentity(), until) {
-			return res, err
-		}
-	}
-}
-
-// waitUntilIdentityIsFree waits until no process holds the identity. It returns false if ctx ends or the time until is reached
-// first.
-func (d *dispatcherService) waitUntilIdentityIsFree(ctx context.Context, t state.TenantID, identity string, until time.Time) bool {
-	const look = 50 * time.Millisecond
-	tick := time.NewTicker(look)
-	defer tick.Stop()
-	for time.Now().Before(until) {
-		select {
-		case <-ctx.Done():
-			return false
-		case <-tick.C:
-		}
-		if w, ok := d.cfg.Backend.View().WorkerWithIdentity(t, identity); !ok || w.CanBeReplaced() {
-			return true
-		}
-	}
-	return false
 }

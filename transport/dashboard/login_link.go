@@ -13,7 +13,6 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -94,10 +93,6 @@ func (remoteAddress) Network() string { return "tcp" }
 func (a remoteAddress) String() string { return string(a) }
 
 var _ net.Addr = remoteAddress("")
-
-func tooManyLogins(wait time.Duration) error {
-	return apierror.WithRetryAfter(apierror.Exhausted("login", "", "too many logins from this address have failed", "try again in "+wait.Round(time.Second).String()), wait)
-}
 
 func checkLoopback(r *http.Request) error {
 	if clientNetwork(r).Addr().IsLoopback() {

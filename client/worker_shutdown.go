@@ -20,6 +20,9 @@ const (
 	// shutdownTimeout limits the time for the last reports of aborted tasks, and the time for
 	// leaving the cluster.
 	shutdownTimeout = 5 * time.Second
+	// DefaultDrainTimeout is the time that a stopping worker has for its tasks if
+	// [WithDrainTimeout] is not used.
+	DefaultDrainTimeout = 30 * time.Second
 )
 
 // drainUntil drains the worker. If the cluster rejects the worker in the meantime, for example because a newer process

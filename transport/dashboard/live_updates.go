@@ -32,6 +32,11 @@ const (
 	callPauseFactor, maxCallPause = 10, 30 * time.Second
 	// writeTimeout is the time limit for writing one event.
 	writeTimeout = 30 * time.Second
+	// maxStreams limits the open streams of a node, each of which belongs to one page. Tenants share them: see
+	// [fairshare].
+	maxStreams       = 64
+	maxRepeatedCalls = 16
+	maxResponseSize  = 1 << 20 // size of one response in a stream, in bytes
 )
 
 // repeatedCall is a call that a stream repeats for its page. The stream sends the response whenever it has changed.

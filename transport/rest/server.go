@@ -36,15 +36,6 @@ import (
 	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
-const (
-	// maxBodySize limits the body of a request, in bytes. maxPayloadSize is the limit for requests with the input of a run. It
-	// allows the same input as gRPC, and the JSON around it.
-	maxBodySize    = 1 << 20
-	maxPayloadSize = grpcserver.DefaultMaxMessage + 1<<16
-	// maxWebhookLookups limits how often per second a node asks the leader for webhooks that it does not know.
-	maxWebhookLookups = 20
-)
-
 // Config contains the settings and dependencies of the HTTP handler.
 type Config struct {
 	Backend  clusterapi.Backend
