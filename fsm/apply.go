@@ -4,6 +4,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/ids"
+	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -54,4 +55,13 @@ func (m *Machine) bootstrap(c *limpetv1.Bootstrap) (Result, *Refusal) {
 	s.SetTenant(&state.Tenant{ID: state.TenantID(c.GetTenantId()), Name: c.GetTenantName(), CreatedWall: s.Wall()})
 	s.SetKey(&state.Key{ID: c.GetKeyId(), Private: c.GetKey(), Public: c.GetPublicKey(), CreatedWall: s.Wall()})
 	return Result{IDs: []string{c.GetClusterId()}}, nil
+}
+
+func (m *Machine) putSettings(c *limpetv1.PutSettings) (Result, *Refusal) {
+	s, wrong, got := settings.Read(c.GetSettings())
+	if wrong != "" {
+		return Result{}, refuse(CodeInvalid, wrong, itoa(got), cause.NegativeSetting)
+	}
+	m.st.SetSettings(s)
+	return Result{}, nil
 }

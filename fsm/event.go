@@ -11,12 +11,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// These constants limit the stored events. Events are stored so that users can look at them and push them again.
-const (
-	maxEvents     = 1000
-	maxEventBytes = 64 << 20
-)
-
 func (m *Machine) pushEvents(c *limpetv1.PushEvents) (Result, *Refusal) {
 	s, tenant := m.st, state.TenantID(c.GetTenantId())
 	if refusal := m.checkTenantExists(c.GetTenantId()); refusal != nil {
@@ -68,29 +62,6 @@ func (m *Machine) pushEvents(c *limpetv1.PushEvents) (Result, *Refusal) {
 	}
 	s.DeleteOldEvents(maxEvents, maxEventBytes)
 	return res, nil
-}
-
-// These constants limit the webhook deliveries that are stored to recognize repeated messages. The deliveries of a
-// tenant are divided into [state.DeliveryParts] parts, and each constant is a number of deliveries in one part. A
-// delivery takes 20 bytes. If there are few tenants, each can store at least a million deliveries, in up to 27 MiB. If
-// there are many, each can still store at least 100,000 deliveries, in up to 4 MiB.
-const (
-	maxPartDeliveriesOfAllTenants = 1400 // for all tenants together; each tenant gets an equal share
-	maxPartDeliveries             = 342
-	minPartDeliveries             = 48
-)
-
-func (m *Machine) maxDeliveriesPerPart() int {
-	return min(max(maxPartDeliveriesOfAllTenants/max(m.st.CountTenants(), 1), minPartDeliveries), maxPartDeliveries)
-}
-
-// findRepeatedDelivery reports whether the same webhook message has arrived before, and returns the ID of the event that it
-// created then.
-func (m *Machine) findRepeatedDelivery(tenant state.TenantID, events []*limpetv1.Event) (string, bool) {
-	if len(events) != 1 || !events[0].GetDelivery() || !m.st.Has(feature.DeliveryRecords) {
-		return "", false
-	}
-	return m.st.Delivery(tenant, events[0].GetId())
 }
 
 // checkWaitingConditions is called for a new event. It finds the conditions of task runs that wait for an event with

@@ -48,3 +48,20 @@ func truncate(text string, limit int) string { return refusal.Clip(text, limit) 
 func itoa[T ~int | ~int8 | ~uint8 | ~int32 | ~int64 | ~uint32 | ~uint64](v T) string {
 	return strconv.FormatInt(int64(v), 10)
 }
+
+// sizeLimit contains the size of a field in a request, and the limit for it. field is the name of the field for the
+// error message.
+type sizeLimit struct {
+	field    string
+	got, max int
+}
+
+// checkSizeLimits returns a refusal for the first size that exceeds its limit, or nil.
+func checkSizeLimits(why cause.Code, bounds ...sizeLimit) *Refusal {
+	for _, b := range bounds {
+		if b.got > b.max {
+			return refuse(CodeInvalid, b.field, itoa(b.got), why, itoa(b.max))
+		}
+	}
+	return nil
+}

@@ -14,6 +14,10 @@ const minRunRetention = 15 * time.Second
 // minWorkerRetention is the shortest time for which a lost worker is kept, even if memory is short.
 const minWorkerRetention = 10 * time.Minute
 
+// maxUnusedVersions limits the unused versions of all workflows. They are kept because a workflow may return to an
+// old definition, which then gets its old version again.
+const maxUnusedVersions = 1000
+
 // removeOldObjects removes a limited number of old objects, and returns the finished runs among them.
 func (m *Machine) removeOldObjects() []*state.Archived {
 	m.removeOldResults()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -132,3 +133,32 @@ func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 
 // formatDuration formats a duration with a precision of 100 ms.
 func formatDuration(d time.Duration) string { return d.Round(100 * time.Millisecond).String() }
+
+// executionTimeout returns how long the running attempt of a task run may take in total.
+func executionTimeout(v state.View, t *state.TaskRun) time.Duration {
+	return cmp.Or(t.Timeout, v.Task(t).ExecutionTimeout, v.Settings().ExecutionTimeout)
+}
+
+// refreshTimeout extends the execution timeout of the current attempt.
+func (m *Machine) refreshTimeout(c *limpetv1.RefreshTimeout) (Result, *Refusal) {
+	s := m.st
+	by := time.Duration(c.GetBy())
+	if by <= 0 {
+		return Result{}, refuse(CodeInvalid, "increment_timeout_by", by.String(), cause.MustBeLonger, "15s")
+	}
+	t, refusal := m.findHeldTask(c.GetTenantId(), c.GetTaskRunId(), newCaller(c))
+	if refusal != nil {
+		return Result{}, refusal
+	}
+	// A task that asks for more time has started, even if the report about its start has not arrived.
+	m.markTaskStarted(t.ID)
+	n := *s.MustTaskRun(t.ID)
+	if s.Has(feature.AppliedTimeouts) {
+		// Unlike the sum of two durations, Add doesn't overflow.
+		n.Timeout = time.Duration(state.Instant(executionTimeout(s.View, &n)).Add(by))
+	}
+	n.ExecuteBy = n.ExecuteBy.Add(by)
+	n.Deadline = n.ExecuteBy
+	m.storeTaskRun(&n)
+	return Result{IDs: []string{string(n.ID)}}, nil
+}

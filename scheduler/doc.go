@@ -5,12 +5,12 @@
 //
 // Start reading at the type decider in decide.go, which explains a pass and the terms of this package.
 //
-//	decide.go, budget.go   the steps of a pass, the order of the queue, and the limits on its work
-//	pinned.go              task runs of pinned runs, and slots that parents lend to their children
-//	choose_worker.go       the choice among free workers; ranking.go speeds it up
-//	wholerun.go            runs that need one worker for all their tasks
-//	conditions.go          expressions that are cheap to evaluate
-//	explain*.go            why a task run, run or worker waits (limpet explain)
-//	waitlist.go            all waiting task runs, grouped by reason
-//	predict.go             what would happen to a new run, or to the runs of a drained worker
+//	decide.go, budget.go       the steps of a pass, the order of the queue, and the limits on its work
+//	pinned.go                  task runs of pinned runs, and slots that parents lend to their children
+//	choose_worker.go           the choice among free workers; ranking.go speeds it up
+//	choose_worker_for_run.go   runs that need one worker for all their tasks
+//	quick_expressions.go       expressions that are cheap to evaluate
+//	explain*.go                why a task run, run or worker waits (limpet explain)
+//	waitlist.go                all waiting task runs, grouped by reason
+//	predict.go                 what would happen to a new run, or to the runs of a drained worker
 package scheduler

@@ -133,7 +133,7 @@ byte elections;
 	(mode[w] == ACTIVE || (mode[w] == DRAINING && STICKY == HARD && pin == (w) + 1)))
 
 /* A pin may be taken away only while no worker that is not lost has a task of the
- * run: loosePin of fsm/operate.go. */
+ * run: findMovablePin of fsm/pin_operator.go. */
 #ifdef BUG_OPERATOR_TAKES_A_HELD_RUN
 #define loose (1)
 #else

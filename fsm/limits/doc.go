@@ -55,6 +55,6 @@
 // Freeing a place doesn't admit the next claim at once. The state notes the key, and [Limiter.HandleNextChange] admits
 // claims at the end of the command.
 //
-// Start reading in limiter.go. keys.go creates claims, claim.go moves them through their stages, ratelimit.go counts
-// units, batch.go forms batches, and reason.go explains waits.
+// Start reading in limiter.go. keys.go creates claims, concurrency.go moves them through their stages and applies the
+// strategies of concurrency limits, ratelimit.go counts units, batch.go forms batches, and reason.go explains waits.
 package limits

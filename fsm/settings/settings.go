@@ -4,6 +4,8 @@ package settings
 import (
 	"time"
 
+	"google.golang.org/protobuf/reflect/protoreflect"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
@@ -114,4 +116,31 @@ func positiveOrDefault(n, otherwise int64) int64 {
 		return n
 	}
 	return otherwise
+}
+
+// Message returns the settings in the form that commands use. [Read] is the inverse.
+func (s *Settings) Message() *limpetv1.Settings {
+	return &limpetv1.Settings{
+		SoftPatience: int64(s.SoftPatience), ScheduleTimeout: int64(s.ScheduleTimeout), ExecutionTimeout: int64(s.ExecutionTimeout),
+		DeliveryTimeout: int64(s.DeliveryTimeout), MaxRequeues: s.MaxRequeues, RetentionAge: int64(s.RetentionAge), RetentionRuns: s.RetentionRuns,
+		CancelChildren: s.CancelChildren, MaxLiveRuns: s.MaxLiveRuns, MaxLiveBytes: s.MaxLiveBytes,
+	}
+}
+
+// Complete returns a copy of a command that has a value for every setting: the new value for the fields in c.Changed,
+// and the current value for all others.
+func (s *Settings) Complete(c *limpetv1.PutSettings) *limpetv1.PutSettings {
+	all := s.Message()
+	from, to := c.GetSettings().ProtoReflect(), all.ProtoReflect()
+	for _, name := range c.GetChanged() {
+		f := to.Descriptor().Fields().ByName(protoreflect.Name(name))
+		if f == nil {
+			continue // a newer build has added the field
+		}
+		to.Clear(f)
+		if from.Has(f) {
+			to.Set(f, from.Get(f))
+		}
+	}
+	return &limpetv1.PutSettings{Settings: all}
 }

@@ -1,10 +1,8 @@
 package state
 
 import (
-	"iter"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -238,34 +236,6 @@ func (w *Worker) CountSlots(request []definition.Slots, sign int32) {
 	}
 }
 
-// unreliableWorkerLoad is added to the load of a worker that has lost its lease too often. So the scheduler chooses it
-// only if no other worker can run a task, even if all others have a high load.
-const unreliableWorkerLoad = 2 * FullLoad
-
-// FullLoad is the load of a worker whose slots are all in use.
-const FullLoad = 1000
-
-// Load returns the share of the worker's slots in use, in thousandths. It adds unreliableWorkerLoad while the scheduler
-// avoids the worker because of lost leases.
-func (w *Worker) Load() int64 {
-	if w.QuietUntil != 0 {
-		return w.usedShare() + unreliableWorkerLoad
-	}
-	return w.usedShare()
-}
-
-func (w *Worker) usedShare() int64 {
-	var used, total int64
-	for j := range w.Slots {
-		used += int64(w.Used[j].Units)
-		total += int64(w.Slots[j].Units)
-	}
-	if total == 0 {
-		return FullLoad
-	}
-	return used * FullLoad / total
-}
-
 // Cost returns the approximate size of the worker in memory, in bytes.
 func (w *Worker) Cost() int {
 	n := recordOverhead + len(w.Name) + len(w.Identity) + len(w.Incarnation) + len(w.Generation) + len(w.Member) +
@@ -305,34 +275,6 @@ func (w *Worker) nextTimer() Instant {
 		at = w.DrainBy
 	}
 	return at
-}
-
-// These constants are the times after which lost workers are deleted, if no live run is pinned to them.
-const (
-	lostWorkerRetention = time.Hour
-	// lostIdentityRetention is for workers with an identity, which may be offline over a weekend.
-	lostIdentityRetention = 7 * 24 * time.Hour
-)
-
-// deleteAt returns the time at which a lost worker without live pins is deleted.
-func (w *Worker) deleteAt() Instant {
-	if w.Identity != "" && !w.IsSuperseded() {
-		return w.Lease.Since.Add(lostIdentityRetention)
-	}
-	return w.Lease.Since.Add(lostWorkerRetention)
-}
-
-// LostWorkers iterates over the lost workers without live pins, and the times at which they are deleted, earliest
-// first. The state must not change during the iteration.
-func (v View) LostWorkers() iter.Seq2[*Worker, Instant] {
-	return func(yield func(*Worker, Instant) bool) { v.eachLostWorker(yield) }
-}
-
-func (v View) eachLostWorker(yield func(*Worker, Instant) bool) {
-	tablesOf(v).lostWorkers.Scan(func(k timedObjectKey) bool {
-		w, ok := v.Worker(WorkerID(k.id))
-		return !ok || yield(w, k.at)
-	})
 }
 
 // WithLabels returns a copy of the worker to which it has added the labels more. They replace labels with the same

@@ -19,7 +19,7 @@ var restrictedCalls = []struct {
 }{
 	{
 		"HasAction", "fsm",
-		[]string{"fsm/eligible.go", "fsm/wait_reason.go", "fsm/workflow_put.go", "fsm/format1/machine.go", "fsm/format1/runs.go", "fsm/format1/workers.go"},
+		[]string{"fsm/eligible.go", "fsm/wait_reason.go", "fsm/workflow_delete.go", "fsm/format1/machine.go", "fsm/format1/runs.go", "fsm/format1/workers.go"},
 		"checks of workers belong into fsm/eligible.go",
 	},
 	{"HasAction", "scheduler", nil, "use fsm.RejectReason or fsm.CanRun: checks of workers belong into fsm/eligible.go"},

@@ -100,3 +100,15 @@ func (m *Machine) reportCancelled(c *limpetv1.ReportCancelled) (Result, *Refusal
 	cancel := &limpetv1.CancelTasks{TenantId: c.GetTenantId(), Ids: []string{c.GetTaskRunId()}}
 	return m.cancelTasks(cancel, cause.CancelledByWorker)
 }
+
+// findHeldTask returns the task run with an ID. It refuses the call if the calling worker doesn't hold the task run.
+func (m *Machine) findHeldTask(tenant, id string, by state.Caller) (*state.TaskRun, *Refusal) {
+	t, ok := m.st.TaskRun(state.TaskRunID(id))
+	switch {
+	case !ok || string(t.Tenant) != tenant:
+		return nil, refuse(CodeNotFound, "task_run_external_id", id, cause.TaskRunNotFound, id)
+	case !t.Status.Held():
+		return nil, refuse(CodeConflict, "task_run_external_id", id, cause.TaskRunNotHeld, t.Status.String())
+	}
+	return t, m.checkHolder(t, by)
+}

@@ -173,3 +173,52 @@ func (s *Spec) checkCycles() *refusal.Refusal {
 	}
 	return refusal.New(refusal.Invalid, "tasks", strings.Join(names, " <- "), cause.Because(cause.ParentsInCircle))
 }
+
+// Strategy is a workflow's sticky strategy.
+type Strategy uint8
+
+// Strategies. See "Pins" in docs/rules.md.
+const (
+	// StrategyNone lets each task run on any eligible worker.
+	StrategyNone Strategy = iota
+	// StrategySoft prefers the pinned worker and uses another one if it is unavailable.
+	StrategySoft
+	// StrategyHard uses only the pinned worker.
+	StrategyHard
+)
+
+// String returns "NONE", "SOFT" or "HARD".
+func (s Strategy) String() string {
+	switch s {
+	case StrategySoft:
+		return "SOFT"
+	case StrategyHard:
+		return "HARD"
+	case StrategyNone:
+	}
+	return "NONE"
+}
+
+// Filter is a filter that a workflow declares for the events that start its runs.
+type Filter struct {
+	Scope, Expression string
+	Payload           []byte // JSON object or empty
+}
+
+func parseFilters(all []*limpetv1.DefaultFilter) (out []Filter) {
+	for _, f := range all {
+		out = append(out, Filter{Scope: f.GetScope(), Expression: f.GetExpression(), Payload: f.GetPayload()})
+	}
+	return out
+}
+
+// IdempotencyStatus is the SDKs' number for the method that releases an idempotency key when its run ends.
+const IdempotencyStatus = 1
+
+// Idempotency configures idempotency keys: triggers with the same key start only one run.
+type Idempotency struct {
+	Expression string
+	TTL        time.Duration
+	// WhileLive is true if a key is released when its run ends, even before the TTL is over.
+	WhileLive bool
+}
