@@ -268,7 +268,8 @@ fmt: $(TOOLS)/golangci-lint@$(GOLANGCI_LINT) ## format the Go code
 
 # Installs the libraries of the dashboard in the versions of its lock file.
 web/node_modules/.package-lock.json: web/package-lock.json
-	@npm ci --prefix web --no-audit --no-fund --ignore-scripts --loglevel error
+	@command -v npm >/dev/null || { echo "npm is needed: run make deps" >&2; exit 1; }
+	npm ci --prefix web --no-audit --no-fund --ignore-scripts --loglevel error
 	touch $@
 
 .PHONY: web

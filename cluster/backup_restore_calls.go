@@ -12,7 +12,8 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
-// saveTimeout limits how long SaveSnapshot waits until the node has applied all committed entries.
+// saveTimeout limits how long SaveSnapshot waits until the node has applied all committed entries. It is longer than the
+// wait of other reads, so that an election doesn't make an automatic backup fail.
 const saveTimeout = 15 * time.Second
 
 // restoreTimeout limits the time for replacing the state of all nodes.

@@ -92,7 +92,8 @@ func (a *Applied) Hash() uint64 {
 //	effectQueue.mu    the effects that the sink hasn't taken yet
 //
 // mu comes first. The other three are taken with or without mu, but never with each other. The machine holds mu while
-// it calls the host, so the host's functions must not block or take mu. Only the history may wait, for a limited time.
+// it calls the host, so the host's functions must not block or take mu. Only the history may wait, for a limited time,
+// and Flush, which a snapshot calls without mu.
 // The sink has its own goroutine, so a slow sink doesn't delay entries.
 type Machine struct {
 	cfg         *Config

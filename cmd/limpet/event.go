@@ -137,7 +137,7 @@ func eventsWithoutRun(ctx context.Context, a limpetv1.AdminClient, header metada
 			continue
 		}
 		w := workflows[words[1]]
-		text := say.EventStart(cause.ParseStart(words[2]), w.GetNotes())
+		text := say.EventStart(cause.ParseStart(words[2]), strings.Join(w.GetNotes(), "; "))
 		if len(texts) == len(lines) {
 			text = texts[i]
 		}

@@ -3,6 +3,7 @@
 package say
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -76,12 +77,24 @@ func endText(e taskevent.Event) string {
 	return text
 }
 
-// Missing returns a sentence for each part of a workflow definition that has no effect in this cluster. unserved lists
-// features that the cluster doesn't support. crons and filtered are true if the workflow has crons or event filters
-// that don't work yet, because some nodes run an older version.
-func Missing(unserved []string, crons, filtered bool) (out []string) {
-	if len(unserved) > 0 {
-		out = append(out, "cannot run: this version does not support "+strings.Join(unserved, ", "))
+// Unserved returns why a workflow with the given features can't run, or an empty string if the list is empty.
+// untilUpgraded is true if this build has all of them, so that only the level of the cluster is too low.
+func Unserved(features []string, untilUpgraded bool) string {
+	switch {
+	case len(features) == 0:
+		return ""
+	case untilUpgraded:
+		return "the cluster supports " + strings.Join(features, ", ") + " only when all nodes are upgraded"
+	}
+	return "this version does not support " + strings.Join(features, ", ")
+}
+
+// Missing returns a sentence for each part of a workflow definition that has no effect in this cluster. unserved is a
+// result of [Unserved]. crons and filtered are true if the workflow has crons or event filters that don't work yet,
+// because some nodes run an older version.
+func Missing(unserved string, crons, filtered bool) (out []string) {
+	if unserved != "" {
+		out = append(out, "cannot run: "+unserved)
 	}
 	if crons {
 		out = append(out, "its crons start no runs until all nodes are upgraded")
@@ -92,14 +105,14 @@ func Missing(unserved []string, crons, filtered bool) (out []string) {
 	return out
 }
 
-// EventStart returns what an event did for a workflow that it triggers. The parameter unserved lists the unsupported
-// features that the workflow uses.
-func EventStart(c cause.Start, unserved []string) string {
+// EventStart returns what an event did for a workflow that it triggers. unserved says why the workflow can't run now,
+// and is empty if it can.
+func EventStart(c cause.Start, unserved string) string {
 	switch c {
 	case cause.Started:
 		return "started a run"
 	case cause.Unserved:
-		return "started no run: this version does not support features of the workflow: " + strings.Join(unserved, ", ")
+		return "started no run: " + cmp.Or(unserved, "the cluster did not support a feature of the workflow")
 	case cause.Filtered:
 		return "started no run: the workflow has filters, which work only when all nodes are upgraded"
 	case cause.KeyTaken:

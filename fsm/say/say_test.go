@@ -13,15 +13,16 @@ import (
 func TestMissingFeatures(t *testing.T) {
 	const crons, filters = "its crons start no runs until all nodes are upgraded", "events start no runs until all nodes are upgraded, because the workflow has filters"
 	for _, c := range []struct {
-		unserved        []string
+		unserved        string
 		crons, filtered bool
 		want            []string
 	}{
-		{nil, false, false, nil},
-		{[]string{"concurrency", "rate limits"}, false, false, []string{"cannot run: this version does not support concurrency, rate limits"}},
-		{nil, true, false, []string{crons}},
-		{nil, false, true, []string{filters}},
-		{nil, true, true, []string{crons, filters}},
+		{say.Unserved(nil, true), false, false, nil},
+		{say.Unserved([]string{"concurrency", "an option"}, false), false, false, []string{"cannot run: this version does not support concurrency, an option"}},
+		{say.Unserved([]string{"rate limits"}, true), false, false, []string{"cannot run: the cluster supports rate limits only when all nodes are upgraded"}},
+		{"", true, false, []string{crons}},
+		{"", false, true, []string{filters}},
+		{"", true, true, []string{crons, filters}},
 	} {
 		if got := say.Missing(c.unserved, c.crons, c.filtered); !slices.Equal(got, c.want) {
 			t.Errorf("%+v: got %q", c, got)
@@ -94,7 +95,7 @@ func TestTaskEventCauses(t *testing.T) {
 func TestEventStartTexts(t *testing.T) {
 	for start, want := range map[cause.Start]string{
 		cause.Started:      "started a run",
-		cause.Unserved:     "started no run: this version does not support features of the workflow: concurrency, batch tasks",
+		cause.Unserved:     "started no run: this version does not support concurrency, batch tasks",
 		cause.Filtered:     "started no run: the workflow has filters, which work only when all nodes are upgraded",
 		cause.Withheld:     "started no run: a limit of the tenant or the cluster was reached; trigger the workflow again when some runs have finished",
 		0:                  "unknown result of a newer version",
@@ -107,7 +108,7 @@ func TestEventStartTexts(t *testing.T) {
 		cause.Dropped:      "started no run: the workflow was paused",
 		cause.Dropped + 1:  "unknown result of a newer version",
 	} {
-		if got := say.EventStart(start, []string{"concurrency", "batch tasks"}); got != want {
+		if got := say.EventStart(start, say.Unserved([]string{"concurrency", "batch tasks"}, false)); got != want {
 			t.Errorf("%s: got %q, want %q", start, got, want)
 		}
 	}

@@ -93,6 +93,11 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			}
 		}
 
+		// A worker can avoid this refusal with the spelling of the existing workflow, so the error names it.
+		transporttest.WantError(t, errorOf(sdk.Admin.PutWorkflow(ctx, otherCase)), transporttest.Error{
+			Code: codes.FailedPrecondition, Cause: cause.NodesTooOld, Field: "cluster level", Names: []string{`"W"`},
+		})
+
 		// No upgrade helps a workflow that also has an option which Limpet doesn't support.
 		never := workflowWith("never", &compatv1.CreateTaskOpts{IsDurable: true})
 		never.ProtoReflect().SetUnknown([]byte{0xf8, 0x07, 0x01})

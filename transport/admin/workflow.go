@@ -170,7 +170,7 @@ func workflowInfo(v state.View, w *state.Workflow) *limpetv1.WorkflowInfo {
 	if !ok {
 		return out
 	}
-	out.Notes = say.Missing(v.Unserved(ver), len(ver.Crons) > 0 && !v.Has(feature.Schedules), len(ver.Filters) > 0 && !v.Has(feature.EventFilters))
+	out.Notes = say.Missing(call.DescribeUnserved(v, ver), len(ver.Crons) > 0 && !v.Has(feature.Schedules), len(ver.Filters) > 0 && !v.Has(feature.EventFilters))
 	if w.Cleanup != "" {
 		if refusal := fsm.CheckCleanup(v, w, w.Cleanup); refusal != nil {
 			out.Notes = append(out.Notes, "no state is freed: "+refusal.Error())

@@ -197,10 +197,10 @@ func describeStepOutcome(view state.View, l waitingTaskRun, pushed *limpetv1.Eve
 // filter or the field, the expression and the reason.
 func DescribeEventStart(view state.View, x *state.EventStart) string {
 	var v *state.Version
-	var unserved []string
+	var unserved string
 	if w, ok := view.WorkflowByID(x.Workflow); ok {
 		if v, ok = view.Version(w.Latest); ok {
-			unserved = view.Unserved(v)
+			unserved = DescribeUnserved(view, v)
 		}
 	}
 	text := say.EventStart(x.Cause, unserved)

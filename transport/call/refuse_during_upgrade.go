@@ -2,12 +2,14 @@ package call
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -21,6 +23,13 @@ func (d *Cluster) Require(f feature.Feature) error {
 	return nil
 }
 
+// DescribeUnserved returns why the cluster can't run a version of a workflow, or an empty string if it can.
+func DescribeUnserved(view state.View, v *state.Version) string {
+	features := view.Unserved(v)
+	isUnsupported := func(name string) bool { return definition.GatedFeature(name) == feature.Unsupported }
+	return say.Unserved(features, !slices.ContainsFunc(features, isUnsupported))
+}
+
 // refusalError returns the error for a refused command. The rules of an older level refuse some newer features in their
 // own ways, which must never change. Callers get the same refusal for them as for all other features.
 func (d *Cluster) refusalError(no *fsm.Refusal) error {
@@ -28,10 +37,15 @@ func (d *Cluster) refusalError(no *fsm.Refusal) error {
 	if !ok {
 		return no
 	}
-	if err := d.Require(f); err != nil {
+	err := d.Require(f)
+	switch {
+	case err == nil:
+		return no
+	case no.Why.Code == cause.WorkflowNotServed:
 		return fmt.Errorf("workflow %q: %w", no.Got, err)
 	}
-	return no
+	// The caller can also avoid the feature, and the refusal of the state machine says how.
+	return fmt.Errorf("%w. Until then: %s", err, no.Error())
 }
 
 // missingFeature returns the feature with which the state machine would not have refused a command for this reason. It

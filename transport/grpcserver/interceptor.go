@@ -61,6 +61,7 @@ var errConnClosed = status.Error(codes.Unavailable, "the node has closed the con
 //
 //   - Steps 4 and 8 apply to each message. [HandleMessage] gives a received message a permit of its own, and large
 //     responses use the permit of the stream. The stream returns its permit whenever it waits for the client.
+//   - Reading a message is never delayed by readTurn, and step 6 doesn't check the size of responses.
 //   - A busy node never refuses a stream or its messages, because SDKs don't repeat them. They wait for their permits,
 //     and flow control stops the client meanwhile.
 //   - The stream ends when its token becomes invalid: see tokenStreams.

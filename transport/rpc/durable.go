@@ -43,13 +43,13 @@ const isolationPatience = 15 * time.Second
 //
 // Three kinds of goroutines serve a stream:
 //
-//	receive         one            reads frames; queues steps, and handles registrations and status frames itself
-//	processFrames   one per task   processes the task's queued frames, and ends when there are none (durable_step.go)
-//	run             one            sends results when a run changes, and checks all tasks every second
+//	receive         one               reads frames; queues steps, and handles registrations and status frames itself
+//	processFrames   one per attempt   processes the queued frames, and ends when there are none (durable_step.go)
+//	run             one               sends results when a run changes, and checks all tasks every second
 //
 // A step passes through these stages:
 //
-//  1. enqueue adds the frame to the queue of its task. If the stream has maxQueuedFrames, it stops reading.
+//  1. enqueue adds the frame to the queue of its attempt. If the stream has maxQueuedFrames, it stops reading.
 //  2. checkSender makes sure that the task exists and belongs to the worker.
 //  3. prepare checks the values and builds the command. Large steps and expressions wait here for a permit of the budget
 //     for processor time, as long as the stream is open, because SDKs don't repeat a step.
@@ -59,8 +59,8 @@ const isolationPatience = 15 * time.Second
 //
 // SDKs depend on these rules:
 //
-//   - They match an answer to a step by the task and its attempt. So the steps of a task are processed one after the
-//     other, and every step gets an answer while the stream is open. Each task has its own queue.
+//   - They match an answer to a step by the task and its attempt. So the steps of an attempt are processed one after
+//     the other, and every step gets an answer while the stream is open. Each attempt has its own queue.
 //   - A result follows the answer to its step, and only the task's own worker gets it.
 //   - The results of a task are sent in the order in which its steps ended, so that each attempt continues in the same
 //     order. A result that a task doesn't ask for holds back later ones only for a limited time.
@@ -79,8 +79,8 @@ const isolationPatience = 15 * time.Second
 //     worker, the cluster or a permit.
 //  5. The locks of the hub and the watcher are taken within changes.Add and changes.Remove.
 //
-// The holders of the first three can wait for a worker that doesn't read. So a goroutine that has a permit must take
-// only mu, or such a worker could keep a processor from all other calls.
+// The holders of the first three can wait for a worker that doesn't read. So a goroutine that has a permit must not take
+// them, or such a worker could keep a processor from all other calls.
 type durableStream struct {
 	*durableService
 	ctx     context.Context //nolint:containedctx // the context of the call, which the goroutines of the stream need

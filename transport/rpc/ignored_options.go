@@ -12,6 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -79,7 +80,7 @@ func ignoredTaskOptions(t taskOptions) (out []string) {
 // workflowWarnings returns the warnings for a registration that was stored as the definition d and the given version.
 func workflowWarnings(view state.View, d *limpetv1.WorkflowDefinition, version state.VersionID, original proto.Message) (out []string) {
 	if v, ok := view.Version(version); ok && len(view.Unserved(v)) > 0 {
-		out = append(out, "no run can start, because the cluster doesn't support "+strings.Join(view.Unserved(v), ", "))
+		out = append(out, "no run can start, because "+call.DescribeUnserved(view, v))
 	}
 	switch r := original.(type) {
 	case *compatv1.CreateWorkflowVersionRequest:

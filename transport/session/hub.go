@@ -55,7 +55,7 @@ const DefaultRedeliverAfter = 2 * time.Second
 // cluster. [Hub.Close] waits for both. Each tenant whose runs are followed by metadata has one goroutine, which ends
 // with the last follower.
 //
-// mu protects the fields below it. [Hub.Wake] takes it while the state machine applies an entry, so its holders never
+// mu protects the fields below it. One goroutine calls [Hub.Wake] for all sessions, and needs mu. So its holders never
 // wait for a client or the cluster. mu and the lock of a metadataFeed are never held together. The lock of a [Watcher]
 // is taken after either of them.
 type Hub struct {
