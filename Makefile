@@ -137,7 +137,7 @@ sim-test: ## play 2,000 simulated scenarios, or as many as four minutes allow, a
 	awk -v missed=$(CACHE)/sim-missed -f scripts/branches.awk $(CACHE)/sim.cover
 
 .PHONY: golden
-golden: ## record logs of the newest level of the rules, which all later builds must replay; once for each level
+golden: ## record logs of the newest level of the rules, which all later builds must replay; never for a released level
 	go test ./faults/sim -count=1 -run TestRecordLogs -record $(CURDIR)/fsm/testdata/golden -from 1 -seeds 1000 -v $(ARGS)
 
 # Each target runs for the same time. Inputs that fail are saved in testdata/fuzz, in the directory of the test.

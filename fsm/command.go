@@ -27,6 +27,7 @@ type Traits struct {
 	Runs bool
 	// Needs is the feature that the command belongs to, or the zero Feature if all builds know the command. While the
 	// cluster lacks the feature, a node must not propose the command, because nodes with an older build would stop.
+	// Only RaiseLevel is proposed earlier, when all nodes know the new level.
 	Needs feature.Feature
 }
 

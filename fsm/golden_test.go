@@ -15,8 +15,8 @@ import (
 var logDir = flag.String("logs", "testdata/golden", "replay the recorded logs in this folder")
 
 // TestRecordedLogsLeadToTheSameState replays logs that earlier builds have recorded. An upgraded node does the same
-// with the log on its disk, and must reach the state of the other nodes. Never record a log again to make this test
-// pass: the effect of a command may only change with the level.
+// with the log on its disk, and must reach the state of the other nodes. Never record the logs of a released level
+// again to make this test pass: the effect of a command may only change with the level.
 func TestRecordedLogsLeadToTheSameState(t *testing.T) {
 	dirs, err := filepath.Glob(filepath.Join(*logDir, "level-*", "*"))
 	if err != nil || len(dirs) == 0 {

@@ -13,9 +13,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// A lease ([state.Lease]) allows a worker to hold task runs. This file contains its transitions. The state machine never
-// sees a heartbeat, because heartbeats would fill the log. The leader watches them (package cluster/lease), and the
-// log contains only its conclusions.
+// A lease ([state.Lease]) allows a worker to hold task runs. The state machine never sees a heartbeat, because
+// heartbeats would fill the log. The leader watches them (package cluster/lease), and the log contains only its
+// conclusions.
 //
 //	              attachSession          detachSession, suspectSessions, removeWorker
 //	Suspect ----------------------> Live --------------------------------------------> Suspect
@@ -25,16 +25,21 @@ import (
 //	                                +--- attachSession, epoch + 1 --- Lost <--- endLease ---+
 //	                                                                          (also from Live)
 //
-//	state     task runs of the worker            new task runs   its pins
-//	Live      stay                               yes             stay
-//	Suspect   stay                               no              stay
-//	Lost      are queued again, without a retry  no              SOFT pins move; on_lost decides about HARD pins
+// Two more changes lead to Suspect: a new process with the worker's identity, in any state and with epoch + 1
+// (identity.go), and the restore of a backup (after_restore.go).
 //
-// The suspect state lets a worker change its node, or survive a short outage, without losing work or its pins.
+//	state     task runs of the worker                 new task runs         effect on its pins
+//	Live      stay                                    if its mode allows    none
+//	Suspect   stay                                    no                    none
+//	Lost      are queued again, and use up no retry   no                    SOFT pins move; on_lost decides on HARD pins
 //
-// endLease has four reasons: the leader finds the worker silent or dead (loseLease), its agent reports the exit of the
-// process (reportExit), its drain is complete or has reached its deadline (drain.go), or a process with its identity has
-// lost the local state (identity.go).
+// The suspect state lets a worker change its node, or survive a short outage, without losing work or its pins. The mode
+// of a worker (active, paused or draining) is independent of its lease. But a worker that unsubscribes (removeWorker)
+// is both suspect and draining.
+//
+// A lease ends if the leader finds the worker silent or dead (loseLease), if its agent reports the exit of the process
+// (reportExit), if its drain is complete or has reached its deadline (drain.go), if a process with its identity has lost
+// the local state (identity.go), or if its tenant is deleted.
 //
 // # Invariants
 //
@@ -43,8 +48,8 @@ import (
 //     the epoch, so a decision about the earlier process is refused. Late reports are refused by their attempt number.
 //   - detachSession and loseLease name the session that they are about. So they can't end the lease of a worker that has
 //     opened a new stream in the meantime.
-//   - Between commands, no draining worker waits for nothing. So each command that changes the mode, the stream or the
-//     process of a worker ends with endLeaseIfDrained. transition.go calls it when a task run or a pin leaves the worker.
+//   - A drain ends in the command that completes it. So attachSession, removeWorker, setWorkerMode and replaceProcess
+//     call endLeaseIfDrained, and so does transition.go when a task run or a pin leaves the worker.
 
 func (m *Machine) registerWorker(c *limpetv1.RegisterWorker) (Result, *Refusal) {
 	s, id := m.st, state.WorkerID(c.GetWorkerId())

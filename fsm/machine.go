@@ -47,7 +47,8 @@ const (
 //   - Effects and news only inform other parts of the node. No rule reads them.
 //
 // The machine has no locks, because one goroutine owns it. Other goroutines read a [state.View], which shares the stored
-// objects with the machine. That is why rules never change an object, and store a changed copy instead.
+// objects with the machine. That is why rules store a changed copy of an object. Only [state.State.UpdateUsedSlots]
+// changes a worker in place, if no view has seen it.
 type Machine struct {
 	st *state.State
 	// format1Machine is set while entries of log format 1 are replayed. It then contains the current state, and st is

@@ -28,8 +28,9 @@ import (
 //     is draining         runs there           takes another worker                      moves
 //     is lost             on_lost decides      takes another worker                      moves
 //
-//     To overflow is to run one task on another worker. The deadline of the task run measures the wait; see
-//     endWaitForPinnedWorker.
+//     If several rows apply to a SOFT run, the lowest one decides. To overflow is to run one task on another worker. The
+//     deadline of the task run measures the wait; see endWaitForPinnedWorker. A pin never overrides the other checks in
+//     eligible.go, such as a required label.
 //
 //  3. An operator, an on_lost policy or a replay can remove the pin, and the next assignment sets a new one. An operator
 //     can also move it.
@@ -38,9 +39,9 @@ import (
 //
 // # Invariants
 //
-//   - A run has at most one pin, and all its task runs follow it.
-//   - The pin is stored by the same command as the assignment. So no log entry has one without the other, and a new
-//     leader knows every pin.
+//   - A run has at most one pin, which applies to all its task runs.
+//   - An assignment sets or moves the pin in the same command. So a new leader never finds an assigned task run of a
+//     sticky run whose pin is still missing.
 //   - A task run of a HARD run is assigned only to the pinned worker, and no assignment moves a HARD pin.
 //   - Operators and on_lost policies change a pin only while no worker holds a task of the run; see hasActiveTask.
 //     Otherwise, two workers could run tasks of a HARD run at the same time.
@@ -49,8 +50,8 @@ import (
 // since the scheduler's decision, and a mistake in the scheduler must not break a pin.
 
 // pinAfterAssignment checks whether the pin of a run allows the assignment of its task run t to a worker. It returns the
-// pin after the assignment, or nil if the pin doesn't change. If the task run overflows, this pin still names the other
-// worker. If mustMove is true, the assignment of a SOFT run is refused unless its pin moves.
+// pin after the assignment, or nil if the pin doesn't change. If the task run overflows, the pin only counts that, and
+// keeps its worker. If mustMove is true, the assignment of a SOFT run is refused unless its pin moves.
 func pinAfterAssignment(s state.View, w *state.Worker, t *state.TaskRun, mustMove bool) (*state.Pin, *Refusal) {
 	v := s.MustVersion(t.Version)
 	if v.Sticky == definition.StrategyNone {

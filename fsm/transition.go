@@ -15,8 +15,11 @@ import (
 
 // This file contains all transitions of task runs, runs and pins. The other files decide whether a transition happens.
 // This file carries it out, together with its follow-ups: slots, limits, drains, cleanup runs and other task runs. Only
-// this file changes a status, writes a pin, takes or releases slots, and tells the limiter about a task run or a run.
-// A test in internal/lint checks that.
+// this file changes a status, writes a pin, takes or releases slots, and tells the limiter about these changes. A test in
+// internal/lint checks that.
+//
+// Package limits explains places and keys. News are the entries of the nodes' timelines. To mark a task run for on_lost
+// is to note that it waits for a lost worker; see markForOnLostPolicy.
 //
 // # A task run
 //
@@ -36,29 +39,41 @@ import (
 // A task run that is being queued stays or becomes Blocked while the leader evaluates the keys of its limits. A queued
 // task run can also wait for a limit (HeldByLimit) or for the end of a pause (Paused).
 //
-//	transition       follow-ups, in order
-//	--------------   ------------------------------------------------------------------------------------------
-//	enqueue          request places at limits; set the deadline; mark for on_lost if the pinned worker is lost
-//	pauseRun         leave the queue; mark for on_lost; give up places
-//	assignTaskRun    take places; fill the batch; pinRun; take slots
-//	startAttempt     set the execution timeout; the run starts
-//	endAttempt       release slots; update the limiter; store or enqueue; check the drain of the worker
-//	  retryTaskRun   a durable task forgets its failed children; endAttempt
-//	  returnToQueue  endAttempt
-//	  evictTaskRun   endAttempt
-//	  resetTaskRun   forget open expressions and children; endAttempt
-//	  endTaskRun     endAttempt; endRun after the last task run; queue or end dependent and on-failure tasks
+//	transition          follow-ups, in order
+//	-----------------   ----------------------------------------------------------------------------------------
+//	enqueue             request places; set the deadline; mark for on_lost
+//	pauseRun            leave the queue; mark for on_lost; give up places
+//	assignTaskRun       take places; fill the batch; a later attempt forgets its failed children; borrow the
+//	                    parent's slots; pinRun, or count an overflow in the pin; take slots
+//	startAttempt        set the execution timeout; the run starts
+//	releaseSlotsEarly   releaseSlots, while the task run stays on its worker
+//	retryTaskRun        a durable task forgets its failed children; endAttempt
+//	returnToQueue       endAttempt
+//	evictTaskRun        endAttempt
+//	resetTaskRun        forget open expressions and children; endAttempt
+//	endTaskRun          endAttempt; endRun after the last task run; queue or end dependent and on-failure tasks
+//
+// These two steps are shared:
+//
+//	endAttempt          releaseSlots; tell the limiter about a retry or an eviction; store or enqueue;
+//	                    after an end or a reset, give up all places; check the drain of the worker
+//	releaseSlots        pass the slots on in the batch, or free them and return a loan; after the run's last
+//	                    active task, mark its queued task runs for on_lost
 //
 // # A run
 //
-//	Queued ---> Running ---> Completed, Failed or Cancelled
-//	   ^                                 |
-//	   +------------- replay ------------+
+//	Queued -------> Running
+//	 ^ |               |
+//	 | +-------+-------+
+//	 |         v
+//	 |     Completed, Failed or Cancelled
+//	 |
+//	 +--- a replay or restart in any state, unless a task run that isn't replayed is running
 //
-//	createTaskRuns   enqueue the task runs without parents, or wait for the keys of the workflow's limits
-//	endRun           free the idempotency key; end the steps of a durable parent; release places;
-//	                 schedule the cleanup run; check the drain of the pinned worker
-//	reopenRun        clearPin if the worker is lost; cancel the cleanup run; request places again
+//	createTaskRuns      enqueue the task runs without parents, or wait for the keys of the workflow's limits
+//	endRun              free the idempotency key; end the steps of a durable parent; give up places;
+//	                    schedule the cleanup run; check the drain of the pinned worker
+//	reopenRun           clearPin if the worker is lost, or else cancel the cleanup run there; request places again
 //
 // # A pin
 //
@@ -67,9 +82,10 @@ import (
 //	       <------------------------------------   ^       |  or an operator moves any pin
 //	        clearPin: operator, on_lost, replay    +-------+
 //
-//	pinRun           after a move: news, and schedule or cancel cleanup runs; queued SOFT tasks wait for
-//	                 the new worker; check the drain of the old worker
-//	clearPin         schedule the cleanup run, or postpone it until the next pin; news; check the drain
+//	pinRun              unless it is the run's first pin: news, and schedule or cancel cleanup runs;
+//	                    queued SOFT tasks wait for the new worker. An operator's move also adds an event to
+//	                    the queued task runs, and ends with a check of the old worker's drain
+//	clearPin            schedule the cleanup run, or postpone it until the next pin; news; check the drain
 //
 // A finished run keeps its pin for replays. pin.go explains which worker a pin allows.
 //
@@ -78,16 +94,17 @@ import (
 // Some follow-ups change other runs, or the run that the caller is still changing. Transitions only note them, and
 // finishCommand carries them out: restoring evicted tasks, on_lost policies, free places at limits, and cleanup runs.
 //
-// The check of a drain is not among them, because later steps of the command depend on it. For example, a replay
-// takes the last task from a draining worker, which ends its lease, and then removes the pin because the lease has ended.
+// The check of a drain waits for the end of the command only if a cleanup run is pending on the worker. Otherwise, later
+// steps depend on it. For example, a replay takes the last task from a draining worker, which ends its lease, and then
+// removes the pin because the lease has ended.
 //
 // # Adding a follow-up
 //
 // Add it to the transition and to its row above. The order of the follow-ups is part of the rules, because all builds
 // must get the same state from the same log. So a new follow-up, or a new order, needs a row in package feature.
 //
-// Stored objects never change. A transition stores a changed copy, and a follow-up may store a newer one. So after a
-// transition, callers must read task runs, runs and workers again.
+// A transition stores a changed copy of an object, and a follow-up may store a newer one. So after a transition, callers
+// must read task runs, runs and workers again.
 
 // createTaskRuns creates the task runs of a new run, and queues those that can start. verdict is nil, or contains the
 // values of the expressions of the workflow's limits.
@@ -239,7 +256,7 @@ func (m *Machine) storeAssigned(accepted acceptedTask, a *assignment, batch []ac
 	next.AssignedWall, next.StartedWall = s.Wall(), 0
 	next.Deadline = s.Now().Add(s.Settings().DeliveryTimeout)
 	next.Output, next.Error, next.Cause, next.Why = nil, "", cause.EndNone, nil
-	// Not every new attempt of a durable task is a retry, so retryTaskRun does this for durable tasks.
+	// A durable task forgets its failed children in retryTaskRun instead, because not each of its attempts is a retry.
 	if t.Attempt > 0 && !m.hasDurableLog(t) {
 		m.forgetFailedChildren(t.ID)
 	}
@@ -299,7 +316,10 @@ const (
 )
 
 // endAttempt is the only way in which a task run leaves its worker. It replaces the task run ended with next, a copy
-// that has the new status and that the caller owns. For attemptFinal, ended may also be a task run without a worker.
+// that has the new status and that the caller owns.
+//
+// For attemptFinal, ended can have any status, even a final one before a replay. Its field Worker then names the worker
+// of an earlier attempt, or none. A follow-up that is only about leaving a worker must check ended.Status.Held.
 func (m *Machine) endAttempt(ended, next *state.TaskRun, how attemptEnd) {
 	m.releaseSlots(ended)
 
@@ -505,6 +525,7 @@ func (m *Machine) reopenRun(r *state.Run, v *state.Version) (needsKeys bool) {
 func (m *Machine) pinRun(p *state.Pin) {
 	s := m.st
 	s.SetPin(p.Run, p)
+	// A new pin after clearPin counts as a move too, even to the same worker.
 	if p.Moves > 0 {
 		m.addPinNews(PinMoved, p, p.From)
 		m.scheduleCleanupAfterMove(p)

@@ -47,8 +47,8 @@ func Plan(v state.View) []fsm.Command {
 	return draft.Entry().Commands
 }
 
-// assignUntilDone evaluates the open conditions, and then assigns task runs in several steps until nothing is left to
-// do. It calls shouldStop after each step, and stops early if the result is true.
+// assignUntilDone evaluates the open conditions, and then assigns task runs in several passes until nothing is left to
+// do. It calls shouldStop after each pass, and stops early if the result is true.
 func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 	questions := draft.View().Questions(MaxAssignments, func(*state.Case) bool { return true })
 	cursor := decide(draft, state.Cursor{}, maxDecideSteps, questions)
@@ -72,15 +72,15 @@ func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 // A pass doesn't see a class at all while no connected worker has its action and its required labels. A new rule that
 // lets such task runs start must also change isServed in fsm/state/taskclass.go.
 //
-// # Steps of a pass
+// # Phases of a pass
 //
 //  1. evaluateConditions evaluates cheap expressions, because their results can queue more task runs.
 //  2. assignPinned visits the workers that have parked task runs. These come first, so that new runs can't take the
-//     slots that started runs need.
+//     slots that started runs need. This phase also decides that a SOFT task overflows, or that its pin moves.
 //  3. selectClasses reads the first task run of as many classes as the pass can afford.
 //  4. assignClasses serves these classes in the order of the queue. chooseWorker picks the worker for each task run.
 //     If an assignment pins a run, the other queued task runs of the run are parked, and are tried at once.
-//  5. lendSlotsOnUsedWorkers lets child runs use the slots of their waiting parents on the workers that steps 2 and 4
+//  5. lendSlotsOnUsedWorkers lets child runs use the slots of their waiting parents on the workers that phases 2 and 4
 //     have chosen.
 //
 // Each choice is a command, which the draft applies at once or refuses. So later choices see the earlier ones, and the
@@ -90,7 +90,7 @@ func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 // # Limits, and the cursor
 //
 // The next log entry waits for the pass, so its work is limited, however many task runs wait. A pass adds up to
-// MaxAssignments commands, and each of the steps 2 to 5 has a budget of maxDecideSteps. The budget counts work and not
+// MaxAssignments commands, and each of the phases 2 to 5 has a budget of maxDecideSteps. The budget counts work and not
 // time, because a pass must not read a clock.
 //
 // A pass that reaches a limit returns a [state.Cursor] with its positions in the list of workers and in the list of
@@ -100,7 +100,8 @@ func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 // # Invariants
 //
 //   - A pass is a function of the state and the cursor. It uses no clock, no random numbers and no order of a Go map.
-//   - A zero cursor as the result means that nothing else can be assigned.
+//   - A zero cursor as the result means that nothing else can be assigned. The pass can miss one case: an assignment
+//     admits a task run at a limit, and holds back others. The next log entry then assigns this task run.
 //   - A search that stops at a limit can continue there. Task runs that can't start never hide a task run that can.
 //   - Workers only get fuller during a pass. The caches below rely on that, so they last for one pass. The exception
 //     is a child that leaves some of its parent's slots free; borrowSlots then asks for another pass.

@@ -29,8 +29,8 @@ func (f Feature) String() string { return f.name }
 // BackupOf returns the feature that a cluster needs to read a backup of the given level.
 func BackupOf(level int) Feature { return Feature{level, "a backup of level " + strconv.Itoa(level)} }
 
-// This table is the history of the rules. Add new rows to the newest level, if no release has it yet. Never change the
-// level of a released row: old logs would lead to other states.
+// This table is the history of the rules. Add new rows to the newest level. If a release has this level, raise
+// state.NewestLevel first. Never change the level of a released row: old logs would lead to other states.
 //
 //nolint:gochecknoglobals // a table that is never changed; Go has no constants of a struct type
 var (

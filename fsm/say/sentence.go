@@ -241,10 +241,10 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.LevelUnknown:         {"must be at most {1}", "upgrade this node"},
 
 	cause.NodesTooOld: {
-		"must be {1} for {2}, but these nodes delay the upgrade: {3}",
-		"run the new version on them, or remove them if they are lost; see `limpet cluster upgrade-status`",
+		"must be at least {1} for {2}, but these nodes delay the upgrade: {3}",
+		"start them with the new version, or remove them if they are lost; see `limpet cluster upgrade-status`",
 	},
-	cause.LevelRisesSoon: {"must be {1} for {2}", "all nodes are upgraded, so the level rises within seconds; try again"},
+	cause.LevelRisesSoon: {"must be at least {1} for {2}", "all nodes are upgraded, so the level rises within seconds; try again"},
 
 	cause.DefinitionUnreadable: {text: "must be a workflow definition"},
 	cause.StickyUnknown:        {text: "must be SOFT or HARD"},

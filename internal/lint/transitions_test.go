@@ -11,8 +11,8 @@ import (
 // functions know the follow-ups of each change.
 const transitionFile = "fsm/transition.go"
 
-// transitionCalls contains the methods of the state that are a part of a transition.
-var transitionCalls = []string{"SetPin", "UpdateUsedSlots", "NextAttempt"}
+// transitionCalls contains the methods that are only a part of a transition.
+var transitionCalls = []string{"SetPin", "UpdateUsedSlots", "NextAttempt", "endAttempt", "releaseSlots"}
 
 // limiterInputs contains the methods of the limiter that other files can call. They pass on the limiter's own timers and
 // the answers to its own questions.
@@ -48,6 +48,10 @@ func findTransitions(s source) (out []finding) {
 			if slices.ContainsFunc(n.Lhs, func(e ast.Expr) bool { return selects(e, "Status") }) {
 				report(n, "a status is changed")
 			}
+		case *ast.CompositeLit:
+			if selects(n.Type, "TaskRun") && slices.ContainsFunc(n.Elts, setsStatus) {
+				report(n, "a task run with a status is created")
+			}
 		case *ast.SelectorExpr:
 			name := n.Sel.Name
 			if slices.Contains(transitionCalls, name) || selects(n.X, "limits") && !slices.Contains(limiterInputs, name) {
@@ -57,6 +61,16 @@ func findTransitions(s source) (out []finding) {
 		return true
 	})
 	return out
+}
+
+// setsStatus reports whether an element of a composite literal has the form Status: x.
+func setsStatus(element ast.Expr) bool {
+	pair, ok := element.(*ast.KeyValueExpr)
+	if !ok {
+		return false
+	}
+	key, ok := pair.Key.(*ast.Ident)
+	return ok && key.Name == "Status"
 }
 
 // selects reports whether e has the form x.name.

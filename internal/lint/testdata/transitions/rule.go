@@ -7,7 +7,9 @@ func (m *Machine) rule(t *TaskRun, w *Worker) {
 	m.st.UpdateUsedSlots(w, nil, -1) // want "UpdateUsedSlots"
 	m.st.NextAttempt(t)              // want "NextAttempt"
 	m.limits.TaskEnded(t, true)      // want "TaskEnded"
+	m.releaseSlots(t)                // want "releaseSlots"
 	m.limits.BatchTimerFired(t)
+	m.storeTaskRun(&state.TaskRun{Status: Failed}) // want "is created"
 	if t.Status == Failed {
 		m.endTaskRun(t)
 	}
