@@ -203,12 +203,23 @@ func (m *Machine) callHandler(c Command) (Result, *Refusal) {
 	return r.apply(m, c)
 }
 
+// RunSpecsOf returns the runs that a command asks for by the names of their workflows, and their tenant. These are
+// triggers, and the child runs of durable tasks. Code that prepares, checks or counts new runs finds them here, so that
+// it treats all of them alike.
+func RunSpecsOf(c Command) (state.TenantID, []*limpetv1.RunSpec) {
+	if children := c.GetAddChildren(); children != nil {
+		return state.TenantID(children.GetTenantId()), children.GetRuns()
+	}
+	return state.TenantID(c.GetTriggerRuns().GetTenantId()), c.GetTriggerRuns().GetRuns()
+}
+
 // FeatureOf returns the feature that a command and the values of its fields need, or the zero Feature if all builds
 // support them. While the cluster lacks the feature, a node must not propose the command.
 func FeatureOf(c Command) feature.Feature {
 	restarts := func(o limpetv1.OnLost) bool { return o == limpetv1.OnLost_ON_LOST_RESTART }
+	_, specs := RunSpecsOf(c)
 	if restarts(c.GetSetWorkflow().GetOnLost()) ||
-		slices.ContainsFunc(c.GetTriggerRuns().GetRuns(), func(r *limpetv1.RunSpec) bool { return restarts(r.GetOnLost()) }) ||
+		slices.ContainsFunc(specs, func(r *limpetv1.RunSpec) bool { return restarts(r.GetOnLost()) }) ||
 		slices.ContainsFunc(c.GetPushEvents().GetEvents(), func(e *limpetv1.Event) bool { return restarts(e.GetOnLost()) }) {
 		return feature.RestartOnLost
 	}
@@ -228,14 +239,14 @@ func ReportOf(c Command) (Report, Attempt) {
 // DemandOf returns the amount of work that a command adds. A replay counts as one new root run for each ID in the
 // command. A new branch of a durable task and a schedule that is due count as one root run each.
 func DemandOf(c Command) (d Demand) {
-	for _, r := range c.GetTriggerRuns().GetRuns() {
-		if r.GetParentTaskRunId() != "" {
+	_, specs := RunSpecsOf(c)
+	for _, r := range specs {
+		if r.GetParentTaskRunId() != "" || c.GetAddChildren() != nil {
 			d.Children++
 		} else {
 			d.Roots++
 		}
 	}
-	d.Children += len(c.GetAddChildren().GetRuns())
 	d.Roots += len(c.GetReplayTasks().GetIds())
 	if c.GetBranchTask() != nil {
 		d.Roots++

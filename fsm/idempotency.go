@@ -81,6 +81,26 @@ func (m *Machine) findRunWithSameIdempotencyKey(tenant state.TenantID, p *runPla
 	p.existingRun, p.keyTaken = x.Run, true
 }
 
+// checkIdempotencyKeysAreFree refuses planned child runs if another run holds the idempotency key of one of them, or if
+// two of them have the same key. Two plans with the same child key are one run.
+func checkIdempotencyKeysAreFree(plans []runPlan) *Refusal {
+	children := map[string]string{} // child keys by idempotency key; never iterated, because the order of a map is random
+	for i := range plans {
+		p := &plans[i]
+		if p.keyTaken {
+			return refuse(CodeConflict, "name", p.spec.GetWorkflow(), cause.KeyHeld, string(p.existingRun))
+		}
+		if p.idempotencyKey == "" {
+			continue
+		}
+		if other, ok := children[p.idempotencyKey]; ok && other != p.childKey {
+			return refuse(CodeConflict, "name", p.spec.GetWorkflow(), cause.KeyTwice, truncate(p.idempotencyKey, maxQuotedValue))
+		}
+		children[p.idempotencyKey] = p.childKey
+	}
+	return nil
+}
+
 // releaseKey releases an idempotency key before it expires, so that another run can start with it.
 func (m *Machine) releaseKey(c *limpetv1.ReleaseKey) (Result, *Refusal) {
 	x, ok := m.st.KeyHold(state.TenantID(c.GetTenantId()), c.GetKey())

@@ -7,6 +7,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/label"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -33,7 +34,7 @@ func (m *Machine) triggerRuns(c *limpetv1.TriggerRuns) (Result, *Refusal) {
 	if refusal := m.checkTenantExists(c.GetTenantId()); refusal != nil {
 		return Result{}, refusal
 	}
-	plans, refusal := m.planRuns(tenant, c.GetRuns(), 0)
+	plans, refusal := m.planEachRun(tenant, c.GetRuns(), 0)
 	if refusal == nil {
 		refusal = m.checkRoomForRuns(tenant, plans)
 	}
@@ -43,9 +44,19 @@ func (m *Machine) triggerRuns(c *limpetv1.TriggerRuns) (Result, *Refusal) {
 	return m.startPlannedRuns(tenant, plans), nil
 }
 
-// planRuns checks all runs that a command wants to start. It refuses all of them if one can't start. first is the position
-// of the first run in the request of the caller.
+// planRuns is like planEachRun, but also refuses the runs if the idempotency key of one of them is in use. It is for the
+// steps of durable tasks. Their answers can't report a collision, so the task would take another run for its child.
 func (m *Machine) planRuns(tenant state.TenantID, specs []*limpetv1.RunSpec, first int) ([]runPlan, *Refusal) {
+	plans, refusal := m.planEachRun(tenant, specs, first)
+	if refusal == nil && m.st.Has(feature.ChildKeyCollisions) {
+		refusal = checkIdempotencyKeysAreFree(plans)
+	}
+	return plans, refusal
+}
+
+// planEachRun checks all runs that a command wants to start. It refuses all of them if one can't start, unless the only
+// reason is that its idempotency key is in use. first is the position of the first run in the request of the caller.
+func (m *Machine) planEachRun(tenant state.TenantID, specs []*limpetv1.RunSpec, first int) ([]runPlan, *Refusal) {
 	plans, tasks := make([]runPlan, 0, len(specs)), 0
 	for i, spec := range specs {
 		p, refusal := m.planRun(tenant, spec)

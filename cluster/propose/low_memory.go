@@ -240,7 +240,8 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *cluster
 // command adds nothing to the state.
 func hasIdempotencyKey(cmd fsm.Command) bool {
 	hasKey := func(r *limpetv1.RunSpec) bool { return r.GetVerdict().GetKey() != "" }
-	return slices.ContainsFunc(cmd.GetTriggerRuns().GetRuns(), hasKey)
+	_, specs := fsm.RunSpecsOf(cmd)
+	return slices.ContainsFunc(specs, hasKey)
 }
 
 // allowEmptyEntry reports whether emptyEntryInterval has passed since the last time it returned true.

@@ -331,6 +331,7 @@ const (
 	VerdictOld   Code = "VERDICT_OLD"
 	KeyHeld      Code = "IDEMPOTENCY_KEY_TAKEN"
 	KeyOfAnother Code = "IDEMPOTENCY_KEY_TAKEN/RELEASE"
+	KeyTwice     Code = "IDEMPOTENCY_KEY_TAKEN/SAME_STEP"
 	KeyFree      Code = "IDEMPOTENCY_KEY_FREE"
 	KeyBroken    Code = "IDEMPOTENCY_KEY_FAILED"
 	KeyEmpty     Code = "MUST_NOT_BE_EMPTY/IDEMPOTENCY_KEY"

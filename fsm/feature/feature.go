@@ -131,6 +131,8 @@ var (
 
 	// Level 7.
 
+	// ChildKeyCollisions refuses the child run of a durable task if another run holds its idempotency key.
+	ChildKeyCollisions = Feature{7, "collisions of idempotency keys in steps"}
 	// ScheduleOnLost makes the runs of a schedule get the policy for lost workers from its metadata.
 	ScheduleOnLost = Feature{7, "on_lost policies of schedules"}
 	// EventPriority makes events store their priority, so that a replay keeps it.

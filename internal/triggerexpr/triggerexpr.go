@@ -89,9 +89,10 @@ func (ev *Evaluator) Fill(view func() state.View, cmd *limpetv1.Command) {
 // FillWithin is like [Evaluator.Fill], but returns an error if ctx ends or the node is too busy.
 // The command is then incomplete and must not be proposed.
 func (ev *Evaluator) FillWithin(ctx context.Context, view func() state.View, cmd *limpetv1.Command) error {
+	if tenant, specs := fsm.RunSpecsOf(cmd); len(specs) > 0 {
+		return ev.evaluateRuns(ctx, view(), cmd, tenant, specs)
+	}
 	switch kind := cmd.GetKind().(type) {
-	case *limpetv1.Command_TriggerRuns:
-		return ev.evaluateTriggers(ctx, view(), cmd)
 	case *limpetv1.Command_PushEvents:
 		return ev.evaluateEvents(ctx, view(), kind.PushEvents)
 	case *limpetv1.Command_FireSchedule:
@@ -102,17 +103,20 @@ func (ev *Evaluator) FillWithin(ctx context.Context, view func() state.View, cmd
 	return nil
 }
 
-// evaluateTriggers evaluates the expressions for a command that starts runs, and adds their results to the command.
-func (ev *Evaluator) evaluateTriggers(ctx context.Context, v state.View, cmd *limpetv1.Command) error {
-	c := cmd.GetTriggerRuns()
-	b := ev.begin(ctx, c.GetTenantId())
+// evaluateRuns evaluates the expressions for the runs in a command, and adds the results to their specs. An unknown
+// workflow or a failed expression is no error here. Only the state machine can tell whether the run has to start: a
+// later attempt of a task gets the child run of an earlier one, whatever has happened to the workflow since.
+func (ev *Evaluator) evaluateRuns(
+	ctx context.Context, v state.View, cmd *limpetv1.Command, tenant state.TenantID, specs []*limpetv1.RunSpec,
+) error {
+	b := ev.begin(ctx, string(tenant))
 	defer ev.finish(b)
-	for _, spec := range c.GetRuns() {
+	for _, spec := range specs {
 		if b.err != nil {
 			break
 		}
 		spec.Verdict, b.stepsLeft = nil, maxSteps
-		if w, ok := v.Workflow(state.TenantID(c.GetTenantId()), spec.GetWorkflow()); ok {
+		if w, ok := v.Workflow(tenant, spec.GetWorkflow()); ok {
 			spec.Verdict = ev.evaluateIdempotencyKey(b, v, w, spec.GetInput(), spec.GetMetadata())
 			if spec.Verdict != nil { // the answer must be stored: if the same command arrives again after the key is free, it must not start another run
 				cmd.Remember = true

@@ -16,12 +16,8 @@ func (d *Cluster) Warn(ctx context.Context, texts ...string) { request.Warn(ctx,
 // warnAboutKeys warns about the keys of metadata and labels in an accepted command that have no effect. Every call
 // that starts or schedules runs passes through it.
 func (d *Cluster) warnAboutKeys(ctx context.Context, cmd fsm.Command) {
-	var texts []string
+	texts := d.runWarnings(fsm.RunSpecsOf(cmd))
 	switch c := cmd.GetKind().(type) {
-	case *limpetv1.Command_TriggerRuns:
-		texts = d.runWarnings(c.TriggerRuns.GetTenantId(), c.TriggerRuns.GetRuns())
-	case *limpetv1.Command_AddChildren:
-		texts = d.runWarnings(c.AddChildren.GetTenantId(), c.AddChildren.GetRuns())
 	case *limpetv1.Command_PushEvents:
 		for _, e := range c.PushEvents.GetEvents() {
 			texts = append(texts, request.MetadataWarnings(e.GetMetadata(), request.MetadataUse{})...)
@@ -42,11 +38,11 @@ func (d *Cluster) warnAboutKeys(ctx context.Context, cmd fsm.Command) {
 	}
 }
 
-func (d *Cluster) runWarnings(tenant string, specs []*limpetv1.RunSpec) (out []string) {
+func (d *Cluster) runWarnings(tenant state.TenantID, specs []*limpetv1.RunSpec) (out []string) {
 	for _, spec := range specs {
 		var use request.MetadataUse
 		if spec.GetOnLost() != limpetv1.OnLost_ON_LOST_UNSET {
-			use.Version = d.latestVersion(tenant, spec.GetWorkflow())
+			use.Version = d.latestVersion(string(tenant), spec.GetWorkflow())
 		}
 		out = append(out, request.MetadataWarnings(spec.GetMetadata(), use)...)
 		out = append(out, request.DesiredLabelWarnings(spec.GetLabels())...)
