@@ -189,6 +189,11 @@ sdk-test: ## test a real cluster with the published SDKs; ARGS="python/calm" for
 	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
 	scripts/sdk-test.sh $(ARGS)
 
+.PHONY: durable-programs
+durable-programs: ## run 500 generated durable programs with each of two SDKs under faults (about 5 min); SDK=python SEED=17 COUNT=1 TIMES=30 for others
+	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
+	scripts/sdk-test.sh --programs $(SDK:%=--sdk %) $(SEED:%=--seed %) $(COUNT:%=--count %) $(TIMES:%=--times %)
+
 .PHONY: conformance
 conformance: build deps ## test sticky runs and durable tasks with each SDK, also while nodes are killed; TLS=tls or TLS=mtls to connect over TLS
 	@LIMPET_DEV_TLS=$(TLS) scripts/conformance.sh

@@ -7,6 +7,7 @@
 #	scripts/sdk-test.sh --long      all other steps
 #	scripts/sdk-test.sh PART ...    the steps whose name contains a part, for example typescript or leader-kill
 #	scripts/sdk-test.sh --set-up    only installs the SDKs and builds the programs
+#	scripts/sdk-test.sh --programs FLAG ...    generated durable programs; --help lists the flags
 #
 # You need Go, Node 20, npm and Python 3.11 with venv (Debian: nodejs npm python3-venv). LIMPET_BIN is the program to
 # test; by default, the script builds it. LIMPET_DEV_TLS=tls uses TLS for all tests, and mtls also client certificates.
@@ -22,6 +23,7 @@ binary=${LIMPET_BIN:-$PWD/bin/limpet}
 python=$cache/venv/bin/python
 storm_ts=$PWD/tests/sdk/typescript
 storm_py=$PWD/tests/sdk/python
+generated=$PWD/tests/sdk/programs
 example_ts=$PWD/examples/typescript
 example_py=$PWD/examples/python
 example_go=$PWD/examples/go
@@ -370,6 +372,7 @@ suite_examples() {
 	launch check/examples npm --prefix "$example_ts" run --silent check
 	launch check/typescript npm --prefix "$storm_ts" run --silent check
 	launch check/python "$python" "$storm_py/test_check.py"
+	launch check/programs "$python" "$generated/test_oracle.py"
 	collect
 	run_examples
 	run_tls
@@ -451,8 +454,9 @@ main() {
 	--short) name=sdk-short long=() ;;
 	--long) name=sdk-long short=() ;;
 	--set-up) ;;
+	--programs) short=() long=() ;;
 	-*)
-		say "unknown option $1: use --short, --long, --set-up, or parts of the names of steps"
+		say "unknown option $1: use --short, --long, --set-up, --programs, or parts of the names of steps"
 		exit 2
 		;;
 	*) parts=("$@") ;;
@@ -460,6 +464,7 @@ main() {
 	read -r -a suites <<<"${short[*]} ${long[*]}"
 	set_up "${suites[@]}" || { say "the set-up failed"; exit 1; }
 	[ "${1:-}" != --set-up ] || exit 0
+	[ "${1:-}" != --programs ] || LIMPET_BIN=$binary exec "$python" "$generated/driver.py" "${@:2}"
 
 	rm -f "$cache/counts/$name" "$logs"/*.result
 	run_lanes "${short[@]}"

@@ -9,6 +9,7 @@ import threading
 import urllib.request
 import uuid
 from collections import defaultdict
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -35,9 +36,11 @@ def child_processes(parent: int) -> list[int]:
 
 
 class Testbed:
-    def __init__(self, binary: Path, directory: Path, command: list[str], missing_steps: set[str]) -> None:
+    def __init__(
+        self, binary: Path, directory: Path, command: list[str], missing_steps: set[str], workflows: Mapping[str, Record] = WORKFLOWS
+    ) -> None:
         shutil.rmtree(directory, ignore_errors=True)
-        self.binary, self.directory = binary, directory
+        self.binary, self.directory, self.workflows = binary, directory, workflows
         self.cluster = Cluster(binary, directory / "cluster")
         self.token = self.cluster.file_env()["HATCHET_CLIENT_TOKEN"]
         self.tenant = json.loads(base64.urlsafe_b64decode(self.token.split(".")[1] + "=="))["sub"]
@@ -83,7 +86,7 @@ class Worker:
         self._file, self._lock = path.open(), threading.Lock()
         self._records: dict[str, list[Record]] = defaultdict(list)
         self._process: Any = None
-        workflows = [{"name": f"{name}-{kind}", **spec} for kind, spec in WORKFLOWS.items()]
+        workflows = [{"name": f"{name}-{kind}", **spec} for kind, spec in testbed.workflows.items()]
         self._env = {**testbed.cluster.env(1), "DURABLE_SETTINGS": json.dumps({"name": name, "records": str(path), "workflows": workflows})}
         self._command = command
         if name == "agent":
@@ -113,11 +116,14 @@ class Worker:
         (pid,) = child_processes(self._process.pid)
         signal_if_there(pid, signal.SIGKILL)
 
-    def stop_and_start(self) -> None:
-        """Stops the agent as systemd would. This must take less than its drain timeout of 30 seconds."""
+    def stop_and_start(self, patience: float = 25) -> None:
+        """Stops the worker as systemd would. After patience seconds, it kills the worker and raises TimeoutExpired.
+
+        The default is less than the agent's drain timeout of 30 seconds.
+        """
         self._process.send_signal(signal.SIGTERM)
         try:
-            self._process.wait(25)
+            self._process.wait(patience)
         finally:
             self.kill_and_start()
 

@@ -60,7 +60,8 @@ class NodeKiller:
     def stop(self) -> None:
         """Stops killing nodes, and waits until all nodes are running."""
         self._stopped.set()
-        self._thread.join()
+        if self._thread.is_alive():
+            self._thread.join()
 
     def note(self) -> str:
         return f"{self.kills} nodes killed, {self.leaders} of them leaders" if self.kills else ""

@@ -119,17 +119,20 @@ class Cluster:
         until(f"node-{node} to start", 20, lambda: self.alive(node), 0.02)
 
     def ask(self, *args: str) -> Any:
-        """Runs a limpet command and returns its JSON output. If a node doesn't answer, it tries the next one."""
+        """Runs a limpet command and returns its JSON output."""
+        return json.loads(self.ask_text(*args, "-o", "json"))
+
+    def ask_text(self, *args: str) -> str:
+        """Runs a limpet command and returns its output. If a node doesn't answer, it tries the next one."""
         last: Exception = RuntimeError("no node is alive")
         env = {**os.environ, **self.file_env(), "LIMPET_TOKEN": self.file_env()["HATCHET_CLIENT_TOKEN"]}
         for node in filter(self.alive, NODES):
-            command = [self._binary, *args, "-o", "json", "--addr", self.address(node)]
+            command = [self._binary, *args, "--addr", self.address(node)]
             try:
-                done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=10, check=True)
-                return json.loads(done.stdout)
+                return subprocess.run(command, env=env, capture_output=True, text=True, timeout=10, check=True).stdout
             except subprocess.CalledProcessError as err:
                 last = RuntimeError(f"limpet {' '.join(args)}: {err.stderr.strip()}")
-            except (subprocess.TimeoutExpired, ValueError) as err:
+            except subprocess.TimeoutExpired as err:
                 last = err
         raise last
 
