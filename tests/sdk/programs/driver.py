@@ -113,12 +113,13 @@ class Trial:
 
     def wait_for_end(self, progress: Progress) -> Any:
         """Returns the task when it has ended and its detached children have started, or None if the run hangs."""
-        results, next_look = 0, 0.0
+        advances, next_look = 0, 0.0
         while not progress.has_stopped():
             journal = self.journal()
             ended = {entry.node for entry in journal if entry.event == "end"}
-            if len(ended) > results:
-                results = len(ended)
+            errors = sum(entry.event == "error" for entry in journal)  # each uses a retry, so they can't go on forever
+            if len(ended) + errors > advances:
+                advances = len(ended) + errors
                 progress.note()
             for node in self.nodes:
                 if self.unsent[node.id] and (node.id in self.delays_begin or self.can_receive(node, journal)):
