@@ -392,6 +392,15 @@ suite_python() {
 	collect
 }
 
+# The generated programs mostly wait, so both SDKs run at the same time.
+suite_programs() {
+	local sdk
+	for sdk in python typescript; do
+		launch "programs/$sdk" env LIMPET_BIN="$binary" "$python" "$generated/driver.py" --sdk "$sdk" --count 16
+	done
+	collect
+}
+
 suite_liveness() {
 	local mode
 	for mode in kill identity rolling mixed; do liveness "$mode" 2; done
@@ -449,7 +458,7 @@ summarize() {
 main() {
 	# The long suites have two lanes, because most of their steps wait for timeouts and restarting nodes. More lanes would
 	# need more than two cores.
-	local name=sdk short=(failover) long=("examples python" "typescript liveness") suites
+	local name=sdk short=(failover) long=("examples python programs" "typescript liveness") suites
 	case ${1:-} in
 	--short) name=sdk-short long=() ;;
 	--long) name=sdk-long short=() ;;
