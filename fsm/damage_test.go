@@ -244,7 +244,7 @@ func damages() []damage {
 		{"a log with wrong totals", "and counts 1, 3, 0, ", damageLog(func(l *state.DurableLog) { l.Steps = 1 })},
 		{"a position without a step", "is at step 9 of attempt 0", damageLog(func(l *state.DurableLog) { l.Node = 9 })},
 		{"a missing step", "follows no other step", damageStep(func(x *state.DurableStep) bool { return x.Node == 1 }, func(x *state.DurableStep) { x.Node = 7 })},
-		{"an end without a number", "was the one that ended as number 1 of 1", func(v state.View) {
+		{"an end without a number", "3 open, 2 ended", func(v state.View) {
 			damageLog(func(l *state.DurableLog) { l.Ended = 1 })(v)
 			damageStep(isWait, func(x *state.DurableStep) { x.Order = 2 })(v)
 		}},

@@ -1,24 +1,37 @@
 package fsm
 
 import (
-	"bytes"
 	"slices"
-	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // A durable task can wait, start child runs and remember values. The state stores each of these steps with its result.
-// If the task needs another attempt, its function runs again from the start. It receives the stored results at once, and
-// so continues where the last attempt has stopped. See [state.DurableLog].
+// If the task needs another attempt, its function runs again from the start. It receives the stored results, and so
+// continues where the last attempt has stopped. See [state.DurableLog].
 //
-// A task that waits for long is evicted: it leaves its worker, and is queued again when a step ends. Each of these
-// attempts has its own number, so that reports and steps of an earlier one are refused.
+//	durable_match.go    finds the stored step that a request repeats, or the position for a new step
+//	durable_wait.go     waits for sleeps and events
+//	durable_child.go    child runs and memos
+//	durable_refusal.go  refused steps, and failed steps that a retry or a replay takes anew
+//	durable_evict.go    a task leaves its worker, and is queued again when a step ends
+//	durable_hold.go     a task leaves its worker, and tries again after a pause
+//
+// Each attempt has its own number, also after an eviction, so that reports and steps of an earlier one are refused.
+//
+// # Invariants
+//
+//   - Whatever a task can have acted on is stored: the result of each step, the order of the results, and each refusal
+//     that depends on the state. A refusal that time can cure, such as a lack of room, never reaches the task.
+//   - An attempt adds a step only after it has repeated all stored steps. Changed code therefore starts nothing.
+//   - An evicted task has an open step or a hold, so something can wake it.
 
 // These constants limit the steps of one task run. A task that needs more can start a child run that continues its work.
 const (
-	maxSteps     = 10_000
+	maxSteps = 10_000
+	// maxOpenSteps limits the waits and child runs that are open at the same time, below level 7.
 	maxOpenSteps = 2_000
 	// maxStepBytes limits the size of all steps together with their results. maxResultBytes limits the result of one
 	// step, because workers accept no larger message.
@@ -61,38 +74,21 @@ func (m *Machine) copyLog(t *state.TaskRun) *state.DurableLog {
 		l = *old
 	}
 	if t.Status.Held() && (l.Attempt != t.Attempt || l.Worker != t.Worker) {
-		l.Attempt, l.Node, l.Worker = t.Attempt, 0, t.Worker
+		l.Attempt, l.Node, l.Worker, l.Overlapped = t.Attempt, 0, t.Worker, false
 	}
 	return &l
 }
 
-// findStep looks for the step that an earlier attempt has taken at the same position as x, the next step of the task. If
-// there is none, it sets the position of x. It refuses x if the earlier attempt has taken a different step, because its
-// result would be wrong, or if there is no room for x. ahead is the number of steps that the same command adds before x.
-func (m *Machine) findStep(t *state.TaskRun, l *state.DurableLog, x *state.DurableStep, ahead int) (*state.DurableStep, *Refusal) {
-	s := m.st
-	x.Task, x.Node = t.ID, l.Node+1+int64(ahead)
-	x.Branch = l.BranchOf(x.Node)
-	if old, ok := s.DurableStep(t.ID, x.Branch, x.Node); ok {
-		if !isSameStep(old, x) {
-			return nil, refuse(CodeConflict, "durable_task_external_id", string(t.ID), cause.StepDiffers,
-				s.Task(t).Name, x.Position(), describeStep(old), describeStep(x))
-		}
-		return old, nil
-	}
-	x.Attempt, x.Seq, x.Wall = t.Attempt, s.NextEventSeq(), s.Wall()
-	return nil, m.checkRoomForStep(l, x, ahead)
-}
-
 // checkRoomForStep refuses a step that would exceed a limit of its task or of the cluster. Tasks that wait may be the
-// reason why the memory is full, so a step can use the same extra memory as an event that tasks wait for.
+// reason why the memory is full, so a step can use the same extra memory as an event that tasks wait for. ahead is the
+// number of steps that the same command adds before x, or -1 if x replaces a withdrawn step.
 func (m *Machine) checkRoomForStep(l *state.DurableLog, x *state.DurableStep, ahead int) *Refusal {
 	const field = "durable_task_external_id"
 	s, task := m.st, string(x.Task)
 	switch most := s.MaxLiveBytes(); {
 	case int(l.Steps)+ahead >= maxSteps:
 		return refuse(CodeExhausted, field, task, cause.StepsTooMany, itoa(maxSteps))
-	case int(l.Open)+ahead >= maxOpenSteps && x.Kind != state.StepMemo:
+	case int(l.Open)+ahead >= maxOpenSteps && x.Kind != state.StepMemo && !s.Has(feature.RoomForChildren):
 		return refuse(CodeExhausted, field, task, cause.OpenStepsTooMany, itoa(maxOpenSteps))
 	case l.Bytes+x.Size() > maxStepBytes:
 		return refuse(CodeExhausted, field, task, cause.StepsTooLarge, itoa(maxStepBytes>>20))
@@ -117,49 +113,39 @@ func checkResultSize(l *state.DurableLog, have, more int) *cause.Reason {
 	return &why
 }
 
-// isSameStep reports whether two steps ask for the same. Groups of conditions have random names, so they are not compared.
-func isSameStep(a, b *state.DurableStep) bool {
-	return a.Kind == b.Kind && bytes.Equal(a.Key, b.Key) && slices.Equal(sortedConditions(a), sortedConditions(b))
-}
-
-// sortedConditions returns a text for each condition of a wait, in alphabetical order. The order of the conditions has no
-// meaning, and can differ between two attempts.
-func sortedConditions(x *state.DurableStep) []string {
-	out := make([]string, len(x.Conds))
-	for i := range x.Conds {
-		c := &x.Conds[i]
-		out[i] = strings.Join([]string{c.Key, c.Text, c.EventKey, c.Expression}, "\x00")
-	}
-	slices.Sort(out)
-	return out
-}
-
-// describeStep describes a step in the notation of a program, for errors.
-func describeStep(x *state.DurableStep) string {
-	switch x.Kind {
-	case state.StepChild:
-		return "run(" + truncate(x.Name, maxQuotedValue) + ")"
-	case state.StepMemo:
-		return "memo()"
-	case state.StepWait:
-	}
-	var all []string
-	for i := range x.Conds {
-		if c := &x.Conds[i]; c.IsSleep() {
-			all = append(all, "sleep("+truncate(c.Text, maxQuotedValue)+")")
-		} else {
-			all = append(all, "event("+truncate(c.EventKey, maxQuotedValue)+")")
+// storeTakenStep stores a step that the current attempt has taken, and moves the attempt's position behind all steps that
+// it has taken without a gap. The caller must own l and x.
+func (m *Machine) storeTakenStep(l *state.DurableLog, x *state.DurableStep) {
+	x.Attempt = l.Attempt
+	if x.Node == l.Node+1 {
+		l.Node++
+		for m.st.Has(feature.ParallelSteps) {
+			if next, ok := m.st.StepAt(l, l.Node+1); !ok || next.Attempt != l.Attempt {
+				break
+			}
+			l.Node++
 		}
 	}
-	return truncate(strings.Join(all, ", "), 2*maxQuotedValue)
+	m.st.SetDurableStep(l, x)
 }
 
-// takeAgain records that the current attempt has taken a step that an earlier attempt had already taken. The caller must
-// own l.
-func (m *Machine) takeAgain(l *state.DurableLog, old *state.DurableStep) {
-	n := *old
-	n.Attempt, l.Node = l.Attempt, old.Node
-	m.st.SetDurableStep(l, &n)
+// takeStep records that the current attempt has taken a wait or a memo. old is the stored step that it repeats, or nil if
+// x is new. The caller must own l and x.
+func (m *Machine) takeStep(l *state.DurableLog, x, old *state.DurableStep) {
+	m.markTaskStarted(l.Task)
+	if old != nil {
+		m.storeTakenStep(l, new(*old))
+		return
+	}
+	m.recordProgress(l)
+	m.storeTakenStep(l, x)
+}
+
+// recordProgress is called when a task takes a new step. Earlier holds and lost workers then stop counting. The caller must
+// own l, and must store it.
+func (m *Machine) recordProgress(l *state.DurableLog) {
+	l.Hold, l.Holds, l.Checks, l.Replayed = nil, 0, 0, false
+	m.forgetLosses(l)
 }
 
 // hasDurableLog reports whether a task run has taken a step or was evicted.
@@ -182,13 +168,22 @@ func (m *Machine) endStep(x *state.DurableStep, as state.StepState) {
 	l := *old
 	l.Ended++
 	x.State, x.Order, x.EndWall = as, l.Ended, s.Wall()
-	s.SetDurableStep(&l, x)
 	t, ok := s.TaskRun(x.Task)
+	isAwaited := ok && x.Attempt == l.Attempt && l.Contains(x)
+	if isAwaited && l.Hold != nil && l.Hold.Code == cause.StepsInterrupted {
+		// The task has a result to act on, so the usual rules for a woken task apply.
+		l.Hold = nil
+	}
+	// Open still includes x.
+	if isAwaited && t.Status.Held() && t.Attempt == l.Attempt && l.Open > 1 && s.Has(feature.DurableHolds) {
+		l.Overlapped = true
+	}
+	s.SetDurableStep(&l, x)
 	if !ok {
 		return
 	}
 	m.addRunChangedEffect(t)
-	if t.Status == state.Evicted && x.Attempt == l.Attempt && l.Contains(x) {
+	if t.Status == state.Evicted && isAwaited && l.Hold == nil {
 		m.tasksToRestore = append(m.tasksToRestore, t.ID)
 	}
 }
@@ -222,6 +217,7 @@ func (m *Machine) startNewBranch(l *state.DurableLog, parent, first int64) {
 	s.DeleteChildKeys(l.Task, func(id state.RunID) bool { return replaced[id] })
 	l.Forks = append(slices.Clip(l.Forks), state.Fork{Parent: parent, First: first})
 	l.Branch, l.Node = int64(len(l.Forks))+1, 0
+	l.Hold = nil
 	s.SetDurableLog(l)
 }
 
@@ -242,6 +238,9 @@ func (m *Machine) skipAttempts() {
 		n, l := *t, m.copyLog(t)
 		n.Attempt += skipped
 		l.Evictions += skipped
+		if s.HoldOf(t) != nil {
+			l.EvictedAttempt += skipped
+		}
 		s.SetTaskRun(&n)
 		s.SetDurableLog(l)
 	}

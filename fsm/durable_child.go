@@ -3,11 +3,26 @@ package fsm
 import (
 	"bytes"
 	"crypto/sha256"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
+
+// notTaken is the attempt of a stored step that no attempt has taken.
+const notTaken = -1
+
+// childSteps contains the steps of one command that starts child runs.
+type childSteps struct {
+	all      []*state.DurableStep // in the order of the command
+	repeated []*state.DurableStep // the steps that are already stored
+	added    []*state.DurableStep // the new steps
+	specs    []*limpetv1.RunSpec  // the runs of the new steps
+}
 
 // addChildren starts child runs of a durable task. Each child run is a step, which ends with the run.
 func (m *Machine) addChildren(c *limpetv1.AddChildren) (Result, *Refusal) {
@@ -15,62 +30,148 @@ func (m *Machine) addChildren(c *limpetv1.AddChildren) (Result, *Refusal) {
 	if refusal != nil {
 		return Result{}, refusal
 	}
-	specs, steps := c.GetRuns(), make([]*state.DurableStep, len(c.GetRuns()))
-	known := 0 // number of steps that an earlier attempt has taken. They always come first, because positions have no gaps.
-	for i, spec := range specs {
+	steps, res, refusal := m.matchChildren(t, l, c)
+	if refusal != nil && (len(steps.added) == 0 || !m.mustStoreRefusal(l, refusal)) {
+		return res, refusal
+	}
+	if i := slices.IndexFunc(steps.repeated, func(x *state.DurableStep) bool { return x.Refused != nil }); i >= 0 {
+		m.repeatChildren(l, steps.repeated)
+		return positionResult(steps.repeated[i]), nil
+	}
+	var plans []runPlan
+	if refusal == nil {
+		plans, refusal = m.planChildren(t, l, steps)
+	}
+	if refusal != nil {
+		return m.refuseChildren(t, l, steps, plans, refusal)
+	}
+	m.markTaskStarted(t.ID)
+	if len(steps.added) > 0 {
+		m.recordProgress(l)
+	}
+	m.repeatChildren(l, steps.repeated)
+	m.startChildren(t, steps.added, plans)
+	for _, x := range steps.all {
+		res.IDs = append(res.IDs, itoa(x.Branch), itoa(x.Node), string(x.Child))
+	}
+	return res, nil
+}
+
+// matchChildren finds the positions of the child runs in a command, up to the first one that is or was refused. It notes
+// in l if the attempt numbers its child runs in a new way.
+func (m *Machine) matchChildren(t *state.TaskRun, l *state.DurableLog, c *limpetv1.AddChildren) (childSteps, Result, *Refusal) {
+	var steps childSteps
+	matcher, isParallel := m.newStepMatcher(t, l), m.st.Has(feature.ParallelSteps)
+	for _, spec := range c.GetRuns() {
 		if spec.GetParentTaskRunId() != string(t.ID) {
-			return Result{}, refuse(CodeInvalid, "parent_task_run_external_id", spec.GetParentTaskRunId(), cause.ParentOther)
+			return childSteps{}, Result{}, refuse(CodeInvalid, "parent_task_run_external_id", spec.GetParentTaskRunId(), cause.ParentOther)
 		}
 		x := &state.DurableStep{Kind: state.StepChild, Name: spec.GetWorkflow(), Key: childStepKey(spec)}
-		old, refusal := m.findStep(t, l, x, i)
-		if refusal != nil {
-			return Result{IDs: []string{itoa(x.Branch), itoa(x.Node)}}, refusal
+		old, refusal := matcher.match(x)
+		if old == nil {
+			if isParallel {
+				x.ChildIndex = spec.GetChildIndex()
+			}
+			if isParallel && c.LastResult != nil {
+				x.NextOrder = min(x.NextOrder, max(0, c.GetLastResult())+1)
+			}
+			steps.all, steps.added, steps.specs = append(steps.all, x), append(steps.added, x), append(steps.specs, spec)
+		} else {
+			steps.all, steps.repeated = append(steps.all, old), append(steps.repeated, old)
+			l.Reordered = l.Reordered || isParallel && m.hasOtherIndex(old, spec)
 		}
-		if steps[i] = x; old != nil {
-			steps[i], known = old, known+1
+		if refusal != nil || old != nil && old.Refused != nil {
+			return steps, positionResult(x), refusal
 		}
 	}
-	plans, refusal := m.planRuns(t.Tenant, specs[known:], known)
+	return steps, Result{}, nil
+}
+
+// hasOtherIndex reports whether a request repeats the stored child run old with another index.
+func (m *Machine) hasOtherIndex(old *state.DurableStep, spec *limpetv1.RunSpec) bool {
+	if old.NextOrder != 0 {
+		return old.ChildIndex != spec.GetChildIndex()
+	}
+	// Steps from below level 7 have no index, but the dedupe key of their run has.
+	return spec.GetChildKey() == "" && !slices.Contains(m.st.ChildRunsWithKey(old.Task, "#"+itoa(spec.GetChildIndex())), old.Child)
+}
+
+// planChildren checks the new child runs of a command. If there is only no room for them, it returns the plans too.
+func (m *Machine) planChildren(t *state.TaskRun, l *state.DurableLog, steps childSteps) ([]runPlan, *Refusal) {
+	// A new child run may have the index that an earlier attempt gave to another run. So its position identifies it.
+	for i, spec := range steps.specs {
+		if l.Reordered && spec.GetChildKey() == "" {
+			steps.specs[i] = proto.CloneOf(spec)
+			steps.specs[i].ChildKey = "#step " + steps.added[i].Position()
+		}
+	}
+	plans, refusal := m.planRuns(t.Tenant, steps.specs, len(steps.repeated))
 	if refusal == nil {
-		refusal = m.checkSpawnedAgain(t, steps[known:], plans)
+		refusal = m.checkSpawnedAgain(t, steps.added, plans)
 	}
 	if refusal == nil {
 		refusal = m.checkChildIndexes(t, l, plans)
 	}
-	if refusal == nil {
-		refusal = m.checkRoomForRuns(t.Tenant, plans)
-	}
 	if refusal != nil {
-		return Result{IDs: []string{itoa(steps[known].Branch), itoa(steps[known].Node)}}, refusal
+		return nil, refusal
 	}
-	m.markTaskStarted(t.ID)
-	for _, x := range steps[:known] {
-		n := *l
-		m.takeAgain(&n, x)
-		l = &n
+	return plans, m.checkRoomForRuns(t.Tenant, plans)
+}
+
+// refuseChildren handles a command whose new child runs can't all start. If some have room, they start as steps that the
+// attempt has not taken yet. The repeated command finds them, so a step can start more runs than the cluster holds at once.
+func (m *Machine) refuseChildren(t *state.TaskRun, l *state.DurableLog, steps childSteps, plans []runPlan, r *Refusal) (Result, *Refusal) {
+	if m.mustStoreRefusal(l, r) {
+		m.repeatChildren(l, steps.repeated)
+		return m.refuseStep(new(*m.st.MustDurableLog(t.ID)), steps.added[0], r)
+	}
+	for n := len(plans) / 2; n > 0 && m.st.Has(feature.RoomForChildren) && IsTemporaryRefusal(r); n /= 2 {
+		if m.checkRoomForRuns(t.Tenant, plans[:n]) != nil {
+			continue
+		}
+		m.markTaskStarted(t.ID)
+		m.recordProgress(l)
+		m.st.SetDurableLog(l)
+		for _, x := range steps.added[:n] {
+			x.Attempt = notTaken
+		}
+		m.startChildren(t, steps.added[:n], plans[:n])
+		return Result{}, nil
+	}
+	return positionResult(steps.added[0]), r
+}
+
+// repeatChildren stores l, and records that the current attempt has taken stored steps. The caller must own l.
+func (m *Machine) repeatChildren(l *state.DurableLog, steps []*state.DurableStep) {
+	m.markTaskStarted(l.Task)
+	for _, x := range steps {
+		l = new(*l)
+		m.storeTakenStep(l, new(*x))
 	}
 	m.st.SetDurableLog(l)
-	started := m.startPlannedRuns(t.Tenant, plans) // this can end other child runs of the task, because of concurrency limits
-	for i, x := range steps[known:] {
+}
+
+// startChildren starts the planned runs of new steps. This can end other child runs of the task, because of concurrency
+// limits.
+func (m *Machine) startChildren(t *state.TaskRun, steps []*state.DurableStep, plans []runPlan) {
+	started := m.startPlannedRuns(t.Tenant, plans)
+	for i, x := range steps {
 		x.Child = state.RunID(started.IDs[i])
 		m.addChildStep(x)
 	}
-	var res Result
-	for _, x := range steps {
-		res.IDs = append(res.IDs, itoa(x.Branch), itoa(x.Node), string(x.Child))
-	}
-	return res, nil
 }
 
 // addChildStep adds a child run to the steps of its parent. The run may have ended before, because the parent has started
 // it earlier with the same key, or because a concurrency limit has cancelled it at once.
 func (m *Machine) addChildStep(x *state.DurableStep) {
 	s := m.st
-	old := s.MustDurableLog(x.Task)
-	l := *old
-	l.Node = x.Node
+	l := *s.MustDurableLog(x.Task)
 	earlier := m.findChildStep(x.Task, x.Child)
-	s.SetDurableStep(&l, x)
+	if x.Attempt == notTaken {
+		s.SetDurableStep(&l, x)
+	} else {
+		m.storeTakenStep(&l, x)
+	}
 	n := *x
 	switch r, ok := s.Run(x.Child); {
 	case ok && r.Status.Final():
@@ -235,18 +336,12 @@ func (m *Machine) addMemo(c *limpetv1.AddMemo) (Result, *Refusal) {
 		return Result{}, refuse(CodeInvalid, "key", itoa(n)+" bytes", cause.MemoKeyTooLong, itoa(maxMemoKey))
 	}
 	x := &state.DurableStep{Kind: state.StepMemo, Key: c.GetKey()}
-	old, refusal := m.findStep(t, l, x, 0)
+	old, refusal := m.newStepMatcher(t, l).match(x)
 	if refusal != nil {
-		return Result{IDs: []string{itoa(x.Branch), itoa(x.Node)}}, refusal
+		return m.refuseStep(l, x, refusal)
 	}
-	m.markTaskStarted(t.ID)
-	if old != nil {
-		m.takeAgain(l, old)
-	} else {
-		l.Node = x.Node
-		m.st.SetDurableStep(l, x)
-	}
-	return Result{IDs: []string{itoa(x.Branch), itoa(x.Node)}}, nil
+	m.takeStep(l, x, old)
+	return positionResult(x), nil
 }
 
 // setMemo stores the value of a memo. Only the first value counts. The task may already have ended, because the worker sends

@@ -3,6 +3,7 @@ package fsm
 import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
@@ -27,24 +28,49 @@ func (m *Machine) evictTask(c *limpetv1.EvictTask) (Result, *Refusal) {
 	}
 	m.markTaskStarted(id)
 	t := s.MustTaskRun(id)
-	l.Evictions, l.EvictedAttempt = l.Evictions+1, t.Attempt
-	s.SetDurableLog(l)
-	hasMissedAnEnd := c.GetUnsure() || l.Ended > c.GetEndedSteps()
-	m.evictTaskRun(t, c.GetReason(), !hasMissedAnEnd && m.awaitsStep(l))
+	event := taskevent.Event{Kind: taskevent.Evicted, Worker: string(t.Worker), Text: c.GetReason()}
+	hasResult := c.GetUnsure() || l.Ended > c.GetEndedSteps() || !s.AwaitsStep(l)
+	var hold *cause.Reason
+	if s.Has(feature.DurableHolds) {
+		l = m.markUnawaitedSteps(l, c.GetUnawaitedSteps())
+		hold = m.holdAfterEviction(t, l, c.GetHold(), hasResult)
+	}
+	// SDKs measure the ttl from the start of the oldest open wait. So if another step has ended during this wait, its branch
+	// may still have been at work. In the next attempt, the branch has the whole ttl.
+	m.evictAttempt(t, l, event, hold, hasResult || l.Overlapped)
 	return Result{IDs: []string{string(id)}}, nil
 }
 
-// awaitsStep reports whether a durable task has to wait: its latest attempt has reached a wait or a child run that has
-// not ended.
-func (m *Machine) awaitsStep(l *state.DurableLog) bool {
-	if l.Open > 0 {
-		for x := range m.st.DurableSteps(l.Task) {
-			if x.State == state.StepOpen && x.Kind != state.StepMemo && x.Attempt == l.Attempt && l.Contains(x) {
-				return true
-			}
+// evictAttempt ends the attempt of a durable task without using a retry. If hold is set, the task tries again after a
+// pause. Otherwise it is queued at once if mayContinue is true, or else when a step ends. The caller must own l.
+func (m *Machine) evictAttempt(t *state.TaskRun, l *state.DurableLog, event taskevent.Event, hold *cause.Reason, mayContinue bool) {
+	s := m.st
+	setHold(l, hold, s.HoldOf(t))
+	l.Evictions, l.EvictedAttempt, l.Replayed = l.Evictions+1, t.Attempt, false
+	if hold == nil || hold.Code == cause.StepsInterrupted {
+		m.forgetLosses(l)
+	} else {
+		event.Text, event.Why = "", hold
+	}
+	s.SetDurableLog(l)
+	var checkAt state.Instant
+	if hold != nil {
+		checkAt = s.Now().Add(holdPause(l))
+	}
+	m.evictTaskRun(s.MustTaskRun(t.ID), event, hold != nil || !mayContinue, checkAt)
+}
+
+// markUnawaitedSteps marks the steps at some positions, and returns a new copy of the log. The caller must own l.
+func (m *Machine) markUnawaitedSteps(l *state.DurableLog, nodes []int64) *state.DurableLog {
+	for _, node := range nodes {
+		if old, ok := m.st.StepAt(l, node); ok && !old.Unawaited {
+			x := *old
+			x.Unawaited = true
+			m.st.SetDurableStep(l, &x)
+			l = new(*l)
 		}
 	}
-	return false
+	return l
 }
 
 // restoreTask queues an evicted task run because a user asks for it, without waiting until one of its steps ends.

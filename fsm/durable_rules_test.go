@@ -55,7 +55,7 @@ func TestStepsOfDurableTasks(t *testing.T) {
 			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS(a, ..., ...(...), ...(...))
 			wait r.a sleep/10s
 			memo r.a n
-			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS(a, ..., ...(...), ...(...))
+			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS/MEMO(a, 1/2, memo(), memo())
 			? steps r.a => 1/1 wait open, 1/2 memo open; at 1`},
 		{"the order of conditions has no meaning", durableFlow + `
 			wait r.a sleep/10s|event/e event/f
@@ -165,12 +165,13 @@ func TestChildStepsOfDurableTasks(t *testing.T) {
 			spawn r.a k=child l=unknown
 			? refusal => NOT_FOUND workflows[1].name "unknown": WORKFLOW_UNKNOWN/TRIGGER
 			? k => none
-			? steps r.a => none
+			? steps r.a => 1/1 run refused; at 1
+			fail r.a
 			spawn r.a k=child
 			fail r.a
 			spawn r.a k=child l=child m=unknown
 			? refusal => NOT_FOUND workflows[2].name "unknown": WORKFLOW_UNKNOWN/TRIGGER
-			? steps r.a => 1/1 run ... open; at ...`},
+			? steps r.a => 1/1 run ... open, 1/2 run refused; at 2`},
 		{"a failed run stays failed for the next attempt", durableFlow + `
 			trigger p child parent=r.a key=p
 			spawn r.a k=child/k
@@ -240,6 +241,8 @@ func TestEviction(t *testing.T) {
 			evict r.a unsure
 			? r.a => ASSIGNED attempt=2...
 			wait r.a event/e
+			wait r.a event/f
+			push f
 			evict r.a
 			? r.a => ASSIGNED attempt=3...`},
 		{"a task that has not started counts as started", durableFlow + `

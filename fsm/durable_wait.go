@@ -33,18 +33,15 @@ func (m *Machine) addWait(c *limpetv1.AddWait) (Result, *Refusal) {
 		}
 		x.Conds = append(x.Conds, n)
 	}
-	old, refusal := m.findStep(t, l, x, 0)
-	res := Result{IDs: []string{itoa(x.Branch), itoa(x.Node)}}
+	old, refusal := m.newStepMatcher(t, l).match(x)
 	if refusal != nil {
-		return res, refusal
+		return m.refuseStep(l, x, refusal)
 	}
-	m.markTaskStarted(t.ID)
+	m.takeStep(l, x, old)
+	res := positionResult(x)
 	if old != nil {
-		m.takeAgain(l, old)
 		return res, nil
 	}
-	l.Node = x.Node
-	m.st.SetDurableStep(l, x)
 	m.offerEarlierEvents(t.Tenant, x)
 	m.checkWait(x)
 	return res, nil

@@ -235,6 +235,7 @@ func (m *Machine) markTasksOfLostWorker(id state.WorkerID) {
 	for t := range m.st.AffectedByLoss(id) {
 		m.markForOnLostPolicy(t)
 	}
+	m.wakeParentsOfWaitingRuns(id)
 }
 
 func (m *Machine) removeWorker(c *limpetv1.RemoveWorker) (Result, *Refusal) {

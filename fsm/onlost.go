@@ -28,11 +28,59 @@ func supportsOnLost(v state.View, o limpetv1.OnLost) bool {
 // to wait. applyOnLostPolicies applies the policy at the end of the command, because the callers of markForOnLostPolicy are
 // still changing the run.
 func (m *Machine) markForOnLostPolicy(t *state.TaskRun) {
-	if t.Status != state.Queued || m.findPinToLostWorker(t) == nil {
+	if t.Status != state.Queued {
 		return
 	}
+	p := m.findPinToLostWorker(t)
+	if p == nil {
+		return
+	}
+	m.wakeEvictedParents(p)
 	if m.st.OnLost(m.st.MustRun(t.Run)) != definition.OnLostWait {
 		m.tasksOfLostWorkers = append(m.tasksOfLostWorkers, t.ID)
+	}
+}
+
+// maxParentDepth limits how far wakeEvictedParents follows the parents of a run.
+const maxParentDepth = 100
+
+// wakeEvictedParents is called when a task run waits for the lost worker of the pin p. An evicted parent on the same worker
+// would wait for this run, and only then restart or fail. So the parent is queued, which applies its policy.
+func (m *Machine) wakeEvictedParents(p *state.Pin) {
+	s := m.st
+	if !s.Has(feature.EvictedParents) {
+		return
+	}
+	r := s.MustRun(p.Run)
+	for range maxParentDepth {
+		parent, ok := s.TaskRun(r.ParentTaskRun)
+		if !ok || parent.Tenant != r.Tenant || parent.Status != state.Evicted || len(s.StepsOfChild(r.ID)) == 0 {
+			return
+		}
+		if own := m.findPinToLostWorker(parent); own == nil || own.Worker != p.Worker {
+			return
+		}
+		r = s.MustRun(parent.Run)
+		if policy := s.OnLost(r); policy == definition.OnLostRestart || policy == definition.OnLostFail {
+			m.tasksToRestore = append(m.tasksToRestore, parent.ID)
+			return
+		}
+	}
+}
+
+// wakeParentsOfWaitingRuns calls wakeEvictedParents for the child runs that were already queued when their worker was
+// lost. The worker's other marks leave out runs whose policy is to wait.
+func (m *Machine) wakeParentsOfWaitingRuns(id state.WorkerID) {
+	s := m.st
+	if !s.Has(feature.EvictedParents) || !isWorkerLost(s.View, id) {
+		return
+	}
+	isQueued := func(t state.TaskRunID) bool { return s.MustTaskRun(t).Status == state.Queued }
+	for p := range s.PinsOf(id) {
+		r, ok := s.Run(p.Run)
+		if ok && r.ParentTaskRun != "" && p.Strategy == definition.StrategyHard && slices.ContainsFunc(r.Tasks, isQueued) {
+			m.wakeEvictedParents(p)
+		}
 	}
 }
 

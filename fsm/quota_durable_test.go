@@ -28,8 +28,7 @@ func TestStepLimits(t *testing.T) {
 	}{
 		{"steps", func(l *state.DurableLog) { l.Steps = 10_000 }, "memo r.a n\n? refusal => EXHAUSTED durable_task_external_id \"r\": STEPS_TOO_MANY(10000)"},
 		{"one step fewer", func(l *state.DurableLog) { l.Steps = 9_999 }, "memo r.a n\n? refusal => none"},
-		{"open steps", func(l *state.DurableLog) { l.Open = 2_000 }, "wait r.a sleep/1s\n? refusal => EXHAUSTED durable_task_external_id \"r\": STEPS_TOO_MANY/OPEN(2000)\nmemo r.a n\n? refusal => none"},
-		{"open steps of a command", func(l *state.DurableLog) { l.Open = 1_999 }, "spawn r.a k=child l=child\n? refusal => EXHAUSTED durable_task_external_id \"r\": STEPS_TOO_MANY/OPEN(2000)\nspawn r.a k=child\n? refusal => none"},
+		{"open steps have no limit of their own", func(l *state.DurableLog) { l.Open = 2_000 }, "wait r.a sleep/1s\n? refusal => none\nspawn r.a k=child l=child\n? refusal => none"},
 		{"bytes", func(l *state.DurableLog) { l.Bytes = 16 << 20 }, "memo r.a n\n? refusal => EXHAUSTED durable_task_external_id \"r\": STEPS_TOO_LARGE(16)"},
 		{"branches", func(l *state.DurableLog) { l.Forks = make([]state.Fork, 999) }, "branch r.a 1\n? refusal => EXHAUSTED task_external_id \"r\": BRANCHES_TOO_MANY(1000)"},
 	} {
@@ -41,6 +40,22 @@ func TestStepLimits(t *testing.T) {
 			p.playText(c.text)
 		})
 	}
+}
+
+func TestLimitOfOpenStepsAtLevel6(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestClusterAt(t, 6)}
+	p.playText(durableFlow + "memo r.a m")
+	p.skipsInvariantChecks = true // the changed log is wrong
+	p.changeLog(func(l *state.DurableLog) { l.Open = 1_999 })
+	p.playText(`
+		spawn r.a k=child l=child
+		? refusal => EXHAUSTED durable_task_external_id "r": STEPS_TOO_MANY/OPEN(2000)
+		spawn r.a k=child
+		? refusal => none
+		wait r.a sleep/1s
+		? refusal => EXHAUSTED durable_task_external_id "r": STEPS_TOO_MANY/OPEN(2000)
+		memo r.a n
+		? refusal => none`)
 }
 
 // Workers accept no message above 4 MiB, and each log is in the memory of all nodes.

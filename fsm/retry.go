@@ -29,6 +29,10 @@ func (m *Machine) failAttempt(t *state.TaskRun, why endReason, noRetry bool, ret
 // requeue decides what follows an attempt that has not failed because of the task, for example because its worker was
 // lost. The task runs again, and uses up no retry. But a task run that was requeued too often fails.
 func (m *Machine) requeue(t *state.TaskRun, why endReason) {
+	if m.countWaitingLoss(t) {
+		m.returnToQueue(t, why)
+		return
+	}
 	if t.Requeues >= m.st.Settings().MaxRequeues {
 		m.endTaskRun(t, state.Failed, m.newEndReasonWithDetail(cause.Requeues, why.reason(), itoa(t.Requeues)))
 		return
@@ -36,6 +40,36 @@ func (m *Machine) requeue(t *state.TaskRun, why endReason) {
 	counted := *t
 	counted.Requeues++
 	m.returnToQueue(&counted, why)
+}
+
+// waitingLossFactor is how many times more losses a durable task survives while it waits. The limit on requeues stops tasks
+// that crash their workers. A waiting task can only do that with a parallel branch.
+const waitingLossFactor = 10
+
+// countWaitingLoss counts a lost attempt of a durable task that was waiting for a step. It returns false if the loss must
+// count as a requeue instead.
+func (m *Machine) countWaitingLoss(t *state.TaskRun) bool {
+	s := m.st
+	l, ok := s.DurableLog(t.ID)
+	if !ok || !s.Has(feature.LossesSinceProgress) || l.Attempt != t.Attempt || !s.AwaitsStep(l) ||
+		int64(l.WaitingLosses) >= waitingLossFactor*int64(s.Settings().MaxRequeues) {
+		return false
+	}
+	counted := *l
+	counted.WaitingLosses++
+	s.SetDurableLog(&counted)
+	return true
+}
+
+// forgetLosses gives a durable task all its requeues again, because it has taken a new step or left its worker in an
+// orderly way. The caller must own l, and must store it.
+func (m *Machine) forgetLosses(l *state.DurableLog) {
+	l.WaitingLosses = 0
+	if t := m.st.MustTaskRun(l.Task); t.Requeues > 0 && m.st.Has(feature.LossesSinceProgress) {
+		next := *t
+		next.Requeues = 0
+		m.st.SetTaskRun(&next)
+	}
 }
 
 // MaxRetryDelay is the longest delay before a retry, for tasks that don't set a maximum.

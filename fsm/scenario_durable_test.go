@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -14,9 +15,10 @@ import (
 //
 //	wait RUN.TASK GROUP ...   each group is a list of alternatives joined by |:
 //	                          sleep/10s, event/KEY[/SCOPE[/EXPRESSION]], or earlier/KEY/SCOPE[/EXPRESSION] for events since the start
-//	spawn RUN.TASK RUN=WORKFLOW[/KEY] ...   the index of each run is its position in the command, and its input is {}
+//	spawn RUN.TASK RUN=WORKFLOW[/KEY] ...   the index of each run is its position in the command, plus N with index=N.
+//	                          Its input is {}. got=N means that the attempt has received only the first N results
 //	memo RUN.TASK KEY | remember RUN.TASK NODE VALUE
-//	evict RUN.TASK [unsure] [seen=STEPS] | restore RUN.TASK | branch RUN.TASK NODE [BRANCH]
+//	evict RUN.TASK [unsure] [changed] [seen=STEPS] | restore RUN.TASK | branch RUN.TASK NODE [BRANCH]
 //	? steps RUN.TASK   the steps, with the order in which they ended, and the position of the current attempt
 //	? retries RUN.TASK   the number of the current attempt for SDKs
 //	? result   the IDs that the last command has returned, and whether it has changed nothing
@@ -32,8 +34,14 @@ func (p *scenarioPlayer) playDurable(verb string, args []string) bool {
 	if l, ok := p.m.Peek().DurableLog(t.ID); ok {
 		ended = l.Ended
 	}
+	firstIndex, lastResult := 0, (*int64)(nil)
+	defer p.showStoredRefusal(t.ID)
 	for _, a := range args[1:] {
-		if v, ok := strings.CutPrefix(a, "attempt="); ok {
+		if v, ok := strings.CutPrefix(a, "index="); ok {
+			firstIndex = atoi(p.t, v)
+		} else if v, ok := strings.CutPrefix(a, "got="); ok {
+			lastResult = new(int64(atoi(p.t, v)))
+		} else if v, ok := strings.CutPrefix(a, "attempt="); ok {
 			attempt = int32(atoi(p.t, v))
 		} else if v, ok := strings.CutPrefix(a, "seen="); ok {
 			ended = int64(atoi(p.t, v))
@@ -46,13 +54,13 @@ func (p *scenarioPlayer) playDurable(verb string, args []string) bool {
 	case "wait":
 		c.Kind = &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{TenantId: testTenant, TaskRunId: id, Attempt: attempt, Conditions: p.stepConditions(words)}}
 	case "spawn":
-		x := &limpetv1.AddChildren{TenantId: testTenant, TaskRunId: id, Attempt: attempt}
+		x := &limpetv1.AddChildren{TenantId: testTenant, TaskRunId: id, Attempt: attempt, LastResult: lastResult}
 		for i, w := range words {
 			name, flow, _ := strings.Cut(w, "=")
 			flow, key, _ := strings.Cut(flow, "/")
 			p.names[name] = p.nextID()
 			x.Runs = append(x.Runs, &limpetv1.RunSpec{
-				RunId: p.names[name], Workflow: flow, Input: []byte(`{}`), ParentRunId: string(t.Run), ParentTaskRunId: id, ChildKey: key, ChildIndex: int32(i),
+				RunId: p.names[name], Workflow: flow, Input: []byte(`{}`), ParentRunId: string(t.Run), ParentTaskRunId: id, ChildKey: key, ChildIndex: int32(firstIndex + i),
 			})
 		}
 		c.Kind = &limpetv1.Command_AddChildren{AddChildren: x}
@@ -68,6 +76,9 @@ func (p *scenarioPlayer) playDurable(verb string, args []string) bool {
 		c.Kind = &limpetv1.Command_SetMemo{SetMemo: &limpetv1.SetMemo{TenantId: testTenant, TaskRunId: id, Attempt: attempt, Branch: 1, Node: int64(atoi(p.t, words[0])), Value: []byte(words[1])}}
 	case "evict":
 		c.Kind = &limpetv1.Command_EvictTask{EvictTask: &limpetv1.EvictTask{TenantId: testTenant, TaskRunId: id, Attempt: attempt, EndedSteps: ended, Unsure: slices.Contains(words, "unsure")}}
+		if slices.Contains(words, "changed") {
+			c.GetEvictTask().Hold = &limpetv1.Why{Code: string(cause.CodeChanged)}
+		}
 	case "restore":
 		c.Kind = &limpetv1.Command_RestoreTask{RestoreTask: &limpetv1.RestoreTask{TenantId: testTenant, TaskRunId: id, Actor: "ops"}}
 	case "branch":
@@ -79,6 +90,16 @@ func (p *scenarioPlayer) playDurable(verb string, args []string) bool {
 	}
 	p.apply(&c)
 	return true
+}
+
+// showStoredRefusal makes the query refusal return the error that the last command has found in its step, as nodes do.
+func (p *scenarioPlayer) showStoredRefusal(id state.TaskRunID) {
+	if p.last.Refusal != nil || len(p.last.IDs) != 2 {
+		return
+	}
+	if x, ok := p.m.Peek().DurableStep(id, int64(atoi(p.t, p.last.IDs[0])), int64(atoi(p.t, p.last.IDs[1]))); ok {
+		p.last.Refusal = x.Refusal()
+	}
 }
 
 func (p *scenarioPlayer) stepConditions(groups []string) (out []*limpetv1.StepCondition) {
@@ -115,7 +136,11 @@ func (p *scenarioPlayer) describeSteps(t *state.TaskRun) string {
 		if x.Child != "" {
 			fmt.Fprintf(&s, " %s", p.nameOf(string(x.Child)))
 		}
-		fmt.Fprintf(&s, " %s", [...]string{"open", "done", "failed"}[x.State])
+		if x.Refused != nil {
+			s.WriteString(" refused")
+		} else {
+			fmt.Fprintf(&s, " %s", [...]string{"open", "done", "failed", "withdrawn"}[x.State])
+		}
 		if x.Order != 0 {
 			fmt.Fprintf(&s, "#%d", x.Order)
 		}

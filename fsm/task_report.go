@@ -63,6 +63,10 @@ func (m *Machine) reportCompleted(c *limpetv1.ReportCompleted) (Result, *Refusal
 	if t == nil {
 		return Result{Ignored: true}, nil
 	}
+	// The node may have answered a step of a trial without storing it.
+	if m.st.IsTrial(t) && m.holdStalledAttempt(t) {
+		return Result{IDs: []string{string(t.ID)}}, nil
+	}
 	m.markRunStarted(t.Run)
 	withOutput := *t
 	withOutput.Output = c.GetOutput()

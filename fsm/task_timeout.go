@@ -31,19 +31,40 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 			}
 			return
 		}
+		if s.HoldOf(t) != nil {
+			m.extendScheduleTimeout(t)
+			return
+		}
 		m.endTaskRun(t, state.Failed, m.scheduleTimeoutReason(t))
 	case state.Assigned:
 		m.requeue(t, m.newEndReason(cause.NotStarted, s.Settings().DeliveryTimeout.String()))
 	case state.Running:
-		m.failAttempt(t, m.executionTimeoutReason(t), false, nil)
+		if !m.holdStalledAttempt(t) {
+			m.failAttempt(t, m.executionTimeoutReason(t), false, nil)
+		}
 	case state.Blocked:
 		m.endSleeps(t)
 	case state.Completed, state.Failed, state.Cancelled, state.Skipped, state.Evicted:
-		// A task run that has ended or was evicted needs no deadline. Remove it, so that it doesn't fire again.
+		if s.HoldOf(t) != nil {
+			m.endHoldPause(t)
+			return
+		}
+		// A task run that has ended, or waits only for its steps, needs no deadline. Remove it, so that it doesn't fire again.
 		n := *t
 		n.Deadline = 0
 		s.SetTaskRun(&n)
 	}
+}
+
+// extendScheduleTimeout lets a queued task run wait for a worker for another period.
+func (m *Machine) extendScheduleTimeout(t *state.TaskRun) {
+	s, next := m.st, *t
+	next.ScheduleBy = s.Now().Add(cmp.Or(s.Task(t).ScheduleTimeout, s.Settings().ScheduleTimeout))
+	next.Deadline = next.ScheduleBy
+	if !t.Overflow {
+		next.Deadline = m.nextDeadline(&next)
+	}
+	s.SetTaskRun(&next)
 }
 
 // nextDeadline returns the next time at which something must happen to a queued task run. This is its schedule timeout,

@@ -47,10 +47,10 @@ import (
 //	                    parent's slots; pinRun, or count an overflow in the pin; take slots
 //	startAttempt        set the execution timeout; the run starts
 //	releaseSlotsEarly   releaseSlots, while the task run stays on its worker
-//	retryTaskRun        a durable task forgets its failed children; endAttempt
+//	retryTaskRun        a durable task forgets its failed children and its last refusals; endAttempt
 //	returnToQueue       endAttempt
 //	evictTaskRun        endAttempt
-//	resetTaskRun        forget open expressions and children; endAttempt
+//	resetTaskRun        forget open expressions and children, or the last failed steps; endAttempt
 //	endTaskRun          endAttempt; endRun after the last task run; queue or end dependent and on-failure tasks
 //
 // These two steps are shared:
@@ -361,6 +361,7 @@ func (m *Machine) retryTaskRun(t *state.TaskRun, why endReason, delay time.Durat
 	}
 	if m.hasDurableLog(t) {
 		m.forgetFailedChildren(t.ID)
+		m.withdrawLastFailures(t.ID, false)
 	}
 	m.endAttempt(t, &next, attemptFailed)
 }
@@ -374,13 +375,13 @@ func (m *Machine) returnToQueue(t *state.TaskRun, why endReason) {
 }
 
 // evictTaskRun takes a durable task away from its worker. If mustWait is true, the task run has no timeout and waits
-// until one of its steps ends. Otherwise, it is queued at once. reason is the worker's text for the history.
-func (m *Machine) evictTaskRun(t *state.TaskRun, reason string, mustWait bool) {
+// until one of its steps ends, or until checkAt if that isn't 0. Otherwise, it is queued at once.
+func (m *Machine) evictTaskRun(t *state.TaskRun, why taskevent.Event, mustWait bool, checkAt state.Instant) {
 	next := *t
-	m.st.NextAttempt(&next, taskevent.Event{Kind: taskevent.Evicted, Worker: string(t.Worker), Text: reason})
+	m.st.NextAttempt(&next, why)
 	next.Status = state.Queued
 	if mustWait {
-		next.Status, next.Deadline, next.ScheduleBy, next.ExecuteBy = state.Evicted, 0, 0, 0
+		next.Status, next.Deadline, next.ScheduleBy, next.ExecuteBy = state.Evicted, checkAt, 0, 0
 		next.Released, next.LentTo, next.Lender, next.Batch = false, "", "", nil
 	}
 	m.endAttempt(t, &next, attemptEvicted)
@@ -401,7 +402,9 @@ func (m *Machine) resetTaskRun(t *state.TaskRun, why taskevent.Event) {
 	// Conditions of the last attempt may still wait for the leader's evaluation.
 	s.DeleteCases(t.ID)
 	// A durable task continues with the child runs in its log.
-	if !m.hasDurableLog(t) {
+	if m.hasDurableLog(t) {
+		m.prepareStepsForReplay(t)
+	} else {
 		s.DeleteChildKeys(t.ID, nil)
 	}
 	m.endAttempt(t, next, attemptFinal)

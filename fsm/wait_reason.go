@@ -27,6 +27,9 @@ func WaitReasonsAmong(v state.View, t *state.TaskRun, workers []WorkerGroup) []c
 	if why, ok := limits.WaitReason(v, t); ok {
 		return []cause.Reason{why}
 	}
+	if hold := v.HoldOf(t); hold != nil && t.Status == state.Evicted {
+		return holdReasons(v, t, *hold)
+	}
 	if t.Status != state.Queued {
 		return []cause.Reason{unqueuedReason(v, t)}
 	}
@@ -115,6 +118,37 @@ func openConditionReasons(v state.View, t *state.TaskRun) (out []cause.Reason) {
 			out = append(out, eventReason(c.EventKey, c.EventScope, c.Expression, conditionsStartedAt(v, t)))
 		case definition.CondParent:
 			out = append(out, cause.Because(cause.VerdictPending, c.Expression))
+		}
+	}
+	return out
+}
+
+// holdReasons returns why an evicted task with a hold waits. If no worker was ready after its last pause, they include the
+// reasons for that.
+func holdReasons(v state.View, t *state.TaskRun, hold cause.Reason) []cause.Reason {
+	out := []cause.Reason{hold}
+	l := v.MustDurableLog(t.ID)
+	if hold.Code == cause.StepsInterrupted && v.AwaitsStep(l) {
+		out = []cause.Reason{unqueuedReason(v, t), hold}
+	}
+	switch p, isPinned := v.Pin(t.Run); {
+	case l.Checks == 0:
+	case isPinned && p.Strategy == definition.StrategyHard:
+		out = append(out, pinReasons(v, t, p)...)
+	case !v.IsServed(t):
+		out = append(out, unpinnedReasons(v, t, nil)...)
+	}
+	return out
+}
+
+// RunningTaskReasons returns what a durable task waits for while it is on its worker. The result is empty for other tasks.
+func RunningTaskReasons(v state.View, t *state.TaskRun) (out []cause.Reason) {
+	if why := findStall(v, t); why != nil {
+		out = append(out, *why)
+	}
+	if l, ok := v.DurableLog(t.ID); ok && l.Attempt == t.Attempt {
+		if waits, event := openStepReasons(v, t); len(waits) > 0 {
+			out = append(out, cause.Because(cause.StepsPendingOnWorker, event...).From(waits...))
 		}
 	}
 	return out

@@ -176,6 +176,7 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 		if past := t.Past; len(past) > 0 { // the eviction is its latest event
 			setStateAge(e, elapsedSince(v.View, past[len(past)-1].Wall))
 		}
+		e.Deadline = newWaitDeadline(v.View, "retry", t.Deadline)
 	case state.Backoff:
 		e.Deadline = newWaitDeadline(v.View, "retry", t.Deadline)
 	case state.Blocked:
@@ -199,6 +200,11 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 		x := explainReason(why, string(t.Run), string(t.Worker))
 		x.Evidence = pinFacts(v.View, t, why)
 		e.Reasons = append(e.GetReasons(), x)
+	}
+	if t.Status == state.Running {
+		for _, why := range fsm.RunningTaskReasons(v.View, t) {
+			e.Reasons = append(e.Reasons, explainReason(why, string(t.Run), string(t.Worker)))
+		}
 	}
 	if len(e.GetReasons()) > 0 {
 		e.Primary = e.GetReasons()[0].GetCode()

@@ -62,6 +62,11 @@ const (
 	FailurePending       Code = "PARENTS_PENDING/FAILURE"
 	ConditionsPending    Code = "CONDITIONS_PENDING"
 	StepsPending         Code = "CONDITIONS_PENDING/STEPS"
+	StepsPendingOnWorker Code = "CONDITIONS_PENDING/WORKER"
+	StepsInterrupted     Code = "STEPS_INTERRUPTED"
+	CodeChanged          Code = "CODE_CHANGED"
+	StepNotRepeated      Code = "STEP_NOT_REPEATED"
+	StepWaitsForRoom     Code = "STEP_WAITS_FOR_ROOM"
 	ChildPending         Code = "CHILD_PENDING"
 	SleepPending         Code = "SLEEP_PENDING"
 	EventPending         Code = "EVENT_PENDING"
@@ -138,6 +143,9 @@ const (
 // Codes for calls that are refused because of a durable task or one of its steps.
 const (
 	StepDiffers              Code = "STEP_DIFFERS"
+	ChildInputDiffers        Code = "STEP_DIFFERS/INPUT"
+	ConditionDiffers         Code = "STEP_DIFFERS/CONDITION"
+	MemoKeyDiffers           Code = "STEP_DIFFERS/MEMO"
 	StepUnknown              Code = "STEP_UNKNOWN"
 	StepsTooMany             Code = "STEPS_TOO_MANY"
 	OpenStepsTooMany         Code = "STEPS_TOO_MANY/OPEN"

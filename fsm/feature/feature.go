@@ -141,6 +141,21 @@ var (
 	AppliedTimeouts = Feature{7, "exact times in reasons for timeouts"}
 	// StoppedWorkerReasons makes stored reasons distinguish workers that have stopped or drained from lost ones.
 	StoppedWorkerReasons = Feature{7, "reasons that name stopped workers"}
+	// ParallelSteps lets the parallel branches of a durable task take their steps in another order in each attempt. Steps
+	// record which results came before them, and the scope of a wait is part of its identity.
+	ParallelSteps = Feature{7, "parallel steps in any order"}
+	// StoredRefusals stores a step that was refused, so that later attempts get the same error.
+	StoredRefusals = Feature{7, "stored refusals of steps"}
+	// RetakenSteps makes a replay take the failed steps again that have ended a durable task.
+	RetakenSteps = Feature{7, "replays of failed steps"}
+	// RoomForChildren starts as many child runs of a step as have room, and has no separate limit for open steps.
+	RoomForChildren = Feature{7, "child runs that wait for room"}
+	// DurableHolds gives an evicted task another attempt after a pause if the end of a step may never wake it.
+	DurableHolds = Feature{7, "holds of durable tasks"}
+	// EvictedParents applies the on_lost policy of an evicted task when its child run has lost their common worker.
+	EvictedParents = Feature{7, "on_lost policies of evicted parents"}
+	// LossesSinceProgress counts the lost workers of a durable task only since its latest progress.
+	LossesSinceProgress = Feature{7, "lost workers since the latest step"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -44,6 +44,9 @@ func TaskEvent(e taskevent.Event) string {
 	case taskevent.BatchFlushed:
 		return "sent to a worker in a batch of " + e.Text
 	case taskevent.Evicted:
+		if e.Why != nil {
+			return "left its worker, and " + Reason(*e.Why)
+		}
 		if e.Text == "" {
 			return "left its worker until a step ends"
 		}

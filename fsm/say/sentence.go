@@ -18,6 +18,7 @@ const (
 	maybeRemovedHint    = "it may have been removed; " + seeRunsHint
 	caseInsensitiveNote = ", and names that differ only in upper and lower case are the same"
 	stopProcessHint     = "stop this process"
+	changedStepHint     = "the steps must not change while runs continue; deploy the earlier code, start a new run, or run the task again from this step"
 	retryLaterHint      = "try again when some have finished"
 )
 
@@ -42,6 +43,11 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.FailurePending:       {text: "runs only if another task fails; {1 other task is|other tasks are} still unfinished"},
 	cause.ConditionsPending:    {text: "waits for {*, }"},
 	cause.StepsPending:         {text: "waits for {*, }, and has left its worker"},
+	cause.StepsPendingOnWorker: {text: "waits on its worker for {*, }"},
+	cause.StepsInterrupted:     {text: "its worker stopped while a branch of the task may have been at work, so it runs once more when a worker is ready"},
+	cause.CodeChanged:          {text: "is held, because its code asks for other steps than before: {*}"},
+	cause.StepNotRepeated:      {text: "has not taken step {1}, {2}, again, and gets no later result before that"},
+	cause.StepWaitsForRoom:     {text: "waits for room for its next step: {*}"},
 	cause.ChildPending:         {text: "the run {1} of the workflow {2q}"},
 	cause.SleepPending:         {text: "a sleep that ends in {1}"},
 	cause.EventPending:         {text: "the event {1q}{*}, pushed at {2} UTC or later"},
@@ -358,8 +364,11 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.EventsReachTooMany: {"start or reach more than {1 task run}", "push fewer events in a call"},
 	cause.StepDiffers: {
 		"NON_DETERMINISM: step {2} of the durable task {1q} is now {4}, and an earlier attempt ran {3} there",
-		"the order of the steps must not change while runs continue; start a new run, or run the task again from an earlier step",
+		changedStepHint,
 	},
+	cause.ChildInputDiffers:        {"NON_DETERMINISM: step {2} of the durable task {1q}, {4}, has another input than in an earlier attempt", changedStepHint},
+	cause.ConditionDiffers:         {"NON_DETERMINISM: step {2} of the durable task {1q}, {4}, has another scope, expression or name than in an earlier attempt", changedStepHint},
+	cause.MemoKeyDiffers:           {"NON_DETERMINISM: step {2} of the durable task {1q}, {4}, has another key than in an earlier attempt", changedStepHint},
 	cause.StepUnknown:              {"the durable task has no such step", "see `limpet run steps`"},
 	cause.StepsTooMany:             {"the durable task has taken {1 step}, which is the limit", "start a child run that continues the work"},
 	cause.OpenStepsTooMany:         {"the durable task waits for {1 step} at the same time, which is the limit", "wait for some of them before you start more"},

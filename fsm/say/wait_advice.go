@@ -68,6 +68,7 @@ const workersCommand = "limpet worker list"
 
 const (
 	getRunCommand          = "limpet run get {run}"
+	stepsCommand           = "limpet run steps {run}"
 	getPinnedWorkerCommand = "limpet worker get {3}"
 	// resumeWorkerCommand lets the worker of a pinned run accept tasks again.
 	resumeWorkerCommand = "limpet worker resume {3}"
@@ -100,6 +101,23 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 	cause.StepsPending: {
 		Wait, "waiting for {*, }, and has left its worker", "one of them ends", solvingCommand("limpet event push {1} --scope {2} --payload {3}"),
 		"The durable task waits for a long time, so it gave its slot back. It is queued again when a sleep, an event or a child run ends, and continues with the results of its earlier steps.",
+	},
+	cause.StepsPendingOnWorker: {Wait, "waiting on its worker for {*, }", "one of them ends", solvingCommand("limpet event push {1} --scope {2} --payload {3}"), ""},
+	cause.StepsInterrupted: {
+		Wait, "its worker stopped, and a branch of the task may have been at work", "a worker is ready, and runs the task up to its waits again", diagnosticCommand(workersCommand),
+		"A worker that stops evicts each durable task that waits, even if a parallel branch of the task still has work. So the task runs once more, as soon as a worker for it is connected. No timeout applies until one of its steps ends.",
+	},
+	cause.CodeChanged: {
+		Blocked, "the task is held, because its code asks for other steps than before: {*}", "a worker runs code that takes the stored steps; the task tries again by itself", diagnosticCommand(stepsCommand),
+		"A deploy has changed a step that the run has already taken, or the task decides by time or chance. The task has not failed. Deploy code that takes the stored steps, and it continues at its next try, or at once after `limpet run restore`. To use the new steps instead, run `limpet run replay RUN --from-step N`.",
+	},
+	cause.StepNotRepeated: {
+		Blocked, "the task has not taken step {1}, {2}, again, and gets no later result before that", "its function takes this step", diagnosticCommand(stepsCommand),
+		"Each attempt of a durable task gets its results in the same order. A slow attempt only needs time. If the reason stays, a deploy has removed or moved the step, or the task is evicted before it reaches the step. Deploy the earlier code, or use a longer `ttl` in the eviction policy.",
+	},
+	cause.StepWaitsForRoom: {
+		Wait, "there is no room for its next step: {*}", "other runs have ended; the task tries again by itself", diagnosticCommand("limpet settings"),
+		"The cluster has reached a limit on runs or memory, so the durable task can't take its next step yet. It tries again after a pause. If waiting tasks themselves fill the cluster, raise the limit or cancel some runs.",
 	},
 	cause.RetryBackoff: {
 		Wait, "the last attempt failed, and the next attempt starts in {2}", "the pause between attempts has ended", diagnosticCommand("limpet run get {run} --events"),
@@ -263,7 +281,7 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 // commandFor returns the command that the guide suggests for a reason. For some codes, it depends on the arguments of
 // the reason.
 func commandFor(g guide, r cause.Reason) command {
-	if (r.Code == cause.ConditionsPending || r.Code == cause.StepsPending) && len(r.Args) == 0 { // the task waits for no event
+	if r.Code.Name() == cause.ConditionsPending.Name() && len(r.Args) == 0 { // the task waits for no event
 		return diagnosticCommand(getRunCommand)
 	}
 	return g.suggestion

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 	"github.com/limpet-dev/limpet/fsm/table"
 )
@@ -16,8 +17,8 @@ import (
 // executes the task's function from the start, and receives the results of the steps that earlier attempts have taken.
 type DurableLog struct {
 	Task TaskRunID
-	// Attempt is the attempt that has taken the latest step, Node is the position of this step, and Worker is the
-	// worker that ran the attempt. Worker is empty if it was told to free the state of the run.
+	// Attempt is the attempt that has taken the latest step. It has taken all steps up to the position Node, and maybe
+	// some later ones. Worker is the worker that ran the attempt, or empty if it was told to free the state of the run.
 	Attempt int32
 	Node    int64
 	Worker  WorkerID
@@ -25,13 +26,26 @@ type DurableLog struct {
 	// steps. Branches have the numbers 1, 2, and so on. Forks describes all branches but the first.
 	Branch int64
 	Forks  []Fork
-	// Ended is the number of waits and child runs that have ended. Other steps don't count.
+	// Ended is the number of waits and child runs that have ended. Memos and refused steps don't count.
 	Ended int64
 	// Evictions is the number of attempts that ended with an eviction, and EvictedAttempt is the latest of them. SDKs don't
 	// count these attempts as retries. After the cluster was restored from a backup, Evictions also includes the attempt
 	// numbers that were skipped then.
 	Evictions      int32
 	EvictedAttempt int32
+
+	// Hold is the reason why the latest eviction ends after a pause, even if no step ends; see [View.HoldOf]. Holds is the
+	// number of evictions in a row with this code, and Checks is how often no worker was ready since the latest one.
+	Hold          *cause.Reason
+	Holds, Checks int32
+	// WaitingLosses is the number of workers that were lost while the task waited, since its latest progress.
+	WaitingLosses int32
+	// Overlapped is true if a step has ended during the latest attempt while another one was open.
+	Overlapped bool
+	// Reordered is true if two attempts have numbered their child runs differently.
+	Reordered bool
+	// Replayed is true from the replay of an ended task until its next eviction or new step.
+	Replayed bool
 
 	// The following fields are set by SetDurableStep.
 
@@ -64,6 +78,13 @@ func (l *DurableLog) Fields(c *codec.Codec) {
 	codec.Num(c, 10, &l.Steps)
 	codec.Num(c, 11, &l.Open)
 	codec.Num(c, 12, &l.Bytes)
+	codec.Opt(c, 13, &l.Hold)
+	codec.Num(c, 14, &l.Holds)
+	codec.Num(c, 15, &l.Checks)
+	codec.Num(c, 16, &l.WaitingLosses)
+	codec.Flag(c, 17, &l.Overlapped)
+	codec.Flag(c, 18, &l.Reordered)
+	codec.Flag(c, 19, &l.Replayed)
 }
 
 // BranchOf returns the branch in which the task's step at the position node is stored. This is the current branch, or
@@ -96,11 +117,13 @@ const (
 // StepState is the state of a step.
 type StepState uint8
 
-// The states of a step. The result of a step never changes after its end.
+// The states of a step. The result of a step never changes after its end, unless the step is withdrawn.
 const (
 	StepOpen StepState = iota
 	StepDone
 	StepFailed
+	// StepWithdrawn is a failed step that the next attempt takes anew. It only keeps the position free.
+	StepWithdrawn
 )
 
 // DurableStep is one step of a durable task.
@@ -110,10 +133,12 @@ type DurableStep struct {
 	Node   int64 // position in the branch, from 1
 	Kind   StepKind
 	State  StepState
-	// Attempt is the latest attempt that has taken the step.
+	// Unawaited is true if an attempt was evicted without having asked for the result, while later results waited for it.
+	Unawaited bool
+	// Attempt is the latest attempt that has taken the step, or -1.
 	Attempt int32
-	// Key identifies a memo, or the workflow and the input of a child run. Name is the name of this workflow, or a
-	// description of the wait from its caller.
+	// Key identifies a memo, the workflow and the input of a child run, or a wait whose conditions aren't stored. Name is
+	// the name of this workflow, or a description of the wait from its caller.
 	Key  []byte
 	Name string
 	// Seq is the position of the step in the order of events; see [View.NextEventSeq]. Events with a lower number were
@@ -124,9 +149,13 @@ type DurableStep struct {
 	// Order is the position of the step among the waits and child runs of the task in the order in which they ended,
 	// from 1.
 	Order int64
+	// NextOrder is the lowest Order whose result the task can't have had when it first took this step. It is 0 for steps
+	// from below level 7.
+	NextOrder int64
 
-	Conds []StepCond // of a wait
-	Child RunID
+	Conds      []StepCond // of a wait
+	Child      RunID
+	ChildIndex int32 // the SDK's number of the child run
 	// Results contains the value of a memo, or the outputs of the child run's tasks. The output of a run with a single
 	// task has no name.
 	Results []StepResult
@@ -134,6 +163,34 @@ type DurableStep struct {
 	Cause cause.End
 	Error string
 	Why   *cause.Reason
+	// Refused is set if the step has failed before it began. Why is the reason. Such a step has no Order.
+	Refused *StepRefusal
+}
+
+// StepRefusal contains the fields of the refusal of a step, except for its reason.
+type StepRefusal struct {
+	Code       refusal.Code
+	Field, Got string
+}
+
+// Fields implements codec.Object.
+func (r *StepRefusal) Fields(c *codec.Codec) {
+	codec.Num(c, 1, &r.Code)
+	codec.Str(c, 2, &r.Field)
+	codec.Str(c, 3, &r.Got)
+}
+
+// Refusal returns the error that every attempt gets for a refused step. It returns nil for other steps.
+func (x *DurableStep) Refusal() *refusal.Refusal {
+	if x.Refused == nil || x.Why == nil {
+		return nil
+	}
+	return &refusal.Refusal{Code: x.Refused.Code, Field: x.Refused.Field, Got: x.Refused.Got, Why: *x.Why}
+}
+
+// Precedes reports whether the task is known to have taken x without the result of the ended step other.
+func (x *DurableStep) Precedes(other *DurableStep) bool {
+	return x.NextOrder != 0 && x.NextOrder <= other.Order
 }
 
 // Fields implements codec.Object.
@@ -156,6 +213,10 @@ func (x *DurableStep) Fields(c *codec.Codec) {
 	codec.Num(c, 16, &x.Cause)
 	codec.Str(c, 17, &x.Error)
 	codec.Opt(c, 18, &x.Why)
+	codec.Num(c, 19, &x.NextOrder)
+	codec.Opt(c, 20, &x.Refused)
+	codec.Num(c, 21, &x.ChildIndex)
+	codec.Flag(c, 22, &x.Unawaited)
 }
 
 // StepResult is the value of a memo, or the output of one task of a child run.
@@ -209,6 +270,9 @@ const stepBytes = 200
 // Size returns the approximate size of the step in bytes.
 func (x *DurableStep) Size() int {
 	n := stepBytes + len(x.Key) + len(x.Name) + len(x.Error) + x.Why.Size()
+	if x.Refused != nil {
+		n += len(x.Refused.Field) + len(x.Refused.Got)
+	}
 	for i := range x.Conds {
 		c := &x.Conds[i]
 		n += stepBytes + len(c.Key) + len(c.Group) + len(c.Text) + len(c.EventKey) + len(c.Scope) + len(c.Expression) + len(c.Data)
@@ -564,7 +628,10 @@ func (c *checker) checkDurable(used map[TenantID]Usage) (payload int) {
 		}
 		sum.countStep(x, 1)
 		if x.Order != 0 {
-			sum.Ended++
+			sum.Ended = max(sum.Ended, x.Order)
+			if orders[fmt.Sprint(x.Task, x.Order)] {
+				c.addProblem("durable tasks: two steps of %s have ended as number %d", x.Task, x.Order)
+			}
 			orders[fmt.Sprint(x.Task, x.Order)] = true
 			if k, _ := s.endedSteps.Get(endedStepKeyOf(x)); k != endedStepKeyOf(x) {
 				c.addProblem("indexes: step %s is not in \"endedSteps\"", key)
@@ -605,14 +672,9 @@ func (c *checker) checkDurable(used map[TenantID]Usage) (payload int) {
 			want = &DurableLog{}
 		}
 		delete(found, id)
-		if want.Steps != l.Steps || want.Open != l.Open || want.Bytes != l.Bytes || want.Ended != l.Ended {
+		if want.Steps != l.Steps || want.Open != l.Open || want.Bytes != l.Bytes || want.Ended > l.Ended {
 			c.addProblem("sizes: durable task %s has %d steps, %d open, %d ended, %d bytes, and counts %d, %d, %d, %d",
 				id, want.Steps, want.Open, want.Ended, want.Bytes, l.Steps, l.Open, l.Ended, l.Bytes)
-		}
-		for i := range l.Ended {
-			if !orders[fmt.Sprint(id, i+1)] {
-				c.addProblem("durable tasks: no step of %s was the one that ended as number %d of %d", id, i+1, l.Ended)
-			}
 		}
 		payload += l.Bytes
 		t, ok := c.v.TaskRun(id)
@@ -676,14 +738,11 @@ func (c *checker) checkStepPosition(x, before *DurableStep) {
 	}
 }
 
-// checkEvicted checks a durable task that waits without a worker. A step of it must be able to end.
+// checkEvicted checks a durable task that waits without a worker. The end of a step or of a hold must be able to wake it.
 func (c *checker) checkEvicted(t *TaskRun) {
 	l, ok := c.v.DurableLog(t.ID)
-	awaits := false
-	for x := range c.v.DurableSteps(t.ID) {
-		awaits = awaits || ok && x.State == StepOpen && x.Kind != StepMemo && x.Attempt == l.Attempt && l.Contains(x)
-	}
-	if !awaits || t.Deadline != 0 || t.ExecuteBy != 0 || t.LentTo != "" || t.Lender != "" || t.Released {
+	awaits, isHeld := ok && c.v.AwaitsStep(l), c.v.HoldOf(t) != nil
+	if !awaits && !isHeld || isHeld != (t.Deadline != 0) || t.ExecuteBy != 0 || t.LentTo != "" || t.Lender != "" || t.Released {
 		c.addProblem("durable tasks: task run %s is evicted and waits for a step: %t, deadline %d, slots lent to %q and by %q", t.ID, awaits, t.Deadline, t.LentTo, t.Lender)
 	}
 }

@@ -54,7 +54,7 @@ type TaskRun struct {
 	// queued task run, it is the schedule timeout, or the end of the wait for the pinned worker or for other task runs
 	// of a batch. For an assigned one, it is the time by which the worker must report the start, and for a running one,
 	// the execution timeout. During a backoff, it is the start of the next attempt. For a blocked task run, it is the
-	// end of its next sleep.
+	// end of its next sleep, and for an evicted one, the end of the pause of its hold.
 	Deadline Instant
 	// ScheduleBy is the time by which the task run must be assigned.
 	ScheduleBy Instant

@@ -42,7 +42,7 @@ func (s *State) addToClass(t *TaskRun) {
 	case exists && head.before(k.queuePosition):
 	case exists:
 		s.replaceHead(head, k)
-	case s.isServed(t):
+	case s.IsServed(t):
 		tablesOf(s.View).servedHeads.Set(k)
 	default:
 		tablesOf(s.View).unservedHeads.Set(k)
@@ -89,9 +89,9 @@ func (v View) eachHead(visit func(QueueHead) bool) {
 	}
 }
 
-// isServed reports whether a connected and active worker may have the action and the labels that a task run requires.
+// IsServed reports whether a connected and active worker may have the action and the labels that a task run requires.
 // It ignores slots, and labels that identify a single worker.
-func (v View) isServed(t *TaskRun) (served bool) {
+func (v View) IsServed(t *TaskRun) (served bool) {
 	wishes, compared := v.Wishes(t), 0
 	v.eachProfile(t.Tenant, v.Task(t).Action, func(p *Profile) bool {
 		compared++
@@ -174,7 +174,7 @@ func (s *State) markUnservedClasses(p *Profile) {
 		if t.Tenant != p.Tenant {
 			continue
 		}
-		if _, affected := slices.BinarySearch(actions, s.Task(t).Action); affected && !s.isServed(t) {
+		if _, affected := slices.BinarySearch(actions, s.Task(t).Action); affected && !s.IsServed(t) {
 			tablesOf(s.View).servedHeads.Delete(head)
 			tablesOf(s.View).unservedHeads.Set(head)
 			tablesOf(s.View).unservedClasses.Set(s.actionClassKeyOf(t, head.class))
@@ -190,7 +190,7 @@ func (c *checker) checkClasses() {
 		class = k.class
 		switch t, ok := s.TaskRun(k.task); {
 		case !isHead || !ok: // checkTaskRuns reports a missing task run
-		case s.isServed(t):
+		case s.IsServed(t):
 			served++
 			checkTaskIndexed(c, t, "servedHeads", tablesOf(s).servedHeads, k)
 		default:

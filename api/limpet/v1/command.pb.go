@@ -7982,8 +7982,11 @@ type AddChildren struct {
 	TenantId  string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
 	TaskRunId string                 `protobuf:"bytes,2,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
 	Attempt   int32                  `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// If one of the runs is refused, none is started.
-	Runs          []*RunSpec `protobuf:"bytes,4,rep,name=runs,proto3" json:"runs,omitempty"`
+	// If one of the runs is refused, none is started. If only some of them have room, these start, and the result has no
+	// IDs. The caller must then send the command again, with another request ID.
+	Runs []*RunSpec `protobuf:"bytes,4,rep,name=runs,proto3" json:"runs,omitempty"`
+	// If it is set, the attempt has received no result of a step with a higher order.
+	LastResult    *int64 `protobuf:"varint,5,opt,name=last_result,json=lastResult,proto3,oneof" json:"last_result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8044,6 +8047,13 @@ func (x *AddChildren) GetRuns() []*RunSpec {
 		return x.Runs
 	}
 	return nil
+}
+
+func (x *AddChildren) GetLastResult() int64 {
+	if x != nil && x.LastResult != nil {
+		return *x.LastResult
+	}
+	return 0
 }
 
 // AddMemo makes a durable task remember a value. The IDs of the result are the branch and the node of the step.
@@ -8211,10 +8221,14 @@ type EvictTask struct {
 	// ended since, the task is queued again at once.
 	EndedSteps int64 `protobuf:"varint,4,opt,name=ended_steps,json=endedSteps,proto3" json:"ended_steps,omitempty"`
 	// True if the worker may not have received the result of an ended step. Then the task is queued again at once too.
-	Unsure        bool   `protobuf:"varint,5,opt,name=unsure,proto3" json:"unsure,omitempty"`
-	Reason        string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unsure bool   `protobuf:"varint,5,opt,name=unsure,proto3" json:"unsure,omitempty"`
+	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Set if the node stops the attempt because it can't take its next step. The task tries again after a pause.
+	Hold *Why `protobuf:"bytes,7,opt,name=hold,proto3" json:"hold,omitempty"`
+	// Positions of ended steps whose results the worker hasn't asked for, so that later results had to wait.
+	UnawaitedSteps []int64 `protobuf:"varint,8,rep,packed,name=unawaited_steps,json=unawaitedSteps,proto3" json:"unawaited_steps,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *EvictTask) Reset() {
@@ -8287,6 +8301,20 @@ func (x *EvictTask) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *EvictTask) GetHold() *Why {
+	if x != nil {
+		return x.Hold
+	}
+	return nil
+}
+
+func (x *EvictTask) GetUnawaitedSteps() []int64 {
+	if x != nil {
+		return x.UnawaitedSteps
+	}
+	return nil
 }
 
 // RestoreTask queues an evicted task, although none of its steps has ended.
@@ -9225,12 +9253,15 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"expression\x18\a \x01(\tR\n" +
 	"expression\x12\x14\n" +
-	"\x05since\x18\b \x01(\x03R\x05since\"\x8c\x01\n" +
+	"\x05since\x18\b \x01(\x03R\x05since\"\xc2\x01\n" +
 	"\vAddChildren\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12&\n" +
-	"\x04runs\x18\x04 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\"r\n" +
+	"\x04runs\x18\x04 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\x12$\n" +
+	"\vlast_result\x18\x05 \x01(\x03H\x00R\n" +
+	"lastResult\x88\x01\x01B\x0e\n" +
+	"\f_last_result\"r\n" +
 	"\aAddMemo\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
@@ -9242,7 +9273,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12\x16\n" +
 	"\x06branch\x18\x04 \x01(\x03R\x06branch\x12\x12\n" +
 	"\x04node\x18\x05 \x01(\x03R\x04node\x12\x14\n" +
-	"\x05value\x18\x06 \x01(\fR\x05value\"\xb3\x01\n" +
+	"\x05value\x18\x06 \x01(\fR\x05value\"\x80\x02\n" +
 	"\tEvictTask\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
@@ -9250,7 +9281,9 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\vended_steps\x18\x04 \x01(\x03R\n" +
 	"endedSteps\x12\x16\n" +
 	"\x06unsure\x18\x05 \x01(\bR\x06unsure\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"`\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\"\n" +
+	"\x04hold\x18\a \x01(\v2\x0e.limpet.v1.WhyR\x04hold\x12'\n" +
+	"\x0funawaited_steps\x18\b \x03(\x03R\x0eunawaitedSteps\"`\n" +
 	"\vRestoreTask\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x14\n" +
@@ -9568,11 +9601,12 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	84,  // 107: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
 	87,  // 108: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
 	57,  // 109: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	110, // [110:110] is the sub-list for method output_type
-	110, // [110:110] is the sub-list for method input_type
-	110, // [110:110] is the sub-list for extension type_name
-	110, // [110:110] is the sub-list for extension extendee
-	0,   // [0:110] is the sub-list for field type_name
+	49,  // 110: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	111, // [111:111] is the sub-list for method output_type
+	111, // [111:111] is the sub-list for method input_type
+	111, // [111:111] is the sub-list for extension type_name
+	111, // [111:111] is the sub-list for extension extendee
+	0,   // [0:111] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -9647,6 +9681,7 @@ func file_limpet_v1_command_proto_init() {
 	file_limpet_v1_command_proto_msgTypes[22].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[54].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[65].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[75].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -56,3 +56,6 @@ const MetadataOnLost = "limpet.on_lost"
 // value is "warm" if the worker of that attempt continues the task, so that it may still have the local state of the run.
 // Otherwise, it is "cold".
 const MetadataResumed = "limpet.resumed"
+
+// OwnSDKVersion is the SDK version with which workers of Limpet's Go SDK register.
+const OwnSDKVersion = "limpet"
