@@ -277,7 +277,7 @@ func (w *Worker) register(ctx context.Context) error {
 	r := &compat.WorkerRegisterRequest{
 		WorkerName: w.name, Labels: labels, SlotConfig: map[string]int32{defaultSlotType: w.slots},
 		RuntimeInfo: &compat.RuntimeInfo{
-			SdkVersion: new("limpet"), Language: new(compat.SDKS_GO), LanguageVersion: new(runtime.Version()), Os: new(runtime.GOOS),
+			SdkVersion: new(limpetv1.OwnSDKVersion), Language: new(compat.SDKS_GO), LanguageVersion: new(runtime.Version()), Os: new(runtime.GOOS),
 		},
 	}
 	if len(w.durableTasks) > 0 {

@@ -111,10 +111,13 @@ func stepInfo(v state.View, t *state.TaskRun, l *state.DurableLog, x *state.Dura
 		StartedMs: nanosToMillis(x.Wall), EndedMs: nanosToMillis(x.EndWall), ChildRun: string(x.Child),
 		Error: say.End(x.Cause, x.Error, x.Why),
 	}
-	out.Status = [...]string{state.StepOpen: "OPEN", state.StepDone: "DONE", state.StepFailed: "FAILED"}[x.State]
+	out.Status = [...]string{state.StepOpen: "OPEN", state.StepDone: "DONE", state.StepFailed: "FAILED", state.StepWithdrawn: "WITHDRAWN"}[x.State]
+	if no := x.Refusal(); no != nil {
+		out.Error = no.Error()
+	}
 	switch x.Kind {
 	case state.StepWait:
-		out.Kind, out.Text, out.Label = "WAIT", conditionsText(x.Conds), x.Name
+		out.Kind, out.Text, out.Label = "WAIT", cmp.Or(conditionsText(x.Conds), "wait"), x.Name
 	case state.StepChild:
 		out.Kind, out.Text = "RUN", "run of "+strconv.Quote(x.Name)
 	case state.StepMemo:

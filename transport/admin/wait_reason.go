@@ -102,7 +102,7 @@ func waitDetail(why cause.Reason) string {
 		return ""
 	}
 	switch name := why.Code.Name(); {
-	case why.Code == cause.ConditionsPending || why.Code == cause.StepsPending:
+	case name == cause.ConditionsPending.Name():
 		var parts []string
 		for _, c := range why.Causes {
 			switch {

@@ -67,7 +67,7 @@ func (s *server) listSteps(r *http.Request, tenant state.TenantID) (any, error) 
 
 func describeStep(x *state.DurableStep, name string) durableStep {
 	out := durableStep{
-		Node: x.Node, Branch: x.Branch, Satisfied: x.State != state.StepOpen, SatisfiedAt: wallTime(x.EndWall), InsertedAt: time.Unix(0, x.Wall).UTC(),
+		Node: x.Node, Branch: x.Branch, Satisfied: x.State == state.StepDone || x.State == state.StepFailed, SatisfiedAt: wallTime(x.EndWall), InsertedAt: time.Unix(0, x.Wall).UTC(),
 		Task: string(x.Task), Name: name, Child: string(x.Child),
 	}
 	switch x.Kind {

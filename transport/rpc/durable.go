@@ -53,7 +53,8 @@ const isolationPatience = 15 * time.Second
 //  2. checkSender makes sure that the task exists and belongs to the worker.
 //  3. prepare checks the values and builds the command. Large steps and expressions wait here for a permit of the budget
 //     for processor time, as long as the stream is open, because SDKs don't repeat a step.
-//  4. propose sends the command to the leader and waits through elections. Then the worker gets its answer.
+//  4. propose sends the command to the leader and waits through elections. Then the worker gets its answer. A step
+//     that can't be taken now waits, or its attempt is stopped until a later try (durable_stall.go).
 //  5. When a wait or a child run has ended, sendResults sends the result (durable_result.go). All three kinds of
 //     goroutines call it.
 //
@@ -61,9 +62,11 @@ const isolationPatience = 15 * time.Second
 //
 //   - They match an answer to a step by the task and its attempt. So the steps of an attempt are processed one after
 //     the other, and every step gets an answer while the stream is open. Each attempt has its own queue.
+//   - They read only certain answers. A request for an eviction needs its own answer, even if the attempt is over. An error
+//     fails whichever step has no answer yet, so it is never sent for anything else.
 //   - A result follows the answer to its step, and only the task's own worker gets it.
 //   - The results of a task are sent in the order in which its steps ended, so that each attempt continues in the same
-//     order. A result that a task doesn't ask for holds back later ones only for a limited time.
+//     order, however slow it is.
 //   - Workers don't confirm results. So a result is sent again if the worker asks again. For a worker that never asks,
 //     it is sent again if the task doesn't react.
 //
@@ -94,6 +97,7 @@ type durableStream struct {
 
 	slots    chan struct{}  // contains one value for each slot that queued frames use
 	working  sync.WaitGroup // counts the goroutines of processFrames
+	ending   sync.WaitGroup // counts the goroutines of inBackground
 	handling sync.Mutex
 
 	mu     sync.Mutex
@@ -135,6 +139,7 @@ func (d *durableService) DurableTask(
 		s.handling.Lock()
 		defer s.handling.Unlock()
 		s.working.Wait()
+		s.ending.Wait()
 		s.changes.Close()
 	}()
 	ended := make(chan error, 1)
@@ -210,13 +215,15 @@ func (s *durableStream) send(r *compatv1.DurableTaskResponse) {
 	s.sendBuilt(0, func() *compatv1.DurableTaskResponse { return r })
 }
 
-// sendBuilt sends the frame that build returns. size is the number of bytes of data in the frame. A large frame is
+// sendBuilt sends the frame that build returns, if any. size is the number of bytes of data in the frame. A large frame is
 // built and encoded with the permit of the stream.
 func (s *durableStream) sendBuilt(size int, build func() *compatv1.DurableTaskResponse) {
 	s.sending.lock()
 	defer s.sending.unlock()
 	if cpubudget.YieldIfLarge(s.ctx, size) == nil {
-		_ = s.stream.Send(build())
+		if frame := build(); frame != nil {
+			_ = s.stream.Send(frame)
+		}
 	}
 }
 

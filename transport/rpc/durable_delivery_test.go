@@ -408,14 +408,15 @@ func TestTaskThatMayLackResultIsResumedAfterEviction(t *testing.T) {
 		testkit.Within(t, since, func(t *testing.T) {
 			w := newDurableWorker(t, compat.SDKS_PYTHON)
 			a := w.startTask()
-			w.askForResult(w.sleep(a, "1h"), w.sleep(a, "1s"))
-			w.wantFrames()
-			w.cluster.Advance(time.Second)
+			w.sleep(a, "1h")
+			w.sleep(a, "0s")
+			a = w.restart(a)
+			w.askForResult(w.sleep(a, "1h"), w.sleep(a, "0s"))
 			w.wantFrames("result 2")
 			time.Sleep(since)
 			synctest.Wait() // for the check that the stream makes once a second
 			w.send(evictFrame(a))
-			w.wantFrames("evicted 1")
+			w.wantFrames("evicted 2")
 			wantTaskStatus(t, w.cluster, a, want)
 		})
 	}
@@ -597,26 +598,6 @@ func TestLaterAttemptsGetStoredResultsAtOnceAndInTheSameOrder(t *testing.T) {
 			w.sleep(a, "1s")
 			w.wantFrames("result 5", "result 4")
 		}
-	})
-}
-
-// If the task doesn't ask for the result of a child in time, it doesn't wait for it.
-func TestResultWaitsASecondForRequestOfEarlierChild(t *testing.T) {
-	testkit.Within(t, 2*time.Second, func(t *testing.T) {
-		w := newDurableWorker(t, compat.SDKS_PYTHON)
-		a := w.startTask()
-		endChildThenSleep := func() {
-			w.send(childrenFrame(a, newChild()))
-			w.next()
-			w.tasks.Completed(t, w.tasks.Next(t), "{}")
-			w.sleep(a, "0s")
-			w.wantFrames()
-		}
-		endChildThenSleep()
-		w.askForResult(stepRef(a, 1))
-		w.wantFrames("result 1", "result 2")
-		endChildThenSleep()
-		w.wantFrameAfter(time.Second, "result 4")
 	})
 }
 

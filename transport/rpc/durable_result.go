@@ -1,10 +1,8 @@
 package rpc
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"maps"
 	"slices"
 	"strings"
@@ -16,17 +14,28 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
+// Every attempt of a task gets its results in the order in which the steps ended, and no clock changes this order:
+//
+//   - A result waits until the attempt has repeated all steps that the task took before this result existed. The task took
+//     them without the result then, so it will do that again, however slow it is.
+//   - The SDKs for Python and TypeScript hold back all later results if they get one that the task doesn't await. So they
+//     get a result only when they ask for it, which they do right after the answer to the step. Later results pass it only
+//     when the worker's own frames show that it won't ask; see hasPassed.
 const (
-	// askDelay is how long a result waits until the worker asks for it. Two SDKs hold back all later results of a task
-	// if they get one that the task doesn't await.
+	// askDelay is how long a request for a result can be on its way. Within this time after a result, a request for it
+	// doesn't mean that the result was lost.
 	askDelay = time.Second
-	// orderDelay is how long a result waits for an earlier one that the task has not asked for yet.
-	orderDelay = 5 * time.Second
+	// passSpan is the time between two lists of awaited results after which a missing step counts as not awaited. Python
+	// sends its list every five seconds.
+	passSpan = 4 * time.Second
+	// unawaitedDelay is how long later results wait for a step that an earlier attempt has not awaited.
+	unawaitedDelay = askDelay / 2
+	// maxStepPosition is the highest position that a stored step can have, and the start of the ranks of answers.
+	maxStepPosition = 1 << 14
 	// sureAfter is the time after which a worker has received a result, if its stream is still open. If this is wrong,
 	// an evicted task waits for the next result.
 	sureAfter = 2 * time.Second
@@ -45,7 +54,7 @@ type invocation struct {
 	task    state.TaskRunID
 	run     state.RunID // empty if this node doesn't know the task run yet
 	attempt int32
-	// evicting is true while the cluster processes the worker's request to evict the task.
+	// evicting is true while the cluster processes a request that ends the attempt.
 	evicting bool
 	frames   []queuedFrame // the first frame is being processed
 	unsent   int           // number of results that are due, but still wait for a permit or for earlier results
@@ -54,13 +63,23 @@ type invocation struct {
 	// lastFrame is the time of the latest frame of the task.
 	lastFrame time.Time
 	steps     map[stepPosition]*stepDelivery
-	lastAsked int64 // the highest position of a step whose result the worker has asked for
+	// answers is the number of answers with steps on this stream, and lastAsked is the highest rank of a step whose result
+	// the worker has asked for.
+	answers, lastAsked int64
+	// firstList is when the first list of awaited results arrived after the latest answer, and passedAt is when a list
+	// arrived at least passSpan later. Both can be zero.
+	firstList, passedAt time.Time
+	// hasStepped is true after the attempt's first step on this stream. beganHere is true if that was the first step of the
+	// task. Then the attempt has no results from another stream.
+	hasStepped, beganHere bool
+	stall                 stall
 	// endedAt is when the stream saw that the task was cancelled or had failed while it waited, or zero. The mutex
 	// delivering protects this field.
 	endedAt time.Time
-	// handled is the number of ended steps that need no further check, in the order in which they ended. Their results
-	// were sent, or the worker doesn't need them. handled is reset when the task changes to another branch.
+	// handled is the Order up to which the ended steps need no further check. Their results were sent, or the worker
+	// doesn't need them. handled is reset when the task changes to another branch.
 	handled, branch int64
+	lastSent        int64 // the highest Order of a result that was sent
 	// again contains the steps whose results must be checked again, even if they are handled.
 	again map[stepPosition]struct{}
 	// unconfirmed contains the steps whose results may have to be repeated, because the task has shown no reaction.
@@ -75,11 +94,12 @@ type queuedFrame struct {
 
 // stepDelivery describes what the worker has received about a step.
 type stepDelivery struct {
-	answered time.Time // when the worker got the answer to the step
-	earlier  bool      // the worker got the answer on another stream, and maybe the result too
-	asked    bool      // the worker has asked for the result
-	sent     time.Time // when the result was sent last, or zero
-	count    int       // how often the result was sent
+	answered time.Time // when the worker got the answer to the step, or zero if that was on another stream
+	// rank orders the steps by their answers. Steps from another stream come first, by their positions.
+	rank  int64
+	asked bool      // the worker has asked for the result
+	sent  time.Time // when the result was sent last, or zero
+	count int       // how often the result was sent
 }
 
 // ref returns the reference to a step that SDKs expect in answers.
@@ -93,7 +113,7 @@ func (i *invocation) ref(branch, node int64) *compatv1.DurableEventLogEntryRef {
 func (i *invocation) delivery(at stepPosition) *stepDelivery {
 	d := i.steps[at]
 	if d == nil {
-		d = &stepDelivery{}
+		d = &stepDelivery{rank: at.node}
 		i.steps[at] = d
 	}
 	return d
@@ -143,11 +163,16 @@ func (s *durableStream) forget(i *invocation) {
 	}
 }
 
-func (s *durableStream) markAnswered(i *invocation, branch, node int64) {
+// markAnswered records that the worker has got the answer to a frame with these steps.
+func (s *durableStream) markAnswered(i *invocation, steps ...stepPosition) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i.lastAnswered = time.Now()
-	i.delivery(stepPosition{branch, node}).answered = i.lastAnswered
+	i.answers++
+	i.lastAnswered, i.firstList, i.passedAt = time.Now(), time.Time{}, time.Time{}
+	for _, at := range steps {
+		d := i.delivery(at)
+		d.answered, d.rank = i.lastAnswered, maxStepPosition+i.answers
+	}
 }
 
 // ownWorker returns the worker with an ID if the stream comes from its process, and otherwise nil.
@@ -179,7 +204,7 @@ func (s *durableStream) findTasks() {
 
 // handleStatus handles the list of results that the worker waits for.
 func (s *durableStream) handleStatus(r *compatv1.DurableTaskRequest) error {
-	awaited, replaced := map[state.TaskRunID]bool{}, map[replacedAttempt]bool{}
+	awaited, replaced := map[taskAttempt][]stepPosition{}, map[taskAttempt]bool{}
 	err := grpcserver.HandleMessage(s.ctx, r, func(ctx context.Context) error {
 		view, size := s.cfg.Backend.View(), proto.Size(r)
 		for _, e := range r.GetWorkerStatus().GetWaitingEntries() {
@@ -190,9 +215,10 @@ func (s *durableStream) handleStatus(r *compatv1.DurableTaskRequest) error {
 			switch {
 			case !ok || t.Tenant != s.tenant || e.GetInvocationCount() < 1:
 			case t.Attempt >= e.GetInvocationCount():
-				replaced[replacedAttempt{t.ID, e.GetInvocationCount() - 1}] = true
-			case s.markAsked(view, t, e):
-				awaited[t.ID] = true
+				replaced[taskAttempt{t.ID, e.GetInvocationCount() - 1}] = true
+			default:
+				key := taskAttempt{t.ID, e.GetInvocationCount() - 1}
+				awaited[key] = append(awaited[key], stepPosition{e.GetBranchId(), e.GetNodeId()})
 			}
 		}
 		return nil
@@ -203,35 +229,50 @@ func (s *durableStream) handleStatus(r *compatv1.DurableTaskRequest) error {
 	for old := range replaced {
 		s.sendStop(&invocation{task: old.task, attempt: old.attempt}, "a later attempt of the task has replaced this one")
 	}
-	for _, t := range slices.Sorted(maps.Keys(awaited)) {
-		s.sendResults(t)
+	byTask := func(a, b taskAttempt) int { return cmp.Compare(a.task, b.task) }
+	for _, key := range slices.SortedFunc(maps.Keys(awaited), byTask) {
+		if s.markAsked(key, awaited[key]) {
+			s.sendResults(key.task)
+		}
 	}
 	return nil
 }
 
-// replacedAttempt is an attempt of a task that a later one has replaced.
-type replacedAttempt struct {
+// taskAttempt identifies an attempt of a task.
+type taskAttempt struct {
 	task    state.TaskRunID
 	attempt int32
 }
 
-// markAsked records that the worker waits for the result of a step. It returns false if this node has not applied the
-// assignment or the step yet. The worker will then ask again.
-func (s *durableStream) markAsked(view state.View, t *state.TaskRun, e *compatv1.DurableTaskAwaitedCompletedEntry) bool {
-	if _, ok := view.DurableStep(t.ID, e.GetBranchId(), e.GetNodeId()); !ok || s.ownWorker(view, t.Worker) == nil {
+// markAsked records that the worker waits for the results of steps. It records all of them at once, also those that this
+// node has not applied yet, because a missing step would count as not awaited. It returns false if this node has not
+// applied the assignment or any step yet. The worker will then ask again.
+func (s *durableStream) markAsked(key taskAttempt, steps []stepPosition) bool {
+	view := s.cfg.Backend.View()
+	l, hasLog := view.DurableLog(key.task)
+	if t, ok := view.TaskRun(key.task); !ok || !hasLog || s.ownWorker(view, t.Worker) == nil {
 		return false
 	}
-	i := s.invocationOf(t.ID, e.GetInvocationCount()-1)
+	i := s.invocationOf(key.task, key.attempt)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.asksForResults = true
-	at := stepPosition{e.GetBranchId(), e.GetNodeId()}
-	d := i.delivery(at)
-	d.asked = true
-	i.lastAsked = max(i.lastAsked, e.GetNodeId())
-	if time.Since(d.sent) > askDelay {
-		// The worker asks again, so it has not received the result.
-		i.sendAgain(at)
+	for _, at := range steps {
+		if at.node < 1 || at.node > maxStepPosition || at.branch != l.BranchOf(at.node) {
+			continue
+		}
+		d := i.delivery(at)
+		// Either later results may have passed the step, or the worker has not received the result.
+		if d.sent.IsZero() && !d.asked || !d.sent.IsZero() && time.Since(d.sent) > askDelay {
+			i.sendAgain(at)
+		}
+		d.asked, i.lastAsked = true, max(i.lastAsked, d.rank)
+	}
+	switch {
+	case i.firstList.IsZero():
+		i.firstList = time.Now()
+	case i.passedAt.IsZero() && time.Since(i.firstList) >= passSpan:
+		i.passedAt = time.Now()
 	}
 	return true
 }
@@ -258,6 +299,7 @@ func (s *durableStream) sendDelayedResults() {
 	s.mu.Unlock()
 	for _, id := range tasks {
 		s.sendResults(id)
+		s.endStall(id)
 	}
 }
 
@@ -308,25 +350,47 @@ func (s *durableStream) sendResults(id state.TaskRunID) {
 		// Any caller can name a task in a frame, but only its worker may see its results.
 		return
 	}
-	for _, step := range s.dueResults(view, l, i, w) {
-		s.sendResult(i, step, w)
+	due := s.dueResults(view, l, i, w)
+	for k, step := range due {
+		if failure := s.sendResult(i, step, w); failure != "" {
+			s.returnResults(i, due[k:])
+			s.inBackground(i, func() { s.failTask(i, failure) })
+			return
+		}
 	}
 }
 
-// sendResult sends the result of a step that dueResults has returned.
-func (s *durableStream) sendResult(i *invocation, step *state.DurableStep, w *state.Worker) {
+// sendResult sends the result of a step that dueResults has returned. Most SDKs take a failed wait for a successful one
+// without data. For them, sendResult sends nothing, and returns the error with which the task must fail.
+func (s *durableStream) sendResult(i *invocation, step *state.DurableStep, w *state.Worker) (failure string) {
 	size := step.ResultSize()
 	for _, r := range step.Results {
 		size += len(r.Data)
 	}
 	s.sendBuilt(size, func() *compatv1.DurableTaskResponse {
+		frame := s.completionFrame(completionOf(i, step, w))
+		if r := frame.GetEntryCompleted(); r.GetIsFailure() && step.Kind == state.StepWait && !hasSDK(w, compat.SDKS_GO) {
+			failure = "the wait in step " + itoa(step.Node) + " has failed: " + r.GetErrorMessage()
+			return nil
+		}
 		s.mu.Lock()
+		defer s.mu.Unlock()
 		i.unsent--
 		// The wait for a permit may have been long.
 		i.delivery(stepPosition{step.Branch, step.Node}).sent = time.Now()
-		s.mu.Unlock()
-		return s.completionFrame(completionOf(i, step, w))
+		return frame
 	})
+	return failure
+}
+
+// returnResults takes back results that dueResults has returned, and that weren't sent.
+func (s *durableStream) returnResults(i *invocation, steps []*state.DurableStep) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i.unsent -= len(steps)
+	for _, step := range steps {
+		i.sendAgain(stepPosition{step.Branch, step.Node})
+	}
 }
 
 // stopWaitingFunction stops the function of a task that was cancelled or has failed while a step was open. Without
@@ -351,23 +415,22 @@ func (s *durableStream) stopWaitingFunction(view state.View, i *invocation) (don
 func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invocation, w *state.Worker) (due []*state.DurableStep) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	defer func() { i.unsent += len(due) }()
+	defer func() {
+		if i.unsent += len(due); len(due) > 0 {
+			i.lastSent = max(i.lastSent, due[len(due)-1].Order)
+		}
+	}()
 	if i.branch != l.Branch {
 		i.branch, i.handled = l.Branch, 0
 	}
 	due = i.repeatedResults(view, l)
+	next := view.NextStepToRepeat(l)
 	for step := range view.EndedSteps(l.Task, i.handled) {
-		switch {
-		case !l.Contains(step):
-		case step.Attempt != i.attempt:
-			if step.Node > l.Node && time.Since(i.lastFrame) < orderDelay {
-				// The task will probably take this step soon, and then its result must come first.
+		if l.Contains(step) {
+			if step.Attempt != i.attempt || next != nil && next.Precedes(step) {
 				return due
 			}
-			// The task may take this step later.
-			continue
-		default:
-			send, wait := i.checkResult(view, l, step, w)
+			send, wait := i.checkResult(step, w)
 			if wait {
 				return due
 			}
@@ -375,9 +438,7 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 				due = append(due, step)
 			}
 		}
-		if i.handled == step.Order-1 {
-			i.handled++
-		}
+		i.handled = step.Order
 	}
 	return due
 }
@@ -385,25 +446,33 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 // checkResult decides whether the result of a step of this attempt is sent now, and records it. If wait is true, this
 // result and all later ones must wait. If both are false, the worker has the result or doesn't need it. The caller must
 // hold the stream's mu.
-func (i *invocation) checkResult(view state.View, l *state.DurableLog, step *state.DurableStep, w *state.Worker) (send, wait bool) {
+func (i *invocation) checkResult(step *state.DurableStep, w *state.Worker) (send, wait bool) {
 	at := stepPosition{step.Branch, step.Node}
-	d := i.delivery(at)
-	if !d.sent.IsZero() {
+	switch d := i.delivery(at); {
+	case !d.sent.IsZero():
 		return false, false
-	}
-	if d.answered.IsZero() && !d.asked {
-		if len(i.frames) > 0 {
-			// The answer to the step must come first.
-			return false, true
-		}
-		i.markAnsweredEarlier(view, l)
-	}
-	if (step.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked {
-		// SDKs ask in the order of the steps.
-		return false, step.Node > i.lastAsked && time.Since(d.answered) < askDelay
+	case d.asked:
+	case d.answered.IsZero() && len(i.frames) > 0:
+		// The answer to the step must come first.
+		return false, true
+	case asksForEach(w):
+		return false, !i.hasPassed(step, d)
 	}
 	i.markSent(at)
 	return true, false
+}
+
+// hasPassed reports whether the function has continued after the answer to a step, without asking for its result. The
+// caller must hold the stream's mu.
+func (i *invocation) hasPassed(step *state.DurableStep, d *stepDelivery) bool {
+	switch {
+	case d.rank < i.lastAsked:
+		return true
+	case step.Unawaited && time.Since(i.lastAnswered) >= unawaitedDelay:
+		return true
+	}
+	// A worker that was blocked sends its list before it reads the answer, and its request right after that.
+	return !i.passedAt.IsZero() && time.Since(i.passedAt) >= askDelay && len(i.frames) == 0
 }
 
 // sendAgain makes dueResults check the result of a step again, as if it had not been sent. The caller must hold the
@@ -455,160 +524,50 @@ func (i *invocation) markSent(at stepPosition) {
 	i.unconfirmed = append(i.unconfirmed, at)
 }
 
-// markAnsweredEarlier records which of the ended steps the worker has taken on another stream. It marks all of them at
-// once, so that their times of askDelay don't add up. The caller must hold the stream's mu.
-func (i *invocation) markAnsweredEarlier(view state.View, l *state.DurableLog) {
-	for step := range view.EndedSteps(l.Task, i.handled) {
-		if step.Attempt != i.attempt || !l.Contains(step) {
-			continue
-		}
-		if d := i.delivery(stepPosition{step.Branch, step.Node}); d.answered.IsZero() && !d.asked {
-			i.lastAnswered = time.Now()
-			d.answered, d.earlier = i.lastAnswered, true
-		}
-	}
-}
-
 // asksForEach reports whether the SDK of a worker asks for each result that a task waits for, also after it has
 // connected again. These SDKs hold back all later results of a task if they get one that the task doesn't await.
 func asksForEach(w *state.Worker) bool {
-	return w != nil && (strings.EqualFold(w.SDK, compat.SDKS_PYTHON.String()) ||
-		strings.EqualFold(w.SDK, compat.SDKS_TYPESCRIPT.String()))
+	return hasSDK(w, compat.SDKS_PYTHON) || hasSDK(w, compat.SDKS_TYPESCRIPT)
 }
 
-// mayLackResult reports whether the worker may not have received the result of a step that has ended.
-func (s *durableStream) mayLackResult(i *invocation) bool {
-	view := s.cfg.Backend.View()
+// hasSDK reports whether a worker uses an SDK for a language. w can be nil.
+func hasSDK(w *state.Worker, language compat.SDKS) bool {
+	return w != nil && strings.EqualFold(w.SDK, language.String())
+}
+
+// mayLackResult reports whether the worker may not have received the result of a step that has ended. unawaited contains
+// the positions of the steps for which it isn't known yet whether the worker will ask.
+func (s *durableStream) mayLackResult(view state.View, i *invocation) (mayLack bool, unawaited []int64) {
 	l, ok := view.DurableLog(i.task)
 	if !ok {
-		return false
+		return false, nil
 	}
 	t := view.MustTaskRun(i.task)
 	// w is nil if the task run has no worker.
 	w, _ := view.Worker(t.Worker)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if i.unsent > 0 {
-		return true
-	}
-	for step := range view.DurableSteps(i.task) {
-		if step.Order == 0 || step.Attempt != i.attempt || !l.Contains(step) {
+	mayLack = i.unsent > 0
+	for step := range view.EndedSteps(i.task, 0) {
+		if step.Attempt != i.attempt || !l.Contains(step) {
 			continue
 		}
 		d := i.delivery(stepPosition{step.Branch, step.Node})
 		switch {
-		case (step.Kind == state.StepChild || d.earlier) && asksForEach(w) && !d.asked && d.sent.IsZero():
-			// The task doesn't wait for this result.
+		case asksForEach(w) && !d.asked:
+			if step.Order > i.handled && !i.hasPassed(step, d) {
+				mayLack, unawaited = true, append(unawaited, step.Node)
+			}
 		case d.sent.IsZero(), time.Since(d.sent) < sureAfter && i.lastStepBefore(d.sent):
-			return true
+			mayLack = true
+		case time.Since(d.sent) < askDelay/2 && step.EndWall > t.AssignedWall:
+			// Another branch may have taken the later step, and the request for the eviction may have crossed the result.
+			mayLack = true
 		}
 	}
-	return false
+	return mayLack, unawaited
 }
 
 // lastStepBefore reports whether the task has taken no step since a time. The frame with which it is evicted doesn't
 // count.
 func (i *invocation) lastStepBefore(at time.Time) bool { return !i.lastAnswered.After(at) }
-
-// sendCompletion tells the worker that a step has ended.
-func (s *durableStream) sendCompletion(r *compatv1.DurableTaskEventLogEntryCompletedResponse) {
-	s.send(s.completionFrame(r))
-}
-
-// completionFrame returns the frame for the result of a step. If the worker can't receive such a large message, it gets
-// an error instead. Otherwise, its stream would break, with all its durable tasks, and again after each new connection.
-func (s *durableStream) completionFrame(r *compatv1.DurableTaskEventLogEntryCompletedResponse) *compatv1.DurableTaskResponse {
-	frame := &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_EntryCompleted{EntryCompleted: r}}
-	if n := proto.Size(frame); n > s.cfg.MaxMessage {
-		text := "the result of the step has " + itoa(n) + " bytes, but workers can receive at most " + itoa(s.cfg.MaxMessage) +
-			"; store large data elsewhere and return a reference to it"
-		r.Payload, r.IsFailure, r.ErrorMessage = nil, true, &text
-	}
-	return frame
-}
-
-// completionOf returns the frame with the result of a step. The payload is empty or a JSON object: anything else would
-// break the stream of some SDKs, with all tasks of the worker.
-func completionOf(i *invocation, step *state.DurableStep, w *state.Worker) *compatv1.DurableTaskEventLogEntryCompletedResponse {
-	r := &compatv1.DurableTaskEventLogEntryCompletedResponse{Ref: i.ref(step.Branch, step.Node)}
-	fail := func(text string) *compatv1.DurableTaskEventLogEntryCompletedResponse {
-		r.Payload, r.IsFailure, r.ErrorMessage = nil, true, &text
-		return r
-	}
-	switch {
-	case step.State == state.StepFailed:
-		// A wait fails too if its events are too large.
-		ended := &state.TaskRun{Status: state.Failed, Cause: step.Cause, Error: step.Error, Why: step.Why}
-		return fail(call.ErrorText(ended))
-	case step.Kind == state.StepWait:
-		r.Payload = waitResult(step)
-	default:
-		r.Payload = childResult(step)
-		if r.Payload[0] != '{' && (w == nil || !strings.EqualFold(w.SDK, compat.SDKS_TYPESCRIPT.String())) {
-			return fail("the output of the child run " + string(step.Child) +
-				" is not a JSON object, so the SDK of this worker cannot receive it")
-		}
-	}
-	return r
-}
-
-// waitResult returns the data of the conditions that were met, by their keys.
-func waitResult(step *state.DurableStep) []byte {
-	met := map[string][]json.RawMessage{}
-	for k := range step.Conds {
-		c := &step.Conds[k]
-		switch {
-		case c.State != state.CondMet:
-		case c.IsSleep():
-			met[c.Key] = append(met[c.Key], json.RawMessage(`{"sleep_duration":`+string(encodeString(c.Text))+`}`))
-		default:
-			met[c.Key] = append(met[c.Key], objectOrEmpty(c.Data))
-		}
-	}
-	b, err := encodeResult(map[string]any{"CREATE": met})
-	if err != nil {
-		// Payloads of events were checked when they arrived.
-		return []byte(`{"CREATE":{}}`)
-	}
-	return b
-}
-
-// childResult returns the output of a run with one task, or an object with the outputs of all its tasks.
-func childResult(step *state.DurableStep) []byte {
-	if len(step.Results) == 1 && step.Results[0].Task == "" {
-		if out := bytes.TrimSpace(step.Results[0].Data); len(out) > 0 && !bytes.Equal(out, []byte("null")) {
-			return out
-		}
-		return []byte("{}")
-	}
-	out := map[string]json.RawMessage{}
-	for _, r := range step.Results {
-		out[r.Task] = r.Data
-		if len(r.Data) == 0 {
-			out[r.Task] = json.RawMessage("{}")
-		}
-	}
-	b, err := encodeResult(out)
-	if err != nil {
-		// Outputs were checked when they were reported.
-		return []byte("{}")
-	}
-	return b
-}
-
-// encodeResult encodes a value as JSON. Unlike json.Marshal, it doesn't replace characters such as < by escape
-// sequences, because results with HTML would become much larger.
-func encodeResult(v any) ([]byte, error) {
-	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	err := e.Encode(v)
-	return bytes.TrimSpace(b.Bytes()), err
-}
-
-func objectOrEmpty(data []byte) json.RawMessage {
-	if text := bytes.TrimSpace(data); len(text) > 0 && text[0] == '{' {
-		return text
-	}
-	return json.RawMessage("{}")
-}

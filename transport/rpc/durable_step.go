@@ -16,11 +16,13 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/request"
@@ -139,39 +141,65 @@ func (s *durableStream) processFrames(i *invocation) {
 		done := len(i.frames) == 0
 		s.mu.Unlock()
 		if done {
+			// Results that had to wait for the answers can follow.
+			s.sendResults(i.task)
 			return
 		}
 	}
 }
 
-// propose checks a frame, builds its command with prepare, and proposes the command. It waits through elections. If the
-// step was refused, it sends the worker an answer that says so, and returns false. After a broken connection between
-// nodes, the command is sent again, and its id prevents that it is applied twice.
-func (s *durableStream) propose(
-	i *invocation, r *compatv1.DurableTaskRequest, what string, prepare func(context.Context) (*limpetv1.Command, error),
-) (res fsm.Result, ok bool) {
-	err := s.checkSender(i, r)
-	if err == nil {
-		err = grpcserver.HandleMessage(s.ctx, r, func(ctx context.Context) error {
-			cmd, err := prepare(ctx)
-			if err != nil {
-				return err
-			}
-			cmd.RequestId = stepRequestID(s.tenant, i, r.GetRequestId())
-			res, err = s.cluster.ProposeFor(ctx, what+" durable task "+string(i.task), stepTimeout, cmd)
+// prepareFunc checks the values of a frame, and builds its command.
+type prepareFunc func(context.Context) (*limpetv1.Command, error)
+
+// submit checks a frame, builds its command with prepare, and proposes the command. It waits through elections. After a
+// broken connection between nodes, the command is sent again, and its id prevents that it is applied twice. part counts the
+// earlier commands for the same frame that were applied.
+func (s *durableStream) submit(i *invocation, r *compatv1.DurableTaskRequest, what string, part int, prepare prepareFunc) (res fsm.Result, err error) {
+	if err := s.checkSender(i, r); err != nil {
+		return res, err
+	}
+	err = grpcserver.HandleMessage(s.ctx, r, func(ctx context.Context) error {
+		cmd, err := prepare(ctx)
+		if err != nil {
 			return err
-		})
-	}
+		}
+		cmd.RequestId = stepRequestID(s.tenant, i, r.GetRequestId(), part)
+		res, err = s.cluster.ProposeFor(ctx, what+" durable task "+string(i.task), stepTimeout, cmd)
+		return err
+	})
+	return res, err
+}
+
+// propose stores the step of a frame, and returns the IDs from the result of its command. If the step isn't taken, propose
+// has sent the worker an answer that says so, and returns false.
+func (s *durableStream) propose(i *invocation, r *compatv1.DurableTaskRequest, what string, prepare prepareFunc) (ids []string, ok bool) {
+	var cmd *limpetv1.Command
+	res, err := s.submitWhenRoom(i, r, what, func(ctx context.Context) (_ *limpetv1.Command, err error) {
+		cmd, err = prepare(ctx)
+		return cmd, err
+	})
+	s.noteFirstStep(i, r, res)
 	if err == nil {
-		return res, true
+		err = s.storedRefusal(i, res)
 	}
-	if s.ctx.Err() != nil {
-		// The stream has ended, so the worker knows that it gets no answer.
-		return res, false
-	}
-	if no, ok := errors.AsType[*fsm.Refusal](err); ok && (no.Code == fsm.CodeStale || no.Code == fsm.CodeDenied) {
+	no, isRefusal := apierror.RefusalOf(err)
+	switch {
+	case (err == nil || isRefusal && !isOver(no)) && s.endTrial(i):
+		return nil, false
+	case err == nil:
+		return res.IDs, true
+	case isRefusal && isOver(no):
 		s.sendStop(i, no.Error())
-		return res, false
+		return nil, false
+	case isRefusal && fsm.IsChangedStep(no) && s.canHold(i, true):
+		return s.handleChangedStep(i, no, cmd)
+	case isRefusal && isTemporary(no) && s.canHold(i, false):
+		s.stopAttempt(i, roomHold(no))
+		return nil, false
+	case isRefusal && r.GetCompleteMemo() != nil && no.Field == "payload" && !s.awaitsMemoAnswers(i):
+		// The task has continued with the value, and later attempts would compute another one.
+		s.failTask(i, "the value of the memo in step "+itoa(r.GetCompleteMemo().GetRef().GetNodeId())+" can't be stored: "+no.Error())
+		return nil, false
 	}
 	ref := i.ref(0, 0)
 	if memo := r.GetCompleteMemo().GetRef(); memo != nil {
@@ -180,7 +208,45 @@ func (s *durableStream) propose(
 		ref = i.ref(parseStepNumber(res.IDs[0]), parseStepNumber(res.IDs[1]))
 	}
 	s.sendError(ref, err)
-	return res, false
+	return nil, false
+}
+
+// noteFirstStep records whether the first frame of an attempt on this stream is about the first step of its task.
+func (s *durableStream) noteFirstStep(i *invocation, r *compatv1.DurableTaskRequest, res fsm.Result) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !i.hasStepped {
+		i.hasStepped, i.beganHere = true, r.GetCompleteMemo() == nil && len(res.IDs) > 1 && res.IDs[1] == "1"
+	}
+}
+
+// isOver reports whether a refusal means that the sender's attempt is no longer the current one.
+func isOver(no *fsm.Refusal) bool { return no.Code == fsm.CodeStale || no.Code == fsm.CodeDenied }
+
+// storedRefusal returns the error that is stored in the step that a result names, or nil.
+func (s *durableStream) storedRefusal(i *invocation, res fsm.Result) error {
+	if len(res.IDs) != 2 {
+		return nil
+	}
+	step, ok := s.cfg.Backend.View().DurableStep(i.task, parseStepNumber(res.IDs[0]), parseStepNumber(res.IDs[1]))
+	switch {
+	case !ok || step.State == state.StepWithdrawn:
+		return refusal.New(fsm.CodeStale, "invocation_count", itoa(i.attempt+1), cause.Because(cause.AttemptOver, itoa(i.attempt+1)))
+	case step.Refused != nil:
+		return step.Refusal()
+	}
+	return nil
+}
+
+// awaitsMemoAnswers reports whether the worker of a task waits until the value of a memo is stored. Only Limpet's SDK does.
+func (s *durableStream) awaitsMemoAnswers(i *invocation) bool {
+	view := s.cfg.Backend.View()
+	t, ok := view.TaskRun(i.task)
+	if !ok {
+		return false
+	}
+	w, ok := view.Worker(t.Worker)
+	return ok && w.SDKVersion == limpetv1.OwnSDKVersion
 }
 
 // checkSender returns a refusal if the sender of a frame may not take the step. This node may not have applied the
@@ -234,12 +300,15 @@ func (s *durableStream) refuseSender(i *invocation, r *compatv1.DurableTaskReque
 // stepRequestID returns the id of the command for a frame. frameID is the id that the worker has given the frame, or
 // empty. If the worker sends the frame again with the same id, the command gets the same id too, and isn't applied
 // again.
-func stepRequestID(tenant state.TenantID, i *invocation, frameID string) []byte {
+func stepRequestID(tenant state.TenantID, i *invocation, frameID string, part int) []byte {
 	if frameID == "" {
 		id := make([]byte, stepRequestIDSize)
 		// rand.Read never returns an error.
 		_, _ = rand.Read(id)
 		return id
+	}
+	if part > 0 {
+		frameID += "\x00" + itoa(part)
 	}
 	sum := sha256.Sum256([]byte(string(tenant) + "/" + string(i.task) + "/" + itoa(i.attempt) + "/" + frameID))
 	return sum[:stepRequestIDSize]
@@ -253,8 +322,12 @@ func parseStepNumber(text string) int64 {
 
 // sendError tells the worker why a step can't be done. SDKs have their own error for changed steps.
 func (s *durableStream) sendError(ref *compatv1.DurableEventLogEntryRef, err error) {
+	if s.ctx.Err() != nil {
+		// The stream has ended, so the worker knows that it gets no answer.
+		return
+	}
 	kind := compatv1.DurableTaskErrorType_DURABLE_TASK_ERROR_TYPE_UNSPECIFIED
-	if no, ok := errors.AsType[*fsm.Refusal](err); ok && (no.Why.Code == cause.StepDiffers || no.Why.Code == cause.ChildIndexTaken) {
+	if no, ok := errors.AsType[*fsm.Refusal](err); ok && no.Why.Code.Name() == cause.StepDiffers.Name() {
 		kind = compatv1.DurableTaskErrorType_DURABLE_TASK_ERROR_TYPE_NONDETERMINISM
 	}
 	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_Error{
@@ -271,8 +344,18 @@ func (s *durableStream) sendStop(i *invocation, why string) {
 	}})
 }
 
+// sendAnswer sends the answer to a frame with waits or child runs, and then the results that are due.
+func (s *durableStream) sendAnswer(i *invocation, answer *compatv1.DurableTaskResponse, steps ...stepPosition) {
+	// The worker's request for the result can arrive before Send returns. Results need the same lock as this answer.
+	s.sendBuilt(0, func() *compatv1.DurableTaskResponse {
+		s.markAnswered(i, steps...)
+		return answer
+	})
+	s.sendResults(i.task)
+}
+
 func (s *durableStream) addWait(i *invocation, r *compatv1.DurableTaskRequest) {
-	res, ok := s.propose(i, r, "wait in", func(ctx context.Context) (*limpetv1.Command, error) {
+	ids, ok := s.propose(i, r, "wait in", func(ctx context.Context) (*limpetv1.Command, error) {
 		m := r.GetWaitFor()
 		conditions, err := convertStepConditions(ctx, m.GetWaitForConditions())
 		return &limpetv1.Command{Kind: &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{
@@ -283,12 +366,10 @@ func (s *durableStream) addWait(i *invocation, r *compatv1.DurableTaskRequest) {
 	if !ok {
 		return
 	}
-	branch, node := parseStepNumber(res.IDs[0]), parseStepNumber(res.IDs[1])
-	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_WaitForAck{
+	branch, node := parseStepNumber(ids[0]), parseStepNumber(ids[1])
+	s.sendAnswer(i, &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_WaitForAck{
 		WaitForAck: &compatv1.DurableTaskEventWaitForAckResponse{Ref: i.ref(branch, node)},
-	}})
-	s.markAnswered(i, branch, node)
-	s.sendResults(i.task)
+	}}, stepPosition{branch, node})
 }
 
 // convertStepConditions converts the sleeps and events that a durable task waits for. It compiles the expressions last,
@@ -373,11 +454,22 @@ func (s *durableStream) convertChildren(
 	return specs, s.prepareChildren(ctx, s.tenant, specs...)
 }
 
+// lastResult returns the highest Order of a result that the worker can have received, or nil if that isn't known.
+func (s *durableStream) lastResult(i *invocation) *int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !i.beganHere || !s.cfg.Backend.View().Has(feature.ParallelSteps) {
+		return nil
+	}
+	return new(i.lastSent)
+}
+
 func (s *durableStream) addChildren(i *invocation, r *compatv1.DurableTaskRequest) {
-	res, ok := s.propose(i, r, "start child runs of", func(ctx context.Context) (*limpetv1.Command, error) {
+	lastResult := s.lastResult(i)
+	ids, ok := s.propose(i, r, "start child runs of", func(ctx context.Context) (*limpetv1.Command, error) {
 		specs, err := s.convertChildren(ctx, i, r.GetTriggerRuns().GetTriggerOpts())
 		return &limpetv1.Command{Kind: &limpetv1.Command_AddChildren{AddChildren: &limpetv1.AddChildren{
-			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Runs: specs,
+			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Runs: specs, LastResult: lastResult,
 		}}}, err
 	})
 	if !ok {
@@ -386,21 +478,19 @@ func (s *durableStream) addChildren(i *invocation, r *compatv1.DurableTaskReques
 	ack := &compatv1.DurableTaskEventTriggerRunsAckResponse{
 		DurableTaskExternalId: string(i.task), InvocationCount: i.attempt + 1,
 	}
-	for k := 0; k+2 < len(res.IDs); k += 3 {
-		branch, node := parseStepNumber(res.IDs[k]), parseStepNumber(res.IDs[k+1])
+	var steps []stepPosition
+	for k := 0; k+2 < len(ids); k += 3 {
+		branch, node := parseStepNumber(ids[k]), parseStepNumber(ids[k+1])
+		steps = append(steps, stepPosition{branch, node})
 		ack.RunEntries = append(ack.RunEntries, &compatv1.DurableTaskRunAckEntry{
-			BranchId: branch, NodeId: node, WorkflowRunExternalId: res.IDs[k+2],
+			BranchId: branch, NodeId: node, WorkflowRunExternalId: ids[k+2],
 		})
 	}
-	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_TriggerRunsAck{TriggerRunsAck: ack}})
-	for _, e := range ack.GetRunEntries() {
-		s.markAnswered(i, e.GetBranchId(), e.GetNodeId())
-	}
-	s.sendResults(i.task)
+	s.sendAnswer(i, &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_TriggerRunsAck{TriggerRunsAck: ack}}, steps...)
 }
 
 func (s *durableStream) addMemo(i *invocation, r *compatv1.DurableTaskRequest) {
-	res, ok := s.propose(i, r, "remember a value in", func(context.Context) (*limpetv1.Command, error) {
+	ids, ok := s.propose(i, r, "remember a value in", func(context.Context) (*limpetv1.Command, error) {
 		key := r.GetMemo().GetKey()
 		if len(key) > maxMemoKey {
 			return nil, refusal.New(fsm.CodeInvalid, "key", itoa(len(key))+" bytes", cause.Because(cause.MemoKeyTooLong, itoa(maxMemoKey)))
@@ -412,7 +502,7 @@ func (s *durableStream) addMemo(i *invocation, r *compatv1.DurableTaskRequest) {
 	if !ok {
 		return
 	}
-	ref := i.ref(parseStepNumber(res.IDs[0]), parseStepNumber(res.IDs[1]))
+	ref := i.ref(parseStepNumber(ids[0]), parseStepNumber(ids[1]))
 	ack := &compatv1.DurableTaskEventMemoAckResponse{Ref: ref}
 	step, found := s.cfg.Backend.View().DurableStep(i.task, ref.GetBranchId(), ref.GetNodeId())
 	if found && step.State == state.StepDone {
@@ -428,6 +518,11 @@ func (s *durableStream) addMemo(i *invocation, r *compatv1.DurableTaskRequest) {
 
 func (s *durableStream) setMemo(i *invocation, r *compatv1.DurableTaskRequest) {
 	ref, value := r.GetCompleteMemo().GetRef(), r.GetCompleteMemo().GetPayload()
+	if ref.GetNodeId() > maxStepPosition {
+		// The step is a placeholder of a trial.
+		s.sendCompletion(&compatv1.DurableTaskEventLogEntryCompletedResponse{Ref: ref})
+		return
+	}
 	if _, ok := s.propose(i, r, "remember a value in", func(context.Context) (*limpetv1.Command, error) {
 		if maxSize := s.cfg.MaxMessage - memoAnswerSize; len(value) > maxSize {
 			// Later attempts must be able to receive the value.
@@ -457,21 +552,30 @@ func (s *durableStream) isEvicting(i *invocation) bool {
 	return i.evicting
 }
 
-// evict takes a waiting task away from its worker. After the answer, the worker stops the function of the task.
+// evictCommand returns the command that takes an attempt away from its worker. reason is a text for the task's history.
+func (s *durableStream) evictCommand(i *invocation, reason string) *limpetv1.Command {
+	view := s.cfg.Backend.View()
+	c := &limpetv1.EvictTask{TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Reason: reason}
+	if l, ok := view.DurableLog(i.task); ok {
+		c.EndedSteps = l.Ended
+	}
+	c.Unsure, c.UnawaitedSteps = s.mayLackResult(view, i)
+	if !view.Has(feature.DurableHolds) {
+		c.UnawaitedSteps = nil
+	}
+	return &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: c}}
+}
+
+// evict takes a waiting task away from its worker. After the answer, the worker stops the function of the task. It evicts
+// no other task until then, and reads no other kind of answer. So an attempt that is already over gets the same answer.
 func (s *durableStream) evict(i *invocation, r *compatv1.DurableTaskRequest) {
 	s.setEvicting(i, true)
-	if _, ok := s.propose(i, r, "evict", func(context.Context) (*limpetv1.Command, error) {
-		endedSteps := int64(0)
-		if l, ok := s.cfg.Backend.View().DurableLog(i.task); ok {
-			endedSteps = l.Ended
-		}
-		return &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: &limpetv1.EvictTask{
-			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt,
-			EndedSteps: endedSteps, Unsure: s.mayLackResult(i),
-			Reason: request.CleanReason(r.GetEvictInvocation().GetReason()),
-		}}}, nil
-	}); !ok {
+	_, err := s.submit(i, r, "evict", 0, func(context.Context) (*limpetv1.Command, error) {
+		return s.evictCommand(i, request.CleanReason(r.GetEvictInvocation().GetReason())), nil
+	})
+	if no, ok := errors.AsType[*fsm.Refusal](err); err != nil && (!ok || !isOver(no) && no.Code != fsm.CodeNotFound) {
 		s.setEvicting(i, false)
+		s.sendError(i.ref(0, 0), err)
 		return
 	}
 	s.forget(i)

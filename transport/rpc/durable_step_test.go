@@ -53,7 +53,7 @@ func (w *durableWorker) wantStepError(r *compatv1.DurableTaskRequest, kind compa
 }
 
 // SDKs have their own error for non-determinism, so other refusals must not have this type.
-func TestRefusedStepIsOrdinaryErrorAndTakesNoPosition(t *testing.T) {
+func TestInvalidStepIsOrdinaryErrorAndTakesNoPosition(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_GO)
 		a, long := w.startTask(), strings.Repeat("x", 1025)
@@ -77,7 +77,6 @@ func TestRefusedStepIsOrdinaryErrorAndTakesNoPosition(t *testing.T) {
 			{"wait_for_conditions.user_event_conditions[0].base.or_group_id", event(&compatv1.UserEventMatchCondition{UserEventKey: "e", Base: &compatv1.BaseMatchCondition{OrGroupId: long}})},
 			{"trigger_opts", childrenFrame(a)},
 			{"trigger_opts", childrenFrame(a, slices.Repeat([]*compatv1.TriggerWorkflowRequest{{Name: "child"}}, 4097)...)},
-			{"name", childrenFrame(a, triggerRequest("nowhere", "{}"))},
 		} {
 			w.wantStepError(c.frame, ordinaryError, c.field)
 		}
@@ -112,7 +111,7 @@ func TestChangedStepIsReportedAsNondeterminism(t *testing.T) {
 func TestValueOfMemoMustFitIntoAnswer(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		const limit, largest = 4096, 4096 - 1024
-		w := newDurableWorkerIn(t, transporttest.New(t, transporttest.Config{MaxMessage: limit}), compat.SDKS_GO)
+		w := newDurableWorkerWith(t, transporttest.New(t, transporttest.Config{MaxMessage: limit}), 0, ownSDK())
 		a := w.startTask()
 		w.send(memoFrame(a, "k"))
 		w.wantFrames("memo 1")

@@ -44,6 +44,16 @@ func newDurableWorkerIn(tb testing.TB, cluster *transporttest.Cluster, sdk compa
 
 func newDurableWorkerAt(tb testing.TB, cluster *transporttest.Cluster, node int, sdk compat.SDKS) *durableWorker {
 	tb.Helper()
+	return newDurableWorkerWith(tb, cluster, node, &compat.RuntimeInfo{Language: new(sdk)})
+}
+
+// ownSDK describes Limpet's Go SDK.
+func ownSDK() *compat.RuntimeInfo {
+	return &compat.RuntimeInfo{Language: new(compat.SDKS_GO), SdkVersion: new(limpetv1.OwnSDKVersion)}
+}
+
+func newDurableWorkerWith(tb testing.TB, cluster *transporttest.Cluster, node int, sdk *compat.RuntimeInfo) *durableWorker {
+	tb.Helper()
 	client := cluster.Nodes[node].Client(tb)
 	r := oneTaskWorkflow("agent")
 	r.Tasks[0].IsDurable, r.Tasks[0].Timeout = true, "24h"
@@ -51,7 +61,7 @@ func newDurableWorkerAt(tb testing.TB, cluster *transporttest.Cluster, node int,
 	client.PutWorkflow(tb, oneTaskWorkflow("child"))
 	in := workerRequest("agent:agent", "child:child")
 	in.SlotConfig["durable"] = 10
-	in.RuntimeInfo = &compat.RuntimeInfo{Language: new(sdk)}
+	in.RuntimeInfo = sdk
 	w := &durableWorker{t: tb, cluster: cluster, client: client, id: client.Register(tb, in)}
 	w.tasks = client.ListenWithContext(longContext(tb), tb, w.id)
 	w.connect()
@@ -111,7 +121,7 @@ func (w *durableWorker) next() *compatv1.DurableTaskResponse {
 	return w.frames.Next(w.t)
 }
 
-func (w *durableWorker) sleep(a *compat.AssignedAction, length string) *compatv1.DurableEventLogEntryRef {
+func (w *durableWorker) sendSleep(a *compat.AssignedAction, length string) {
 	w.t.Helper()
 	w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_WaitFor{WaitFor: &compatv1.DurableTaskWaitForRequest{
 		InvocationCount: a.GetDurableTaskInvocationCount(), DurableTaskExternalId: a.GetTaskRunExternalId(),
@@ -119,6 +129,11 @@ func (w *durableWorker) sleep(a *compat.AssignedAction, length string) *compatv1
 			Base: &compatv1.BaseMatchCondition{ReadableDataKey: "sleep", OrGroupId: "g"}, SleepFor: length,
 		}}},
 	}}})
+}
+
+func (w *durableWorker) sleep(a *compat.AssignedAction, length string) *compatv1.DurableEventLogEntryRef {
+	w.t.Helper()
+	w.sendSleep(a, length)
 	r := w.next()
 	if r.GetWaitForAck() == nil {
 		w.t.Fatalf("the wait is answered with %v, want its position", r)
@@ -148,7 +163,7 @@ func TestDurableTaskIsEvictedAndRestored(t *testing.T) {
 		if b.GetDurableTaskInvocationCount() != 2 || b.GetRetryCount() != 0 || b.GetAdditionalMetadata() != `{"limpet.resumed":"warm"}` {
 			t.Errorf("after the sleep, the worker gets %v, want invocation 2 without a retry, on the same worker", b)
 		}
-		w.sleep(b, "1h")
+		w.askForResult(w.sleep(b, "1h"))
 		done := w.next().GetEntryCompleted()
 		if want := `{"CREATE":{"sleep":[{"sleep_duration":"1h"}]}}`; string(done.GetPayload()) != want || done.GetRef().GetInvocationCount() != 2 {
 			t.Errorf("the sleep returns %v, want %s", done, want)
@@ -328,7 +343,7 @@ func TestReceivedResultIsNotRepeatedAfterReconnect(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_PYTHON)
 		a := w.startTask()
 		for step := int64(1); step <= received; step++ {
-			w.sleep(a, "0s")
+			w.askForResult(w.sleep(a, "0s"))
 			if got := w.next().GetEntryCompleted().GetRef().GetNodeId(); got != step {
 				t.Fatalf("the worker gets the result of step %d, want %d", got, step)
 			}
