@@ -40,18 +40,30 @@ func (m *Machine) putChunks(c *limpetv1.PutChunks) (Result, *Refusal) {
 	for _, p := range c.GetChunks() {
 		t := s.MustTaskRun(state.TaskRunID(p.GetTaskRunId()))
 		x := &state.Chunk{Task: t.ID, Run: t.Run, Attempt: t.Attempt, Index: p.GetIndex(), Wall: p.GetWall(), Message: p.GetMessage()}
-		if x.Index < 0 {
-			x.Index = s.NextChunk(t)
+		add := m.addChunk
+		if m.continuesStreams(t) {
+			add = m.addDurableChunk
 		}
-		if s.HasChunk(x) {
-			continue
-		}
-		if !s.AddChunk(x) {
+		if !add(t, x) {
 			return Result{}, refuse(CodeExhausted, "message", string(t.ID), cause.NoRoomForOutput, itoa(state.MaxLineBytes), itoa(state.MaxAllLineBytes))
 		}
-		m.addRunChangedEffect(t)
 	}
 	return Result{}, nil
+}
+
+// addChunk adds a chunk to its stream, unless the stream has one with this index. It returns false if there is no room.
+func (m *Machine) addChunk(t *state.TaskRun, x *state.Chunk) bool {
+	if x.Index < 0 {
+		x.Index = m.st.NextChunk(t)
+	}
+	if _, ok := m.st.Chunk(t.ID, x.Attempt, x.Index); ok {
+		return true
+	}
+	room := m.st.AddChunk(x)
+	if room {
+		m.addRunChangedEffect(t)
+	}
+	return room
 }
 
 // findOutputTask returns the task run that has sent a log line or a chunk. i is the index of the line or chunk in the

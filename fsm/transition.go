@@ -401,6 +401,7 @@ func (m *Machine) resetTaskRun(t *state.TaskRun, why taskevent.Event) {
 	}
 	// Conditions of the last attempt may still wait for the leader's evaluation.
 	s.DeleteCases(t.ID)
+	m.closeStream(t)
 	// A durable task continues with the child runs in its log.
 	if m.hasDurableLog(t) {
 		m.prepareStepsForReplay(t)

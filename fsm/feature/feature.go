@@ -133,6 +133,8 @@ var (
 
 	// ChildKeyCollisions refuses the child run of a durable task if another run holds its idempotency key.
 	ChildKeyCollisions = Feature{7, "collisions of idempotency keys in steps"}
+	// ContinuedStreams makes later attempts of a durable task continue its streamed output, instead of repeating it.
+	ContinuedStreams = Feature{7, "streamed output that continues in later attempts"}
 	// ScheduleOnLost makes the runs of a schedule get the policy for lost workers from its metadata.
 	ScheduleOnLost = Feature{7, "on_lost policies of schedules"}
 	// EventPriority makes events store their priority, so that a replay keeps it.

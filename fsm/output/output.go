@@ -44,10 +44,28 @@ func (l *Line) Key() string { return fmt.Sprintf("%s/%016x", l.Task, uint64(l.Se
 type Chunk struct {
 	Task    ids.TaskRun
 	Run     ids.Run
-	Attempt int32 // a retry starts a new stream
-	Index   int64 // position in the stream of the attempt; starts at 0
+	Attempt int32 // the attempt that has begun the stream
+	Index   int64 // position in the stream; starts at 0
 	Wall    int64
 	Message []byte
+
+	// The following fields are only for durable tasks, whose later attempts continue a stream.
+
+	// AddedBy is the attempt that has sent the chunk first, and SentBy is the latest attempt that has sent it.
+	AddedBy, SentBy int32
+	// Steps and EndedSteps count the steps of the task when the chunk was added.
+	Steps      int32
+	EndedSteps int64
+	// Hidden means that subscribers don't get the chunk, because they have it from the previous stream.
+	Hidden bool
+	// Closed means that no later attempt continues the stream, because the task was replayed after this chunk.
+	Closed bool
+}
+
+// BeginsPassage reports whether the task has waited between the chunk before and x: a step has begun, and a step has
+// ended. One of the two is not enough, because a step can overtake a chunk, and other branches end steps at any time.
+func (x *Chunk) BeginsPassage(before *Chunk) bool {
+	return x.Steps > before.Steps && x.EndedSteps > before.EndedSteps
 }
 
 // Fields implements codec.Object.
@@ -58,6 +76,12 @@ func (x *Chunk) Fields(c *codec.Codec) {
 	codec.Num(c, 4, &x.Wall)
 	codec.Raw(c, 5, &x.Message)
 	codec.Num(c, 6, &x.Attempt)
+	codec.Num(c, 7, &x.AddedBy)
+	codec.Num(c, 8, &x.SentBy)
+	codec.Num(c, 9, &x.Steps)
+	codec.Num(c, 10, &x.EndedSteps)
+	codec.Flag(c, 11, &x.Hidden)
+	codec.Flag(c, 12, &x.Closed)
 }
 
 // Key returns a key that sorts the chunks of a task run by attempt, and then by their position in the stream.

@@ -12,28 +12,59 @@ const (
 	MaxAllLineBytes = 1 << 30
 )
 
+// HasRoomForOutput reports whether a run can store more bytes of log lines and streamed output.
+func (v View) HasRoomForOutput(run RunID, more int) bool {
+	n, _ := tablesOf(v).outputBytesOfRuns.Get(run)
+	return n+more <= MaxLineBytes && tablesOf(v).outputBytes+more <= MaxAllLineBytes
+}
+
 // reserveOutput adds the size of a log line or of a chunk of streamed output to the output of its run. If there is no
 // room, it returns false and adds nothing.
 func (s *State) reserveOutput(run RunID, cost int) bool {
-	n, _ := tablesOf(s.View).outputBytesOfRuns.Get(run)
-	if n+cost > MaxLineBytes || tablesOf(s.View).outputBytes+cost > MaxAllLineBytes {
-		return false
+	room := s.HasRoomForOutput(run, cost)
+	if room {
+		s.countOutput(run, cost)
 	}
-	tablesOf(s.View).outputBytesOfRuns.Set(run, n+cost)
-	tablesOf(s.View).outputBytes += cost
-	return true
+	return room
+}
+
+func (s *State) countOutput(run RunID, more int) {
+	n, _ := tablesOf(s.View).outputBytesOfRuns.Get(run)
+	tablesOf(s.View).outputBytesOfRuns.Set(run, n+more)
+	tablesOf(s.View).outputBytes += more
+}
+
+// LastChunk returns the last chunk of the latest stream of a task run, or nil.
+func (v View) LastChunk(t TaskRunID) (last *Chunk) {
+	tablesOf(v).chunks.Descend(string(t)+"/~", func(_ string, x *Chunk) bool {
+		if x.Task == t {
+			last = x
+		}
+		return false
+	})
+	return last
 }
 
 // NextChunk returns the index for the next chunk that the current attempt of a task run streams.
 func (v View) NextChunk(t *TaskRun) int64 {
-	next := int64(0)
-	tablesOf(v).chunks.Descend(string(t.ID)+"/~", func(_ string, x *Chunk) bool {
-		if x.Task == t.ID && x.Attempt == t.Attempt {
-			next = x.Index + 1
+	if x := v.LastChunk(t.ID); x != nil && x.Attempt == t.Attempt {
+		return x.Index + 1
+	}
+	return 0
+}
+
+// ContinuesStream reports whether the attempt that has added x has also sent all stored chunks before x. Until then, it
+// may turn out that its text differs, and that x belongs to a new stream.
+func (v View) ContinuesStream(x *Chunk) bool {
+	for before := range v.Chunks(x.Task, x.Attempt, 0) {
+		if x.AddedBy <= x.Attempt || before.Index >= x.Index {
+			break
 		}
-		return false
-	})
-	return next
+		if before.SentBy < x.AddedBy {
+			return false
+		}
+	}
+	return true
 }
 
 func (s *State) deleteOutput(t TaskRunID) {
@@ -92,10 +123,18 @@ func (s *State) AddLine(l *LogLine) bool {
 	return room
 }
 
-// HasChunk reports whether the state contains a chunk of streamed output with the same task run, attempt and index.
-func (v View) HasChunk(x *Chunk) bool {
-	_, had := tablesOf(v).chunks.Get(x.Key())
-	return had
+// Chunk returns the chunk at an index in the stream that an attempt of a task run has begun.
+func (v View) Chunk(t TaskRunID, attempt int32, index int64) (*Chunk, bool) {
+	return tablesOf(v).chunks.Get((&Chunk{Task: t, Attempt: attempt, Index: index}).Key())
+}
+
+// ReplaceChunk replaces a stored chunk with one that has the same position and message.
+func (s *State) ReplaceChunk(x *Chunk) { tablesOf(s.View).chunks.Set(x.Key(), x) }
+
+// DeleteChunk deletes a stored chunk.
+func (s *State) DeleteChunk(x *Chunk) {
+	tablesOf(s.View).chunks.Delete(x.Key())
+	s.countOutput(x.Run, -x.Cost())
 }
 
 // AddChunk stores a chunk of streamed output. It returns false if there is no room.

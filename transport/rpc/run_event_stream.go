@@ -39,9 +39,9 @@ var ErrMissedChanges = errors.New("this stream missed changes of runs, because i
 type eventStream = grpc.ServerStreamingServer[compat.WorkflowEvent]
 
 // SubscribeToWorkflowEvents reports the progress of one run, or of all runs with a given metadata entry: starts and
-// ends of tasks, and the chunks that the tasks stream. The chunks of a task arrive in the order of their indexes. The
-// first events of a run include everything that has already happened in it. The stream of a single run ends when the
-// run ends.
+// ends of tasks, and the chunks that the tasks stream. The chunks of a task arrive in the order of their indexes. An
+// index that doesn't grow means that the task streams its text again. The first events of a run include everything that
+// has already happened in it. The stream of a single run ends when the run ends.
 func (d *dispatcherService) SubscribeToWorkflowEvents(r *compat.SubscribeToWorkflowEventsRequest, stream eventStream) error {
 	ctx := stream.Context()
 	t, err := call.Tenant(ctx)
@@ -123,7 +123,8 @@ type runProgress struct {
 // taskProgress stores which events of a task run the stream has already sent.
 type taskProgress struct {
 	startedAttempt, endedAttempt int32 // number of the last reported attempt, plus one; 0 if there is none
-	streamedAttempt              int32 // attempt whose chunks are being sent
+	streamedAttempt              int32 // attempt that has begun the stream whose chunks are being sent
+	addedBy                      int32 // latest attempt of a durable task that has added one of the sent chunks
 	nextIndex                    int64 // index of the next chunk to send
 	chunkMissingSince            time.Time
 }
@@ -225,9 +226,10 @@ func (f *eventSubscription) sendTaskChanges(view state.View, run *state.Run, t *
 	}
 	for c := range view.Chunks(t.ID, progress.streamedAttempt, progress.nextIndex) {
 		if c.Attempt > progress.streamedAttempt {
-			progress.streamedAttempt, progress.nextIndex = c.Attempt, 0 // a retry streams its chunks from the beginning
+			progress.streamedAttempt, progress.nextIndex = c.Attempt, 0 // a new stream begins
 		}
-		if c.Index > progress.nextIndex && !run.Status.Final() {
+		isEarly := c.Index > progress.nextIndex || c.AddedBy > progress.addedBy && !view.ContinuesStream(c)
+		if isEarly && !run.Status.Final() {
 			if progress.chunkMissingSince.IsZero() {
 				progress.chunkMissingSince = time.Now()
 			}
@@ -236,6 +238,10 @@ func (f *eventSubscription) sendTaskChanges(view state.View, run *state.Run, t *
 			}
 		}
 		progress.nextIndex, progress.chunkMissingSince = c.Index+1, time.Time{}
+		progress.addedBy = max(progress.addedBy, c.AddedBy)
+		if c.Hidden {
+			continue
+		}
 		if err := cpubudget.YieldIfLarge(f.ctx, len(c.Message)); err != nil {
 			return err
 		}
