@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -20,6 +22,9 @@ import (
 // minRememberedAssignments is the minimum number of assignments that the worker remembers to detect repeated
 // ones. A node repeats an assignment soon after the worker has reconnected.
 const minRememberedAssignments = 50_000
+
+// alwaysAcceptedReport is the size in bytes of an output or error that every node reads, whatever its max-message is.
+const alwaysAcceptedReport = 64 << 10
 
 // assignmentKey identifies one assignment of an attempt. The worker must return the proof in its reports. After a
 // restore from a backup, the cluster can assign the same attempt number again, but with another proof. The worker then
@@ -157,9 +162,27 @@ func (w *Worker) report(a *compat.AssignedAction, kind compat.StepActionEventTyp
 	}
 	err := w.client.call(w.reportContext, "report "+kind.String(), func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		_, err := compat.NewDispatcherClient(conn).SendStepActionEvent(ctx, e)
+		if status.Code(err) == codes.ResourceExhausted && len(e.GetEventPayload()) > alwaysAcceptedReport {
+			// Nodes don't refuse reports because of load, so gRPC has refused the size, and the node hasn't seen the report.
+			shortenReport(e, status.Convert(err).Message())
+			_, err = compat.NewDispatcherClient(conn).SendStepActionEvent(ctx, e)
+		}
 		return err
 	})
 	if err != nil {
 		w.log.Warn("failed to report the state of a task", "kind", kind, "task_run", a.GetTaskRunExternalId(), "attempt", a.GetRetryCount(), "error", err)
 	}
+}
+
+// shortenReport changes a report that is too large to be sent, so that the attempt fails at once and not by its timeout.
+// why is the error from gRPC, which names the limit.
+func shortenReport(e *compat.StepActionEvent, why string) {
+	text := e.GetEventPayload()
+	if e.GetEventType() != compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED {
+		e.EventPayload = fmt.Sprintf("%s (cut off: the error has %d bytes)", input.Cut(text, alwaysAcceptedReport/2), len(text))
+		return
+	}
+	e.EventType, e.ShouldNotRetry = compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, new(true)
+	e.EventPayload = fmt.Sprintf("the task completed, but its output of %d bytes is too large (%s); "+
+		"store large data elsewhere and return a reference to it", len(text), why)
 }

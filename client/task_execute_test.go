@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/testing/protocmp"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -203,6 +205,34 @@ func TestOutputThatCannotBeEncodedIsNotRetried(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// A node can't read a report far above its message limit, so it can't fail the task itself.
+func TestReportThatIsTooLargeFailsTheAttempt(t *testing.T) {
+	large := strings.Repeat("x", 1<<20)
+	for name, failure := range map[string]error{"output": nil, "error": errors.New(large)} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				w := newFakeCluster(t)
+				w.answer = func(c fakeCall, _ any) error {
+					if proto.Size(c.request) > len(large) {
+						return status.Error(codes.ResourceExhausted, "message larger than max")
+					}
+					return nil
+				}
+				task := limpet.NewStandaloneTask(w.client, "x", func(limpet.Context, testInput) (any, error) { return []string{large}, failure })
+				stream, stop := w.startWorker(t, limpet.WithWorkflows(task))
+				stream.send(newAssignment("x:x", 0))
+				got := slices.DeleteFunc(w.takeReports()[failedEvent], func(e *compat.StepActionEvent) bool { return proto.Size(e) > len(large) })
+				if len(got) != 1 || !strings.Contains(got[0].GetEventPayload(), "10485") || got[0].GetShouldNotRetry() != (failure == nil) {
+					t.Errorf("got %d accepted failures, want one that names the size, and forbids retries only for an output", len(got))
+				}
+				if err := stop(); err != nil {
+					t.Error(err)
+				}
+			})
+		})
+	}
 }
 
 // Otherwise, each short task would need the time of two calls.

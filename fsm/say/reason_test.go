@@ -146,10 +146,11 @@ func TestReasonTexts(t *testing.T) {
 func TestTextsFromUsersAreKept(t *testing.T) {
 	timeout := cause.ExecutionTimeout.Because("5s")
 	dead := cause.Because(cause.NodeDead, "n1")
+	timeoutText := say.Reason(timeout)
 	for _, c := range []struct{ got, want string }{
 		{say.End(cause.TaskFailed, "boom", nil), "boom"},
 		{say.End(cause.TaskFailed, "", nil), "the task failed without an error message"},
-		{say.End(cause.ExecutionTimeout, "", &timeout), "TIMED_OUT: Task exceeded timeout of 5s"},
+		{say.End(cause.ExecutionTimeout, "", &timeout), timeoutText},
 		{say.End(cause.ExecutionTimeout, "as an older version said it", nil), "as an older version said it"},
 		{say.End(cause.EndNone, "", nil), ""},
 		{say.End(cause.NotNeeded, "", nil), ""},
@@ -159,7 +160,7 @@ func TestTextsFromUsersAreKept(t *testing.T) {
 		{say.Lease((&state.Lease{Cause: cause.NodeGone, Reason: "as an older version said it"}).Because()), "as an older version said it"},
 		{say.Lease((&state.Lease{Cause: cause.NodeGone, Why: &dead}).Because()), "node n1 is dead"},
 		{say.AuditReason("for the upgrade", nil), "for the upgrade"},
-		{say.AuditReason("", &timeout), "TIMED_OUT: Task exceeded timeout of 5s"},
+		{say.AuditReason("", &timeout), timeoutText},
 	} {
 		if c.got != c.want {
 			t.Errorf("got %q, want %q", c.got, c.want)

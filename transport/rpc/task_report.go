@@ -271,7 +271,8 @@ func (d *dispatcherService) completionCommand(t state.TenantID, rep report) fsm.
 	output, err := input.JSON("output", []byte(rep.payload))
 	if n := len(rep.payload); n > d.cfg.MaxMessage {
 		d.cfg.Metrics.Oversized.Inc()
-		err = fmt.Errorf("the output of the task has %d bytes, but the limit is %d bytes", n, d.cfg.MaxMessage)
+		err = fmt.Errorf("the output of the task has %d bytes, but the limit is %d bytes (max-message); "+
+			"store large data elsewhere and return a reference to it", n, d.cfg.MaxMessage)
 	}
 	if err != nil {
 		return failureCommand(t, rep, "the task completed, but its output cannot be used: "+err.Error(), true)
