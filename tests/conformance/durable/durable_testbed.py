@@ -81,7 +81,7 @@ class Worker:
     def __init__(self, testbed: Testbed, name: str, command: list[str], missing_steps: set[str]) -> None:
         self.testbed, self.name, self.missing_steps = testbed, name, missing_steps
         self._state = testbed.directory / f"{name}-state"
-        path = testbed.directory / f"{name}.jsonl"
+        self.journal_path = path = testbed.directory / f"{name}.jsonl"
         path.touch()
         self._file, self._lock = path.open(), threading.Lock()
         self._records: dict[str, list[Record]] = defaultdict(list)

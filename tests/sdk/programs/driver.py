@@ -37,6 +37,7 @@ COMMANDS = {
 }
 STARTED = "worker"  # the tag of the line that a worker writes to the journal when it has loaded its SDK
 STARTS_PER_SECOND = 2.5
+MANY_RUNS = 80  # with more unfinished runs, programs start more slowly, so that a busy machine can catch up
 # These times are in seconds.
 FAULTS_AFTER_LAST_START = 8
 STOP_PATIENCE = 10  # a worker is killed if it still runs this long after SIGTERM
@@ -80,11 +81,14 @@ class Trial:
         self.unsent = {node.id: list(zip(node.delays, node.event_values())) for node in self.nodes}
         self.delays_begin: dict[int, float] = {}  # for each node, the time from which its delays count
         self.run = self.task = ""
+        self.entries: list[Entry] = []
         self.faults: list[tuple[str, str]] = []
         self.diagnosis = ""
 
     def journal(self) -> list[Entry]:
-        return [Entry(**{name: value for name, value in line.items() if name != "tag"}) for line in self.worker.records(self.tag)]
+        for line in self.worker.records(self.tag)[len(self.entries) :]:
+            self.entries.append(Entry(**{name: value for name, value in line.items() if name != "tag"}))
+        return self.entries
 
     def play(self, progress: Progress) -> None:
         output = None
@@ -164,7 +168,7 @@ class Trial:
             f"repeat it: make durable-programs SDK={sdk} SEED={self.program.seed} COUNT=1 TIMES=30",
             *(f"{code}: {text}" for code, text in self.faults),
             *(f"{count} attempts raised {error}" for error, count in errors.items()),
-            f"journal: the tag {self.tag} in {self.testbed.directory}/{self.worker.name}.jsonl",
+            f"journal: the tag {self.tag} in {self.worker.journal_path}",
             *f"{self.program}\n{self.diagnosis}".splitlines(),
         ]
         return "\n    ".join([f"BROKEN  {sdk}, seed {self.program.seed}: {self.faults[0][0]}", *lines])
@@ -180,6 +184,10 @@ def restart_repeatedly(worker: Worker, dice: random.Random, stopped: threading.E
             worker.stop_and_start(STOP_PATIENCE)
         until(f"the worker {worker.name} to return", 180, lambda: len(worker.records(STARTED)) > known or interrupted.is_set(), 0.5)
         count += 1
+        # On a busy machine, the worker needs long to connect. Without this wait, it might never get to work.
+        size = worker.journal_path.stat().st_size
+        while worker.journal_path.stat().st_size == size and not stopped.is_set():
+            pause(0.5)
     return count
 
 
@@ -198,7 +206,7 @@ def test_sdk(sdk: str, programs: list[Program], directory: Path) -> bool:
         plays = []
         for trial in trials:
             plays.append(pool.submit(trial.play, progress))
-            pause(1 / STARTS_PER_SECOND)
+            pause(1 / STARTS_PER_SECOND if sum(not play.done() for play in plays) < MANY_RUNS else 3)
         pause(FAULTS_AFTER_LAST_START)
         stopped.set()
         killer.stop()
