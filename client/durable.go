@@ -133,7 +133,7 @@ func addDurableTask[In, Out any](w *workflow, name string, fn func(DurableContex
 // default is [DefaultEvictAfter].
 //
 // The worker evicts waiting tasks earlier if they use all its durable slots, if their execution timeout is almost over, or
-// if the worker stops. With 0, it evicts the task only if the worker stops.
+// if the worker stops. With 0, the task is evicted only if the worker stops or drains.
 func WithEvictAfter(d time.Duration) TaskOption {
 	return taskOption(func(w *workflow, t *compatv1.CreateTaskOpts) {
 		own := w.durableTasks[t.GetAction()]

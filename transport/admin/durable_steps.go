@@ -112,6 +112,9 @@ func stepInfo(v state.View, t *state.TaskRun, l *state.DurableLog, x *state.Dura
 		Error: say.End(x.Cause, x.Error, x.Why),
 	}
 	out.Status = [...]string{state.StepOpen: "OPEN", state.StepDone: "DONE", state.StepFailed: "FAILED", state.StepWithdrawn: "WITHDRAWN"}[x.State]
+	if x.State == state.StepWithdrawn {
+		out.EndedMs = out.GetStartedMs()
+	}
 	if no := x.Refusal(); no != nil {
 		out.Error = no.Error()
 	}

@@ -5,6 +5,10 @@ import type { WaitingGroup } from './types';
 const labels: Record<string, string> = {
   PARENTS_PENDING: 'Waiting for parents',
   CONDITIONS_PENDING: 'Waiting for event or time',
+  CODE_CHANGED: 'Held, code has changed',
+  STEP_NOT_REPEATED: 'Step not repeated',
+  STEP_WAITS_FOR_ROOM: 'No room for next step',
+  STEPS_INTERRUPTED: 'Interrupted by worker',
   WORKFLOW_PAUSED: 'Workflow paused',
   RETRY_BACKOFF: 'Waiting to retry',
   WORKER_SUSPECT: 'Worker not connected',
