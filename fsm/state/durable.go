@@ -133,8 +133,8 @@ type DurableStep struct {
 	Node   int64 // position in the branch, from 1
 	Kind   StepKind
 	State  StepState
-	// Unawaited is true if an attempt was evicted without having asked for the result, while later results waited for it.
-	Unawaited bool
+	// Unasked counts the attempts that were evicted without having asked for the result, up to [SurelyUnasked].
+	Unasked uint8
 	// Attempt is the latest attempt that has taken the step, or -1.
 	Attempt int32
 	// Key identifies a memo, the workflow and the input of a child run, or a wait whose conditions aren't stored. Name is
@@ -166,6 +166,10 @@ type DurableStep struct {
 	// Refused is set if the step has failed before it began. Why is the reason. Such a step has no Order.
 	Refused *StepRefusal
 }
+
+// SurelyUnasked is the value of [DurableStep.Unasked] from which the task is taken not to await the step. A single eviction
+// can have crossed the request.
+const SurelyUnasked = 2
 
 // StepRefusal contains the fields of the refusal of a step, except for its reason.
 type StepRefusal struct {
@@ -216,7 +220,7 @@ func (x *DurableStep) Fields(c *codec.Codec) {
 	codec.Num(c, 19, &x.NextOrder)
 	codec.Opt(c, 20, &x.Refused)
 	codec.Num(c, 21, &x.ChildIndex)
-	codec.Flag(c, 22, &x.Unawaited)
+	codec.Num(c, 22, &x.Unasked)
 }
 
 // StepResult is the value of a memo, or the output of one task of a child run.

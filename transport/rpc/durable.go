@@ -106,6 +106,7 @@ type durableStream struct {
 	// asksForResults is true if the worker sends its open waits again and again. Other workers must receive each result
 	// unasked.
 	asksForResults bool
+	lag            askLag
 }
 
 // longLock is a mutex whose holder can wait for the worker or for a permit. It is a channel with a capacity of 1,

@@ -23,8 +23,9 @@ import (
 //   - A result waits until the attempt has repeated all steps that the task took before this result existed. The task took
 //     them without the result then, so it will do that again, however slow it is.
 //   - The SDKs for Python and TypeScript hold back all later results if they get one that the task doesn't await. So they
-//     get a result only when they ask for it, which they do right after the answer to the step. Later results pass it only
-//     when the worker's own frames show that it won't ask; see hasPassed.
+//     get a result only when they ask for it, which they do right after the answer to the step. TypeScript always asks. Python doesn't for a
+//     child run that nobody awaits. Later results pass such a step only when the worker's own frames show that it won't
+//     ask; see hasPassed.
 const (
 	// askDelay is how long a request for a result can be on its way. Within this time after a result, a request for it
 	// doesn't mean that the result was lost.
@@ -34,6 +35,10 @@ const (
 	passSpan = 4 * time.Second
 	// unawaitedDelay is how long later results wait for a step that an earlier attempt has not awaited.
 	unawaitedDelay = askDelay / 2
+	// Both times grow by lagFactor times the longest time that the worker has needed to ask within the last lagMemory. So
+	// they also suffice if frames wait for seconds on an overloaded machine.
+	lagFactor = 4
+	lagMemory = time.Minute
 	// maxStepPosition is the highest position that a stored step can have, and the start of the ranks of answers.
 	maxStepPosition = 1 << 14
 	// sureAfter is the time after which a worker has received a result, if its stream is still open. If this is wrong,
@@ -69,6 +74,7 @@ type invocation struct {
 	// firstList is when the first list of awaited results arrived after the latest answer, and passedAt is when a list
 	// arrived at least passSpan later. Both can be zero.
 	firstList, passedAt time.Time
+	lag                 *askLag // of the stream
 	// hasStepped is true after the attempt's first step on this stream. beganHere is true if that was the first step of the
 	// task. Then the attempt has no results from another stream.
 	hasStepped, beganHere bool
@@ -84,6 +90,26 @@ type invocation struct {
 	again map[stepPosition]struct{}
 	// unconfirmed contains the steps whose results may have to be repeated, because the task has shown no reaction.
 	unconfirmed []stepPosition
+}
+
+// askLag is the longest recent time between an answer and the request for its result. The stream's mu protects it.
+type askLag struct {
+	longest    time.Duration
+	measuredAt time.Time
+}
+
+func (l *askLag) record(lag time.Duration) {
+	if lag >= l.longest || time.Since(l.measuredAt) > lagMemory {
+		l.longest, l.measuredAt = lag, time.Now()
+	}
+}
+
+// margin returns how much longer than usual a request can be on its way.
+func (l *askLag) margin() time.Duration {
+	if time.Since(l.measuredAt) > lagMemory {
+		return 0
+	}
+	return lagFactor * l.longest
 }
 
 type queuedFrame struct {
@@ -126,12 +152,12 @@ func (s *durableStream) invocationOf(t state.TaskRunID, attempt int32) *invocati
 	if i != nil && i.attempt >= attempt {
 		if i.attempt > attempt {
 			// A frame of an old invocation must not disturb the current one.
-			i = &invocation{task: t, attempt: attempt, steps: map[stepPosition]*stepDelivery{}}
+			i = &invocation{task: t, attempt: attempt, steps: map[stepPosition]*stepDelivery{}, lag: &s.lag}
 		}
 		s.mu.Unlock()
 		return i
 	}
-	i = &invocation{task: t, attempt: attempt, steps: map[stepPosition]*stepDelivery{}}
+	i = &invocation{task: t, attempt: attempt, steps: map[stepPosition]*stepDelivery{}, lag: &s.lag}
 	s.tasks[t] = i
 	s.mu.Unlock()
 	if taskRun, ok := s.cfg.Backend.View().TaskRun(t); ok {
@@ -266,12 +292,15 @@ func (s *durableStream) markAsked(key taskAttempt, steps []stepPosition) bool {
 		if d.sent.IsZero() && !d.asked || !d.sent.IsZero() && time.Since(d.sent) > askDelay {
 			i.sendAgain(at)
 		}
+		if !d.asked && !d.answered.IsZero() {
+			s.lag.record(time.Since(i.lastAnswered))
+		}
 		d.asked, i.lastAsked = true, max(i.lastAsked, d.rank)
 	}
 	switch {
 	case i.firstList.IsZero():
 		i.firstList = time.Now()
-	case i.passedAt.IsZero() && time.Since(i.firstList) >= passSpan:
+	case i.passedAt.IsZero() && time.Since(i.firstList) >= passSpan+s.lag.margin():
 		i.passedAt = time.Now()
 	}
 	return true
@@ -456,7 +485,7 @@ func (i *invocation) checkResult(step *state.DurableStep, w *state.Worker) (send
 		// The answer to the step must come first.
 		return false, true
 	case asksForEach(w):
-		return false, !i.hasPassed(step, d)
+		return false, !i.hasPassed(step, d, w)
 	}
 	i.markSent(at)
 	return true, false
@@ -464,15 +493,17 @@ func (i *invocation) checkResult(step *state.DurableStep, w *state.Worker) (send
 
 // hasPassed reports whether the function has continued after the answer to a step, without asking for its result. The
 // caller must hold the stream's mu.
-func (i *invocation) hasPassed(step *state.DurableStep, d *stepDelivery) bool {
+func (i *invocation) hasPassed(step *state.DurableStep, d *stepDelivery, w *state.Worker) bool {
 	switch {
 	case d.rank < i.lastAsked:
 		return true
-	case step.Unawaited && time.Since(i.lastAnswered) >= unawaitedDelay:
+	case len(i.frames) > 0 && !i.evicting, !d.answered.IsZero() && hasSDK(w, compat.SDKS_TYPESCRIPT):
+		return false
+	case step.Unasked >= state.SurelyUnasked && time.Since(i.lastAnswered) >= unawaitedDelay+i.lag.margin():
 		return true
 	}
 	// A worker that was blocked sends its list before it reads the answer, and its request right after that.
-	return !i.passedAt.IsZero() && time.Since(i.passedAt) >= askDelay && len(i.frames) == 0
+	return !i.passedAt.IsZero() && time.Since(i.passedAt) >= askDelay+i.lag.margin()
 }
 
 // sendAgain makes dueResults check the result of a step again, as if it had not been sent. The caller must hold the
@@ -535,8 +566,8 @@ func hasSDK(w *state.Worker, language compat.SDKS) bool {
 	return w != nil && strings.EqualFold(w.SDK, language.String())
 }
 
-// mayLackResult reports whether the worker may not have received the result of a step that has ended. unawaited contains
-// the positions of the steps for which it isn't known yet whether the worker will ask.
+// mayLackResult reports whether the worker may not have received the result of a step that has ended. unawaited has
+// the meaning of the field unawaited_steps of the command EvictTask.
 func (s *durableStream) mayLackResult(view state.View, i *invocation) (mayLack bool, unawaited []int64) {
 	l, ok := view.DurableLog(i.task)
 	if !ok {
@@ -553,10 +584,17 @@ func (s *durableStream) mayLackResult(view state.View, i *invocation) (mayLack b
 			continue
 		}
 		d := i.delivery(stepPosition{step.Branch, step.Node})
-		switch {
-		case asksForEach(w) && !d.asked:
-			if step.Order > i.handled && !i.hasPassed(step, d) {
-				mayLack, unawaited = true, append(unawaited, step.Node)
+		switch isUnasked := asksForEach(w) && !d.asked; {
+		case isUnasked && (d.rank < i.lastAsked || d.answered.IsZero() && i.hasPassed(step, d, w)):
+			// The task has the result, or doesn't wait for it.
+		case isUnasked && hasSDK(w, compat.SDKS_TYPESCRIPT):
+			mayLack = true
+		case isUnasked && i.hasPassed(step, d, w):
+			unawaited = append(unawaited, step.Node, step.Node)
+		case isUnasked:
+			mayLack = mayLack || step.Unasked == 0
+			if !d.answered.IsZero() {
+				unawaited = append(unawaited, step.Node)
 			}
 		case d.sent.IsZero(), time.Since(d.sent) < sureAfter && i.lastStepBefore(d.sent):
 			mayLack = true

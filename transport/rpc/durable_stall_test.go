@@ -124,16 +124,40 @@ func TestResultPassesChildThatTwoListsLeaveOut(t *testing.T) {
 
 // With a short ttl, no attempt would stay long enough for two lists.
 func TestResultPassesChildThatEvictedAttemptLeftOut(t *testing.T) {
-	testkit.Within(t, 4*time.Second, func(t *testing.T) {
+	testkit.Within(t, 8*time.Second, func(t *testing.T) {
 		w, child := newDurableWorker(t, compat.SDKS_PYTHON), newChild()
 		a := w.raceWithChild(child)
-		w.evict(a)
-		a = w.resume(a)
-		w.askForResult(w.sleep(a, "1m"))
-		w.send(childrenFrame(a, child))
-		w.wantFrames("children 2")
+		for range state.SurelyUnasked {
+			time.Sleep(2 * time.Second)
+			w.wantFrames()
+			w.evict(a)
+			a = w.resume(a)
+			w.askForResult(w.sleep(a, "1m"))
+			w.send(childrenFrame(a, child))
+			w.wantFrames("children 2")
+		}
 		w.wantFrameAfter(time.Second/2, "result 1")
 	})
+}
+
+// On an overloaded machine, lists from before the answer keep arriving for seconds.
+func TestResultPassesNoStepWhoseRequestIsLate(t *testing.T) {
+	for sdk, lag := range map[compat.SDKS]time.Duration{compat.SDKS_PYTHON: 5 * time.Second, compat.SDKS_TYPESCRIPT: 0} {
+		testkit.Within(t, 30*time.Second, func(t *testing.T) {
+			w := newDurableWorker(t, sdk)
+			earlier := w.sleep(w.startTask(), "1h")
+			time.Sleep(lag)
+			w.askForResult(earlier)
+			a := w.raceWithChild(newChild())
+			for range 20 {
+				w.askForResult(stepRef(a, 1))
+				time.Sleep(time.Second)
+			}
+			w.wantFrames()
+			w.askForResult(stepRef(a, 2))
+			w.wantFrames("result 2", "result 1")
+		})
+	}
 }
 
 func TestEvictionOfEndedAttemptGetsItsAnswer(t *testing.T) {

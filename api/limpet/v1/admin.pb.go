@@ -3676,7 +3676,7 @@ type StepInfo struct {
 	Replaced bool `protobuf:"varint,5,opt,name=replaced,proto3" json:"replaced,omitempty"`
 	// WAIT, RUN or MEMO.
 	Kind string `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
-	// OPEN, DONE or FAILED.
+	// OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew.
 	Status string `protobuf:"bytes,7,opt,name=status,proto3" json:"status,omitempty"`
 	// What the step does, for example: sleep 1h0m0s or event "approved".
 	Text string `protobuf:"bytes,8,opt,name=text,proto3" json:"text,omitempty"`

@@ -8225,7 +8225,8 @@ type EvictTask struct {
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Set if the node stops the attempt because it can't take its next step. The task tries again after a pause.
 	Hold *Why `protobuf:"bytes,7,opt,name=hold,proto3" json:"hold,omitempty"`
-	// Positions of ended steps whose results the worker hasn't asked for, so that later results had to wait.
+	// Positions of ended steps whose results the worker hasn't asked for. A position stands twice if the node is sure
+	// that no request was on its way.
 	UnawaitedSteps []int64 `protobuf:"varint,8,rep,packed,name=unawaited_steps,json=unawaitedSteps,proto3" json:"unawaited_steps,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

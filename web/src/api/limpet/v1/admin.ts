@@ -610,7 +610,7 @@ export interface StepInfo {
   replaced: boolean;
   /** WAIT, RUN or MEMO. */
   kind: string;
-  /** OPEN, DONE or FAILED. */
+  /** OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. */
   status: string;
   /** What the step does, for example: sleep 1h0m0s or event "approved". */
   text: string;

@@ -1341,8 +1341,13 @@ export interface AddChildren {
   tenantId: string;
   taskRunId: string;
   attempt: number;
-  /** If one of the runs is refused, none is started. */
+  /**
+   * If one of the runs is refused, none is started. If only some of them have room, these start, and the result has no
+   * IDs. The caller must then send the command again, with another request ID.
+   */
   runs: RunSpec[];
+  /** If it is set, the attempt has received no result of a step with a higher order. */
+  lastResult?: string | undefined;
 }
 
 /** AddMemo makes a durable task remember a value. The IDs of the result are the branch and the node of the step. */
@@ -1377,6 +1382,15 @@ export interface EvictTask {
   /** True if the worker may not have received the result of an ended step. Then the task is queued again at once too. */
   unsure: boolean;
   reason: string;
+  /** Set if the node stops the attempt because it can't take its next step. The task tries again after a pause. */
+  hold?:
+    | Why
+    | undefined;
+  /**
+   * Positions of ended steps whose results the worker hasn't asked for. A position stands twice if the node is sure
+   * that no request was on its way.
+   */
+  unawaitedSteps: string[];
 }
 
 /** RestoreTask queues an evicted task, although none of its steps has ended. */
