@@ -202,6 +202,13 @@ func isRetryable(err error) bool {
 	}
 }
 
+// isStreamBreak reports whether a long stream that ended with err should be opened again. Load balancers end streams
+// with other codes than nodes do: gRPC reports most resets of a stream as Internal, and most HTTP errors as Unknown or
+// Internal.
+func isStreamBreak(err error) bool {
+	return isRetryable(err) || status.Code(err) == codes.Internal || status.Code(err) == codes.Unknown
+}
+
 // backoff waits between attempts, for at most maxPause. The method wait returns false if ctx is done.
 type backoff struct{ nodes.Backoff }
 

@@ -65,7 +65,7 @@ func (p *proxy) forwardAssignments(stream grpc.ServerStream, method string) erro
 		case status.Code(err) == codes.FailedPrecondition:
 			p.markFenced(incarnation)
 			return err
-		case !isRetryable(err):
+		case !isStreamBreak(err):
 			return err
 		case p.isUnsubscribed(l.worker):
 			return status.Error(codes.Unavailable, "the worker has left the cluster")

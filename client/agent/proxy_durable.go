@@ -114,7 +114,7 @@ func (p *proxy) forwardSteps(program grpc.ServerStream) error {
 		if err = s.forwardFromNode(ctx, conn, program, &b); ctx.Err() != nil {
 			break
 		}
-		if !isRetryable(err) {
+		if !isStreamBreak(err) {
 			return err
 		}
 		p.log.Debug("stream of durable tasks failed, connecting to another node", "node", conn.Addr, "error", status.Convert(err).Message())

@@ -167,10 +167,14 @@ func TestStepStreamMovesToOtherNode(t *testing.T) {
 
 // Three SDKs never open the stream again if it ends with Canceled. A message that no node accepts must not be repeated.
 func TestErrorsThatEndStepStream(t *testing.T) {
-	testkit.Within(t, (1+2+4)*firstPause, func(t *testing.T) {
+	testkit.Within(t, (1+2+4+8+16)*firstPause, func(t *testing.T) {
 		b := newTestBed(t)
 		program := b.openSteps(t)
-		for i, err := range []error{nil, nodetest.UnavailableError(), status.Error(codes.Canceled, ""), status.Error(codes.ResourceExhausted, "too large")} {
+		for i, err := range []error{
+			nil, nodetest.UnavailableError(), status.Error(codes.Canceled, ""),
+			status.Error(codes.Internal, "a load balancer has reset the stream"), status.Error(codes.Unknown, "HTTP status 408"),
+			status.Error(codes.ResourceExhausted, "too large"),
+		} {
 			b.nodes[i%2].StepStream(t).End(err)
 		}
 		if _, err := program.Recv(); status.Code(err) != codes.ResourceExhausted {

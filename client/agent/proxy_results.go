@@ -47,7 +47,7 @@ func (p *proxy) forwardResults(stream grpc.ServerStream, method string) error {
 		switch {
 		case stream.Context().Err() != nil:
 			return stream.Context().Err()
-		case err == nil, !isRetryable(err):
+		case err == nil, !isStreamBreak(err):
 			return err
 		case w.isDone():
 			return nil
