@@ -44,6 +44,7 @@ func (m *Machine) ContinueAfterRestore(by RestoreOptions) {
 	if s.SetLevel(max(s.Level(), by.Level)); s.Has(feature.Schedules) && !before {
 		m.declareAllTriggers()
 	}
+	m.forgetStepStreams()
 	var live []*state.Worker
 	var held []state.TaskRunID
 	for w := range s.Workers() {

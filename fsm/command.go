@@ -223,6 +223,9 @@ func FeatureOf(c Command) feature.Feature {
 		slices.ContainsFunc(c.GetPushEvents().GetEvents(), func(e *limpetv1.Event) bool { return restarts(e.GetOnLost()) }) {
 		return feature.RestartOnLost
 	}
+	if c.GetAttachSession().GetSteps() || c.GetDetachSession().GetSteps() {
+		return feature.StepStreams
+	}
 	return TraitsOf(c).Needs
 }
 

@@ -87,6 +87,10 @@ func (m *Machine) handleWorkerTimer(w *state.Worker, at state.Instant) {
 		m.st.SetWorker(&n)
 		return
 	}
+	if w.Steps.EvictAt == at {
+		m.evictAfterClosedSteps(w)
+		return
+	}
 	n.DrainBy, n.Drained = 0, true
 	if n.Lease.State == state.LeaseLost {
 		m.st.SetWorker(&n)

@@ -33,10 +33,11 @@ func (o objection) reason() cause.Reason {
 
 // These checks, and checkPin, decide whether a worker can run a task. Assignments, the scheduler, pins, and the
 // explanations for waiting task runs all use them. An objection from permanentChecks applies even if the worker is
-// idle. An objection from temporaryChecks disappears when the worker has free slots, a live lease or another mode.
+// idle. An objection from temporaryChecks disappears when the worker has free slots, a live lease, another mode
+// or an open stream of steps.
 var (
-	permanentChecks = [...]func(candidate) objection{checkAction, checkLabels, checkTotalSlots} //nolint:gochecknoglobals // a table that is never changed
-	temporaryChecks = [...]func(candidate) objection{checkLease, checkMode, checkFreeSlots}     //nolint:gochecknoglobals // a table that is never changed
+	permanentChecks = [...]func(candidate) objection{checkAction, checkLabels, checkTotalSlots}              //nolint:gochecknoglobals // a table that is never changed
+	temporaryChecks = [...]func(candidate) objection{checkLease, checkMode, checkStepStream, checkFreeSlots} //nolint:gochecknoglobals // a table that is never changed
 )
 
 // These constants are the indexes of the checks in the type objections.
@@ -46,6 +47,7 @@ const (
 	totalSlotsIndex
 	leaseIndex
 	modeIndex
+	stepStreamIndex
 	freeSlotsIndex
 	pinIndex
 	numChecks
@@ -99,6 +101,15 @@ func checkMode(c candidate) objection {
 		if p, ok := c.view.Pin(c.run.ID); !ok || p.Worker != w.ID || p.Strategy != definition.StrategyHard {
 			return objection{code: cause.WorkerDraining}
 		}
+	}
+	return objection{}
+}
+
+// checkStepStream returns an objection if the task is durable and couldn't take a step. Without a live lease, the
+// objection would only distract from the lease.
+func checkStepStream(c candidate) objection {
+	if c.worker.Steps.Closed && c.task.Durable && c.worker.Lease.State == state.LeaseLive {
+		return objection{code: cause.StepStreamClosed}
 	}
 	return objection{}
 }
@@ -229,11 +240,11 @@ func Objections(v state.View, w *state.Worker, t *state.TaskRun) (out []cause.Re
 	return out
 }
 
-// UnavailableReasons returns the reasons why a worker accepts no new task runs at all.
+// UnavailableReasons returns the reasons why a worker accepts no new task runs at all, or no durable ones.
 func UnavailableReasons(v state.View, w *state.Worker) (out []cause.Reason) {
-	all := collectObjections(candidate{view: v, worker: w, task: &definition.Task{}, run: &state.Run{}})
+	all := collectObjections(candidate{view: v, worker: w, task: &definition.Task{Durable: true}, run: &state.Run{}})
 	all.describeEndedLease(w)
-	for _, o := range []objection{all[leaseIndex], all[modeIndex]} {
+	for _, o := range []objection{all[leaseIndex], all[modeIndex], all[stepStreamIndex]} {
 		if o.code != "" {
 			out = append(out, o.reason())
 		}

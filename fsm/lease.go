@@ -100,6 +100,9 @@ func (m *Machine) attachSession(c *limpetv1.AttachSession) (Result, *Refusal) {
 	if !ok {
 		return Result{}, refuseUnknownWorker("worker_id", c.GetWorkerId())
 	}
+	if c.GetSteps() {
+		return m.openStepStream(w, c)
+	}
 	if refusal := CheckStream(w, newCaller(c)); refusal != nil {
 		return Result{}, refusal
 	}
@@ -125,6 +128,9 @@ func (m *Machine) attachSession(c *limpetv1.AttachSession) (Result, *Refusal) {
 
 func (m *Machine) detachSession(c *limpetv1.DetachSession) (Result, *Refusal) {
 	w, ok := m.st.Worker(state.WorkerID(c.GetWorkerId()))
+	if ok && c.GetSteps() {
+		return m.detachStepStream(w, state.SessionID(c.GetSession())), nil
+	}
 	if !ok || string(w.Lease.Session) != c.GetSession() || w.Lease.State != state.LeaseLive {
 		return Result{Ignored: true}, nil
 	}
@@ -133,6 +139,7 @@ func (m *Machine) detachSession(c *limpetv1.DetachSession) (Result, *Refusal) {
 }
 
 func (m *Machine) suspectSessions(c *limpetv1.SuspectSessions) (Result, *Refusal) {
+	m.closeStepStreamsAt(state.NodeID(c.GetNode()), c.GetKeepPrefix())
 	var found []*state.Worker
 	for w := range m.st.Workers() {
 		isKept := c.GetKeepPrefix() != "" && strings.HasPrefix(string(w.Lease.Session), c.GetKeepPrefix())

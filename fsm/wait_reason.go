@@ -264,6 +264,9 @@ func pinReasons(v state.View, t *state.TaskRun, p *state.Pin) (out []cause.Reaso
 	if code, ok := pinnedWorkerModeReasons[against[modeIndex].code]; ok {
 		add(code)
 	}
+	if against[stepStreamIndex].code != "" {
+		add(cause.PinStepStreamClosed, formatDuration(v.Now().Sub(w.Steps.ClosedAt)))
+	}
 	if against[freeSlotsIndex].code != "" {
 		add(cause.PinWorkerFull)
 	}
@@ -341,11 +344,12 @@ func GroupWorkers(workers []*state.Worker) []WorkerGroup {
 		lease   state.LeaseState
 		mode    state.Mode
 		drained bool
+		noSteps bool
 	}
 	out := []WorkerGroup{}
 	at, last, i := map[kind]int{}, kind{}, -1 // never iterated, because the order of a map is random
 	for _, w := range workers {
-		if k := (kind{w.Profile(), w.Lease.State, w.Mode, w.Drained}); i < 0 || k != last { // neighbouring workers are often in the same group, which saves a lookup
+		if k := (kind{w.Profile(), w.Lease.State, w.Mode, w.Drained, w.Steps.Closed}); i < 0 || k != last { // neighbouring workers are often in the same group, which saves a lookup
 			place, known := at[k]
 			if !known {
 				place = len(out)
@@ -381,6 +385,8 @@ type workerCounts struct {
 	// These numbers count the workers with the action that lack a required label, or that have too few slots even when
 	// idle. They include workers that are not connected.
 	withoutLabels, tooSmall int
+	// withoutSteps counts the workers that would be available if their streams of steps were open.
+	withoutSteps int
 	// missingLabel is a required label that an available worker lacks. missingLabelWorker is the ID of this worker.
 	missingLabel       string
 	missingLabelWorker state.WorkerID
@@ -407,6 +413,10 @@ func (s *workerCounts) countWorkers(c candidate, version *state.Version, alike [
 		s.withoutLabels += count
 	}
 	if against[leaseIndex].code != "" || against[modeIndex].code != "" {
+		return
+	}
+	if against[stepStreamIndex].code != "" {
+		s.withoutSteps += count
 		return
 	}
 	s.available += count
@@ -472,7 +482,8 @@ func unpinnedReasons(v state.View, t *state.TaskRun, workers []WorkerGroup) (out
 	}
 	action := c.task.Action
 	add(s.withAction == 0, cause.NoWorkerRegistered, action)
-	add(s.withAction > 0 && s.available == 0, cause.NoWorkerAlive, itoa(s.withAction), action)
+	add(s.withoutSteps > 0 && s.available == 0, cause.NoStepStream, itoa(s.withoutSteps), action)
+	add(s.withAction > 0 && s.available+s.withoutSteps == 0, cause.NoWorkerAlive, itoa(s.withAction), action)
 	add(s.available > 0 && s.withLabels == 0, cause.LabelsUnmet, itoa(s.available), action, s.missingLabel)
 	add(s.withLabels > 0 && s.largeEnough == 0, cause.SlotCostTooBig, itoa(s.withLabels))
 	if s.largeEnough > 0 && version.Sticky == definition.StrategyHard {

@@ -100,6 +100,9 @@ func (Explainer) Worker(v state.View, w *state.Worker) *limpetv1.Explanation {
 		switch why.Code { //nolint:exhaustive // the others need no evidence
 		case cause.LeaseNotLive, cause.WorkerStopped:
 			x.Evidence = append(x.Evidence, leaseFact(v, w))
+		case cause.StepStreamClosed:
+			closedFor := v.Now().Sub(w.Steps.ClosedAt).Round(time.Second)
+			x.Evidence = []string{"its stream to " + string(w.Steps.Node) + " ended " + closedFor.String() + " ago"}
 		case cause.SlotsTaken:
 			x.Evidence = slotHolders(v, w)
 		}

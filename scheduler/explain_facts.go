@@ -27,6 +27,10 @@ func factsForReason(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []stri
 		return reasonTexts(why)
 	case cause.DispatchedNotStarted.Name():
 		return []string{fmt.Sprintf("sent to %s %s ago", workerName(v.View, t.Worker), ageText(v.View, t.AssignedWall))}
+	case cause.StepStreamClosed.Name():
+		if why.Code == cause.NoStepStream {
+			return workerFacts(v, t, false)
+		}
 	case cause.NoWorkerRegistered.Name():
 		return similarActions(v, t)
 	case cause.NoWorkerAlive.Name(), cause.SlotsFull.Name(), cause.LabelsUnmet.Name(), cause.SlotCostTooBig.Name():

@@ -146,27 +146,31 @@ func (c *checker) checkLeases(
 ) (cmds []fsm.Command, suspects []probeCandidate) {
 	// absentNodes records whether each node is absent, for the nodes checked so far.
 	absentNodes := map[state.NodeID]bool{}
+	checkNode := func(node state.NodeID) (isAbsent bool) {
+		isAbsent, isChecked := absentNodes[node]
+		if isChecked {
+			return isAbsent
+		}
+		code, isAbsent := c.isAbsent(node, gossip.NodeState(node), now)
+		absentNodes[node] = isAbsent
+		if isAbsent && now.Sub(c.suspectProposedAt[node]) >= proposeRetryPause {
+			c.suspectProposedAt[node] = now
+			cmds = append(cmds, newSuspectSessionsCommand(node, code, ""))
+		}
+		return isAbsent
+	}
 	for w := range workers {
 		lease := c.trackLease(w, now)
 		if w.Lease.State == state.LeaseLost {
 			continue
 		}
-		if w.Lease.State == state.LeaseLive {
-			node := w.Lease.Node
-			isAbsent, isChecked := absentNodes[node]
-			if !isChecked {
-				var code cause.Code
-				code, isAbsent = c.isAbsent(node, gossip.NodeState(node), now)
-				absentNodes[node] = isAbsent
-				if isAbsent && now.Sub(c.suspectProposedAt[node]) >= proposeRetryPause {
-					c.suspectProposedAt[node] = now
-					cmds = append(cmds, newSuspectSessionsCommand(node, code, ""))
-				}
-			}
-			if isAbsent {
-				// The proposed command records that the worker's session has ended.
-				continue
-			}
+		// The worker's two streams can lead to different nodes.
+		if w.Steps.IsOpenAt(w.Steps.Node) {
+			checkNode(w.Steps.Node)
+		}
+		if w.Lease.State == state.LeaseLive && checkNode(w.Lease.Node) {
+			// The proposed command records that the worker's session has ended.
+			continue
 		}
 		heardAt := c.lastHeartbeat(w.ID)
 		if c.shouldProbe(w, lease, heardAt, now, gossip) {

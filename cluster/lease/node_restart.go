@@ -54,6 +54,9 @@ func hasOldSession(node RestartedNode) bool {
 		if isConnectedHere && !strings.HasPrefix(string(w.Lease.Session), node.Incarnation()) {
 			return true
 		}
+		if w.Steps.IsOpenAt(node.Name()) && !strings.HasPrefix(string(w.Steps.Session), node.Incarnation()) {
+			return true
+		}
 	}
 	return false
 }

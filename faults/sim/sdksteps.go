@@ -82,6 +82,10 @@ func (in *workerProcess) receiveSteps() {
 		var r *compatv1.DurableTaskResponse
 		r, err = stream.Recv()
 		s.mu.Lock()
+		if r.GetRegisterWorker() != nil && s.stream == stream { // the frame only keeps the stream alive
+			s.mu.Unlock()
+			continue
+		}
 		if s.stream, s.hangUp = stream, hangUp; err != nil {
 			s.stream = nil
 		}

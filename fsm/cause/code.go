@@ -53,6 +53,8 @@ const (
 	WorkerPaused   Code = "WORKER_PAUSED"
 	WorkerDraining Code = "WORKER_DRAINING"
 	SlotsTaken     Code = "SLOTS_TAKEN"
+
+	StepStreamClosed Code = "STEP_STREAM_CLOSED"
 )
 
 // Reasons why a task run waits.
@@ -105,6 +107,9 @@ const (
 	PinWorkerFull      Code = "PIN_WORKER_FULL"
 	BehindInQueue      Code = "BEHIND_IN_QUEUE"
 	NextInLine         Code = "BEHIND_IN_QUEUE/NEXT"
+
+	PinStepStreamClosed Code = "STEP_STREAM_CLOSED/PIN"
+	NoStepStream        Code = "STEP_STREAM_CLOSED/ALL"
 
 	NoWorkerRegistered  Code = "NO_WORKER_REGISTERED"
 	NoWorkerAlive       Code = "NO_WORKER_ALIVE"

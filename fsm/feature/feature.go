@@ -158,6 +158,8 @@ var (
 	EvictedParents = Feature{7, "on_lost policies of evicted parents"}
 	// LossesSinceProgress counts the lost workers of a durable task only since its latest progress.
 	LossesSinceProgress = Feature{7, "lost workers since the latest step"}
+	// StepStreams makes the state record whether a worker's stream for the steps of durable tasks is open.
+	StepStreams = Feature{7, "records of the streams of steps"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

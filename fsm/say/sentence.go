@@ -38,6 +38,10 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.WorkerDraining: {text: "accepts no new runs because it is draining"},
 	cause.SlotsTaken:     {text: "has no free slot"},
 
+	cause.StepStreamClosed:    {text: "accepts no durable tasks because its stream of steps is closed"},
+	cause.PinStepStreamClosed: {text: pinnedToWorkerText + ", whose stream of steps has been closed for {5}; restart the worker if it does not open the stream again"},
+	cause.NoStepStream:        {text: "{1 live worker has|live workers have} the action {2q}, but no open stream of steps; restart workers that do not open it again"},
+
 	cause.NotWaiting:           {text: "is not waiting"},
 	cause.ParentsPending:       {text: "waits for {1 unfinished parent task}"},
 	cause.FailurePending:       {text: "runs only if another task fails; {1 other task is|other tasks are} still unfinished"},

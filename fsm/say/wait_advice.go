@@ -247,6 +247,12 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		Blocked, "the worker is draining and accepts only tasks of HARD runs that are pinned to it", "somebody resumes the worker", solvingCommand("limpet worker resume {worker}"),
 		"The worker accepts no new runs, so that it can be stopped. `limpet worker get` shows its unfinished runs.",
 	},
+	cause.StepStreamClosed: {
+		Blocked, "the worker accepts no durable tasks because its stream of steps is closed", "the worker opens the stream again, or is restarted", diagnosticCommand("limpet worker get {worker}"),
+		"Durable tasks send their steps through a stream of their own. SDKs open it again about three seconds after a break. If it stays closed, restart the worker: Hatchet's SDKs for Python, Go and Ruby give up after a proxy has cancelled the stream. Under `limpet agent`, the stream stays open.",
+	},
+	cause.PinStepStreamClosed: {Blocked, pinnedToText + ", whose stream of steps has been closed for {5}", "the worker opens the stream again, or is restarted", diagnosticCommand(getPinnedWorkerCommand), ""},
+	cause.NoStepStream:        {Blocked, "{1 live worker has|live workers have} the action {2q}, but no open stream of steps", "a worker opens the stream again, or is restarted", diagnosticCommand(workersCommand), ""},
 	cause.SlotsTaken: {
 		Wait, "all slots of the worker are in use", "a task on the worker finishes", diagnosticCommand("limpet worker get {worker}"),
 		"The worker runs as many tasks as its slots allow.",

@@ -60,6 +60,7 @@ type Worker struct {
 	Labels  []Label            // sorted by key
 	Mode    Mode
 	Lease   Lease
+	Steps   StepStream
 
 	SDK             string
 	SDKVersion      string
@@ -109,6 +110,22 @@ type Worker struct {
 	unsharedMark *unsharedMark
 }
 
+// StepStream describes the latest stream through which a worker has sent the steps of its durable tasks. It is zero if
+// the process has opened none yet, or if it repeats its steps after a break. fsm/step_stream.go has the rules.
+type StepStream struct {
+	Node    NodeID
+	Session SessionID
+	Closed  bool
+	// ClosedAt is when the stream ended. At EvictAt, the durable tasks leave the worker. EvictAt is 0 if the stream is
+	// open, or if that has happened.
+	ClosedAt, EvictAt Instant
+}
+
+// IsOpenAt reports whether the stream is open at a node.
+func (s *StepStream) IsOpenAt(node NodeID) bool {
+	return s.Session != "" && !s.Closed && s.Node == node
+}
+
 // Fields implements codec.Object.
 func (w *Worker) Fields(c *codec.Codec) {
 	codec.Str(c, 1, &w.ID)
@@ -140,6 +157,11 @@ func (w *Worker) Fields(c *codec.Codec) {
 	codec.Flag(c, 27, &w.Paused)
 	codec.Str(c, 28, &w.Token)
 	codec.Subs(c, 29, &w.Past)
+	codec.Str(c, 30, &w.Steps.Node)
+	codec.Str(c, 31, &w.Steps.Session)
+	codec.Flag(c, 32, &w.Steps.Closed)
+	codec.Num(c, 33, &w.Steps.ClosedAt)
+	codec.Num(c, 34, &w.Steps.EvictAt)
 }
 
 // EndOwnMode ends a mode that the worker's process has set itself, or a drain that is over. If an operator had paused
@@ -273,6 +295,9 @@ func (w *Worker) nextTimer() Instant {
 	at := w.QuietUntil
 	if w.Mode == ModeDraining && !w.Drained && w.DrainBy != 0 && (at == 0 || w.DrainBy < at) {
 		at = w.DrainBy
+	}
+	if w.Steps.EvictAt != 0 && (at == 0 || w.Steps.EvictAt < at) {
+		at = w.Steps.EvictAt
 	}
 	return at
 }

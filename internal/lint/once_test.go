@@ -25,7 +25,7 @@ var restrictedCalls = []struct {
 	{"HasAction", "scheduler", nil, "use fsm.RejectReason or fsm.CanRun: checks of workers belong into fsm/eligible.go"},
 	{
 		"ProposeWithin", "transport",
-		[]string{"transport/call/wait_for_leader.go", "transport/session/session.go"},
+		[]string{"transport/call/wait_for_leader.go", "transport/session/session.go", "transport/session/step_session.go"},
 		"use transport/call, which adds the request id",
 	},
 	{"Barrier", "transport", []string{"transport/call/wait_for_leader.go"}, "use transport/call to read the state"},

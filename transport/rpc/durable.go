@@ -40,6 +40,7 @@ const isolationPatience = 15 * time.Second
 // A step is a wait, a group of child runs or a memo. The worker gets an answer when the cluster has stored the step,
 // and a result when the step has ended, which can be days later. Steps and results are in the state. The stream only
 // records what it has sent (see invocation), so a worker can continue on a new stream at any node.
+// durable_break.go deals with the frames that a worker loses between two streams.
 //
 // Three kinds of goroutines serve a stream:
 //
@@ -107,6 +108,8 @@ type durableStream struct {
 	// unasked.
 	asksForResults bool
 	lag            askLag
+
+	life streamLife // has its own lock (durable_break.go)
 }
 
 // longLock is a mutex whose holder can wait for the worker or for a permit. It is a channel with a capacity of 1,
@@ -133,6 +136,7 @@ func (d *durableService) DurableTask(
 		durableService: d, ctx: ctx, tenant: tenant, changes: d.cfg.Hub.WatchChanges(), stream: stream,
 		sending: make(longLock, 1), delivering: make(longLock, 1),
 		slots: make(chan struct{}, maxQueuedFrames), tasks: map[state.TaskRunID]*invocation{},
+		life: streamLife{recording: make(longLock, 1)},
 	}
 	defer func() {
 		cancel()
@@ -142,6 +146,7 @@ func (d *durableService) DurableTask(
 		s.working.Wait()
 		s.ending.Wait()
 		s.changes.Close()
+		s.recordEnd()
 	}()
 	ended := make(chan error, 1)
 	// The goroutine ends with the stream, whose context is cancelled when the method returns.
@@ -155,6 +160,8 @@ func (d *durableService) DurableTask(
 func (s *durableStream) run(signal *session.EndSignal, ended <-chan error) error {
 	ticker := time.NewTicker(durableCheckInterval)
 	defer ticker.Stop()
+	keepAlive := time.NewTicker(keepAliveInterval)
+	defer keepAlive.Stop()
 	mustEnd := signal.Done()
 	var isolatedAt time.Time
 	for {
@@ -164,7 +171,10 @@ func (s *durableStream) run(signal *session.EndSignal, ended <-chan error) error
 			case err == nil:
 				mustEnd = newSignal.Done()
 				isolatedAt = time.Time{}
-			case s.cfg.Hub.IsStopped(), time.Since(isolatedAt) > isolationPatience:
+			case s.cfg.Hub.IsStopped():
+				s.handOver()
+				return err
+			case time.Since(isolatedAt) > isolationPatience:
 				return err
 			}
 		}
@@ -186,6 +196,9 @@ func (s *durableStream) run(signal *session.EndSignal, ended <-chan error) error
 		case <-ticker.C:
 			s.findTasks()
 			s.sendDelayedResults()
+			s.checkLife()
+		case <-keepAlive.C:
+			s.sendKeepAlive()
 		}
 	}
 }
@@ -201,8 +214,10 @@ func (s *durableStream) receive() error {
 			return err
 		}
 		s.handling.Lock()
-		if err = s.ctx.Err(); err == nil {
-			err = s.handle(r)
+		if err = s.ctx.Err(); err == nil && s.admit(r) {
+			if err = s.handle(r); err == nil && r.GetRegisterWorker() != nil {
+				s.recordStart(state.WorkerID(r.GetRegisterWorker().GetWorkerId()))
+			}
 		}
 		s.handling.Unlock()
 		if err != nil {

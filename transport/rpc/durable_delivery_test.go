@@ -349,8 +349,10 @@ func TestResultsFollowWorkerFromNodeToNode(t *testing.T) {
 					if w.connectTo(node); sdk == compat.SDKS_PYTHON {
 						w.wantFrames()
 						w.askForResult(refs...)
+						w.wantFrames("evicted 1", "evicted 1", "result 1", "result 1") // the worker may have asked for evictions
+					} else {
+						w.wantFrames("result 1", "result 1")
 					}
-					w.wantFrames("result 1", "result 1")
 					w.cluster.Advance(time.Second)
 					w.wantFrames("result 2", "result 2")
 					for _, a := range tasks {

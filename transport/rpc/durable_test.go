@@ -89,7 +89,16 @@ func (w *durableWorker) connect() {
 	if w.steps, err = w.client.Durable.DurableTask(longContext(w.t)); err != nil {
 		w.t.Fatal(err)
 	}
-	w.frames = transporttest.NewInbox(w.steps.Recv)
+	steps, isRegistered := w.steps, false
+	w.frames = transporttest.NewInbox(func() (*compatv1.DurableTaskResponse, error) {
+		for { // skips the frames that keep the stream alive
+			r, err := steps.Recv()
+			if r.GetRegisterWorker() == nil || !isRegistered {
+				isRegistered = true
+				return r, err
+			}
+		}
+	})
 	w.send(&compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_RegisterWorker{
 		RegisterWorker: &compatv1.DurableTaskRequestRegisterWorker{WorkerId: string(w.id)},
 	}})
@@ -310,9 +319,9 @@ func TestResultsAfterReconnect(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_GO)
 		a := w.startTask()
-		w.sleep(a, "1m")
+		w.sleep(a, "3s")
 		w.disconnect()
-		w.cluster.Advance(time.Minute)
+		w.cluster.Advance(3 * time.Second)
 		w.connect()
 		if got := w.next().GetEntryCompleted().GetRef().GetNodeId(); got != 1 {
 			t.Errorf("after it has connected again, the worker gets the result of step %d, want 1", got)
@@ -352,6 +361,7 @@ func TestReceivedResultIsNotRepeatedAfterReconnect(t *testing.T) {
 		w.disconnect()
 		w.connect()
 		w.askForResult(last)
+		w.wantFrames("evicted 1") // the worker may have asked for an eviction
 		w.cluster.Advance(time.Hour)
 		if got := w.next().GetEntryCompleted().GetRef().GetNodeId(); got != last.GetNodeId() {
 			t.Errorf("after it has connected again, the worker gets the result of step %d, want %d, which the task waits for", got, last.GetNodeId())

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -264,7 +265,10 @@ func (h *Hub) removeSession(ctx context.Context, s *session, why cause.Code) {
 	}
 	delete(h.sessions, s.stream.Worker)
 	ctx = context.WithoutCancel(ctx)
-	h.background.Go(func() { h.reportStreamEnd(ctx, s, why) })
+	detach := &limpetv1.DetachSession{
+		WorkerId: string(s.stream.Worker), Session: string(s.id), Why: fsm.ReasonToProto(cause.Because(why)),
+	}
+	h.background.Go(func() { h.reportStreamEnd(ctx, detach) })
 }
 
 // EndSignal tells the streams of this node when they must end: because the node stops, or because it has lost the

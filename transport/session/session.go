@@ -28,7 +28,8 @@ const (
 	// leaveTimeout limits how long the stream of a worker stays open after the worker has left the cluster.
 	leaveTimeout = 10 * time.Second
 	// durableReconnectTime is how long SDKs need to open their stream for the steps of durable tasks again. If a node
-	// dies, both streams of a worker usually break, and a step that a task takes before is lost.
+	// dies, both streams of a worker usually break, and a step that a task takes before is lost. The
+	// state records the end of that stream too, but only when the leader has noticed that the node is gone.
 	durableReconnectTime = 4 * time.Second
 	// evictedTaskDelay is how long a durable task that had to leave its worker is not sent to the same worker again.
 	// Hatchet's Go SDK stops the earlier invocation by the id of the task, so it could stop the next invocation
@@ -451,7 +452,7 @@ func (s *session) waitForClose(ctx context.Context) error {
 
 // reportStreamEnd reports to the cluster that a session has ended. ctx must not be the context of the session's stream,
 // which has already ended.
-func (h *Hub) reportStreamEnd(ctx context.Context, s *session, why cause.Code) {
+func (h *Hub) reportStreamEnd(ctx context.Context, detach *limpetv1.DetachSession) {
 	ctx, cancel := context.WithTimeout(ctx, detachTimeout)
 	defer cancel()
 	go func() {
@@ -461,9 +462,6 @@ func (h *Hub) reportStreamEnd(ctx context.Context, s *session, why cause.Code) {
 		case <-ctx.Done():
 		}
 	}()
-	detach := &limpetv1.DetachSession{
-		WorkerId: string(s.stream.Worker), Session: string(s.id), Why: fsm.ReasonToProto(cause.Because(why)),
-	}
 	cmd := &limpetv1.Command{Kind: &limpetv1.Command_DetachSession{DetachSession: detach}}
 	cmd = fsm.ForLevel(h.cfg.Backend.View(), cmd)
 	for {
@@ -476,7 +474,7 @@ func (h *Hub) reportStreamEnd(ctx context.Context, s *session, why cause.Code) {
 		case <-ctx.Done():
 			timer.Stop()
 			h.cfg.Logger.Warn("failed to report ended session, its lease will expire",
-				"worker", s.stream.Worker, "session", s.id, "error", err)
+				"worker", detach.GetWorkerId(), "session", detach.GetSession(), "error", err)
 			return
 		case <-timer.C:
 		}

@@ -377,6 +377,7 @@ func firstSuitableWorker(view state.View, workers []*state.Worker, run *state.Ru
 	wishes := view.Wishes(t)
 	for _, w := range workers {
 		if w.Tenant == run.Tenant && w.HasAction(task.Action) && w.Fits(task.Slots) && (!pinned || pin.Worker == w.ID) &&
+			(!task.Durable || !w.Steps.Closed) &&
 			!slices.ContainsFunc(wishes, func(l state.LabelWish) bool { return l.Required && !l.Holds(w.Labels) }) {
 			return w
 		}

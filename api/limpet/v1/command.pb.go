@@ -4644,7 +4644,10 @@ type AttachSession struct {
 	// Incarnation of the process that opened the stream; empty if it has not sent one.
 	Incarnation string `protobuf:"bytes,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	// ID of the caller's token.
-	Token         string `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
+	Token string `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
+	// If true, the session is the worker's stream for the steps of durable tasks, and the lease doesn't change. Since
+	// level 7.
+	Steps         bool `protobuf:"varint,6,opt,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4714,6 +4717,13 @@ func (x *AttachSession) GetToken() string {
 	return ""
 }
 
+func (x *AttachSession) GetSteps() bool {
+	if x != nil {
+		return x.Steps
+	}
+	return false
+}
+
 // DetachSession records that a session has ended. It doesn't affect a newer session of the same worker.
 type DetachSession struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -4722,7 +4732,9 @@ type DetachSession struct {
 	// Reason as a text; only below level 5.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Since level 5.
-	Why           *Why `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"`
+	Why *Why `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"`
+	// As in AttachSession.
+	Steps         bool `protobuf:"varint,5,opt,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4783,6 +4795,13 @@ func (x *DetachSession) GetWhy() *Why {
 		return x.Why
 	}
 	return nil
+}
+
+func (x *DetachSession) GetSteps() bool {
+	if x != nil {
+		return x.Steps
+	}
+	return false
 }
 
 // Why is a reason in machine-readable form: a code, the arguments for its text, and the reasons that caused it. The
@@ -8978,18 +8997,20 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"generation\x18\r \x01(\tR\n" +
 	"generation\x12\x16\n" +
 	"\x06member\x18\x0e \x01(\tR\x06member\x12\x14\n" +
-	"\x05token\x18\x0f \x01(\tR\x05token\"\x92\x01\n" +
+	"\x05token\x18\x0f \x01(\tR\x05token\"\xa8\x01\n" +
 	"\rAttachSession\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +
 	"\asession\x18\x03 \x01(\tR\asession\x12 \n" +
 	"\vincarnation\x18\x04 \x01(\tR\vincarnation\x12\x14\n" +
-	"\x05token\x18\x05 \x01(\tR\x05token\"\x80\x01\n" +
+	"\x05token\x18\x05 \x01(\tR\x05token\x12\x14\n" +
+	"\x05steps\x18\x06 \x01(\bR\x05steps\"\x96\x01\n" +
 	"\rDetachSession\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12 \n" +
-	"\x03why\x18\x04 \x01(\v2\x0e.limpet.v1.WhyR\x03why\"M\n" +
+	"\x03why\x18\x04 \x01(\v2\x0e.limpet.v1.WhyR\x03why\x12\x14\n" +
+	"\x05steps\x18\x05 \x01(\bR\x05steps\"M\n" +
 	"\x03Why\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x12\n" +
 	"\x04args\x18\x02 \x03(\tR\x04args\x12\x1e\n" +
