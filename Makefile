@@ -198,6 +198,11 @@ durable-programs: ## run 500 generated durable programs with each of two SDKs un
 conformance: build deps ## test sticky runs and durable tasks with each SDK, also while nodes are killed; TLS=tls or TLS=mtls to connect over TLS
 	@LIMPET_DEV_TLS=$(TLS) scripts/conformance.sh
 
+.PHONY: proxy-test
+proxy-test: build ## test durable tasks behind HAProxy and nginx while nodes restart (about 10 min)
+	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv haproxy=haproxy nginx=nginx-light"
+	scripts/conformance.sh haproxy nginx
+
 .PHONY: liveness
 liveness: build ## run all scenarios of the fault lab that measure delays (about 1 h); ARGS="--only kill --times 5" for a part
 	@$(MAKE) --no-print-directory deps DEBIAN="$(DEBIAN) ip=iproute2"

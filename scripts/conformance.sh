@@ -3,6 +3,7 @@
 # tasks, with the published SDKs and a cluster of three nodes. Each test runs twice: without
 # faults, and while a node is killed every ten seconds. Usage: scripts/conformance.sh [PART ...].
 # A part selects the steps whose name contains it, for example python, typescript/kills or durable.
+# The steps with a load balancer run only if a part names it: haproxy or nginx. They don't use TLS.
 #
 # You need Go, Node 20, npm and Python 3.11 with venv. The tests of other SDKs are the
 # executables tests/conformance/run-*.sh, which get the argument calm or kills, and then
@@ -125,6 +126,11 @@ main() {
 			step "${sdk%.sh}" "$mode" "$script" "$mode"
 			step "durable-${sdk%.sh}" "$mode" "$script" "$mode" durable
 		done
+	done
+	for mode in haproxy nginx; do
+		[[ ${parts[*]} == *"$mode"* ]] || continue
+		LIMPET_DEV_TLS='' step durable-typescript "$mode" env -C "$own_ts" "$durable" typescript "$mode" node --import tsx durableworker.ts
+		LIMPET_DEV_TLS='' step durable-python "$mode" "$durable" python "$mode" "$python" "$own_py/durable_worker.py"
 	done
 	say
 	python3 tests/conformance/table.py "$rows" "$cache/conformance.tsv"

@@ -1,14 +1,16 @@
 #!/usr/bin/env python3
-"""Tests durable tasks with one SDK. Usage: driver.py SDK calm|kills COMMAND...
+"""Tests durable tasks with one SDK. Usage: driver.py SDK calm|kills|haproxy|nginx COMMAND...
 
 The command starts a worker of the SDK. One such worker connects directly, and one runs under `limpet agent`. With
-`--skip REASON` as the command, all rows are n/a. LIMPET_BIN is the program to test.
+`--skip REASON` as the command, all rows are n/a. LIMPET_BIN is the program to test. The modes haproxy and nginx have
+promises of their own, and put this load balancer between the workers and the nodes.
 
 The worker reads DURABLE_SETTINGS (see Worker in durable_testbed.py). The input of each run is a program: a tag and a list of steps. The
 worker appends a record to a file when the function starts (step 0), after each step, and in each child run (step -1).
 """
 
 import os
+import signal
 import sys
 import time
 from collections import defaultdict
@@ -22,9 +24,10 @@ TOP = Path(__file__).resolve().parents[3]
 sys.path += [str(TOP / "tests" / "conformance" / "python"), str(TOP / "tests" / "sdk" / "python")]
 
 import trials
-from durable_testbed import Testbed, Worker
+from durable_testbed import Run, Testbed, Worker
 from killer import NodeKiller
 from processes import install_exit_handlers
+from proxies import IDLE_TIMEOUT, PROXIES
 
 # The steps that an SDK doesn't have.
 MISSING_STEPS = {"go": {"approval"}, "ruby": {"approval", "memo", "child", "children"}}
@@ -47,6 +50,7 @@ TRIALS: dict[str, tuple[Trial, str]] = {
 KILLED, HIDDEN, STOPPED = "durable-worker-killed", "durable-agent-hides-kills", "durable-agent-stops"
 WARM, COLD = "durable-resumes-warm", "durable-resumes-cold"
 PROMISES = (*TRIALS, KILLED, HIDDEN, STOPPED, WARM, COLD)
+PROXY_PROMISES = tuple(f"proxy-{phase}-{worker}" for phase in ("idle", "stops", "kills") for worker in ("direct", "agent"))
 
 
 @dataclass(frozen=True)
@@ -66,14 +70,15 @@ class Driver:
         self.pool = ThreadPoolExecutor(500)
         self.faults: dict[str, list[str]] = defaultdict(list)  # one for each trial, empty if the promise was kept
         self.kills = 0
+        self.figures: dict[str, list[str]] = defaultdict(list)
 
     @contextmanager
-    def killing_nodes(self) -> Iterator[NodeKiller | None]:
+    def killing_nodes(self, how: signal.Signals = signal.SIGKILL) -> Iterator[NodeKiller | None]:
         """Kills the leader, and then the next node every ten seconds. Does nothing in the mode calm."""
         if not self.has_kills:
             yield None
             return
-        killer = NodeKiller(self.testbed.cluster, in_turn=True)
+        killer = NodeKiller(self.testbed.cluster, in_turn=True, how=how)
         killer.begin()
         try:
             yield killer
@@ -118,6 +123,30 @@ class Driver:
             list(self.pool.map(lambda r: r.restart(), restarts))
             wait([self.start(r.promise, trials.finish_after_restart, r.worker, run, r.resumed) for r, run in runs])
 
+    def finish_proxied(self, phase: str, runs: list[Run]) -> None:
+        wait([self.start(f"proxy-{phase}-{run.worker.name}", trials.finish_proxied, run.worker, run, phase != "idle") for run in runs])
+        for worker in {run.worker for run in runs}:
+            own = [run for run in runs if run.worker is worker]
+            self.figures[f"proxy-{phase}-{worker.name}"] = [
+                f"{sum(map(trials.used_retries, own))} retries",
+                f"longest pause {max(map(trials.longest_pause, own)):.0f} s",
+            ]
+
+    def play_behind_proxy(self) -> None:
+        """Leaves the workers idle for longer than the timeout of the load balancer. Then it restarts each node twice."""
+        workers = (self.testbed.direct, self.testbed.agent)
+        for run in [Run(worker, "proxied", 0) for worker in workers]:  # SDKs open the stream of steps for their first task
+            run.expect_completion()
+        time.sleep(IDLE_TIMEOUT + 5)
+        self.finish_proxied("idle", [trials.start_proxied(worker) for worker in workers])
+        for phase, how in (("stops", signal.SIGTERM), ("kills", signal.SIGKILL)):
+            runs: list[Run] = []
+            with self.killing_nodes(how) as killer:
+                while killer and killer.kills < 3 and not killer.fault:
+                    runs += map(trials.start_proxied, workers)
+                    time.sleep(0.7)
+            self.finish_proxied(phase, runs)
+
     def play(self) -> None:
         direct, agent = self.testbed.direct, self.testbed.agent
         self.test_steps()
@@ -138,20 +167,24 @@ def main() -> int:
         return 0
     binary = Path(os.environ.get("LIMPET_BIN", TOP / "bin" / "limpet"))
     install_exit_handlers()
-    testbed = Testbed(binary, TOP / ".cache" / "conformance" / f"durable-{sdk}" / mode, command, MISSING_STEPS.get(sdk, set()))
-    driver = Driver(testbed, mode == "kills")
+    proxy = mode if mode in PROXIES else ""
+    testbed = Testbed(binary, TOP / ".cache" / "conformance" / f"durable-{sdk}" / mode, command, MISSING_STEPS.get(sdk, set()), proxy=proxy)
+    driver = Driver(testbed, mode != "calm")
     if driver.has_kills:  # SDKs don't wait until the value of a memo is stored, so it can be lost with their node
         testbed.direct.missing_steps = testbed.direct.missing_steps | {"memo"}
     try:
         testbed.start_workers()
-        driver.play()
+        if proxy:
+            driver.play_behind_proxy()
+        else:
+            driver.play()
     finally:
         testbed.close()
-        for promise in PROMISES:
+        for promise in PROXY_PROMISES if proxy else PROMISES:
             outcomes = driver.faults[promise]
             faults = list(filter(None, outcomes))
             if outcomes:
-                note = [f"{len(outcomes) - len(faults)} of {len(outcomes)} kept", f"{driver.kills} nodes killed", *faults[:1]]
+                note = [f"{len(outcomes) - len(faults)} of {len(outcomes)} kept", f"{driver.kills} nodes killed", *driver.figures[promise], *faults[:1]]
                 print_row(sdk, mode, promise, "broken" if faults else "kept", "; ".join(note))
             elif promise in TRIALS and TRIALS[promise][1] in testbed.agent.missing_steps:
                 print_row(sdk, mode, promise, "n/a", "the SDK has no such step")

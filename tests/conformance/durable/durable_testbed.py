@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from processes import end, signal_if_there, start, until
+from proxies import Proxy
 
 from cluster import NODES, Cluster
 
@@ -26,6 +27,7 @@ WORKFLOWS = {
     "times-out": {"hard": False, "ttl": 900, "timeout": 3, "retries": 1},
     "hard-evicts": {"hard": True, "ttl": 2, "timeout": 120, "retries": 0},
     "hard-stays": {"hard": True, "ttl": 900, "timeout": 120, "retries": 0},
+    "proxied": {"hard": False, "ttl": 2, "timeout": 45, "retries": 5},
 }
 
 Record = dict[str, Any]
@@ -37,14 +39,22 @@ def child_processes(parent: int) -> list[int]:
 
 class Testbed:
     def __init__(
-        self, binary: Path, directory: Path, command: list[str], missing_steps: set[str], workflows: Mapping[str, Record] = WORKFLOWS
+        self,
+        binary: Path,
+        directory: Path,
+        command: list[str],
+        missing_steps: set[str],
+        workflows: Mapping[str, Record] = WORKFLOWS,
+        proxy: str = "",
     ) -> None:
+        """If proxy names a load balancer, the workers reach the nodes only through it."""
         shutil.rmtree(directory, ignore_errors=True)
         self.binary, self.directory, self.workflows = binary, directory, workflows
         self.cluster = Cluster(binary, directory / "cluster")
         self.token = self.cluster.file_env()["HATCHET_CLIENT_TOKEN"]
         self.tenant = json.loads(base64.urlsafe_b64decode(self.token.split(".")[1] + "=="))["sub"]
         self._urls, self._tls = [self.cluster.http(node) for node in NODES], self.cluster.tls()
+        self.proxy = Proxy(proxy, self.cluster, directory) if proxy else None
         self.direct, self.agent = (Worker(self, name, command, missing_steps) for name in ("direct", "agent"))
 
     def start_workers(self) -> None:
@@ -72,6 +82,8 @@ class Testbed:
     def close(self) -> None:
         self.direct.kill()
         self.agent.kill()
+        if self.proxy:
+            self.proxy.stop()
         self.cluster.stop()
 
 
@@ -89,8 +101,11 @@ class Worker:
         workflows = [{"name": f"{name}-{kind}", **spec} for kind, spec in testbed.workflows.items()]
         self._env = {**testbed.cluster.env(1), "DURABLE_SETTINGS": json.dumps({"name": name, "records": str(path), "workflows": workflows})}
         self._command = command
+        addresses = ",".join(map(testbed.cluster.address, NODES))
+        if testbed.proxy:
+            addresses = self._env["HATCHET_CLIENT_HOST_PORT"] = testbed.proxy.address
         if name == "agent":
-            self._env |= {"LIMPET_TOKEN": testbed.token, "LIMPET_ADDR": ",".join(map(testbed.cluster.address, NODES))}
+            self._env |= {"LIMPET_TOKEN": testbed.token, "LIMPET_ADDR": addresses}
             self._command = [str(testbed.binary), "agent", "--identity", name, "--data-dir", str(self._state), "--", *command]
 
     def start(self) -> None:
@@ -137,7 +152,7 @@ class Worker:
 
 
 class Run:
-    """A run of a durable task. A step is the name of its kind, or the seconds of a sleep."""
+    """A run of a durable task. A step is the name of its kind, or the seconds of a sleep. "work" only takes time in the worker."""
 
     def __init__(self, worker: Worker, workflow: str, *steps: str | int, tag: str = "", metadata: dict[str, str] | None = None) -> None:
         """Starts the run, without the steps that the SDK doesn't have."""

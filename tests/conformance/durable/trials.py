@@ -2,8 +2,9 @@
 
 import time
 import uuid
+from itertools import pairwise
 
-from durable_testbed import Run, Worker
+from durable_testbed import WORKFLOWS, Run, Worker
 
 
 def sleep(worker: Worker) -> None:
@@ -125,3 +126,24 @@ def finish_after_restart(_: Worker, run: Run, resumed: str) -> None:
     run.expect(first["pid"] != last["pid"], "the task ended in its first process")
     after = next(record for record in run.records(0) if record["pid"] == last["pid"])
     run.expect(after["resumed"] == resumed, f"limpet.resumed is {after['resumed']!r}")
+
+
+def start_proxied(worker: Worker) -> Run:
+    """Starts a run that takes steps, works between them, and is evicted once."""
+    return Run(worker, "proxied", "work", "child", "work", 0, "work", 4, "work", "child")
+
+
+def longest_pause(run: Run) -> float:
+    """Returns the longest time between two records of a run, in seconds."""
+    return max((b["time"] - a["time"] for a, b in pairwise(run.worker.records(run.tag))), default=0.0)
+
+
+def used_retries(run: Run) -> int:
+    return max((record["retries"] for record in run.records(0)), default=0)
+
+
+def finish_proxied(worker: Worker, run: Run, may_retry: bool) -> None:
+    """The run must complete, and no attempt may have waited for its execution timeout."""
+    run.expect_completion()
+    run.expect(longest_pause(run) < WORKFLOWS["proxied"]["timeout"] - 4, f"it made no progress for {longest_pause(run):.0f} s")
+    run.expect(may_retry and worker.name == "direct" or used_retries(run) == 0, f"it used {used_retries(run)} retries")

@@ -1,5 +1,6 @@
 """Executes the durable tasks of durable/driver.py, which describes the settings, steps and records."""
 
+import asyncio
 import json
 import os
 import time
@@ -36,6 +37,9 @@ async def take(ctx: DurableContext, tag: str, step: dict[str, Any]) -> str:
     match step["kind"]:
         case "sleep":
             await ctx.aio_sleep_for(timedelta(seconds=step["seconds"]))
+            return ""
+        case "work":
+            await asyncio.sleep(0.7)
             return ""
         case "event":
             return (await ctx.aio_wait_for_event(step["key"]))["value"]

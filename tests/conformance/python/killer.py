@@ -1,6 +1,7 @@
 """Kills a node every ten seconds and restarts it."""
 
 import random
+import signal
 import threading
 import time
 
@@ -12,9 +13,9 @@ EVERY, DOWN = 10.0, 1.0
 
 
 class NodeKiller:
-    def __init__(self, cluster: Cluster, in_turn: bool = False) -> None:
+    def __init__(self, cluster: Cluster, in_turn: bool = False, how: signal.Signals = signal.SIGKILL) -> None:
         """If in_turn is true, the nodes are killed one after the other. Otherwise, they are chosen at random."""
-        self._in_turn = in_turn
+        self._in_turn, self._how = in_turn, how
         self._cluster = cluster
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
@@ -40,7 +41,7 @@ class NodeKiller:
             # Kill the leader first, so that each test includes an election.
             following = node % len(NODES) + 1 if self._in_turn else random.choice(NODES)
             node = leader if self.kills == 0 else following
-            self._cluster.kill(node)
+            self._cluster.kill(node, self._how)
             self.kills += 1
             self.leaders += node == leader
             time.sleep(DOWN)

@@ -32,6 +32,9 @@ async function take(ctx: DurableContext<Program>, tag: string, step: Step): Prom
     case 'sleep':
       await ctx.sleepFor(`${step.seconds}s`);
       return '';
+    case 'work':
+      await new Promise((resolve) => setTimeout(resolve, 700));
+      return '';
     case 'event':
       return (await ctx.waitForEvent(step.key)).value;
     case 'approval':

@@ -104,14 +104,14 @@ class Cluster:
         for pid in filter(None, map(self._live_pid, NODES)):
             signal_if_there(pid, what)
 
-    def kill(self, node: int) -> float:
-        """Kills a node with SIGKILL and waits for its end. Returns the time of the signal."""
+    def kill(self, node: int, how: signal.Signals = signal.SIGKILL) -> float:
+        """Sends a node a signal and waits for its end. Returns the time of the signal."""
         pid = self.pid(node)
         if not is_ours(pid, "limpet"):
             raise RuntimeError(f"node-{node}.pid names {pid}, which is no limpet process")
         at = time.time()
-        os.kill(pid, signal.SIGKILL)
-        until(f"the end of node-{node}", 5, lambda: not self.alive(node), 0.01)
+        os.kill(pid, how)
+        until(f"the end of node-{node}", 5 if how == signal.SIGKILL else 15, lambda: not self.alive(node), 0.01)
         return at
 
     def restart(self, node: int) -> None:
