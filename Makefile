@@ -199,7 +199,7 @@ conformance: build deps ## test sticky runs and durable tasks with each SDK, als
 	@LIMPET_DEV_TLS=$(TLS) scripts/conformance.sh
 
 .PHONY: proxy-test
-proxy-test: build ## test durable tasks behind HAProxy and nginx while nodes restart (about 10 min)
+proxy-test: build ## test durable tasks behind HAProxy and nginx while nodes restart (about 15 min)
 	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv haproxy=haproxy nginx=nginx-light"
 	scripts/conformance.sh haproxy nginx
 

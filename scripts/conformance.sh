@@ -127,8 +127,8 @@ main() {
 			step "durable-${sdk%.sh}" "$mode" "$script" "$mode" durable
 		done
 	done
-	for mode in haproxy nginx; do
-		[[ ${parts[*]} == *"$mode"* ]] || continue
+	for mode in haproxy haproxy-http nginx; do
+		[[ ${parts[*]} == *"${mode%-http}"* ]] || continue
 		LIMPET_DEV_TLS='' step durable-typescript "$mode" env -C "$own_ts" "$durable" typescript "$mode" node --import tsx durableworker.ts
 		LIMPET_DEV_TLS='' step durable-python "$mode" "$durable" python "$mode" "$python" "$own_py/durable_worker.py"
 	done

@@ -12,13 +12,15 @@ from processes import end, start, until
 from cluster import NODES, Cluster
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "load-balancers.md"
-PROXIES = ("haproxy", "nginx")
+PROXIES = ("haproxy", "haproxy-http", "nginx")
 IDLE_TIMEOUT = 20  # seconds; replaces the timeouts of one hour
 
 
 def configuration(kind: str, cluster: Cluster, address: str) -> str:
     """Returns the configuration from the page. Only its addresses and its long timeouts are replaced."""
-    (text,) = re.findall(rf"```{kind}\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    (text,) = re.findall(rf"```{kind.removesuffix('-http')}\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    if kind == "haproxy-http":  # the page describes these changes
+        text = text.replace("mode tcp", "mode http").replace(":7077", ":7077 proto h2")
     for node in NODES:
         text = text.replace(f"10.0.0.{node}:8888", cluster.http(node).removeprefix("http://"))
         text = text.replace(f"10.0.0.{node}:7077", cluster.address(node))
@@ -39,7 +41,7 @@ class Proxy:
             text = f"daemon off;\nmaster_process off;\npid nginx.pid;\nevents {{}}\nhttp {{\naccess_log off;\n{temporary}{text}}}\n"
             arguments = ["-p", str(directory), "-e", "stderr", "-c", str(path)]
         path.write_text(text)
-        program = shutil.which(kind, path=os.environ["PATH"] + ":/usr/sbin")
+        program = shutil.which(kind.removesuffix("-http"), path=os.environ["PATH"] + ":/usr/sbin")
         if program is None:
             raise FileNotFoundError(f"{kind} is not installed: make proxy-test installs it")
         self._process = start(directory / f"{kind}.log", os.environ, program, *arguments)
