@@ -8,6 +8,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
 
 // Durable tasks send their steps through a second stream of their worker, which can lead to another node than the stream
@@ -128,9 +129,6 @@ func (m *Machine) excuseFailure(t *state.TaskRun, c *limpetv1.ReportFailed) bool
 // restartAfterBreak evicts a durable task that a worker holds, and queues it at once, because it may have lost a step or a
 // result. detail follows the code of the reason in the history of the task run.
 func (m *Machine) restartAfterBreak(t *state.TaskRun, detail string) {
-	// The attempt is the current one, so the eviction can't be refused.
-	_, _ = m.evictTask(&limpetv1.EvictTask{
-		TenantId: string(t.Tenant), TaskRunId: string(t.ID), Attempt: t.Attempt, Unsure: true,
-		Reason: string(cause.StepStreamClosed) + detail,
-	})
+	event := taskevent.Event{Kind: taskevent.Evicted, Worker: string(t.Worker), Text: string(cause.StepStreamClosed) + detail}
+	m.evictAttempt(t, m.copyLog(t), event, nil, true)
 }

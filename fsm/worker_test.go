@@ -138,6 +138,13 @@ func TestWorkerSurvivesRestore(t *testing.T) {
 	p.apply(&limpetv1.Command{Kind: &limpetv1.Command_DetachSession{DetachSession: &limpetv1.DetachSession{
 		WorkerId: p.id("six"), Session: string(p.worker("six").Lease.Session), Reason: "it broke", Why: fsm.ReasonToProto(cause.Quote("it broke")),
 	}}})
+	p.apply(&limpetv1.Command{Kind: &limpetv1.Command_AttachSession{AttachSession: &limpetv1.AttachSession{
+		WorkerId: p.id("two"), Node: "node", Session: "steps", Steps: true,
+	}}})
+	p.apply(&limpetv1.Command{Kind: &limpetv1.Command_DetachSession{DetachSession: &limpetv1.DetachSession{
+		WorkerId: p.id("two"), Session: "steps", Steps: true,
+	}}})
+	requireAllFieldsSet(t, p.worker("two").Steps)
 	requireAllFieldsSet(t, *p.worker("one"), *p.worker("two"), *p.worker("three"))
 	worded := &scenarioPlayer{testCluster: newTestClusterAt(t, state.FirstLevel)} // a cluster at the first level, because only there a lease contains a sentence
 	worded.advance(1e9)
