@@ -98,7 +98,7 @@ func TestReplayTakesFailedStepsAgain(t *testing.T) {
 			complete m.c output=3
 			give-up r.a
 			replay r
-			? steps r.a => 1/1 run k done#1 1, 1/2 run withdrawn, 1/3 run m done#3 3; at 3
+			? steps r.a => 1/1 run k done#1 1, 1/2 run l withdrawn, 1/3 run m done#3 3; at 3
 			spawn r.a k2=child l2=child m2=child
 			? same k k2 => true
 			? same l l2 => false
@@ -118,7 +118,7 @@ func TestReplayTakesFailedStepsAgain(t *testing.T) {
 			spawn r.a l=child/other got=0
 			give-up r.a
 			replay r
-			? steps r.a => 1/1 run withdrawn, 1/2 run l open; at 2`},
+			? steps r.a => 1/1 run k withdrawn, 1/2 run l open; at 2`},
 		{"a completed task keeps its failures", durableFlow + `
 			spawn r.a k=child
 			fail k.c

@@ -98,12 +98,22 @@ func (m *Machine) hasOtherIndex(old *state.DurableStep, spec *limpetv1.RunSpec) 
 
 // planChildren checks the new child runs of a command. If there is only no room for them, it returns the plans too.
 func (m *Machine) planChildren(t *state.TaskRun, l *state.DurableLog, steps childSteps) ([]runPlan, *Refusal) {
-	// A new child run may have the index that an earlier attempt gave to another run. So its position identifies it.
 	for i, spec := range steps.specs {
-		if l.Reordered && spec.GetChildKey() == "" {
-			steps.specs[i] = proto.CloneOf(spec)
-			steps.specs[i].ChildKey = "#step " + steps.added[i].Position()
+		x := steps.added[i]
+		withdrawn, isRetaken := m.st.StepAt(l, x.Node)
+		if !isRetaken && !l.Reordered {
+			continue
 		}
+		spec = proto.CloneOf(spec)
+		// The run may have the index that an earlier attempt gave to another run. So its position identifies it.
+		if l.Reordered && spec.GetChildKey() == "" {
+			spec.ChildKey = "#step " + x.Position()
+		}
+		// The run takes over the idempotency key of the failed one.
+		if isRetaken {
+			spec.Repeats = string(withdrawn.Child)
+		}
+		steps.specs[i] = spec
 	}
 	plans, refusal := m.planRuns(t.Tenant, steps.specs, len(steps.repeated))
 	if refusal == nil {

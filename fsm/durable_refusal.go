@@ -86,7 +86,7 @@ func (m *Machine) withdrawLastFailures(id state.TaskRunID, withEnded bool) {
 			children[x.Child] = true
 			s.SetDurableStep(new(*s.MustDurableLog(id)), &state.DurableStep{
 				Task: id, Branch: x.Branch, Node: x.Node, Kind: x.Kind, State: state.StepWithdrawn, Attempt: notTaken,
-				Key: stepKey(x), Name: x.Name, Wall: x.Wall,
+				Key: stepKey(x), Name: x.Name, Wall: x.Wall, Child: x.Child,
 			})
 		}
 	}

@@ -65,8 +65,8 @@ func (m *Machine) planIdempotencyKey(tenant state.TenantID, p *runPlan) *Refusal
 }
 
 // findRunWithSameIdempotencyKey looks for a run that already has the idempotency key of a planned run. The trigger then
-// returns this run and starts no new one. The exception is a planned run that repeats a run from the history: it takes
-// over the key of that run.
+// returns this run and starts no new one. The exception is a planned run that repeats a run from the history, or the
+// failed child run of a withdrawn step: it takes over the key of that run.
 func (m *Machine) findRunWithSameIdempotencyKey(tenant state.TenantID, p *runPlan) {
 	if p.idempotencyKey == "" {
 		return
@@ -75,7 +75,9 @@ func (m *Machine) findRunWithSameIdempotencyKey(tenant state.TenantID, p *runPla
 	if !ok {
 		return
 	}
-	if _, inMemory := m.st.Run(x.Run); !inMemory && m.st.Has(feature.KeyTakeover) && string(x.Run) == p.spec.GetRepeats() {
+	_, inMemory := m.st.Run(x.Run)
+	isRetakenChild := p.childKey != "" && m.st.Has(feature.RetakenSteps)
+	if (!inMemory || isRetakenChild) && m.st.Has(feature.KeyTakeover) && string(x.Run) == p.spec.GetRepeats() {
 		return
 	}
 	p.existingRun, p.keyTaken = x.Run, true

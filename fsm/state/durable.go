@@ -122,7 +122,8 @@ const (
 	StepOpen StepState = iota
 	StepDone
 	StepFailed
-	// StepWithdrawn is a failed step that the next attempt takes anew. It only keeps the position free.
+	// StepWithdrawn is a failed step that the next attempt takes anew. It keeps the position free, and names the
+	// failed child run.
 	StepWithdrawn
 )
 
