@@ -53,7 +53,7 @@ func All() []Checker {
 		{"I18", "No more units of a rate limit are spent in a window than it allows.", RateLimits},
 		{"I19", "A webhook that was deleted makes no event.", Webhooks},
 		{"I20", "A batch has members of one group and worker, and no more of them than it may, and each is in one batch at a time.", Batches},
-		{"I21", "A step of a durable task never changes, and all attempts get the same result for it.", combineChecks(Steps, Branches)},
+		{"I21", "A step of a durable task never changes, and all attempts get the same result for it.", combineChecks(Steps, Withdrawals, Branches)},
 		{"I22", "An acknowledged step is stored, and only the current attempt of a durable task takes steps or evicts it.", StepAttempts},
 		{"I23", "A durable task stops waiting exactly when a step that it waits for has ended.", Waits},
 		{"I24", "A durable task gets one answer for each step, and its results in the order in which the steps ended.", StepMessages},

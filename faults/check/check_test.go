@@ -354,6 +354,16 @@ var plantedHistories = []struct {
 	{"an acknowledged step", "I22", "", history.History{stepStoredEvent("1/1", "", 0), {Kind: history.StepAnswered, TaskRun: "t", Call: "1/1"}}},
 	{"a step of another attempt", "I22", "is not stored for this attempt", history.History{stepStoredEvent("1/1", "", 0), {Kind: history.StepAnswered, TaskRun: "t", Call: "1/1", Attempt: 1}}},
 	{"an eviction of another attempt", "I22", "has not asked for that", history.History{{Kind: history.EvictionRequested}, {Kind: history.Ended, Status: history.Evicted, Attempt: 1}}},
+	{"an eviction from a draining worker", "I22", "", history.History{
+		{Kind: history.Assigned}, {Kind: history.Lease, Mode: history.ModeDraining}, {Kind: history.Ended, Status: history.Evicted},
+	}},
+	{"a hold without room", "I22", "", history.History{{Kind: history.Held, Cause: history.HeldForRoom}, {Kind: history.Ended, Status: history.Evicted}}},
+	{"a hold for unchanged code", "I21", "held for changed code", history.History{{Kind: history.Held, Cause: history.HeldForChangedCode}}},
+	{"a failed step that a replay takes anew", "I21", "", history.History{
+		stepStoredEvent("1/1", history.Failed, 1), {Kind: history.Invoke, Op: history.OpReplay}, {Kind: history.StepWithdrawn, TaskRun: "t", Call: "1/1"}, stepStoredEvent("1/1", "a", 2),
+	}},
+	{"a withdrawal without a replay", "I21", "without a replay", history.History{stepStoredEvent("1/1", history.Failed, 1), {Kind: history.StepWithdrawn, TaskRun: "t", Call: "1/1"}}},
+	{"a withdrawn result", "I21", "had not failed", history.History{stepStoredEvent("1/1", "a", 1), {Kind: history.StepWithdrawn, TaskRun: "t", Call: "1/1"}}},
 	{"an eviction after a result", "I23", "", history.History{stepStoredEvent("1/1", "a", 1), stepTakenEvent("1/1", "a"), {Kind: history.EvictedAfterStep, TaskRun: "t", Call: "1/1"}}},
 	{"an eviction without a result", "I23", "stays evicted", history.History{{Kind: history.EvictedAfterStep, TaskRun: "t", Call: "1/1"}}},
 	{"a wrong event", "I23", "which it doesn't wait for", history.History{{Kind: history.StepStored, Call: "1/1", Detail: "{}"}}},

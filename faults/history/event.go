@@ -156,7 +156,13 @@ const (
 	// attempt that has taken it. Task describes the request, From is the child run, and Output is the result or empty.
 	// Detail is the data of an event that has ended a wait although the wait doesn't accept it, or empty.
 	StepStored Kind = "state.step-stored"
-	// EvictedAfterStep records that TaskRun is evicted, and that the step Call of its last attempt has ended.
+	// StepWithdrawn records that the failed step Call of TaskRun was withdrawn, so that Attempt takes it anew. Status is
+	// StepWasRefused if the step had never begun.
+	StepWithdrawn Kind = "state.step-withdrawn"
+	// Held records that Attempt of TaskRun ends with an eviction, and that the task tries again after a pause. Cause is
+	// the reason, for example HeldForChangedCode.
+	Held Kind = "state.held"
+	// EvictedAfterStep records that TaskRun is evicted without a hold, and that the step Call of its last attempt has ended.
 	EvictedAfterStep Kind = "state.evicted-after-step"
 	// InFinalState records an object of the final state, at the end of the history: either Run with its Status and Output,
 	// or a pushed event with the id Detail.
@@ -271,6 +277,17 @@ const (
 
 // Evicted is the Status of an Ended event if a durable task now waits without a worker.
 const Evicted = "EVICTED"
+
+// StepWasRefused is the Status of a StepWithdrawn event if the cluster had refused the step.
+const StepWasRefused = "refused"
+
+// Values of Cause in a Held event.
+const (
+	HeldForChangedCode = "changed-code" // the attempt took another step than the stored ones
+	HeldForMissingStep = "missing-step" // the attempt has not repeated a stored step
+	HeldForRoom        = "room"         // there was no room for a step
+	HeldForStop        = "stop"         // the worker was draining or stopping
+)
 
 // Values of Status and Mode in a Lease event.
 const (

@@ -13,7 +13,6 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -185,7 +184,8 @@ func (b directSteps) await(open []position) stepOutcome {
 		}
 		open = slices.DeleteFunc(open, func(at position) bool {
 			x, ok := v.DurableStep(id, at.branch, at.node)
-			if ok = ok && x.State != state.StepOpen; ok {
+			// A node that is behind can still have a withdrawn step at this position.
+			if ok = ok && x.State != state.StepOpen && x.State != state.StepWithdrawn && x.Attempt == b.key.number; ok {
 				b.recordStep(history.StepTaken, at, describeResult(x))
 			}
 			return ok
@@ -256,7 +256,7 @@ func (b directSteps) send(step *limpetv1.Command) (position, []byte, stepOutcome
 		switch {
 		case err == nil:
 			return at, memo, stepDone
-		case errors.As(err, &no) && no.Why.Code == cause.StepDiffers:
+		case errors.As(err, &no) && fsm.IsChangedStep(no):
 			b.recordAnswer(history.StepRefused, no.Error())
 			return position{}, nil, stepFailed
 		case errors.As(err, &no) && no.Code != fsm.CodeBusy && no.Code != fsm.CodeExhausted:

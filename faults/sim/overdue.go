@@ -80,9 +80,9 @@ func storedDeadlines(v state.View) iter.Seq2[string, state.Instant] {
 					due = t.ScheduleBy
 				case state.Running:
 					due = t.ExecuteBy
-				case state.Blocked, state.Backoff, state.Assigned:
+				case state.Blocked, state.Backoff, state.Assigned, state.Evicted:
 					due = t.Deadline
-				case state.Completed, state.Failed, state.Cancelled, state.Skipped, state.Evicted:
+				case state.Completed, state.Failed, state.Cancelled, state.Skipped:
 				}
 				for x := range v.DurableSteps(id) {
 					for i := range x.Conds {

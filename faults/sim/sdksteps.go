@@ -155,7 +155,7 @@ type streamedSteps struct {
 }
 
 // asksForResults reports whether the SDK tells the node which results it waits for. Such an SDK must not receive the
-// result of a child run before that.
+// result of a wait or a child run before that.
 func (b *streamedSteps) asksForResults() bool {
 	return b.sdk.language == compat.SDKS_PYTHON || b.sdk.language == compat.SDKS_TYPESCRIPT
 }
@@ -220,7 +220,7 @@ func (b *streamedSteps) send(step *limpetv1.Command) (position, []byte, stepOutc
 		case !isAnswer(r):
 		case r.GetWaitForAck() != nil && step.GetAddWait() != nil, r.GetMemoAck() != nil && step.GetAddMemo() != nil,
 			r.GetTriggerRunsAck() != nil && step.GetAddChildren() != nil, r.GetEvictionAck() != nil && step.GetEvictTask() != nil:
-			b.answered[at] = step.GetAddChildren() == nil || !b.asksForResults()
+			b.answered[at] = step.GetAddMemo() != nil || !b.asksForResults()
 			return at, r.GetMemoAck().GetMemoResultPayload(), stepDone
 		default:
 			b.recordAnswer(history.StrayMessage, fmt.Sprintf("the answer %T", r.GetMessage()))

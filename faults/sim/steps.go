@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -17,24 +18,32 @@ type seenStep struct {
 	since time.Duration
 }
 
-// recordSteps records the steps of a durable task that the log entry has changed. If the task is evicted, it also records
-// the ended steps of its last attempt.
+// recordSteps records the steps of a durable task that the log entry has changed. If the task is evicted without a
+// hold, it also records the ended steps of its last attempt.
 func (d *entryDiff) recordSteps(id state.TaskRunID) {
 	l, ok := d.view.DurableLog(id)
 	if !ok || d.previous.durableLogs[id] == l {
 		return
 	}
-	d.previous.durableLogs[id] = l
 	t, _ := d.view.TaskRun(id)
+	d.recordHold(d.previous.durableLogs[id], l, t)
+	d.previous.durableLogs[id] = l
 	for x := range d.view.DurableSteps(id) {
 		e := history.Event{Run: string(t.Run), TaskRun: string(id), Call: x.Position(), Step: x.Node, Attempt: x.Attempt, Order: x.Order}
-		if t.Status == state.Evicted && x.Order != 0 && x.Attempt == l.Attempt && l.Contains(x) {
+		if t.Status == state.Evicted && l.Hold == nil && x.Order != 0 && x.Attempt == l.Attempt && l.Contains(x) {
 			e.Kind = history.EvictedAfterStep
 			d.finals = append(d.finals, e)
 		}
 		key := string(id) + " " + x.Position()
 		old, known := d.previous.steps[key]
 		if old.step == x {
+			continue
+		}
+		if x.State == state.StepWithdrawn {
+			if known {
+				d.recordWithdrawal(e, old.step, t)
+			}
+			delete(d.previous.steps, key)
 			continue
 		}
 		if !known {
@@ -57,6 +66,27 @@ func (d *entryDiff) recordSteps(id state.TaskRunID) {
 		}
 		d.finals = append(d.finals, e)
 	}
+}
+
+// recordWithdrawal records that the step old was withdrawn. e identifies the step.
+func (d *entryDiff) recordWithdrawal(e history.Event, old *state.DurableStep, t *state.TaskRun) {
+	e.Kind, e.Attempt = history.StepWithdrawn, t.Attempt
+	if old.Refused != nil {
+		e.Status = history.StepWasRefused
+	}
+	d.finals = append(d.finals, e)
+}
+
+// recordHold records the hold of a task that the log entry has evicted. old is the task's previous log, or nil.
+func (d *entryDiff) recordHold(old, l *state.DurableLog, t *state.TaskRun) {
+	if l.Hold == nil || old != nil && old.Evictions == l.Evictions {
+		return
+	}
+	why := map[cause.Code]string{
+		cause.CodeChanged: history.HeldForChangedCode, cause.StepNotRepeated: history.HeldForMissingStep,
+		cause.StepWaitsForRoom: history.HeldForRoom, cause.StepsInterrupted: history.HeldForStop,
+	}[l.Hold.Code]
+	d.ends = append(d.ends, history.Event{Kind: history.Held, Run: string(t.Run), TaskRun: string(t.ID), Attempt: l.EvictedAttempt, Cause: why})
 }
 
 // meetsCondition reports whether an event is a valid reason for a condition of a wait to be met with its data.
