@@ -70,6 +70,9 @@ func storedDeadlines(v state.View) iter.Seq2[string, state.Instant] {
 			if w.Mode == state.ModeDraining && !w.Drained && w.DrainBy != 0 && !yield("the end of the drain of worker "+string(w.ID), w.DrainBy) {
 				return
 			}
+			if w.Steps.EvictAt != 0 && !yield("the end of the wait for a stream of steps of worker "+string(w.ID), w.Steps.EvictAt) {
+				return
+			}
 		}
 		for r := range v.Runs(false) {
 			for _, id := range r.Tasks {

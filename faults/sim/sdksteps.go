@@ -217,7 +217,7 @@ func (b *streamedSteps) send(step *limpetv1.Command) (position, []byte, stepOutc
 			return at, nil, outcome
 		case set != nil && r.GetEntryCompleted() != nil && at == position{set.GetBranch(), set.GetNode()}:
 			return at, nil, stepDone
-		case !isAnswer(r):
+		case !isAnswer(r), r.GetEvictionAck() != nil && step.GetEvictTask() == nil: // after a break, nodes answer evictions unasked
 		case r.GetWaitForAck() != nil && step.GetAddWait() != nil, r.GetMemoAck() != nil && step.GetAddMemo() != nil,
 			r.GetTriggerRunsAck() != nil && step.GetAddChildren() != nil, r.GetEvictionAck() != nil && step.GetEvictTask() != nil:
 			b.answered[at] = step.GetAddMemo() != nil || !b.asksForResults()
@@ -232,7 +232,7 @@ func (b *streamedSteps) send(step *limpetv1.Command) (position, []byte, stepOutc
 // skipMessage calls next while no request waits for an answer.
 func (b *streamedSteps) skipMessage() stepOutcome {
 	r, outcome := b.next()
-	if isAnswer(r) {
+	if isAnswer(r) && r.GetEvictionAck() == nil {
 		b.recordAnswer(history.StrayMessage, fmt.Sprintf("the answer %T", r.GetMessage()))
 	}
 	return outcome
