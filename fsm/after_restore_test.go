@@ -295,6 +295,11 @@ func stateFeatures() []stateFeature {
 	once := recordAct(testTenant, "ops", "look")
 	once.RequestId = []byte("once")
 	return []stateFeature{
+		{
+			"a loop of messages",
+			script(durableFlow + threeMessages + "wait r.a earlier/m/s\nwait r.a earlier/m/s/input.n>3\nevict r.a"),
+			script(`push m scope=s {"n":4}`),
+		},
 		{"finished runs with their output", func(p *scenarioPlayer) {
 			p.applyAll(settingsCommand(&limpetv1.Settings{RetentionRuns: 2}))
 			p.playText("workflow w NONE a\nworker one 9 w")

@@ -291,6 +291,12 @@ func damages() []damage {
 		{"workersOfTenants", "workers of tenants"},
 		{"pausedTasks", "paused task runs"},
 		{"stepEvents", "events of steps"},
+		{"unscopedEvents", "events without a scope"},
+		{"eventsOfGroups", "events in groups"},
+		{"eventGroups", "groups of events"},
+		{"eventGroupsBySize", "groups by size"},
+		{"mailboxWaits", "waits for mailboxes"},
+		{"receipts", "received events"},
 		{"stepsOfChildren", "steps of child runs"},
 	} {
 		out = append(out, indexDamages(x[0], x[1])...)

@@ -219,6 +219,7 @@ func (m *Machine) startNewBranch(l *state.DurableLog, parent, first int64) {
 	l.Branch, l.Node = int64(len(l.Forks))+1, 0
 	l.Hold = nil
 	s.SetDurableLog(l)
+	m.deliverEvents(l.Task) // the replaced steps have freed their events
 }
 
 // skipAttempts continues the attempt numbers of durable tasks with higher ones. It is called after the cluster was

@@ -115,15 +115,15 @@ func TestStepsOfDurableTasks(t *testing.T) {
 			push e {"n":2}
 			push e {"x":{"y":1}}
 			? steps r.a => 1/1 wait done#1 e{"x":{"y":1}}; at 1`},
-		{"the newest earlier event of the same scope counts", durableFlow + `
+		{"the oldest earlier event of the same scope counts", durableFlow + `
 			push e scope=eu {"n":1}
 			push e scope=eu {"n":2}
 			push e scope=us {"n":3}
 			push f scope=eu {"n":4}
 			wait r.a earlier/e/eu
-			wait r.a earlier/e/eu/input.n<2
+			wait r.a earlier/e/eu/input.n<9
 			wait r.a event/e/eu
-			? steps r.a => 1/1 wait done#1 e{"n":2}, 1/2 wait done#2 e{"n":1}, 1/3 wait open; at 3`},
+			? steps r.a => 1/1 wait done#1 e{"n":1}, 1/2 wait done#2 e{"n":2}, 1/3 wait open; at 3`},
 		{"events after the end of the task don't count", durableFlow + `
 			wait r.a event/e
 			complete r.a

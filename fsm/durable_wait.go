@@ -6,6 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -88,12 +89,21 @@ func (m *Machine) endStepSleeps(x *state.DurableStep) {
 // offerEventToSteps checks the waits of durable tasks that wait for an event with this key and scope.
 func (m *Machine) offerEventToSteps(e *state.Event) {
 	var update waitUpdate
+	var readers []state.TaskRunID // the listeners are ordered by task, so equal IDs are neighbours
 	for _, w := range m.st.StepListeners(e.Tenant, e.Key, e.Scope) {
-		if x, ok := m.st.StepByKey(w.Step); ok {
+		x, ok := m.st.StepByKey(w.Step)
+		switch {
+		case !ok:
+		case !x.Conds[w.Cond].ReadsMailbox():
 			m.offerEvent(&update, x, w.Cond, e)
+		case m.offerEventToReader(&update, x, w.Cond, e):
+			readers = append(readers, x.Task)
 		}
 	}
 	m.storeWait(&update)
+	for _, task := range slices.Compact(readers) {
+		m.deliverEvents(task)
+	}
 }
 
 // offerEvent checks whether an event meets a condition of a step. If the condition has an expression, the leader must
@@ -104,16 +114,24 @@ func (m *Machine) offerEvent(update *waitUpdate, x *state.DurableStep, cond int,
 	switch {
 	case !ok || t.Status.Final() || x.State != state.StepOpen || c.State != state.CondOpen:
 	case c.Expression == "":
-		m.meetStepCondition(update, x, cond, e.ID, e.Payload)
+		m.meetStepCondition(update, x, cond, e)
 	default:
 		m.requestEvaluation(&state.Case{Task: x.Task, Step: x.Position(), Cond: cond, Event: e.ID, Payload: e.Payload, Metadata: e.Metadata})
 	}
 }
 
-// offerEarlierEvents offers each condition of a new wait the newest event that was pushed before the wait began. Only events
-// with the same scope count, and only if they were pushed late enough for the condition. It reads the events once for all
-// conditions.
+// offerEarlierEvents offers a new wait the events that were pushed before it began, if it has a lookback window.
 func (m *Machine) offerEarlierEvents(tenant state.TenantID, x *state.DurableStep) {
+	if m.st.Has(feature.Mailboxes) {
+		m.beginLookback(tenant, x)
+	} else {
+		m.offerNewestEvents(tenant, x)
+	}
+}
+
+// offerNewestEvents is the rule of level 6. It offers each condition of a new wait the newest event with the same scope in
+// its window. It reads the events once for all conditions.
+func (m *Machine) offerNewestEvents(tenant state.TenantID, x *state.DurableStep) {
 	type name struct{ key, scope string }
 	searching := map[name][]int{} // indexes of conditions; never iterated, because the order of a map is random
 	for i := range x.Conds {
@@ -149,7 +167,7 @@ func (m *Machine) offerEarlierEvents(tenant state.TenantID, x *state.DurableStep
 }
 
 // offerEventBefore offers a condition the newest event that was pushed before the rejected event, by the rules of
-// offerEarlierEvents.
+// offerNewestEvents.
 func (m *Machine) offerEventBefore(update *waitUpdate, x *state.DurableStep, cond int, rejected *state.Event) {
 	c := &x.Conds[cond]
 	t := m.st.MustTaskRun(x.Task)
@@ -199,7 +217,8 @@ func (m *Machine) storeWait(update *waitUpdate) {
 
 // meetStepCondition marks a condition as met by an event, and keeps the payload of the event. If there is no room for the
 // payload, the step fails. x only identifies the step, and may be outdated.
-func (m *Machine) meetStepCondition(update *waitUpdate, x *state.DurableStep, cond int, event string, payload []byte) {
+func (m *Machine) meetStepCondition(update *waitUpdate, x *state.DurableStep, cond int, e *state.Event) {
+	payload := e.Payload
 	if !m.loadWait(update, x) || update.step.Conds[cond].State != state.CondOpen {
 		return
 	}
@@ -215,10 +234,16 @@ func (m *Machine) meetStepCondition(update *waitUpdate, x *state.DurableStep, co
 	}
 	c := &update.step.Conds[cond]
 	c.State, c.Data = state.CondMet, payload
+	if m.st.Has(feature.Mailboxes) {
+		c.Event = e.Seq
+	}
+	if c.ReadsMailbox() {
+		c.Next = e.Seq + 1
+	}
 	update.log.Bytes += len(payload)
 	update.resultSize += len(payload)
 	if t, ok := m.st.TaskRun(x.Task); ok {
-		m.st.AddWokenRun(event, t.Run)
+		m.st.AddWokenRun(e.ID, t.Run)
 	}
 	if delete(update.unmetGroups, c.Group); len(update.unmetGroups) == 0 {
 		end(state.StepDone, nil)
@@ -233,10 +258,18 @@ func (m *Machine) handleStepVerdict(q *state.Case, holds bool) {
 	if !ok {
 		return
 	}
+	if q.EventSeq != 0 {
+		m.handleMailboxVerdict(x, q, holds)
+		return
+	}
 	var update waitUpdate
-	if holds {
-		m.meetStepCondition(&update, x, q.Cond, q.Event, q.Payload)
-	} else if e, ok := m.st.Event(q.Event); ok && x.Conds[q.Cond].Since != 0 && e.Seq < x.Seq {
+	e, isStored := m.st.Event(q.Event)
+	switch {
+	case holds && isStored:
+		m.meetStepCondition(&update, x, q.Cond, e)
+	case holds:
+		m.meetStepCondition(&update, x, q.Cond, &state.Event{ID: q.Event, Seq: unknownEvent, Payload: q.Payload})
+	case isStored && x.Conds[q.Cond].Since != 0 && e.Seq < x.Seq:
 		m.offerEventBefore(&update, x, q.Cond, e)
 	}
 	m.storeWait(&update)

@@ -60,7 +60,7 @@ func (m *Machine) pushEvents(c *limpetv1.PushEvents) (Result, *Refusal) {
 		m.offerEventToSteps(x)
 		m.startEventRuns(x, e)
 	}
-	s.DeleteOldEvents(maxEvents, maxEventBytes)
+	m.deleteOldEvents()
 	return res, nil
 }
 

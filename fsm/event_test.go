@@ -238,7 +238,8 @@ func TestTheOldestEventsAreForgotten(t *testing.T) {
 		"by outcome": {64, func(b *testCluster) *limpetv1.Event {
 			return &limpetv1.Event{Id: b.nextID(), Key: "start", Payload: []byte(long[:mib-len("start")-64])}
 		}},
-		"by scope": {64, func(b *testCluster) *limpetv1.Event { return &limpetv1.Event{Id: b.nextID(), Key: "k", Scope: long} }},
+		// Events with a scope have their own room, in which each counts with a kilobyte more.
+		"by scope": {63, func(b *testCluster) *limpetv1.Event { return &limpetv1.Event{Id: b.nextID(), Key: "k", Scope: long} }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newTestCluster(t)
@@ -255,7 +256,11 @@ func TestTheOldestEventsAreForgotten(t *testing.T) {
 			if !known(b, ids[0]) {
 				t.Fatalf("after %d events the first is forgotten", c.most)
 			}
-			b.apply(pushEvents(small(b)))
+			last := small(b)
+			if name == "by scope" {
+				last = c.make(b)
+			}
+			b.apply(pushEvents(last))
 			if known(b, ids[0]) || !known(b, ids[1]) || !known(b, ids[c.most-1]) {
 				t.Errorf("one more event removes the first event: %t, the second: %t, the last: %t; want only the first",
 					!known(b, ids[0]), !known(b, ids[1]), !known(b, ids[c.most-1]))

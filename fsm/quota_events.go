@@ -8,11 +8,24 @@ import (
 	"github.com/limpet-dev/limpet/fsm/trigger"
 )
 
-// These constants limit the stored events. Events are stored so that users can look at them and push them again.
+// These constants limit the stored events. Events are stored so that users can look at them and push them again, and so
+// that durable tasks can look back for events with a scope.
 const (
 	maxEvents     = 1000
 	maxEventBytes = 64 << 20
+	// maxScopedEventBytes is the separate room for events with a scope, since level 7. Their number has no limit.
+	maxScopedEventBytes = 64 << 20
 )
+
+// deleteOldEvents deletes the events that exceed the limits.
+func (m *Machine) deleteOldEvents() {
+	if !m.st.Has(feature.ScopedEventRoom) {
+		m.st.DeleteOldEvents(maxEvents, maxEventBytes)
+		return
+	}
+	m.st.DeleteOldUnscopedEvents(maxEvents, maxEventBytes)
+	m.st.DropScopedEvents(maxScopedEventBytes)
+}
 
 const (
 	// maxEventPatterns limits how many event triggers of a tenant contain a *. Each event is compared with all of them.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -14,7 +15,8 @@ import (
 // of a worker accept attempt=N; otherwise, they are about the current attempt.
 //
 //	wait RUN.TASK GROUP ...   each group is a list of alternatives joined by |:
-//	                          sleep/10s, event/KEY[/SCOPE[/EXPRESSION]], or earlier/KEY/SCOPE[/EXPRESSION] for events since the start
+//	                          sleep/10s, event/KEY[/SCOPE[/EXPRESSION]], or earlier/KEY/SCOPE[/EXPRESSION] for events since the start;
+//	                          recent is like earlier, with a window of one second
 //	spawn RUN.TASK RUN=WORKFLOW[/KEY] ...   the index of each run is its position in the command, plus N with index=N.
 //	                          Its input is {}. got=N means that the attempt has received only the first N results
 //	memo RUN.TASK KEY | remember RUN.TASK NODE VALUE
@@ -114,6 +116,8 @@ func (p *scenarioPlayer) stepConditions(groups []string) (out []*limpetv1.StepCo
 				c.EventKey, c.EventScope, c.Expression = f[1], f[2], f[3]
 			case "earlier":
 				c.EventKey, c.EventScope, c.Expression, c.Since = f[1], f[2], f[3], 1
+			case "recent":
+				c.EventKey, c.EventScope, c.Expression, c.Since = f[1], f[2], f[3], max(1, int64(p.now)-int64(time.Second))
 			default:
 				p.t.Fatalf("unknown condition %q", one)
 			}

@@ -177,7 +177,11 @@ func openStepReasons(v state.View, t *state.TaskRun) (out []cause.Reason, event 
 			case c.IsSleep():
 				out = append(out, cause.Because(cause.SleepPending, formatDuration(c.At.Sub(v.Now()))))
 			default:
-				out = append(out, eventReason(c.EventKey, c.Scope, c.Expression, min(x.Wall, cmp.Or(c.Since, x.Wall))))
+				why := eventReason(c.EventKey, c.Scope, c.Expression, min(x.Wall, cmp.Or(c.Since, x.Wall)))
+				if c.Dropped {
+					why.Causes = append(why.Causes, cause.Because(cause.EventsDropped))
+				}
+				out = append(out, why)
 				if event == nil {
 					event = []string{c.EventKey, c.Scope, "JSON"} // the payload is the result of the wait, so the task may need it
 				}

@@ -366,6 +366,7 @@ var plantedHistories = []struct {
 	{"a withdrawn result", "I21", "had not failed", history.History{stepStoredEvent("1/1", "a", 1), {Kind: history.StepWithdrawn, TaskRun: "t", Call: "1/1"}}},
 	{"an eviction after a result", "I23", "", history.History{stepStoredEvent("1/1", "a", 1), stepTakenEvent("1/1", "a"), {Kind: history.EvictedAfterStep, TaskRun: "t", Call: "1/1"}}},
 	{"an eviction without a result", "I23", "stays evicted", history.History{{Kind: history.EvictedAfterStep, TaskRun: "t", Call: "1/1"}}},
+	{"a repeated message", "I23", "again", history.History{{Kind: history.StepStored, Call: "1/1", Cause: "has received the event {} again"}}},
 	{"a wrong event", "I23", "which it doesn't wait for", history.History{{Kind: history.StepStored, Call: "1/1", Detail: "{}"}}},
 	{"a stray answer", "I24", "got an answer, which", history.History{{Kind: history.StrayMessage, Detail: "an answer"}}},
 	{"a stop after the end", "I24", "", history.History{{Kind: history.Ended}, {Kind: history.AttemptStopped}}},

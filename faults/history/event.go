@@ -154,7 +154,8 @@ const (
 	BatchJoined Kind = "state.batch-joined"
 	// StepStored records a new or changed step of the durable task TaskRun. Call is its position, and Attempt the latest
 	// attempt that has taken it. Task describes the request, From is the child run, and Output is the result or empty.
-	// Detail is the data of an event that has ended a wait although the wait doesn't accept it, or empty.
+	// Detail is the data of an event that has ended a wait although the wait doesn't accept it, or empty. Cause says
+	// how a wait in a loop of messages has repeated, skipped or missed an event, or is empty.
 	StepStored Kind = "state.step-stored"
 	// StepWithdrawn records that the failed step Call of TaskRun was withdrawn, so that Attempt takes it anew. Status is
 	// StepWasRefused if the step had never begun.

@@ -12,6 +12,7 @@ import (
 func (c *clients) pushEvent(ctx context.Context, host, key string) {
 	w := c.world
 	e := &limpetv1.Event{Id: w.uuid(), Key: key, Payload: []byte(`{"n":` + string(rune('0'+w.randomIndex(4))) + `}`), Metadata: []byte(`{"by":"sim"}`), Priority: int32(w.randomIndex(4))}
+	e.Wall = time.Now().UnixNano()
 	if w.chance(0.5) {
 		e.Scope = eventScope
 	}

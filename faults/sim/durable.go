@@ -76,6 +76,9 @@ func (b *execution) runDurableFunction() stepOutcome {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(b.key.task))
 	code := rand.New(rand.NewPCG(h.Sum64(), 1)) //nolint:gosec // must be the same for each attempt
+	if code.IntN(4) == 0 {
+		return b.runMessageLoop(c, code)
+	}
 	for range 2 + code.IntN(2) {
 		var open []position
 		for range 1 + code.IntN(2) {
@@ -291,6 +294,7 @@ func (b *execution) addAttempt(step *limpetv1.Command) {
 // workers, and runs some tasks again from one of their first steps.
 func (w *world) useDurableTasks(host string) {
 	var runs []string
+	w.clients.pushMessages(host)
 	for range 4 {
 		if run, ok := w.clients.trigger(w.ctx, host, &limpetv1.RunSpec{Workflow: durableHardFlow}); ok {
 			runs = append(runs, run)
@@ -301,6 +305,7 @@ func (w *world) useDurableTasks(host string) {
 			return
 		}
 		w.clients.pushEvent(w.ctx, host, "go")
+		w.clients.pushMessages(host)
 		w.clients.propose(w.ctx, host, history.Event{Op: history.OpRestoreTask, Run: run}, func() *limpetv1.Command {
 			return &limpetv1.Command{Kind: &limpetv1.Command_RestoreTask{RestoreTask: &limpetv1.RestoreTask{TenantId: tenant, TaskRunId: run, Actor: "sim"}}}
 		})

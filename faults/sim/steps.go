@@ -51,6 +51,9 @@ func (d *entryDiff) recordSteps(id state.TaskRunID) {
 		}
 		d.previous.steps[key] = seenStep{x, old.since}
 		e.Kind, e.Task, e.From, e.Output = history.StepStored, describeRequest(x), string(x.Child), describeResult(x)
+		if !known || old.step.State == state.StepOpen {
+			e.Cause = findMessageFault(d.view, t, x)
+		}
 		if x.Branch > 1 {
 			e.Task += fmt.Sprint(" after ", l.Forks[x.Branch-2])
 		}
@@ -60,7 +63,7 @@ func (d *entryDiff) recordSteps(id state.TaskRunID) {
 			case c.IsSleep():
 				length, _ := time.ParseDuration(c.Text)
 				d.recordDeadline(history.Event{Kind: history.DeadlineExpired, TaskRun: string(id), Cause: "the sleep of a durable task", Since: old.since, Limit: length})
-			case !slices.ContainsFunc(d.view.Events(t.Tenant), func(e *state.Event) bool { return meetsCondition(e, x, c) }):
+			case !slices.ContainsFunc(d.view.Events(t.Tenant), func(e *state.Event) bool { return meetsCondition(d.view, e, x, c) }):
 				e.Detail = string(c.Data)
 			}
 		}
@@ -90,11 +93,8 @@ func (d *entryDiff) recordHold(old, l *state.DurableLog, t *state.TaskRun) {
 }
 
 // meetsCondition reports whether an event is a valid reason for a condition of a wait to be met with its data.
-func meetsCondition(e *state.Event, x *state.DurableStep, c *state.StepCond) bool {
-	var input struct{ N int }
-	_ = json.Unmarshal(e.Payload, &input) // without a number, the event doesn't satisfy stepExpression
-	return e.Key == c.EventKey && bytes.Equal(e.Payload, c.Data) && (c.Scope == "" || c.Scope == e.Scope) &&
-		(c.Expression == "" || input.N > 1) && (e.Seq >= x.Seq || c.Since != 0 && e.Wall >= c.Since)
+func meetsCondition(v state.View, e *state.Event, x *state.DurableStep, c *state.StepCond) bool {
+	return bytes.Equal(e.Payload, c.Data) && summarizeWaits(v, x, c).accepts(e, c)
 }
 
 // describeRequest returns everything about a step that must never change after its beginning.

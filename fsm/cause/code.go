@@ -73,6 +73,7 @@ const (
 	SleepPending         Code = "SLEEP_PENDING"
 	EventPending         Code = "EVENT_PENDING"
 	EventScopePending    Code = "EVENT_PENDING/SCOPE"
+	EventsDropped        Code = "EVENT_PENDING/DROPPED"
 	EventMatchPending    Code = "EVENT_PENDING/MATCH"
 	VerdictPending       Code = "VERDICT_PENDING"
 	KeyPending           Code = "VERDICT_PENDING/KEY"

@@ -56,6 +56,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.SleepPending:         {text: "a sleep that ends in {1}"},
 	cause.EventPending:         {text: "the event {1q}{*}, pushed at {2} UTC or later"},
 	cause.EventScopePending:    {text: " with the scope {1q}"},
+	cause.EventsDropped:        {text: " (it may have been dropped, because too many events with a scope were pushed; if it was sent, send it again)"},
 	cause.EventMatchPending:    {text: " for which {1q} is true"},
 	cause.VerdictPending:       {text: "the leader to evaluate {1q}"},
 	cause.KeyPending:           {text: "waits for the leader to evaluate the key of a concurrency limit or rate limit"},

@@ -250,6 +250,20 @@ type StepCond struct {
 	Expression string
 	Since      int64 // earlier events count too if they were pushed at this wall time or later; 0 for none
 	Data       []byte
+	// Event is the sequence number of the event that has met the condition. Since level 7.
+	Event Seq
+
+	// The following fields are set only if the condition reads a mailbox; see [StepCond.ReadsMailbox].
+
+	Next      Seq // the condition has passed all events with a lower number
+	Listening Seq // when the task first waited for this key and scope; later events count whatever their time is
+	Accepted  Seq // the latest event for which the expression was true
+	// Turn orders the open conditions of a task: a higher turn gets an event first. EndedBefore is the number of the
+	// task's steps that had ended when the wait began.
+	Turn        int32
+	EndedBefore int64
+	// Dropped is true if the cluster may have dropped an event in the window before the condition could read it.
+	Dropped bool
 }
 
 // Fields implements codec.Object.
@@ -264,6 +278,13 @@ func (x *StepCond) Fields(c *codec.Codec) {
 	codec.Name(c, 8, &x.Expression)
 	codec.Num(c, 9, &x.Since)
 	codec.Raw(c, 10, &x.Data)
+	codec.Num(c, 11, &x.Event)
+	codec.Num(c, 12, &x.Next)
+	codec.Num(c, 13, &x.Listening)
+	codec.Num(c, 14, &x.Accepted)
+	codec.Num(c, 15, &x.Turn)
+	codec.Num(c, 16, &x.EndedBefore)
+	codec.Flag(c, 17, &x.Dropped)
 }
 
 // IsSleep reports whether the condition is a sleep, and not an event.
@@ -538,6 +559,7 @@ func (s *State) countDurableBytes(id TaskRunID, more int) {
 // replaces or is replaced by, or nil. Conditions that wait in both versions stay in the index, because a wait can have a
 // thousand conditions, which events meet one at a time.
 func (s *State) indexStep(x, other *DurableStep, add bool) {
+	s.indexLookback(x, other, add)
 	if x.Order != 0 {
 		updateIndex(&tablesOf(s.View).endedSteps, endedStepKeyOf(x), add)
 	}

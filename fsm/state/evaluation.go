@@ -21,6 +21,8 @@ type Case struct {
 	// Step is the position of a step of a durable task, such as 1/7. If it is set, Cond is the index of a condition of
 	// this step, and not of the task.
 	Step string
+	// EventSeq is the sequence number of the event, if the condition reads a mailbox; see [StepCond.ReadsMailbox].
+	EventSeq Seq
 }
 
 // Fields implements codec.Object.
@@ -31,6 +33,7 @@ func (x *Case) Fields(c *codec.Codec) {
 	codec.Raw(c, 4, &x.Payload)
 	codec.Raw(c, 5, &x.Metadata)
 	codec.Str(c, 6, &x.Step)
+	codec.Num(c, 7, &x.EventSeq)
 }
 
 func (x *Case) key() string {

@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -24,6 +25,10 @@ func lessTenantEvent(a, b tenantEventKey) bool {
 // AddEvent stores an event. Events of the same command get different sequence numbers.
 func (s *State) AddEvent(e *Event) {
 	e.Seq = s.NextEventSeq()
+	// Waits remember the numbers of dropped events. The deletion of another tenant can remove all events with higher ones.
+	for _, dropped := range s.dropMarks(e.Tenant) {
+		e.Seq = max(e.Seq, dropped.Seq+1)
+	}
 	tablesOf(s.View).events.Set(e.ID, e)
 	s.updateEventIndexes(e, 1)
 }
@@ -62,13 +67,18 @@ func (s *State) updateEventIndexes(e *Event, sign int) {
 		tablesOf(s.View).eventAge.Delete(e.Seq)
 		tablesOf(s.View).eventsOfTenants.Delete(tenantEventKey{e.Tenant, e.Seq, e.ID})
 	}
+	if e.Scope == "" {
+		updateIndex(&tablesOf(s.View).unscopedEvents, tenantEventKey{e.Tenant, e.Seq, e.ID}, sign > 0)
+	} else {
+		s.indexScopedEvent(e, sign)
+	}
 	tablesOf(s.View).eventBytes += sign * e.Cost()
 	s.addUsage(e.Tenant, Usage{Events: sign, EventBytes: sign * e.Cost()})
 }
 
-// DeleteEventsOf deletes all events of a deleted tenant, and reports whether there were any.
-func (s *State) DeleteEventsOf(t TenantID) bool {
-	gone := s.Events(t)
+// DeleteEventsOf deletes up to limit events of a deleted tenant, and reports whether there were any.
+func (s *State) DeleteEventsOf(t TenantID, limit int) bool {
+	gone := s.OldestEvents(t, limit)
 	for _, e := range gone {
 		s.deleteEvent(e)
 	}
@@ -102,10 +112,38 @@ func (s *State) DeleteOldEvents(maxCount, maxBytes int) {
 	}
 }
 
-// tenantWithMostEvents returns the tenant with the most events, or with the most bytes of events if bytes is true.
+// DeleteOldUnscopedEvents is like [State.DeleteOldEvents], but counts and deletes only events without a scope.
+func (s *State) DeleteOldUnscopedEvents(maxCount, maxBytes int) {
+	t := tablesOf(s.View)
+	newest, _, _ := t.eventAge.Max()
+	for {
+		large := t.eventBytes-t.scopedEventBytes > maxBytes
+		if t.unscopedEvents.Len() <= maxCount && !large {
+			return
+		}
+		oldest, _ := t.unscopedEvents.First(tenantEventKey{tenant: s.tenantWithMostEvents(large)})
+		if oldest.at == newest { // it is the only event of its tenant
+			t.unscopedEvents.Scan(func(k tenantEventKey) bool {
+				if k.at < oldest.at {
+					oldest = k
+				}
+				return true
+			})
+		}
+		e, _ := s.Event(oldest.id)
+		s.deleteEvent(e)
+	}
+}
+
+// tenantWithMostEvents returns the tenant with the most events, or with the most bytes of events if bytes is true. Since
+// level 7, events with a scope don't count.
 func (v View) tenantWithMostEvents(bytes bool) (tenant TenantID) {
 	most := 0
 	tablesOf(v).usage.Scan(func(t TenantID, u Usage) bool {
+		if u.Events > 0 && v.Has(feature.ScopedEventRoom) {
+			scoped := v.sizeOfGroup(eventGroup{tenant: t})
+			u.Events, u.EventBytes = u.Events-scoped.count, u.EventBytes-scoped.cost
+		}
 		if n := eventCountOrBytes(u, bytes); n > most {
 			tenant, most = t, n
 		}
@@ -123,14 +161,25 @@ func eventCountOrBytes(u Usage, bytes bool) int {
 }
 
 // Events returns the stored events of a tenant, newest first.
-func (v View) Events(t TenantID) (out []*Event) {
+func (v View) Events(t TenantID) []*Event { return slices.Collect(v.NewestEvents(t)) }
+
+// NewestEvents iterates over the stored events of a tenant, newest first. The state must not change during the iteration.
+func (v View) NewestEvents(t TenantID) iter.Seq[*Event] {
+	return func(yield func(*Event) bool) {
+		v.NewestEventBefore(t, v.NextEventSeq(), func(e *Event) bool { return !yield(e) })
+	}
+}
+
+// OldestEvents returns up to limit stored events of a tenant, oldest first.
+//
+//go:noinline
+func (v View) OldestEvents(t TenantID, limit int) (out []*Event) {
 	tablesOf(v).eventsOfTenants.Ascend(tenantEventKey{tenant: t}, func(k tenantEventKey) bool {
 		if e, ok := v.Event(k.id); ok && k.tenant == t {
 			out = append(out, e)
 		}
-		return k.tenant == t
+		return k.tenant == t && len(out) < limit
 	})
-	slices.Reverse(out)
 	return out
 }
 
@@ -149,6 +198,8 @@ func (v View) NewestEventBefore(t TenantID, end Seq, matches func(*Event) bool) 
 
 // checkEvents checks the indexes and the total size of events.
 func (c *checker) checkEvents(used map[TenantID]Usage) {
+	c.checkScopedEvents()
+	c.checkLookback()
 	s, bytes := tablesOf(c.v), 0
 	s.events.Scan(func(id string, e *Event) bool {
 		bytes += e.Cost()

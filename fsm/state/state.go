@@ -80,6 +80,12 @@ type tables struct {
 	stepEvents           table.Index[stepEventKey] // events that durable tasks wait for
 	stepsOfChildren      table.Index[childStepKey] // steps of durable tasks that wait for the end of a run
 	endedSteps           table.Index[endedStepKey] // waits and child runs of durable tasks, in the order in which they ended
+	mailboxWaits         table.Index[waitKey]      // open waits that read a mailbox
+	receipts             table.Index[receiptKey]   // events that waits have received
+	eventsOfGroups       table.Index[groupMember]  // events with a scope, by tenant, by key and by scope
+	eventGroups          table.Index[groupSize]    // sizes of these groups
+	eventGroupsBySize    table.Index[groupSize]
+	unscopedEvents       table.Index[tenantEventKey] // events without a scope, by tenant
 	eventAge             table.Map[Seq, string]
 	eventsOfTenants      table.Index[tenantEventKey] // events by tenant
 	outputBytesOfRuns    table.Map[RunID, int]       // total size of a run's log lines and streamed output
@@ -101,6 +107,8 @@ type tables struct {
 	// These are total sizes in bytes. payloadBytes is for the data of all runs, liveBytes for the data of unfinished
 	// runs, and outputBytes for log lines and streamed output.
 	eventBytes, payloadBytes, liveBytes, outputBytes, definitionBytes, workerBytes, scheduleBytes, holdBytes, filterBytes int
+
+	scopedEventBytes int // the part of eventBytes that belongs to events with a scope
 
 	pausedWorkflows int // number of paused workflows
 

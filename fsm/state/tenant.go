@@ -30,6 +30,8 @@ type Tenant struct {
 	// SweptWorker is the last worker whose lease was ended because the tenant was deleted.
 	SweptWorker WorkerID
 	Webhooks    *trigger.WebhookList
+	// EventDrops is nil if no event with a scope was dropped. Since level 7.
+	EventDrops *EventDrops
 }
 
 // TenantLimits limits the resources that a tenant may use. 0 means no limit.
@@ -56,6 +58,7 @@ func (t *Tenant) Fields(c *codec.Codec) {
 	codec.Num(c, 10, &t.Swept)
 	codec.Str(c, 11, &t.SweptWorker)
 	codec.Opt(c, 12, &t.Webhooks)
+	codec.Opt(c, 13, &t.EventDrops)
 }
 
 // First reports whether the tenant was created with the cluster.

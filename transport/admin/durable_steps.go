@@ -163,6 +163,9 @@ func conditionsText(conds []state.StepCond) string {
 			if c.Expression != "" && c.Expression != "true" {
 				text += " if " + c.Expression
 			}
+			if c.Dropped {
+				text += " (events in its lookback window may have been dropped)"
+			}
 		}
 		if texts[c.Group] == nil {
 			groups = append(groups, c.Group)

@@ -76,7 +76,7 @@ func (s *Service) ListEvents(ctx context.Context, r *limpetv1.ListEventsRequest)
 // pushedEvents returns up to limit events that clients and webhooks have pushed to the tenant, newest first, with the
 // runs that each event started. It returns only events with a sequence number above after.
 func pushedEvents(v state.View, tenant state.TenantID, after state.Seq, limit int) (out []*limpetv1.ClusterEvent) {
-	for _, e := range v.Events(tenant) {
+	for e := range v.NewestEvents(tenant) {
 		if e.Seq <= after || len(out) == limit {
 			break
 		}

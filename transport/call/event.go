@@ -188,9 +188,19 @@ func describeStepOutcome(view state.View, l waitingTaskRun, pushed *limpetv1.Eve
 		return "OTHER_SCOPE", fmt.Sprintf("the task waits for the scope %q", c.Scope)
 	case pending:
 		return "PENDING", fmt.Sprintf("the leader has not evaluated %q yet", c.Expression)
+	case c.ReadsMailbox() && (c.Expression == "" || view.AwaitsMailboxVerdict(x.Task) || isTakenByTask(view, x.Task, pushed)):
+		return "PENDING", "the durable task receives each event once and in order, and another wait or event comes first"
 	default:
 		return "NO_MATCH", fmt.Sprintf("%q is not true for this event", c.Expression)
 	}
+}
+
+// isTakenByTask reports whether a wait of a durable task has taken an event from its mailbox.
+func isTakenByTask(view state.View, task state.TaskRunID, pushed *limpetv1.Event) (taken bool) {
+	if e, ok := view.Event(pushed.GetId()); ok {
+		_, taken = view.HasReceived(task, e.Seq)
+	}
+	return taken
 }
 
 // DescribeEventStart returns the result of an event for a workflow as text. If an expression failed, the text contains the

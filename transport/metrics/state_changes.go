@@ -20,6 +20,8 @@ const (
 	// maxChangeAge is the age above which a change is not counted. A node that was frozen or cut off applies old changes
 	// when it returns. The other nodes have counted them in time, and alerts must not fire for them again.
 	maxChangeAge = time.Minute
+	// dropWarningInterval is the shortest time between two warnings about the dropped events of a tenant.
+	dropWarningInterval = 10 * time.Minute
 )
 
 // unobservedLossCause is the label for lost leases whose cause is unknown, because they were renewed before the next
@@ -32,6 +34,8 @@ type stateObserver struct {
 	leaseChanges      *prometheus.CounterVec
 	workerLosses      *prometheus.CounterVec
 	invariantBreaches *prometheus.CounterVec
+	droppedEvents     prometheus.Counter
+	lastDrops         map[state.TenantID]knownDrops
 	lastLeases        map[state.WorkerID]knownLease
 	comparisonCount   int
 	lastSeq           state.Seq
@@ -51,6 +55,7 @@ func (m *Metrics) newStateObserver() *stateObserver {
 	f := &stateObserver{
 		leaseChanges:      m.newCounterVec("limpet_lease_changes_total", "Worker leases that became live, suspect or lost, by cause.", "cause", "lease"),
 		workerLosses:      m.newCounterVec("limpet_workers_lost_total", "Workers that lost their lease without having stopped or drained, by cause.", "cause"),
+		droppedEvents:     m.newCounterVec("limpet_scoped_events_dropped_total", "Events with a scope that were dropped for lack of room. Durable tasks can't look back for them.").WithLabelValues(),
 		invariantBreaches: m.newCounterVec("limpet_invariant_breaches_total", "Broken invariants that this node found in its own state. Each is a bug.", "invariant"),
 	}
 	for c := cause.Registered; c <= cause.DrainDeadline; c++ {
@@ -91,11 +96,12 @@ func (m *Metrics) CountStateChanges(ctx context.Context, node interface{ View() 
 
 func (f *stateObserver) update(v state.View, wall time.Time, log hclog.Logger) {
 	if v.Era() != f.lastEra { // a backup has replaced the state, and its differences are no changes of leases
-		f.lastEra, f.lastLeases = v.Era(), nil
+		f.lastEra, f.lastLeases, f.lastDrops = v.Era(), nil, nil
 	}
 	if f.lastLeases == nil || v.Seq() != f.lastSeq {
 		f.lastSeq = v.Seq()
 		f.countLeaseChanges(v, wall)
+		f.countDroppedEvents(v, wall, log)
 	}
 	found, next := v.Breaches(f.invariantCursor, invariantCheckBatch)
 	f.invariantCursor = next
@@ -103,6 +109,36 @@ func (f *stateObserver) update(v state.View, wall time.Time, log hclog.Logger) {
 		f.invariantBreaches.WithLabelValues(b.Invariant).Inc()
 		log.Error("the state breaks an invariant: this is a bug, please report it with the file from `limpet debug bundle`", "invariant", b.Invariant, "what", b.Text)
 	}
+}
+
+// knownDrops is the number of a tenant's dropped events at the last comparison, and the time of the last warning.
+type knownDrops struct {
+	count  int64
+	warned time.Time
+}
+
+// countDroppedEvents counts the events with a scope that were dropped since the last comparison, and warns about them. The
+// first comparison only stores their number.
+func (f *stateObserver) countDroppedEvents(v state.View, wall time.Time, log hclog.Logger) {
+	all := map[state.TenantID]knownDrops{}
+	for _, t := range v.Tenants() {
+		if t.EventDrops == nil {
+			continue
+		}
+		known := f.lastDrops[t.ID]
+		if more := t.EventDrops.Count - known.count; f.lastDrops != nil && more > 0 {
+			f.droppedEvents.Add(float64(more))
+			if wall.Sub(known.warned) >= dropWarningInterval {
+				last := t.EventDrops.Marks[len(t.EventDrops.Marks)-1]
+				log.Warn("the room for events with a scope is full, so old ones are dropped; durable tasks that look back further than their age can miss them",
+					"tenant", t.Name, "key", last.Key, "age", wall.Sub(time.Unix(0, last.Wall)).Round(time.Second))
+				known.warned = wall
+			}
+		}
+		known.count = t.EventDrops.Count
+		all[t.ID] = known
+	}
+	f.lastDrops = all
 }
 
 // countLeaseChanges counts the leases that have changed since the last comparison. The first comparison only stores them.

@@ -125,6 +125,28 @@ func TestRestoredBackupIsNotCounted(t *testing.T) {
 	})
 }
 
+func TestDroppedEventsAreCounted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, payload := startReplayingNode(t), make([]byte, 20<<20)
+		push := func(count int) {
+			for range count {
+				n.apply(0, &limpetv1.Command{Kind: &limpetv1.Command_PushEvents{PushEvents: &limpetv1.PushEvents{
+					TenantId: n.tenant, Events: []*limpetv1.Event{{Id: uuid.NewString(), Key: "k", Scope: "s", Payload: payload}},
+				}}})
+			}
+		}
+		push(4)
+		close(n.caughtUp)
+		synctest.Wait()
+		push(2)
+		time.Sleep(2 * observeInterval)
+		own, _ := gather(t, n.metrics)
+		if got := own["limpet_scoped_events_dropped_total"].series[""]; got != 2 {
+			t.Errorf("counted %v dropped events, want the 2 after the node has caught up", got)
+		}
+	})
+}
+
 func TestOnlyFailedWorkersCountAsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startReplayingNode(t)

@@ -105,14 +105,21 @@ func (s *server) listStoredEvents(r *http.Request, tenant state.TenantID) (any, 
 	return out, nil
 }
 
-// listEventKeys lists the different keys of the stored events.
+// maxEventKeys limits the list of event keys, which has no pages.
+const maxEventKeys = 1000
+
+// listEventKeys lists the different keys of the newest stored events.
 func (s *server) listEventKeys(_ *http.Request, tenant state.TenantID) (any, error) {
-	out := eventKeys{Rows: []string{}}
-	for _, e := range s.Backend.View().Events(tenant) {
-		out.Rows = append(out.Rows, e.Key)
+	out, seen := eventKeys{Rows: []string{}}, map[string]bool{}
+	for e := range s.Backend.View().NewestEvents(tenant) {
+		if !seen[e.Key] {
+			seen[e.Key], out.Rows = true, append(out.Rows, e.Key)
+		}
+		if len(out.Rows) == maxEventKeys {
+			break
+		}
 	}
 	slices.Sort(out.Rows)
-	out.Rows = slices.Compact(out.Rows)
 	out.Pagination = newPagination(max(1, len(out.Rows)), 0, len(out.Rows))
 	return out, nil
 }

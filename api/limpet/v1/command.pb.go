@@ -7901,7 +7901,7 @@ type StepCondition struct {
 	EventScope string `protobuf:"bytes,6,opt,name=event_scope,json=eventScope,proto3" json:"event_scope,omitempty"`
 	// CEL expression on the payload of the event; empty to accept every event.
 	Expression string `protobuf:"bytes,7,opt,name=expression,proto3" json:"expression,omitempty"`
-	// If it is set, the newest event with the same scope that was pushed at this time or later counts too. In Unix
+	// If it is set, earlier events with the same scope count too if they were pushed at this time or later. In Unix
 	// nanoseconds.
 	Since         int64 `protobuf:"varint,8,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -1327,7 +1327,7 @@ export interface StepCondition {
   /** CEL expression on the payload of the event; empty to accept every event. */
   expression: string;
   /**
-   * If it is set, the newest event with the same scope that was pushed at this time or later counts too. In Unix
+   * If it is set, earlier events with the same scope count too if they were pushed at this time or later. In Unix
    * nanoseconds.
    */
   since: string;
