@@ -35,6 +35,7 @@ const labels: Record<string, string> = {
   WORKER_DRAINED: 'Worker drained',
   WORKER_DRAINING: 'Worker draining',
   WORKER_PAUSED: 'Worker paused',
+  STEP_STREAM_CLOSED: 'Stream of steps closed',
   ACTION_MISSING: 'Task not registered',
   LABEL_MISSING: 'Label missing',
   SLOTS_TOO_FEW: 'Too few slots',
