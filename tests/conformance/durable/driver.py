@@ -32,8 +32,13 @@ from proxies import IDLE_TIMEOUT, PROXIES
 # The steps that an SDK doesn't have.
 MISSING_STEPS = {"go": {"approval"}, "ruby": {"approval", "memo", "child", "children"}}
 RESTART_TRIALS = 50
-# The promise that an SDK can't keep behind a load balancer, and why.
-UNKEEPABLE = {("python", "haproxy-http"): ("proxy-kills-direct", "HAProxy cancels the stream of a dead node, and the SDK never opens it again")}
+# The promises that an SDK can't keep behind a load balancer, and why.
+UNKEEPABLE = {
+    ("python", "haproxy-http"): (
+        {"proxy-stops-direct", "proxy-kills-direct"},
+        "HAProxy can cancel the stream when its node ends, and the SDK never opens it again",
+    ),
+}
 
 Trial = Callable[[Worker], None]
 # Each promise has its trial, and the step that the SDK needs for it.
@@ -134,7 +139,7 @@ class Driver:
                 f"longest pause {max(map(trials.longest_pause, own)):.0f} s",
             ]
 
-    def play_behind_proxy(self, left_out: str) -> None:
+    def play_behind_proxy(self, left_out: set[str]) -> None:
         """Leaves the workers idle for longer than the timeout of the load balancer. Then it restarts each node twice."""
         workers = (self.testbed.direct, self.testbed.agent)
         for run in [Run(worker, "proxied", 0) for worker in workers]:  # SDKs open the stream of steps for their first task
@@ -145,7 +150,7 @@ class Driver:
             runs: list[Run] = []
             with self.killing_nodes(how) as killer:
                 while killer and killer.kills < 3 and not killer.fault:
-                    runs += [trials.start_proxied(worker) for worker in workers if f"proxy-{phase}-{worker.name}" != left_out]
+                    runs += [trials.start_proxied(worker) for worker in workers if f"proxy-{phase}-{worker.name}" not in left_out]
                     time.sleep(0.7)
             self.finish_proxied(phase, runs)
 
@@ -170,7 +175,7 @@ def main() -> int:
     binary = Path(os.environ.get("LIMPET_BIN", TOP / "bin" / "limpet"))
     install_exit_handlers()
     proxy = mode if mode in PROXIES else ""
-    left_out, why_left_out = UNKEEPABLE.get((sdk, mode), ("", ""))
+    left_out, why_left_out = UNKEEPABLE.get((sdk, mode), (set(), ""))
     testbed = Testbed(binary, TOP / ".cache" / "conformance" / f"durable-{sdk}" / mode, command, MISSING_STEPS.get(sdk, set()), proxy=proxy)
     driver = Driver(testbed, mode != "calm")
     if driver.has_kills:  # SDKs don't wait until the value of a memo is stored, so it can be lost with their node
@@ -189,7 +194,7 @@ def main() -> int:
             if outcomes:
                 note = [f"{len(outcomes) - len(faults)} of {len(outcomes)} kept", f"{driver.kills} nodes killed", *driver.figures[promise], *faults[:1]]
                 print_row(sdk, mode, promise, "broken" if faults else "kept", "; ".join(note))
-            elif promise == left_out:
+            elif promise in left_out:
                 print_row(sdk, mode, promise, "n/a", why_left_out)
             elif promise in TRIALS and TRIALS[promise][1] in testbed.agent.missing_steps:
                 print_row(sdk, mode, promise, "n/a", "the SDK has no such step")
