@@ -44,6 +44,8 @@ func featuresInUse() []featureInUse {
 		{"an evicted HARD task", "workflow w HARD a:durable b<a\non-lost w repin" + two + "\nwait r.a event/go\nevict r.a", 0},
 		{"an evicted SOFT task that sleeps", "workflow w SOFT a:durable b<a" + two + "\nwait r.a sleep/5s\nevict r.a", 5 * time.Second},
 		{"an evicted parent", "workflow w HARD a:durable\nworkflow kid HARD a\non-lost w restart" + two + "\nspawn r.a c=kid d=kid\nevict r.a", 0},
+		{"an evicted parent that fails with its worker", "workflow w HARD a:durable\nworkflow kid HARD a\non-lost w fail" + two + "\nspawn r.a c=kid\nevict r.a", 0},
+		{"a hold at a limit", "workflow w SOFT a:durable;limit=1 b<a" + three + "\nwait r.a event/go\nevict r.a changed", 15 * time.Second},
 		{"an evicted task at a limit", "workflow w HARD a:durable;limit=1 b<a" + three + "\nwait r.a event/go\nevict r.a", 0},
 		{"a limit of runs", "workflow w HARD a:runlimit=1 b<a" + three, 0},
 		{"a limit of runs that wait for a slot", "workflow w NONE a:runlimit=9;slots=2 b<a" + three + "\ntrigger u w", 0},

@@ -2,6 +2,7 @@ package fsm_test
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -18,9 +20,14 @@ type modelLog struct {
 	path     []*modelDurableStep // those of the current branch, by position
 	branches int
 	attempt  int32 // the attempt that took the latest step, or was evicted last
-	position int   // number of steps that this attempt has taken
 	ended    int   // number of waits and child runs that have ended
 	evicted  int32 // number of the latest evicted attempt; -2 if there is none
+
+	overlapped    bool       // a step has ended during the attempt while another one was open
+	replayed      bool       // the task was replayed after its end, and has had no new step or eviction since
+	waitingLosses int32      // workers that were lost while the task waited, since its latest progress
+	hold          cause.Code // the hold of the latest eviction; empty for none
+	holds, checks int        // evictions in a row with this hold, and pauses since then that ended without a ready worker
 }
 
 // modelDurableStep is a wait, a child run, or a memo of a durable task. Each wait has one condition.
@@ -28,7 +35,10 @@ type modelDurableStep struct {
 	kind         state.StepKind
 	branch, node int
 	state        state.StepState
-	attempt      int32 // the latest attempt that took the step
+	refusal      fsm.Code // CodeNone unless the step has failed before it began
+	attempt      int32    // the latest attempt that took the step; -1 if the step is withdrawn
+	order        int      // the position among the ended waits and child runs, from 1; 0 for other steps
+	known        int      // how many results the task can have had when it first took the step
 	sleep        time.Duration
 	at           state.Instant // the end of the sleep
 	event, scope string
@@ -37,17 +47,34 @@ type modelDurableStep struct {
 	memo         string
 }
 
-// asksForSame reports whether two steps ask for the same. The scope of an event doesn't count.
-func (x *modelDurableStep) asksForSame(o *modelDurableStep) bool {
-	return x.kind == o.kind && x.sleep == o.sleep && x.event == o.event && x.flow == o.flow && x.memo == o.memo
+// asksForSame reports whether two steps ask for the same.
+func (x *modelDurableStep) asksForSame(o *modelDurableStep) bool { return x.request() == o.request() }
+
+// request returns a step with only those fields of x that a worker sends.
+func (x *modelDurableStep) request() modelDurableStep {
+	return modelDurableStep{kind: x.kind, sleep: x.sleep, event: x.event, scope: x.scope, flow: x.flow, memo: x.memo}
 }
 
-// position returns how many steps the current attempt has taken.
-func (t *modelTask) position() int {
-	if t.log == nil || t.log.attempt != t.attempt {
-		return 0
+func (x *modelDurableStep) isAwaitable() bool {
+	return x.state == state.StepOpen && x.kind != state.StepMemo
+}
+
+// untakenSteps returns the steps of the current branch that the current attempt has not taken, also withdrawn ones.
+func (t *modelTask) untakenSteps() []*modelDurableStep {
+	if t.log == nil {
+		return nil
 	}
-	return t.log.position
+	return slices.DeleteFunc(slices.Clone(t.log.path), func(x *modelDurableStep) bool { return x.attempt == t.attempt })
+}
+
+// nextStepToRepeat returns the first step that the current attempt must still repeat, or nil.
+func (t *modelTask) nextStepToRepeat() *modelDurableStep {
+	return find(t.untakenSteps(), func(x *modelDurableStep) bool { return x.state != state.StepWithdrawn })
+}
+
+// awaitsStep reports whether the current attempt has taken a wait or a child run that is still open.
+func (t *modelTask) awaitsStep() bool {
+	return t.log != nil && slices.ContainsFunc(t.log.path, func(x *modelDurableStep) bool { return x.isAwaitable() && x.attempt == t.attempt })
 }
 
 // useLog returns the log of a task. It begins a log if the task has none.
@@ -55,13 +82,73 @@ func (t *modelTask) useLog() *modelLog {
 	if t.log == nil {
 		t.log = &modelLog{branches: 1, evicted: -2}
 	}
-	t.log.position, t.log.attempt = t.position(), t.attempt
+	if t.log.attempt != t.attempt {
+		t.log.attempt, t.log.overlapped = t.attempt, false
+	}
 	return t.log
 }
 
-// takeRandomStep lets a durable task take its next step. In most cases, this is the step that an earlier attempt took.
-func (m *model) takeRandomStep() {
-	t := m.pickTask()
+// followDurableTask plays several commands for one task run. Independent commands would rarely lead to a task with many
+// steps, attempts and holds.
+func (m *model) followDurableTask() {
+	t := pick(m, m.tasks((*modelTask).isHeld), "task run")
+	if t == nil {
+		return
+	}
+	for range 16 {
+		what := rapid.SampledFrom([]string{"step", "evict", "step", "child", "step", "fail", "worker", "sleep", "step", "complete"}).Draw(m.rt, "what")
+		switch {
+		case m.run(t.run.id) != t.run:
+			return
+		case t.status.Final():
+			m.replay([]string{t.id}, " "+t.name())
+		case what == "child":
+			m.endRandomChild(t)
+		case what == "worker":
+			m.disturbWorker(t.worker)
+		case t.status == state.Evicted && what == "step":
+			m.restoreTask(t)
+		case !t.isHeld() && t.worker.lease != state.LeaseLive:
+			m.disturbWorker(t.worker)
+		case what == "sleep", !t.isHeld():
+			m.sleepRandomTime()
+		case what == "step":
+			m.takeStep(t)
+		case what == "evict":
+			m.evictTask(t)
+		case what == "fail":
+			m.report(t, rapid.SampledFrom([]string{"failed", "failed for good"}).Draw(m.rt, "report"), t.attempt)
+		default:
+			m.report(t, "completed", t.attempt)
+		}
+	}
+}
+
+// endRandomChild ends a task run of one of the child runs of t.
+func (m *model) endRandomChild(t *modelTask) {
+	if c := pick(m, m.tasks(func(c *modelTask) bool { return c.run.parent == t && c.isHeld() }), "child"); c != nil {
+		m.report(c, rapid.SampledFrom([]string{"failed for good", "completed"}).Draw(m.rt, "report"), c.attempt)
+	}
+}
+
+// disturbWorker ends the lease of a worker, connects it again, or changes its mode.
+func (m *model) disturbWorker(w *modelWorker) {
+	switch {
+	case w.removed:
+	case w.lease != state.LeaseLive:
+		m.attach(w, "node-1", true)
+	case m.oneIn(2, "mode"):
+		m.changeModeOf(w)
+	default:
+		m.loseLeaseOf(w)
+	}
+}
+
+func (m *model) takeRandomStep() { m.takeStep(m.pickTask()) }
+
+// takeStep lets a durable task take a step. In most cases, this is one of the steps that an earlier attempt took. t can be
+// nil.
+func (m *model) takeStep(t *modelTask) {
 	if t == nil || m.createdRuns >= manyModelRuns {
 		return
 	}
@@ -76,16 +163,29 @@ func (m *model) takeRandomStep() {
 	case x.kind == state.StepWait:
 		x.sleep = time.Duration(m.draw(0, 9, "seconds")) * time.Second
 	}
-	if at := t.position(); t.log != nil && at < len(t.log.path) && !m.oneIn(8, "another step") {
-		n := *t.log.path[at]
-		x = &modelDurableStep{kind: n.kind, sleep: n.sleep, event: n.event, scope: n.scope, flow: n.flow, memo: n.memo}
-		if n.child != nil {
-			child.flow = n.child.version.flow
+	if old := pick(m, t.untakenSteps(), "stored step"); old != nil && !m.oneIn(8, "another step") {
+		x = new(old.request())
+		if x.event != "" && m.oneIn(8, "another scope") {
+			x.scope = "s2"
 		}
+		if x.kind == state.StepChild {
+			child.flow = find(m.flows, func(f *modelWorkflow) bool { return f.name == x.flow })
+		}
+	}
+	var lastResult *int64
+	if t.log != nil {
+		x.known = t.log.ended
 	}
 	if x.kind == state.StepChild {
 		x.flow = child.flow.name
-		if !child.flow.known {
+		if t.run.isHard() && !m.oneIn(3, "on any worker") {
+			child.desiredWorkerID = t.run.pin.worker.id
+		}
+		if x.known > 0 && m.oneIn(3, "lacks results") {
+			x.known = m.draw(0, x.known-1, "results")
+			lastResult = new(int64(x.known))
+		}
+		if !child.flow.known && !m.oneIn(3, "not deployed") {
 			m.registerModelVersion(child.flow.versions[0])
 		}
 	}
@@ -102,12 +202,12 @@ func (m *model) takeRandomStep() {
 		}
 		c.Kind = &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{TenantId: testTenant, TaskRunId: t.id, Attempt: attempt, Conditions: []*limpetv1.StepCondition{cond}}}
 	case state.StepChild:
-		c.Kind = &limpetv1.Command_AddChildren{AddChildren: &limpetv1.AddChildren{TenantId: testTenant, TaskRunId: t.id, Attempt: attempt, Runs: []*limpetv1.RunSpec{child.proto()}}}
+		c.Kind = &limpetv1.Command_AddChildren{AddChildren: &limpetv1.AddChildren{TenantId: testTenant, TaskRunId: t.id, Attempt: attempt, Runs: []*limpetv1.RunSpec{child.proto()}, LastResult: lastResult}}
 	case state.StepMemo:
 		c.Kind = &limpetv1.Command_AddMemo{AddMemo: &limpetv1.AddMemo{TenantId: testTenant, TaskRunId: t.id, Attempt: attempt, Key: []byte(x.memo)}}
 	}
 	m.applyAndCompare(c, func() modelAnswer { return m.applyStep(t, x, attempt, child) },
-		"%s, attempt %d, takes step %d: sleep=%s event=%q scope=%q memo=%q %s", t.name(), attempt, t.position()+1, x.sleep, x.event, x.scope, x.memo, child.text(m))
+		"%s, attempt %d, takes a step after %d results: sleep=%s event=%q scope=%q memo=%q %s", t.name(), attempt, x.known, x.sleep, x.event, x.scope, x.memo, child.text(m))
 }
 
 // refuseStep returns CodeNone if the attempt may take steps, and otherwise the code of the refusal.
@@ -125,39 +225,36 @@ func (m *model) applyStep(t *modelTask, x *modelDurableStep, attempt int32, chil
 	if no := m.refuseStep(t, attempt); no != fsm.CodeNone {
 		return refusedAnswer(no)
 	}
-	at := t.position()
-	if t.log != nil && at < len(t.log.path) {
-		old := t.log.path[at]
-		if !old.asksForSame(x) {
+	// A request gets the first untaken step that asks for the same, or else the first untaken position if that is empty.
+	untaken := t.untakenSteps()
+	old := find(untaken, x.asksForSame)
+	if old == nil && len(untaken) > 0 {
+		if old = untaken[0]; old.state != state.StepWithdrawn {
 			return refusedAnswer(fsm.CodeConflict)
 		}
-		x = old
-	} else if x.kind == state.StepChild {
-		started := m.startAll([]modelSpec{child})
-		if started.code != fsm.CodeNone {
-			return refusedAnswer(started.code)
+	}
+	isNew := old == nil || old.state == state.StepWithdrawn
+	if isNew && x.kind == state.StepChild {
+		if x.refusal = m.startAll([]modelSpec{child}).code; x.refusal == fsm.CodeExhausted {
+			return refusedAnswer(x.refusal) // a lack of room passes, so it isn't stored
 		}
-		x.child = t.children[child.flow.id+"/"+child.key]
+		if x.refusal == fsm.CodeNone {
+			x.child = t.children[child.flow.id+"/"+child.key]
+		} else {
+			x.state = state.StepFailed
+			m.answerCounts["step with a stored refusal"]++
+		}
 	}
 	if t.status == state.Assigned {
-		t.run.started = true
 		m.startAttempt(t)
 	}
-	l := t.useLog()
-	l.position, x.attempt = at+1, attempt
-	if at == len(l.path) {
-		x.branch, x.node, x.at = l.branches, at+1, m.now.Add(x.sleep)
-		earlier := find(l.steps, func(o *modelDurableStep) bool { return o.child != nil && o.child == x.child })
-		l.steps, l.path = append(l.steps, x), append(l.path, x)
-		switch {
-		case x.kind == state.StepWait && x.event == "" && x.sleep == 0:
-			m.endStep(t, x, state.StepDone)
-		case x.child != nil && m.run(x.child.id) == x.child && x.child.ended:
-			m.endStep(t, x, x.child.stepState())
-		case x.child != nil && m.run(x.child.id) != x.child && earlier != nil: // only an earlier step has the result of the removed run
-			m.endStep(t, x, earlier.state)
-		case x.child != nil && m.run(x.child.id) != x.child:
-			m.endStep(t, x, state.StepFailed)
+	t.useLog()
+	if isNew {
+		x = m.addStep(t, x, old)
+	} else {
+		x, old.attempt = old, attempt
+		if old != untaken[0] {
+			m.answerCounts["step in another order"]++
 		}
 	}
 	ids := []string{fmt.Sprint(x.branch), fmt.Sprint(x.node)}
@@ -165,6 +262,59 @@ func (m *model) applyStep(t *modelTask, x *modelDurableStep, attempt int32, chil
 		ids = append(ids, x.child.id)
 	}
 	return acceptedAnswer(ids...)
+}
+
+// addStep stores the new step x, and returns the stored step. withdrawn is the step that x replaces, or nil.
+func (m *model) addStep(t *modelTask, x, withdrawn *modelDurableStep) *modelDurableStep {
+	l := t.log
+	earlier := find(l.steps, func(o *modelDurableStep) bool { return o.child != nil && o.child == x.child })
+	x.attempt, x.at = t.attempt, m.now.Add(x.sleep)
+	if withdrawn == nil {
+		x.branch, x.node = l.branches, len(l.path)+1
+		l.steps, l.path = append(l.steps, x), append(l.path, x)
+	} else {
+		x.branch, x.node = withdrawn.branch, withdrawn.node
+		*withdrawn, x = *x, withdrawn
+		m.answerCounts["step that replaces a withdrawn one"]++
+	}
+	if x.refusal == fsm.CodeNone { // the task has made progress
+		l.hold, l.replayed, l.waitingLosses, t.requeues = "", false, 0, 0
+	}
+	switch {
+	case x.kind == state.StepWait && x.event == "" && x.sleep == 0:
+		m.endStep(t, x, state.StepDone)
+	case x.child != nil && m.run(x.child.id) == x.child && x.child.ended:
+		m.endStep(t, x, x.child.stepState())
+	case x.child != nil && m.run(x.child.id) != x.child && earlier != nil: // only an earlier step has the result of the removed run
+		m.endStep(t, x, earlier.state)
+	case x.child != nil && m.run(x.child.id) != x.child:
+		m.endStep(t, x, state.StepFailed)
+	}
+	return x
+}
+
+// lastFailures returns the steps of a path on whose failure no other step can depend: refused steps without a later accepted
+// step, and failed steps whose result no step has followed.
+func lastFailures(path []*modelDurableStep) []*modelDurableStep {
+	return slices.DeleteFunc(slices.Clone(path), func(x *modelDurableStep) bool {
+		return x.state != state.StepFailed || slices.ContainsFunc(path, func(o *modelDurableStep) bool {
+			if x.refusal != fsm.CodeNone {
+				return o.state != state.StepWithdrawn && o.refusal == fsm.CodeNone && o.node > x.node
+			}
+			return o.state != state.StepWithdrawn && o.known >= x.order
+		})
+	})
+}
+
+// withdrawLastFailures lets the next attempt take the last failed steps anew. A retry does this only for refused steps.
+func (t *modelTask) withdrawLastFailures(isRetry bool) {
+	for _, x := range lastFailures(t.log.path) {
+		if isRetry && x.refusal == fsm.CodeNone {
+			continue
+		}
+		maps.DeleteFunc(t.children, func(_ string, r *modelRun) bool { return r == x.child })
+		x.state, x.attempt, x.refusal, x.order, x.child = state.StepWithdrawn, -1, fsm.CodeNone, 0, nil
+	}
 }
 
 // stepState returns the state of a step whose child run has ended.
@@ -175,11 +325,22 @@ func (r *modelRun) stepState() state.StepState {
 	return state.StepFailed
 }
 
-// endStep ends a wait or a child run. If the task has left its worker to wait for the step, it is queued again.
+// endStep ends a wait or a child run. If the task has left its worker to wait for the step, it is queued again. Of all holds,
+// only the one of an interrupted task ends with a step.
 func (m *model) endStep(t *modelTask, x *modelDurableStep, as state.StepState) {
-	x.state = as
-	t.log.ended++
-	if t.status == state.Evicted && x.attempt == t.log.attempt && slices.Contains(t.log.path, x) {
+	l := t.log
+	l.ended++
+	x.state, x.order = as, l.ended
+	if x.attempt != l.attempt || !slices.Contains(l.path, x) {
+		return
+	}
+	if l.hold == cause.StepsInterrupted {
+		l.hold = ""
+	}
+	if t.isHeld() && t.attempt == l.attempt && slices.ContainsFunc(l.steps, (*modelDurableStep).isAwaitable) {
+		l.overlapped = true
+	}
+	if t.status == state.Evicted && l.hold == "" {
 		m.queueTask(t)
 	}
 }
@@ -188,7 +349,7 @@ func (m *model) endStep(t *modelTask, x *modelDurableStep, as state.StepState) {
 func (m *model) eachOpenStep(visit func(t *modelTask, x *modelDurableStep)) {
 	for _, t := range m.tasks(func(t *modelTask) bool { return t.log != nil }) {
 		for _, x := range t.log.steps {
-			if x.state == state.StepOpen && x.kind != state.StepMemo {
+			if x.isAwaitable() {
 				visit(t, x)
 			}
 		}
@@ -235,10 +396,11 @@ func (m *model) rememberRandomValue() {
 	}, "%s, attempt %d, remembers the value of step %d/%d", t.name(), attempt, c.GetBranch(), c.GetNode())
 }
 
-// evictRandomTask takes a task away from its worker. Sometimes, the node that received the request has not seen the end of
-// the latest step.
-func (m *model) evictRandomTask() {
-	t := m.pickTask()
+func (m *model) evictRandomTask() { m.evictTask(m.pickTask()) }
+
+// evictTask takes a task away from its worker. Sometimes, the node that received the request has not seen the end of the
+// latest step, or asks for a hold. t can be nil.
+func (m *model) evictTask(t *modelTask) {
 	if t == nil {
 		return
 	}
@@ -250,6 +412,10 @@ func (m *model) evictRandomTask() {
 		attempt--
 	}
 	c := &limpetv1.EvictTask{TenantId: testTenant, TaskRunId: t.id, Attempt: attempt, EndedSteps: int64(seen), Unsure: unsure}
+	hold := rapid.SampledFrom([]cause.Code{"", "", t.hold(), cause.CodeChanged, "", cause.StepWaitsForRoom}).Draw(m.rt, "hold")
+	if hold == cause.CodeChanged || hold == cause.StepWaitsForRoom {
+		c.Hold = &limpetv1.Why{Code: string(hold)}
+	}
 	m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: c}}, func() modelAnswer {
 		if m.run(t.run.id) == t.run && t.log != nil && t.log.evicted == attempt && t.attempt > attempt {
 			return repeatedAnswer(t.id)
@@ -258,20 +424,11 @@ func (m *model) evictRandomTask() {
 			return refusedAnswer(no)
 		}
 		l := t.useLog()
-		awaits := slices.ContainsFunc(l.path, func(x *modelDurableStep) bool {
-			return x.state == state.StepOpen && x.kind != state.StepMemo && x.attempt == attempt
-		})
-		m.releaseSlotsOfTask(t)
-		l.evicted = attempt
-		t.attempt++
 		t.run.started = true
-		if unsure || l.ended > seen || !awaits {
-			m.queueTask(t)
-		} else {
-			t.status, t.released, t.lentTo, t.lender = state.Evicted, false, nil, nil
-		}
+		hasResult := unsure || l.ended > seen || !t.awaitsStep()
+		m.evictAttempt(t, t.holdAfterEviction(cause.Code(c.GetHold().GetCode()), hasResult), hasResult || l.overlapped)
 		return acceptedAnswer(t.id)
-	}, "evict %s, attempt %d, %d steps have ended, unsure=%t", t.name(), attempt, seen, unsure)
+	}, "evict %s, attempt %d, %d steps have ended, unsure=%t hold=%q", t.name(), attempt, seen, unsure, c.GetHold().GetCode())
 }
 
 func (m *model) restoreRandomTask() {
@@ -304,6 +461,10 @@ func (m *model) branchRandomTask() {
 		return
 	}
 	node := m.draw(1, len(t.log.path)+1, "node")
+	// The replay of a failed task would withdraw the failures just before the new branch, although they must keep their results.
+	if t.status.Final() && t.status != state.Completed && len(lastFailures(t.log.path[:node-1])) > 0 {
+		return
+	}
 	c := &limpetv1.BranchTask{TenantId: testTenant, TaskRunId: t.id, Node: int64(node)}
 	m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_BranchTask{BranchTask: c}}, func() modelAnswer {
 		switch {
@@ -328,7 +489,7 @@ func (t *modelTask) startBranch(node int) {
 		}
 	}
 	t.log.branches++
-	t.log.path, t.log.position = slices.Clone(t.log.path[:node-1]), 0
+	t.log.path, t.log.hold = slices.Clone(t.log.path[:node-1]), ""
 }
 
 func (m *model) compareSteps(v state.View, got *state.TaskRun, x *modelTask) {
@@ -342,9 +503,21 @@ func (m *model) compareSteps(v state.View, got *state.TaskRun, x *modelTask) {
 	if int(l.Steps) != len(x.log.steps) || int(l.Ended) != x.log.ended || int(l.Branch) != x.log.branches {
 		m.failWithScript("task run %s has %d steps, %d ended, branch %d; want %d, %d, %d", x.name(), l.Steps, l.Ended, l.Branch, len(x.log.steps), x.log.ended, x.log.branches)
 	}
+	var hold cause.Code
+	if why := v.HoldOf(got); why != nil {
+		hold = why.Code
+	}
+	if hold != x.hold() || got.Requeues != x.requeues {
+		m.failWithScript("task run %s has the hold %q and %d requeues, want %q and %d", x.name(), hold, got.Requeues, x.hold(), x.requeues)
+	}
 	for _, want := range x.log.steps {
-		if s, ok := v.DurableStep(got.ID, int64(want.branch), int64(want.node)); !ok || s.State != want.state || s.Kind != want.kind || s.Attempt != want.attempt {
-			m.failWithScript("step %d/%d of task run %s is %+v, want kind %d in the state %d, taken by attempt %d", want.branch, want.node, x.name(), s, want.kind, want.state, want.attempt)
+		s, ok := v.DurableStep(got.ID, int64(want.branch), int64(want.node))
+		refusal := fsm.CodeNone
+		if ok && s.Refused != nil {
+			refusal = s.Refused.Code
+		}
+		if !ok || s.State != want.state || s.Kind != want.kind || s.Attempt != want.attempt || int(s.Order) != want.order || refusal != want.refusal {
+			m.failWithScript("step %d/%d of task run %s is %+v, want %+v", want.branch, want.node, x.name(), s, want)
 		}
 	}
 }

@@ -32,8 +32,9 @@ func (m *model) endProcessMode(w *modelWorker) {
 }
 
 // changeRandomWorkerMode pauses, drains or resumes a worker, as an operator or as its own process.
-func (m *model) changeRandomWorkerMode() {
-	w := pick(m, m.workers, "worker")
+func (m *model) changeRandomWorkerMode() { m.changeModeOf(pick(m, m.workers, "worker")) }
+
+func (m *model) changeModeOf(w *modelWorker) {
 	if w == nil {
 		return
 	}
@@ -134,6 +135,6 @@ func (m *model) applyImmediateChanges() {
 		for _, r := range m.runs {
 			m.settleBlockedTasks(r)
 		}
-		again = m.endOneIdleLease() || m.applyOneOnLostRule()
+		again = m.endOneIdleLease() || m.wakeOneEvictedParent() || m.applyOneOnLostRule()
 	}
 }

@@ -55,6 +55,44 @@ func (r *modelRun) hasFinishedWork() bool {
 	})
 }
 
+// hasLostItsWorker reports whether a task run is pinned HARD to a worker that is lost or has drained. Unless the rule is to
+// wait, a worker that can no longer run the task counts too.
+func (t *modelTask) hasLostItsWorker() bool {
+	if !t.run.isHard() {
+		return false
+	}
+	w := t.run.pin.worker
+	return w.lease == state.LeaseLost || w.drained || !w.canRun(t) && t.run.effectiveOnLost() != definition.OnLostWait
+}
+
+// findEvictedParentToWake returns an evicted task whose rule is to restart or to fail, and that waits for a queued task run
+// on their common lost worker. Evicted tasks with other rules can be between the two. It returns nil if there is no such task.
+func (m *model) findEvictedParentToWake() *modelTask {
+	for _, t := range m.tasks(func(t *modelTask) bool { return t.status == state.Queued && t.hasLostItsWorker() }) {
+		for r := t.run; r.parent != nil; r = r.parent.run {
+			p := r.parent
+			if p.status != state.Evicted || !p.hasLostItsWorker() || p.run.pin.worker != t.run.pin.worker ||
+				!slices.ContainsFunc(p.log.steps, func(x *modelDurableStep) bool { return x.child == r && x.isAwaitable() }) {
+				break
+			}
+			if rule := p.run.effectiveOnLost(); rule == definition.OnLostRestart || rule == definition.OnLostFail {
+				return p
+			}
+		}
+	}
+	return nil
+}
+
+// wakeOneEvictedParent queues one evicted parent, so that its on-lost rule applies, and reports whether there is one.
+func (m *model) wakeOneEvictedParent() bool {
+	p := m.findEvictedParentToWake()
+	if p != nil {
+		m.answerCounts["evicted parent with a lost worker"]++
+		m.queueTask(p)
+	}
+	return p != nil
+}
+
 // applyOneOnLostRule applies the on-lost rule to one HARD run, and reports whether there is one. The run must have a
 // queued task run whose worker is lost, has drained or can no longer run it, and no task run on a worker.
 func (m *model) applyOneOnLostRule() bool {
@@ -62,10 +100,7 @@ func (m *model) applyOneOnLostRule() bool {
 		if !r.isHard() || r.ended || r.effectiveOnLost() == definition.OnLostWait || r.hasTaskOnWorker() {
 			continue
 		}
-		w := r.pin.worker
-		t := find(r.tasks, func(t *modelTask) bool {
-			return t.status == state.Queued && (w.lease == state.LeaseLost || w.drained || !w.canRun(t))
-		})
+		t := find(r.tasks, func(t *modelTask) bool { return t.status == state.Queued && t.hasLostItsWorker() })
 		switch {
 		case t == nil:
 			continue
@@ -189,6 +224,13 @@ func (m *model) registerModelVersion(v *modelVersion) {
 
 func (m *model) setRandomWorkflowPolicy() {
 	f, word := pick(m, m.flows, "workflow"), definition.OnLost(m.draw(0, len(definition.OnLostNames()), "on lost"))
+	// A new rule doesn't reach an evicted parent whose child run already waits for the lost worker.
+	old := f.onLost
+	f.onLost = word
+	wouldWake := m.findEvictedParentToWake() != nil
+	if f.onLost = old; wouldWake {
+		return
+	}
 	c := &limpetv1.SetWorkflow{TenantId: testTenant, Workflow: f.name, OnLost: limpetv1.OnLost(word), Actor: "ops"}
 	m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: c}}, func() modelAnswer {
 		switch {

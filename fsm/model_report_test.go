@@ -25,14 +25,18 @@ func (m *model) reportRandomAttempt() {
 	if m.oneIn(10, "does not say which") {
 		attempt = -1
 	}
+	for more := true; more; more = m.oneIn(10, "twice") {
+		m.report(t, verb, attempt)
+	}
+}
+
+func (m *model) report(t *modelTask, verb string, attempt int32) {
 	c := reportCommand(verb, t.id, attempt, "")
 	if verb == "failed for good" {
 		c = reportCommand("failed", t.id, attempt, "")
 		c.GetReportFailed().NoRetry = true
 	}
-	for more := true; more; more = m.oneIn(10, "twice") {
-		m.applyAndCompare(c, func() modelAnswer { return m.applyReport(t, verb, attempt) }, "%s is %s, attempt %d", t.name(), verb, attempt)
-	}
+	m.applyAndCompare(c, func() modelAnswer { return m.applyReport(t, verb, attempt) }, "%s is %s, attempt %d", t.name(), verb, attempt)
 }
 
 // applyReport accepts reports only for the current attempt. A task run that has ended does not change, and repeating
@@ -51,6 +55,8 @@ func (m *model) applyReport(t *modelTask, verb string, attempt int32) modelAnswe
 		return refusedAnswer(fsm.CodeStale)
 	case verb == "started" && t.status == state.Running:
 		return repeatedAnswer()
+	case verb == "completed" && t.isTrial() && m.holdIfStalled(t):
+		return acceptedAnswer(t.id)
 	}
 	t.run.started = true
 	switch verb {

@@ -313,8 +313,10 @@ func (m *model) applyCancel(todo []*modelTask, why cause.End, children bool) mod
 	return acceptedAnswer(ids...)
 }
 
-func (m *model) replayRandomRuns() {
-	ids, names := m.drawRunOrTaskIDs()
+func (m *model) replayRandomRuns() { m.replay(m.drawRunOrTaskIDs()) }
+
+// replay replays runs and task runs. names contains their names for the script.
+func (m *model) replay(ids []string, names string) {
 	c := &limpetv1.ReplayTasks{TenantId: testTenant, Ids: ids}
 	m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: c}}, func() modelAnswer {
 		var runs []*modelRun
@@ -359,6 +361,12 @@ func (m *model) replayRun(r *modelRun, chosen []*modelTask) []string {
 		if !t.def.onFailure || named { // if only other tasks are replayed, the answer doesn't contain the on-failure task
 			ids = append(ids, t.id)
 		}
+		if t.log != nil && t.status.Final() {
+			t.log.replayed = true
+			if t.status != state.Completed {
+				t.withdrawLastFailures(false)
+			}
+		}
 		if t.isHeld() || t.status.Final() {
 			t.attempt++ // reports about the old attempt must be refused
 		}
@@ -367,7 +375,7 @@ func (m *model) replayRun(r *modelRun, chosen []*modelTask) []string {
 		if t.log != nil {
 			children = t.children // a durable task continues with the child runs in its log
 		}
-		*t = modelTask{run: r, def: t.def, id: t.id, attempt: t.attempt, worker: t.worker, log: t.log, children: children}
+		*t = modelTask{run: r, def: t.def, id: t.id, attempt: t.attempt, worker: t.worker, epoch: t.epoch, log: t.log, children: children}
 	}
 	for m.endOneIdleLease() { // ends the leases of unsubscribed workers that hold no task runs any more
 	}

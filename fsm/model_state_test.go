@@ -118,9 +118,10 @@ type modelTask struct {
 	failures int32 // attempts that failed because of the task
 	requeues int32 // attempts that ended for other reasons, such as a lost worker
 	worker   *modelWorker
+	epoch    int64 // the epoch of the worker's lease at the latest assignment
 
 	// deadline is the time at which the current status ends. It depends on the status: the schedule timeout, the time
-	// for the delivery, the execution timeout, or the end of the backoff.
+	// for the delivery, the execution timeout, or the end of the backoff or of a hold's pause.
 	deadline state.Instant
 	// queuedAt is the time when the task run was last queued. paused is true while it waits for the end of its
 	// workflow's pause.

@@ -39,7 +39,7 @@ func (m *model) restartPatience(t *modelTask) {
 
 // assign assigns a queued task run to a worker, which must then report the start.
 func (m *model) assign(t *modelTask, w *modelWorker) {
-	t.status, t.worker = state.Assigned, w
+	t.status, t.worker, t.epoch = state.Assigned, w, w.epoch
 	t.deadline = m.now.Add(m.settings.deliveryTimeout)
 	t.patienceEnd, t.canOverflow = 0, false
 	if t.attempt > 0 && t.log == nil { // a failed child would make this attempt fail too, so it is spawned again
@@ -73,6 +73,9 @@ func (m *model) failAttempt(t *modelTask, why cause.End, final bool) {
 			delete(t.children, key)
 		}
 	}
+	if t.log != nil {
+		t.withdrawLastFailures(true)
+	}
 	if t.def.backoff == 0 {
 		m.queueTask(t)
 		return
@@ -85,15 +88,20 @@ func (m *model) failAttempt(t *modelTask, why cause.End, final bool) {
 }
 
 // requeue returns a task run to the queue because its worker can no longer run it. This uses up no retry, but the
-// number of returns is limited.
+// number of returns is limited. A durable task has ten times as many returns in addition while it waits for a step.
 func (m *model) requeue(t *modelTask) {
-	if t.requeues >= m.settings.maxRequeues {
+	switch {
+	case t.awaitsStep() && t.log.waitingLosses < 10*m.settings.maxRequeues:
+		t.log.waitingLosses++
+		m.answerCounts["lost worker of a waiting task"]++
+	case t.requeues < m.settings.maxRequeues:
+		t.requeues++
+	default:
 		m.endTaskRun(t, state.Failed, cause.Requeues)
 		return
 	}
 	m.releaseSlotsOfTask(t)
 	t.attempt++
-	t.requeues++
 	m.queueTask(t)
 }
 

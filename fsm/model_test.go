@@ -47,6 +47,7 @@ var modelRounds = flag.Int("model-rounds", 1, "rounds of the naive model; each p
 //	model_rate_test.go       rate limits
 //	model_webhook_test.go    webhooks
 //	model_durable_test.go    steps, evictions and branches of durable tasks
+//	model_hold_test.go       holds of evicted tasks
 //	model_assignment_test.go checks of the scheduler's assignments
 func TestMachineMatchesModel(t *testing.T) {
 	played := map[string]int{}
@@ -85,7 +86,7 @@ func (m *model) countAnswer(c *limpetv1.Command, answer fsm.Code) {
 }
 
 // completeAllRuns is called at the end of a script. It activates and connects all workers again, and completes their
-// task runs. All runs must end. Task runs that still wait for an event are cancelled.
+// task runs. All runs must end. Task runs that still wait for an event, or for a worker after a hold, are cancelled.
 func (m *model) completeAllRuns() {
 	m.script = append(m.script, "all workers are repaired, and complete their task runs")
 	for _, p := range m.workerHosts {
@@ -113,7 +114,9 @@ func (m *model) completeAllRuns() {
 		open := m.tasks(func(t *modelTask) bool { return !t.status.Final() })
 		held := m.tasks((*modelTask).isHeld)
 		evicted := m.tasks(func(t *modelTask) bool { return t.status == state.Evicted })
-		stuck := m.tasks(func(t *modelTask) bool { return t.status == state.Blocked && t.conditions != nil })
+		stuck := m.tasks(func(t *modelTask) bool {
+			return t.status == state.Blocked && t.conditions != nil || t.status == state.Queued && t.hold() != ""
+		})
 		switch {
 		case len(open) == 0:
 			return
@@ -151,6 +154,7 @@ func modelSteps() []modelStep {
 		modelStep
 	}{
 		{12, modelStep{"trigger", (*model).triggerRandomRuns}},
+		{4, modelStep{"durable task", (*model).followDurableTask}},
 		{24, modelStep{"report", (*model).reportRandomAttempt}},
 		{8, modelStep{"sleep", (*model).sleepRandomTime}},
 		{4, modelStep{"child", (*model).triggerChild}},

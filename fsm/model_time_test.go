@@ -68,7 +68,7 @@ func (m *model) timers() []modelTimer {
 				add(t.deadline, t.id, func() { m.endTaskRun(t, state.Cancelled, cause.QueueTTLOver) })
 				continue
 			}
-			add(t.deadline, t.id, func() { m.endTaskRun(t, state.Failed, cause.ScheduleTimeout) })
+			add(t.deadline, t.id, func() { m.endScheduleTimeout(t) })
 			if t.patienceEnd < t.deadline {
 				add(t.patienceEnd, t.id, func() { m.stopWaitingForWorker(t) })
 			}
@@ -77,8 +77,14 @@ func (m *model) timers() []modelTimer {
 		case state.Assigned:
 			add(t.deadline, t.id, func() { m.requeue(t) })
 		case state.Running:
-			add(t.deadline, t.id, func() { m.failAttempt(t, cause.ExecutionTimeout, false) })
-		case state.Completed, state.Failed, state.Cancelled, state.Skipped, state.Evicted:
+			add(t.deadline, t.id, func() {
+				if !m.holdIfStalled(t) {
+					m.failAttempt(t, cause.ExecutionTimeout, false)
+				}
+			})
+		case state.Evicted:
+			add(t.deadline, t.id, func() { m.endHoldPause(t) })
+		case state.Completed, state.Failed, state.Cancelled, state.Skipped:
 		}
 	}
 	m.eachOpenStep(func(t *modelTask, x *modelDurableStep) {
@@ -93,6 +99,18 @@ func (m *model) timers() []modelTimer {
 		}
 	}
 	return out
+}
+
+// endScheduleTimeout fails a queued task run. One with a hold waits for another period instead.
+func (m *model) endScheduleTimeout(t *modelTask) {
+	if t.hold() == "" {
+		m.endTaskRun(t, state.Failed, cause.ScheduleTimeout)
+		return
+	}
+	t.deadline = m.now.Add(orSetting(t.def.scheduleTimeout, m.settings.scheduleTimeout))
+	if !t.canOverflow {
+		m.restartPatience(t)
+	}
 }
 
 // endSleeps ends all sleeps of a task run that are over. It must end them together, because their conditions can have

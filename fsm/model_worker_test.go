@@ -249,8 +249,9 @@ func (m *model) reportFailedNode() {
 }
 
 // loseRandomLease ends a lease, which may have changed in the meantime.
-func (m *model) loseRandomLease() {
-	w := pick(m, m.workers, "worker")
+func (m *model) loseRandomLease() { m.loseLeaseOf(pick(m, m.workers, "worker")) }
+
+func (m *model) loseLeaseOf(w *modelWorker) {
 	if w == nil {
 		return
 	}
