@@ -124,6 +124,23 @@ func (m *model) followDurableTask() {
 	}
 }
 
+// loseWorkerOfEvictedParent lets a task of a HARD run start a child run on its worker, evicts the task, and ends the lease
+// of the worker.
+func (m *model) loseWorkerOfEvictedParent() {
+	t := pick(m, m.tasks(func(t *modelTask) bool { return t.isHeld() && t.run.isHard() && t.log == nil }), "parent")
+	if t == nil || m.createdRuns >= manyModelRuns {
+		return
+	}
+	child := m.drawSpec()
+	child.flow, child.parent, child.key, child.desiredWorkerID, child.wishes = t.run.version.flow, t, "a", t.worker.id, nil
+	c := &limpetv1.AddChildren{TenantId: testTenant, TaskRunId: t.id, Attempt: t.attempt, Runs: []*limpetv1.RunSpec{child.proto()}}
+	m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_AddChildren{AddChildren: c}}, func() modelAnswer {
+		return m.applyStep(t, &modelDurableStep{kind: state.StepChild, flow: child.flow.name}, c.GetAttempt(), child)
+	}, "%s takes a step: %s", t.name(), child.text(m))
+	m.evictTask(t)
+	m.loseLeaseOf(t.worker)
+}
+
 // endRandomChild ends a task run of one of the child runs of t.
 func (m *model) endRandomChild(t *modelTask) {
 	if c := pick(m, m.tasks(func(c *modelTask) bool { return c.run.parent == t && c.isHeld() }), "child"); c != nil {

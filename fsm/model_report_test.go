@@ -135,6 +135,7 @@ func (m *model) runOtherCommand() {
 	what := rapid.SampledFrom([]*limpetv1.Command{
 		{Kind: &limpetv1.Command_RecordAct{RecordAct: &limpetv1.RecordAct{TenantId: testTenant, Actor: "ops", Action: "token create"}}},
 		{Kind: &limpetv1.Command_KeepToken{KeepToken: &limpetv1.KeepToken{TenantId: testTenant, TokenId: m.nextID(), Role: "sdk", Ttl: int64(time.Hour), ActorTenantId: testTenant, Actor: "ops"}}},
+		{Kind: &limpetv1.Command_RevokeToken{RevokeToken: &limpetv1.RevokeToken{TenantId: testTenant, TokenId: m.nextID(), Remaining: int64(time.Hour), Actor: "ops"}}},
 		{Kind: &limpetv1.Command_PutKey{PutKey: &limpetv1.PutKey{Id: "k1", Private: []byte{2}, Public: []byte{3}}}},
 		{Kind: &limpetv1.Command_Bootstrap{Bootstrap: &limpetv1.Bootstrap{TenantId: m.nextID(), ClusterId: "c2"}}},
 		{Kind: &limpetv1.Command_PutTenant{PutTenant: &limpetv1.PutTenant{TenantId: tenant, Name: tenant, Create: true, ActorTenantId: testTenant}}},

@@ -180,6 +180,7 @@ func modelSteps() []modelStep {
 		{1, modelStep{"log or chunk", (*model).writeRandomOutput}},
 		{1, modelStep{"what changes no run", (*model).runOtherCommand}},
 		{8, modelStep{"durable step", (*model).takeRandomStep}},
+		{3, modelStep{"evicted parent", (*model).loseWorkerOfEvictedParent}},
 		{1, modelStep{"memo", (*model).rememberRandomValue}},
 		{3, modelStep{"evict", (*model).evictRandomTask}},
 		{1, modelStep{"restore", (*model).restoreRandomTask}},
