@@ -57,6 +57,9 @@ func All() []Checker {
 		{"I22", "An acknowledged step is stored, and only the current attempt of a durable task takes steps or evicts it.", StepAttempts},
 		{"I23", "A durable task stops waiting exactly when a step that it waits for has ended.", Waits},
 		{"I24", "A durable task gets one answer for each step, and its results in the order in which the steps ended.", StepMessages},
+		{"I25", "All attempts of a durable task get the same answers, and the same results in the same order.", SameResults},
+		{"I26", "Each frame for which an SDK waits gets an answer that this SDK reads, while its stream lives.", Answers},
+		{"I27", "A task run that waits has something that can wake it, and its explanation names that.", Wakers},
 		{"fit", "A task goes only to a worker that may take it.", Eligibility},
 		{"reads", "A run that somebody was told of is found by every later read, at any node.", Reads},
 	}

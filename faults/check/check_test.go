@@ -374,9 +374,28 @@ var plantedHistories = []struct {
 	{"results in the wrong order", "I24", "got result 1 after result 2", history.History{
 		stepStoredEvent("1/1", "a", 2), stepStoredEvent("1/2", "b", 1), stepTakenEvent("1/1", "a"), stepTakenEvent("1/2", "b"),
 	}},
-	{"a result that overtakes another one during a fault", "I24", "", history.History{
+	{"a result that overtakes another one during a fault", "I24", "got result 1 after result 2", history.History{
 		{Kind: history.FaultBegin}, stepStoredEvent("1/1", "a", 2), stepStoredEvent("1/2", "b", 1), withTime(stepTakenEvent("1/1", "a"), time.Second), withTime(stepTakenEvent("1/2", "b"), time.Second),
 	}},
+	{"attempts with the same results", "I25", "", history.History{resultSeenEvent(0, "1/1"), resultSeenEvent(1, "1/1"), resultSeenEvent(1, "1/2"), resultSeenEvent(0, "1/2")}},
+	{"attempts with different winners", "I25", "where attempt 0 got", history.History{resultSeenEvent(0, "1/1"), resultSeenEvent(1, "1/2")}},
+	{"another order after a withdrawal", "I25", "", history.History{resultSeenEvent(0, "1/1"), {Kind: history.StepWithdrawn, Call: "1/1", Attempt: 1}, resultSeenEvent(1, "1/2")}},
+	{"a refusal that doesn't repeat", "I25", "where attempt 0 got \"refused\"", history.History{
+		{Kind: history.AnswerSeen, Output: history.StepWasRefused}, {Kind: history.AnswerSeen, Output: history.Accepted, Attempt: 1},
+	}},
+	{"a stop that answers a step", "I26", "", history.History{
+		{Kind: history.FrameSent, Op: history.FrameWait}, {Kind: history.FrameReceived, Op: history.FrameStop}, {Kind: history.TestEnded, At: time.Minute},
+	}},
+	{"a stop that answers an eviction", "I26", "its eviction frame", history.History{
+		{Kind: history.FrameSent, Op: history.FrameEviction}, {Kind: history.FrameReceived, Op: history.FrameStop}, {Kind: history.TestEnded, At: time.Minute},
+	}},
+	{"a frame during a fault", "I26", "", history.History{{Kind: history.FaultBegin}, {Kind: history.FrameSent, Op: history.FrameMemo}, {Kind: history.TestEnded, At: time.Minute}}},
+	{"a failed wait for Go", "I26", "", history.History{{Kind: history.WaitFailed, Detail: "go"}}},
+	{"a failed wait for Python", "I26", "takes for a success", history.History{{Kind: history.WaitFailed, Detail: "python"}}},
+	{"a task that sleeps forever", "I27", "nothing can wake it", history.History{{Kind: history.CannotWake}}},
+	{"an incomplete explanation", "I27", "leaves out", history.History{{Kind: history.NotExplained}}},
+	{"an approval that was sent", "I27", "", history.History{{Kind: history.ApprovalAwaited}, {Kind: history.InFinalState, Status: history.Completed}}},
+	{"an approval that nobody has asked for", "I27", "never finished its work", history.History{{Kind: history.ApprovalAwaited}, {Kind: history.InFinalState, Status: "RUNNING"}}},
 	{"a step that is refused", "I21", "was refused: it differs", history.History{{Kind: history.StepRefused, TaskRun: "t", Detail: "it differs"}}},
 	{"a member too many", "I20", "batch 1 has 3 members, and may have 2", history.History{batchJoinedEvent("a", "1", "x", "w"), batchJoinedEvent("b", "1", "x", "w"), batchJoinedEvent("c", "1", "x", "w")}},
 	{"a batch too many", "I20", "2 batches of the group \"x\" are under way, and 1 may be", history.History{batchJoinedEvent("a", "1", "x", "w"), batchJoinedEvent("b", "2", "x", "w")}},
@@ -535,6 +554,10 @@ var plantedHistories = []struct {
 	{"a read behind another", "reads", "did not find run r", history.History{
 		{Kind: history.OK, Op: history.OpRead, Run: "r", Call: "w", Status: "RUNNING"}, readCallEvent, readNotFoundEvent,
 	}},
+}
+
+func resultSeenEvent(attempt int32, position string) history.Event {
+	return history.Event{Kind: history.ResultSeen, Attempt: attempt, Call: position, Detail: "step " + position}
 }
 
 func stepTakenEvent(position, output string) history.Event {

@@ -23,18 +23,28 @@ func attemptStepOf(e history.Event) attemptStep { return attemptStep{stepOf(e), 
 // each attempt gets this result. The functions of the simulated tasks always take the same steps, so the cluster must
 // not refuse any as changed. They never start a child run twice, so a child run belongs to one step. A withdrawn
 // step begins anew; see [Withdrawals].
+//
+// A parallel branch can reach a new step before another branch has repeated its steps. That looks like changed code, so
+// such a task may be held. After a replay, it gets the refusal instead.
 func Steps(h history.History) []Violation {
 	f := violationList{invariant: "I21"}
 	stored, owners, ended := map[step]history.Event{}, map[string]step{}, map[attempt]bool{}
-	retakenBy := map[step]int32{} // the first attempt after the latest withdrawal
+	retakenBy := map[step]int32{}                                 // the first attempt after the latest withdrawal
+	hasBranches, replayed := map[string]bool{}, map[string]bool{} // by run
 	for _, e := range h {
 		switch before, known := stored[stepOf(e)]; e.Kind {
 		case history.Ended:
 			ended[attemptOf(e)] = true
+		case history.BranchesBegan:
+			hasBranches[e.Run] = true
+		case history.Invoke:
+			replayed[e.Run] = replayed[e.Run] || e.Op == history.OpReplay
 		case history.StepRefused:
-			f.add(e, "attempt %d of task run %s takes the same steps as before, and was refused: %s", e.Attempt, e.TaskRun, e.Detail)
+			if !hasBranches[e.Run] || !replayed[e.Run] {
+				f.add(e, "attempt %d of task run %s takes the same steps as before, and was refused: %s", e.Attempt, e.TaskRun, e.Detail)
+			}
 		case history.Held:
-			if e.Cause == history.HeldForChangedCode {
+			if e.Cause == history.HeldForChangedCode && !hasBranches[e.Run] {
 				f.add(e, "attempt %d of task run %s takes the same steps as before, and was held for changed code", e.Attempt, e.TaskRun)
 			}
 		case history.StepWithdrawn:

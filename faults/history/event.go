@@ -46,13 +46,28 @@ const (
 	Report   Kind = "worker.report"
 	Reported Kind = "worker.reported"
 	// StepTaken records that the function of a durable task received the result of a step. Call is the position of the
-	// step, and Output its result. Op is OpSteps if a node sent the result on a stream. Then Since is the time at which
-	// the function began to take the steps that it waits for together. StepRefused records that the cluster
-	// refused a step because an earlier attempt took another step there.
+	// step, and Output its result. Op is OpSteps if a node sent the result on a stream. StepRefused records that the
+	// cluster refused a step because an earlier attempt took another step there.
 	StepTaken   Kind = "worker.step"
 	StepRefused Kind = "worker.step-refused"
-	// StepAnswered records that the cluster acknowledged a step of Attempt, and gave it the position Call.
+	// StepAnswered records that the cluster acknowledged a step of Attempt, and gave it the position Call. Status is
+	// NotAwaited if the function doesn't wait for the result.
 	StepAnswered Kind = "worker.step-answered"
+	// BranchesBegan records that the function of TaskRun has parallel branches. Such a function also records AnswerSeen
+	// for each answer to a step, with the Output Accepted or StepWasRefused, and ResultSeen for each result that it awaits.
+	// Detail is the name of the step in the program, and Call its position.
+	BranchesBegan Kind = "worker.branches-began"
+	AnswerSeen    Kind = "worker.answer-seen"
+	ResultSeen    Kind = "worker.result-seen"
+	// ApprovalAwaited records that a branch of Run waits for an event that is only pushed after ApprovalRequested.
+	ApprovalAwaited   Kind = "worker.approval-awaited"
+	ApprovalRequested Kind = "worker.approval-requested"
+	// FrameSent records that an SDK waits for the answer to a frame of Attempt on the stream for steps, and FrameReceived
+	// records a possible answer. Op is the kind of the frame, for example FrameWait.
+	FrameSent     Kind = "worker.frame-sent"
+	FrameReceived Kind = "worker.frame-received"
+	// WaitFailed records that the SDK with the name Detail received the failure of the wait Call.
+	WaitFailed Kind = "worker.wait-failed"
 	// EvictionRequested records that a waiting durable task asked to leave its worker.
 	EvictionRequested Kind = "worker.eviction-requested"
 	// AttemptStopped records that a node told an SDK on the stream for steps that Attempt is over. StrayMessage records
@@ -165,6 +180,10 @@ const (
 	Held Kind = "state.held"
 	// EvictedAfterStep records that TaskRun is evicted without a hold, and that the step Call of its last attempt has ended.
 	EvictedAfterStep Kind = "state.evicted-after-step"
+	// CannotWake records that TaskRun has the unfinished Status, and that the state contains nothing that lets it continue.
+	// NotExplained records that the explanation Detail leaves out Cause, which lets the task run continue.
+	CannotWake   Kind = "state.cannot-wake"
+	NotExplained Kind = "state.not-explained"
 	// InFinalState records an object of the final state, at the end of the history: either Run with its Status and Output,
 	// or a pushed event with the id Detail.
 	InFinalState Kind = "state.kept"
@@ -213,6 +232,7 @@ const (
 	OpResumeRateLimit  = "resume-rate-limit"
 	OpReleaseKey       = "release-key"
 	OpRestoreTask      = "restore-task"   // queue a durable task that has left its worker
+	OpApprove          = "approve"        // push the event that a durable task has asked for
 	OpPauseWorkflow    = "pause-workflow" // pause or unpause a workflow
 	OpBackup           = "backup"
 	OpPutFilter        = "put-filter"
@@ -281,6 +301,20 @@ const Evicted = "EVICTED"
 
 // StepWasRefused is the Status of a StepWithdrawn event if the cluster had refused the step.
 const StepWasRefused = "refused"
+
+// NotAwaited is the Status of a StepAnswered event if the function doesn't wait for the result of the step.
+const NotAwaited = "not-awaited"
+
+// Values of Op in the events FrameSent and FrameReceived. A request and its acknowledgement have the same value.
+const (
+	FrameWait     = "wait"
+	FrameChildren = "children"
+	FrameMemo     = "memo"
+	FrameEviction = "eviction"
+	FrameError    = "error"
+	FrameStop     = "stop"
+	FrameLost     = "lost" // no frame: the stream has ended, or the function that took the step was cancelled
+)
 
 // Values of Cause in a Held event.
 const (

@@ -63,19 +63,23 @@ type stepClient interface {
 
 // runDurableFunction runs the function of a durable task. Its steps are random, but always the same for a task run, as if
 // they were the code of a program. The function takes one or two steps, waits for their results, and repeats this.
-func (b *execution) runDurableFunction() stepOutcome {
+func (b *execution) runDurableFunction() (outcome stepOutcome) {
+	h := fnv.New64a()
+	_, _ = h.Write([]byte(b.key.task))
+	code := rand.New(rand.NewPCG(h.Sum64(), 1)) //nolint:gosec // must be the same for each attempt
 	var c stepClient = directSteps{b}
 	if b.sdk != nil {
 		inbox, ok := b.openInbox()
 		if !ok {
 			return attemptOver
 		}
-		defer b.closeInbox()
-		c = &streamedSteps{execution: b, inbox: inbox, answered: map[position]bool{}}
+		s := &streamedSteps{execution: b, inbox: inbox, answered: map[position]bool{}, isWait: map[position]bool{}, results: map[position]string{}}
+		defer func() { b.world.background.Go(func() { s.finish(outcome) }) }()
+		if f, _ := taskOf(b.action); f.name == parallelFlow || f.name == approvalFlow {
+			return s.runParallelFunction(code, f.name == approvalFlow)
+		}
+		c = s
 	}
-	h := fnv.New64a()
-	_, _ = h.Write([]byte(b.key.task))
-	code := rand.New(rand.NewPCG(h.Sum64(), 1)) //nolint:gosec // must be the same for each attempt
 	if code.IntN(4) == 0 {
 		return b.runMessageLoop(c, code)
 	}
@@ -155,9 +159,10 @@ func (b *execution) recordAnswer(kind history.Kind, detail string) {
 	b.world.recorder.Add(e)
 }
 
-// wantsEviction reports whether a task that has waited since began leaves its worker now, and records the request.
+// wantsEviction reports whether a task that has waited since began leaves its worker now, and records the request. A
+// worker that stops evicts all waiting tasks.
 func (b *execution) wantsEviction(began time.Time) bool {
-	if time.Since(began) <= evictAfter || !b.world.chance(0.2) {
+	if !b.isStopping() && (time.Since(began) <= evictAfter || !b.world.chance(0.2)) {
 		return false
 	}
 	b.world.recorder.Add(b.event(history.EvictionRequested))

@@ -6,6 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // leaveGracefully stops the worker program gracefully. The order depends on the SDK: some SDKs unsubscribe the worker
@@ -41,6 +42,12 @@ func (in *workerProcess) isLeaving() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	return in.leaving
+}
+
+func (in *workerProcess) isStopping() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.stopping
 }
 
 // waitForTasks waits for up to 4 seconds until the worker process has no running tasks.
@@ -80,13 +87,23 @@ func (in *workerProcess) unsubscribe() {
 	})
 }
 
-// pause tells the cluster to assign no new tasks to the worker.
+// pause tells the cluster to assign no new tasks to the worker. SDKs use the REST API for this, which the simulated nodes
+// don't serve, so pause sends the command itself. Then an SDK evicts its waiting durable tasks.
 func (in *workerProcess) pause() {
-	in.callAboutWorker(history.OpDrain, func(id string) *limpetv1.Command {
-		return &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
-			TenantId: in.tenant, WorkerId: id, Mode: limpetv1.WorkerMode_WORKER_MODE_PAUSED, ByWorker: true, Incarnation: in.name,
-		}}}
+	id := in.workerID()
+	if id == "" || !in.waitThawed() {
+		return
+	}
+	set := &limpetv1.SetWorkerMode{TenantId: in.tenant, WorkerId: id, Mode: limpetv1.WorkerMode_WORKER_MODE_PAUSED, ByWorker: true, Incarnation: in.name}
+	if w, ok := in.world.observer.latest().view.Worker(state.WorkerID(id)); ok && in.sdk != nil {
+		set.Token, set.Incarnation = w.Token, ""
+	}
+	_, ok := in.world.clients.propose(in.ctx, in.host, history.Event{Op: history.OpDrain, Worker: id, Incarnation: in.name}, func() *limpetv1.Command {
+		return &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: set}}
 	})
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.stopping = ok && in.sdk != nil
 }
 
 // relabel changes the labels of the worker while it is connected.

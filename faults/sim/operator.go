@@ -43,6 +43,7 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 		UseSchedules:    func(s Step) { w.useSchedules(host, s.Targets[0], s.For) },
 		UseRateLimits:   func(Step) { w.useRateLimits(host) },
 		UseDurableTasks: func(Step) { w.useDurableTasks(host) },
+		UseBranches:     func(Step) { w.useParallelBranches(host) },
 		Backup:          func(Step) { w.saveAndCheckBackup(host) },
 		ReplaceWorkflow: func(Step) { w.replaceWorkflow(host) },
 		SecondTenant:    func(s Step) { w.runSecondTenant(host, s.For) },
@@ -116,6 +117,25 @@ func (w *world) replaceWorkflow(host string) {
 	w.clients.propose(w.ctx, host, history.Event{Op: history.OpRegisterWorkflow, Task: f.name}, func() *limpetv1.Command {
 		return &limpetv1.Command{Kind: put.GetKind()}
 	})
+}
+
+// releaseHeldRuns releases the HARD pins of held tasks whose worker is lost. A held task has no schedule timeout, so it
+// would wait forever for a worker that doesn't return.
+func (w *world) releaseHeldRuns() {
+	v := w.observer.latest().view
+	for r := range v.Runs(false) {
+		p, ok := v.Pin(r.ID)
+		if !ok || p.Strategy != definition.StrategyHard || r.Tenant != tenant {
+			continue
+		}
+		home, ok := v.Worker(p.Worker)
+		if (!ok || home.Lease.State == state.LeaseLost) && slices.ContainsFunc(r.Tasks, func(id state.TaskRunID) bool {
+			t := v.MustTaskRun(id)
+			return t.Status == state.Evicted && v.HoldOf(t) != nil && v.MustDurableLog(id).Checks > 1
+		}) {
+			w.clients.releasePin(w.ctx, "c1", string(r.ID))
+		}
+	}
 }
 
 // idleRun returns the id of a live run that has a pin but no running task. If there is none, it returns any recent run.

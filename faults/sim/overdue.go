@@ -30,11 +30,13 @@ type waitingTask struct {
 }
 
 // recordOverdue searches the state every second until the scenario ends. It records deadlines that have passed without
-// an effect, and task runs that stay queued although a worker could execute them.
+// an effect, and task runs that stay queued although a worker could execute them. It also checks that something can
+// wake each task run.
 func (w *world) recordOverdue() {
 	idle := map[waitingTask]time.Duration{} // since when each queued task run could have been executed
 	for sleep(w.ctx, overdueInterval) == nil {
 		n, now := w.observer.latest(), w.recorder.Since(time.Now())
+		w.recordWakers(n.view)
 		if due, ok := n.view.NextTimer(); ok {
 			if since := n.recordedAt + time.Duration(due-n.instant); now-since > overdueInterval {
 				w.recorder.Add(history.Event{Kind: history.Overdue, Cause: "a deadline of the state", Since: since})

@@ -111,6 +111,7 @@ const (
 	UseSchedules    Operation = "use-schedules"     // start the workflow Targets[0] by schedules for the time For
 	UseRateLimits   Operation = "use-rate-limits"   // start several runs that use the same rate limit
 	UseDurableTasks Operation = "use-durable-tasks" // start durable tasks, and restore or branch them
+	UseBranches     Operation = "use-branches"      // start durable tasks with parallel branches; needs workers with an SDK
 	Backup          Operation = "backup"            // create a backup and read it
 )
 

@@ -123,6 +123,7 @@ func (d randomizer) addSDKs(p *Plan) {
 		}
 	}
 	p.Steps = append(p.Steps, Step{At: d.randomDuration(0, p.Length/2), Operation: UseDurableTasks}) // only SDKs use the stream for steps
+	p.Steps = append(p.Steps, Step{At: d.randomDuration(time.Second, p.Length/4), Operation: UseBranches})
 }
 
 func (p *Plan) usesSDKs() bool {

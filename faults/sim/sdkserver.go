@@ -17,6 +17,10 @@ import (
 // sdkHandlers is the number of goroutines with which a node handles calls of SDKs.
 const sdkHandlers = 8
 
+// sdkMaxMessage is the size of the largest result that nodes send to SDKs, in bytes. It is small, so that a scenario can
+// exceed it at little cost.
+const sdkMaxMessage = 16 << 10
+
 // sdkBackend is a node with the methods that the gRPC services for SDKs need.
 type sdkBackend struct {
 	*cluster.Node
@@ -29,8 +33,8 @@ func (b sdkBackend) RecordHeartbeat(worker state.WorkerID) {
 	b.observer.recordHeartbeat(string(b.Name()), string(worker))
 }
 
-// serveSDKs starts the gRPC server for SDKs on a node. The tokens, the error codes, and the limits for connections and
-// sizes are the same as in the product.
+// serveSDKs starts the gRPC server for SDKs on a node. The tokens, the error codes, and the limits for connections
+// are the same as in the product.
 func (w *world) serveSDKs(p *nodeProcess, log hclog.Logger) {
 	if !w.plan.usesSDKs() {
 		return
@@ -45,7 +49,7 @@ func (w *world) serveSDKs(p *nodeProcess, log hclog.Logger) {
 	p.sdkServer = grpcserver.NewServer(grpcserver.ServerConfig{
 		Verifier: auth.NewVerifier(b.View, wall).WithLeaderClock(p.node.Wall), Metrics: w.metrics, Logger: log, EndStreams: p.hub.Shutdown, OutsideReason: p.node.Outside, HandlerGoroutines: sdkHandlers,
 	})
-	rpc.New(rpc.Config{Backend: b, Hub: p.hub, Metrics: w.metrics, Logger: log}).Register(p.sdkServer)
+	rpc.New(rpc.Config{Backend: b, Hub: p.hub, Metrics: w.metrics, Logger: log, MaxMessage: sdkMaxMessage}).Register(p.sdkServer)
 	listener := netlimit.New(netlimit.Config{Logger: log}).Listener(port)
 	w.background.Go(func() { _ = p.sdkServer.Serve(listener) }) // returns when the endpoint is closed
 }

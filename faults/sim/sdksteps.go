@@ -149,9 +149,23 @@ type streamedSteps struct {
 	inbox <-chan *compatv1.DurableTaskResponse
 	// answered contains the steps that a node has answered. The value is true if the node may send the result.
 	answered map[position]bool
-	received []position // steps whose results have arrived
-	began    time.Time  // when the function began to take the steps that it now waits for, or zero
-	isOpen   bool       // false if the stream has ended, and no other one has been opened since
+	isWait   map[position]bool
+	received []position // steps whose results have arrived, in this order
+	results  map[position]string
+	isOpen   bool // false if the stream has ended, and no other one has been opened since
+
+	// awaited contains the steps that parallel branches have begun to wait for. lastList is when the SDK last repeated them.
+	awaited  []position
+	lastList time.Time
+	refusal  *compatv1.DurableTaskErrorResponse // the latest error
+
+	unanswered string // the kind of the frame that waits for its answer, or empty
+	hasEvicted bool   // the attempt has asked for its eviction
+}
+
+// pending returns the awaited steps whose results have not arrived.
+func (b *streamedSteps) pending() []position {
+	return slices.DeleteFunc(slices.Clone(b.awaited), func(at position) bool { return slices.Contains(b.received, at) })
 }
 
 // asksForResults reports whether the SDK tells the node which results it waits for. Such an SDK must not receive the
@@ -167,6 +181,7 @@ func (b *streamedSteps) next() (r *compatv1.DurableTaskResponse, outcome stepOut
 	select {
 	case r = <-b.inbox:
 		b.isOpen = r != nil
+		b.recordResponse(r)
 	case <-timer.C:
 	case <-b.ctx.Done():
 	}
@@ -180,15 +195,26 @@ func (b *streamedSteps) next() (r *compatv1.DurableTaskResponse, outcome stepOut
 		b.recordAnswer(history.StepRefused, r.GetError().GetErrorMessage())
 		return nil, stepFailed
 	case r.GetError() != nil:
+		b.refusal = r.GetError()
 		return nil, stepFailed
+	case r.GetEvictionAck() != nil && !b.hasEvicted && b.asksForResults():
+		// After a break of the stream, a node answers evictions that it may have missed. These SDKs ignore that.
+		return nil, stepDone
+	case r.GetRegisterWorker() != nil && b.asksForResults() && len(b.pending()) > 0:
+		b.askForResults(b.pending())
 	case done == nil || slices.Contains(b.received, at):
 	case !b.answered[at]:
 		b.recordAnswer(history.StrayMessage, "the result of step "+at.String())
+	case done.GetIsFailure() && b.isWait[at]:
+		e := b.event(history.WaitFailed)
+		e.Call, e.Detail = at.String(), b.plan.SDK
+		b.world.recorder.Add(e)
+		return nil, stepFailed
 	case len(done.GetPayload()) > 0 || done.GetIsFailure(): // the message for a memo is empty
 		b.received = append(b.received, at)
 		e := b.event(history.StepTaken)
 		e.Op, e.Call, e.Output = history.OpSteps, at.String(), cmp.Or(string(done.GetPayload()), history.Failed)
-		e.Since = b.world.recorder.Since(b.began)
+		b.results[at] = e.Output
 		b.world.recorder.Add(e)
 	}
 	return r, stepDone
@@ -201,13 +227,13 @@ func isAnswer(r *compatv1.DurableTaskResponse) bool {
 
 func (b *streamedSteps) send(step *limpetv1.Command) (position, []byte, stepOutcome) {
 	request := b.request(step)
-	b.began = cmp.Or(b.began, time.Now())
 	for len(b.inbox) > 0 || !b.steps.write(request) {
 		if outcome := b.skipMessage(); outcome != stepDone {
 			return position{}, nil, outcome
 		}
 	}
 	b.isOpen = true
+	b.recordRequest(request)
 	set := step.GetSetMemo()
 	for sent := time.Now(); b.isOpen; b.recordDelay("the answer to a step", sent) {
 		r, outcome := b.next()
@@ -217,10 +243,10 @@ func (b *streamedSteps) send(step *limpetv1.Command) (position, []byte, stepOutc
 			return at, nil, outcome
 		case set != nil && r.GetEntryCompleted() != nil && at == position{set.GetBranch(), set.GetNode()}:
 			return at, nil, stepDone
-		case !isAnswer(r), r.GetEvictionAck() != nil && step.GetEvictTask() == nil: // after a break, nodes answer evictions unasked
+		case !isAnswer(r):
 		case r.GetWaitForAck() != nil && step.GetAddWait() != nil, r.GetMemoAck() != nil && step.GetAddMemo() != nil,
 			r.GetTriggerRunsAck() != nil && step.GetAddChildren() != nil, r.GetEvictionAck() != nil && step.GetEvictTask() != nil:
-			b.answered[at] = step.GetAddMemo() != nil || !b.asksForResults()
+			b.answered[at], b.isWait[at] = step.GetAddMemo() != nil || !b.asksForResults(), step.GetAddWait() != nil
 			return at, r.GetMemoAck().GetMemoResultPayload(), stepDone
 		default:
 			b.recordAnswer(history.StrayMessage, fmt.Sprintf("the answer %T", r.GetMessage()))
@@ -232,7 +258,7 @@ func (b *streamedSteps) send(step *limpetv1.Command) (position, []byte, stepOutc
 // skipMessage calls next while no request waits for an answer.
 func (b *streamedSteps) skipMessage() stepOutcome {
 	r, outcome := b.next()
-	if isAnswer(r) && r.GetEvictionAck() == nil {
+	if isAnswer(r) {
 		b.recordAnswer(history.StrayMessage, fmt.Sprintf("the answer %T", r.GetMessage()))
 	}
 	return outcome
@@ -242,17 +268,13 @@ func (b *streamedSteps) await(open []position) stepOutcome {
 	var asked time.Time
 	for began, due := time.Now(), time.Now(); ; {
 		if open = slices.DeleteFunc(open, func(at position) bool { return slices.Contains(b.received, at) }); len(open) == 0 {
-			b.began = time.Time{}
 			return stepDone
 		}
 		if b.asksForResults() && time.Since(asked) > statusInterval && b.askForResults(open) {
 			asked = time.Now()
 		}
-		if b.mayEvict() && b.isOpen && b.wantsEviction(began) {
-			if _, _, outcome := b.send(evictCommand(0)); outcome != stepFailed {
-				return attemptOver
-			}
-			return stepFailed
+		if (b.mayEvict() || b.isStopping()) && b.isOpen && b.wantsEviction(began) {
+			return b.evict()
 		}
 		if outcome := b.skipMessage(); outcome != stepDone {
 			return outcome
@@ -267,6 +289,14 @@ func (b *streamedSteps) await(open []position) stepOutcome {
 		}
 		b.recordDelay("the result of a step", due)
 	}
+}
+
+// evict takes the task away from its worker. If the request fails, so does the task.
+func (b *streamedSteps) evict() stepOutcome {
+	if _, _, outcome := b.send(evictCommand(0)); outcome == stepFailed {
+		return stepFailed
+	}
+	return attemptOver
 }
 
 // mayEvict is false for every third attempt. An eviction would hide that a result never arrives.

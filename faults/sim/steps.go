@@ -28,6 +28,9 @@ func (d *entryDiff) recordSteps(id state.TaskRunID) {
 	t, _ := d.view.TaskRun(id)
 	d.recordHold(d.previous.durableLogs[id], l, t)
 	d.previous.durableLogs[id] = l
+	if e, found := checkWakers(d.view, t); found {
+		d.finals = append(d.finals, e)
+	}
 	for x := range d.view.DurableSteps(id) {
 		e := history.Event{Run: string(t.Run), TaskRun: string(id), Call: x.Position(), Step: x.Node, Attempt: x.Attempt, Order: x.Order}
 		if t.Status == state.Evicted && l.Hold == nil && x.Order != 0 && x.Attempt == l.Attempt && l.Contains(x) {

@@ -58,6 +58,7 @@ type workerProcess struct {
 	mu         sync.Mutex
 	id         string
 	leaving    bool          // the process has unsubscribed, or will soon
+	stopping   bool          // the process has paused its worker, and evicts its waiting tasks
 	frozen     chan struct{} // closed when the process is thawed; nil if it isn't frozen
 	received   map[attempt]bool
 	executions map[*execution]context.CancelFunc

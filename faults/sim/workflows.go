@@ -154,7 +154,7 @@ func workflowsWithRuns() []workflow {
 
 // taskOf returns the workflow and the task for an action.
 func taskOf(action string) (workflow, task) {
-	for _, f := range workflows() {
+	for _, f := range append(workflows(), parallelWorkflows()...) {
 		for _, s := range f.tasks {
 			if f.name+":"+s.name == action {
 				return f, s

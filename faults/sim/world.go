@@ -47,6 +47,8 @@ type world struct {
 	token string           // used by all SDKs
 	sdks  []*sdk
 
+	approvers sync.Map // the ids of the task runs that have asked for an approval
+
 	workers    []*worker
 	clients    *clients
 	background sync.WaitGroup
