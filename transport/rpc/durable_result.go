@@ -41,9 +41,6 @@ const (
 	lagMemory = time.Minute
 	// maxStepPosition is the highest position that a stored step can have, and the start of the ranks of answers.
 	maxStepPosition = 1 << 14
-	// sureAfter is the time after which a worker has received a result, if its stream is still open. If this is wrong,
-	// an evicted task waits for the next result.
-	sureAfter = 2 * time.Second
 	// stopDelay is the time after which the function of an ended task is stopped if it still waits.
 	stopDelay = time.Second
 )
@@ -65,6 +62,8 @@ type invocation struct {
 	unsent   int           // number of results that are due, but still wait for a permit or for earlier results
 	// lastAnswered is when the worker last got the answer to a step.
 	lastAnswered time.Time
+	// continuedAt is when the worker last got a memo or an error, after which the function continues without a result.
+	continuedAt time.Time
 	// lastFrame is the time of the latest frame of the task.
 	lastFrame time.Time
 	steps     map[stepPosition]*stepDelivery
@@ -565,47 +564,3 @@ func asksForEach(w *state.Worker) bool {
 func hasSDK(w *state.Worker, language compat.SDKS) bool {
 	return w != nil && strings.EqualFold(w.SDK, language.String())
 }
-
-// mayLackResult reports whether the worker may not have received the result of a step that has ended. unawaited has
-// the meaning of the field unawaited_steps of the command EvictTask.
-func (s *durableStream) mayLackResult(view state.View, i *invocation) (mayLack bool, unawaited []int64) {
-	l, ok := view.DurableLog(i.task)
-	if !ok {
-		return false, nil
-	}
-	t := view.MustTaskRun(i.task)
-	// w is nil if the task run has no worker.
-	w, _ := view.Worker(t.Worker)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	mayLack = i.unsent > 0
-	for step := range view.EndedSteps(i.task, 0) {
-		if step.Attempt != i.attempt || !l.Contains(step) {
-			continue
-		}
-		d := i.delivery(stepPosition{step.Branch, step.Node})
-		switch isUnasked := asksForEach(w) && !d.asked; {
-		case isUnasked && (d.rank < i.lastAsked || d.answered.IsZero() && i.hasPassed(step, d, w)):
-			// The task has the result, or doesn't wait for it.
-		case isUnasked && hasSDK(w, compat.SDKS_TYPESCRIPT):
-			mayLack = true
-		case isUnasked && i.hasPassed(step, d, w):
-			unawaited = append(unawaited, step.Node, step.Node)
-		case isUnasked:
-			mayLack = mayLack || step.Unasked == 0
-			if !d.answered.IsZero() {
-				unawaited = append(unawaited, step.Node)
-			}
-		case d.sent.IsZero(), time.Since(d.sent) < sureAfter && i.lastStepBefore(d.sent):
-			mayLack = true
-		case time.Since(d.sent) < askDelay/2 && step.EndWall > t.AssignedWall:
-			// Another branch may have taken the later step, and the request for the eviction may have crossed the result.
-			mayLack = true
-		}
-	}
-	return mayLack, unawaited
-}
-
-// lastStepBefore reports whether the task has taken no step since a time. The frame with which it is evicted doesn't
-// count.
-func (i *invocation) lastStepBefore(at time.Time) bool { return !i.lastAnswered.After(at) }

@@ -160,6 +160,33 @@ func TestResultPassesNoStepWhoseRequestIsLate(t *testing.T) {
 	}
 }
 
+// The loser of a race stays open, so the ttl can end between any two steps of the winner.
+func TestEvictionBetweenTwoStepsQueuesTask(t *testing.T) {
+	for name, step := range map[string]func(*durableWorker, *compat.AssignedAction){
+		"memo": func(w *durableWorker, a *compat.AssignedAction) { w.send(memoFrame(a, "k")) },
+		"refusal": func(w *durableWorker, a *compat.AssignedAction) {
+			w.send(childrenFrame(a, triggerRequest("nowhere", "{}")))
+		},
+		"child": func(w *durableWorker, a *compat.AssignedAction) { w.send(childrenFrame(a, newChild())) },
+	} {
+		for quiet, mustWait := range map[time.Duration]bool{time.Second: false, 2 * time.Second: true} {
+			testkit.Within(t, time.Minute, func(t *testing.T) {
+				w := newDurableWorker(t, compat.SDKS_PYTHON)
+				a := w.startTask()
+				w.askForResult(w.sleep(a, "1h"))
+				time.Sleep(30 * time.Second)
+				step(w, a)
+				w.next()
+				time.Sleep(quiet)
+				w.evict(a)
+				if got := w.taskRun(a).Status; (got == state.Evicted) != mustWait {
+					t.Errorf("%v after a %s, the eviction leaves the task %s", quiet, name, got)
+				}
+			})
+		}
+	}
+}
+
 func TestEvictionOfEndedAttemptGetsItsAnswer(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_PYTHON)

@@ -25,7 +25,6 @@ import (
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
-	"github.com/limpet-dev/limpet/transport/request"
 )
 
 const (
@@ -181,6 +180,11 @@ func (s *durableStream) propose(i *invocation, r *compatv1.DurableTaskRequest, w
 	s.noteFirstStep(i, r, res)
 	if err == nil {
 		err = s.storedRefusal(i, res)
+	}
+	if err != nil || r.GetMemo() != nil || r.GetCompleteMemo() != nil {
+		s.mu.Lock()
+		i.continuedAt = time.Now()
+		s.mu.Unlock()
 	}
 	no, isRefusal := apierror.RefusalOf(err)
 	switch {
@@ -536,52 +540,4 @@ func (s *durableStream) setMemo(i *invocation, r *compatv1.DurableTaskRequest) {
 	}); ok {
 		s.sendCompletion(&compatv1.DurableTaskEventLogEntryCompletedResponse{Ref: ref})
 	}
-}
-
-// setEvicting records whether the cluster is processing a request to evict the task. Meanwhile, the worker must not be
-// told that the invocation is over, because it waits for the answer to its request.
-func (s *durableStream) setEvicting(i *invocation, on bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	i.evicting = on
-}
-
-func (s *durableStream) isEvicting(i *invocation) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return i.evicting
-}
-
-// evictCommand returns the command that takes an attempt away from its worker. reason is a text for the task's history.
-func (s *durableStream) evictCommand(i *invocation, reason string) *limpetv1.Command {
-	view := s.cfg.Backend.View()
-	c := &limpetv1.EvictTask{TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Reason: reason}
-	if l, ok := view.DurableLog(i.task); ok {
-		c.EndedSteps = l.Ended
-	}
-	c.Unsure, c.UnawaitedSteps = s.mayLackResult(view, i)
-	if !view.Has(feature.DurableHolds) {
-		c.UnawaitedSteps = nil
-	}
-	return &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: c}}
-}
-
-// evict takes a waiting task away from its worker. After the answer, the worker stops the function of the task. It evicts
-// no other task until then, and reads no other kind of answer. So an attempt that is already over gets the same answer.
-func (s *durableStream) evict(i *invocation, r *compatv1.DurableTaskRequest) {
-	s.setEvicting(i, true)
-	_, err := s.submit(i, r, "evict", 0, func(context.Context) (*limpetv1.Command, error) {
-		return s.evictCommand(i, request.CleanReason(r.GetEvictInvocation().GetReason())), nil
-	})
-	if no, ok := errors.AsType[*fsm.Refusal](err); err != nil && (!ok || !isOver(no) && no.Code != fsm.CodeNotFound) {
-		s.setEvicting(i, false)
-		s.sendError(i.ref(0, 0), err)
-		return
-	}
-	s.forget(i)
-	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_EvictionAck{
-		EvictionAck: &compatv1.DurableTaskEvictionAckResponse{
-			DurableTaskExternalId: string(i.task), InvocationCount: i.attempt + 1,
-		},
-	}})
 }
