@@ -80,11 +80,13 @@ func (m *model) applyEvent(e modelEvent, wasAccepted *bool) modelAnswer {
 		}
 		m.settleBlockedTasks(t.run)
 	}
-	m.eachOpenStep(func(t *modelTask, x *modelDurableStep) {
-		if x.event == e.key && (x.scope == "" || x.scope == e.scope) && !t.status.Final() {
-			m.endStep(t, x, state.StepDone)
-		}
-	})
+	for _, scope := range []string{"", e.scope} { // waits without a scope end first
+		m.eachOpenStep(func(t *modelTask, x *modelDurableStep) {
+			if x.event == e.key && x.scope == scope && !t.status.Final() {
+				m.endStep(t, x, state.StepDone)
+			}
+		})
+	}
 	age := m.createdRuns + 1
 	for _, x := range starts {
 		r := m.newRun(x.flow.latest, string((&state.Event{ID: e.id}).RunOf(state.WorkflowID(x.flow.id), state.FilterID(x.filter))))
