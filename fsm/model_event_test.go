@@ -2,6 +2,7 @@ package fsm_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"pgregory.net/rapid"
@@ -72,7 +73,9 @@ func (m *model) applyEvent(e modelEvent, wasAccepted *bool) modelAnswer {
 		return acceptedAnswer(e.id) // a repeated event changes nothing
 	}
 	*wasAccepted = true
-	for _, t := range m.tasks(func(t *modelTask) bool { return t.status == state.Blocked && t.conditions != nil }) {
+	// Expressions are evaluated later, so their conditions follow the waits of durable tasks.
+	var withExpression []*modelTask
+	meetConditions := func(t *modelTask) {
 		for i, c := range t.def.conditions {
 			if c.event == e.key && (c.scope == "" || c.scope == e.scope) && (c.team == "" || c.team == e.team) {
 				t.conditions[i].met = true
@@ -80,12 +83,22 @@ func (m *model) applyEvent(e modelEvent, wasAccepted *bool) modelAnswer {
 		}
 		m.settleBlockedTasks(t.run)
 	}
+	for _, t := range m.tasks(func(t *modelTask) bool { return t.status == state.Blocked && t.conditions != nil }) {
+		if slices.ContainsFunc(t.def.conditions, func(c modelCondition) bool { return c.event == e.key && c.team != "" }) {
+			withExpression = append(withExpression, t)
+		} else {
+			meetConditions(t)
+		}
+	}
 	for _, scope := range []string{"", e.scope} { // waits without a scope end first
 		m.eachOpenStep(func(t *modelTask, x *modelDurableStep) {
 			if x.event == e.key && x.scope == scope && !t.status.Final() {
 				m.endStep(t, x, state.StepDone)
 			}
 		})
+	}
+	for _, t := range withExpression {
+		meetConditions(t)
 	}
 	age := m.createdRuns + 1
 	for _, x := range starts {
