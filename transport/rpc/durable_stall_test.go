@@ -187,6 +187,24 @@ func TestEvictionBetweenTwoStepsQueuesTask(t *testing.T) {
 	}
 }
 
+func TestRepeatedStepOfEndedAttemptGetsNoAnswer(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newDurableWorker(t, compat.SDKS_TYPESCRIPT)
+		a := w.startTask()
+		frame := memoFrame(a, "k")
+		frame.RequestId = "repeated by an agent"
+		w.send(frame)
+		w.wantFrames("memo 1")
+		w.restart(a)
+		w.send(frame)
+		for _, got := range w.frames.Arrived(t) {
+			if got.GetServerEvict() == nil {
+				t.Errorf("the ended attempt gets %v, want only stops", got)
+			}
+		}
+	})
+}
+
 func TestEvictionOfEndedAttemptGetsItsAnswer(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_PYTHON)

@@ -139,9 +139,9 @@ func (s *durableStream) processFrames(i *invocation) {
 		i.frames = i.frames[1:]
 		done := len(i.frames) == 0
 		s.mu.Unlock()
+		// Results that had to wait for the answer can follow.
+		s.sendResults(i.task)
 		if done {
-			// Results that had to wait for the answers can follow.
-			s.sendResults(i.task)
 			return
 		}
 	}
@@ -348,14 +348,26 @@ func (s *durableStream) sendStop(i *invocation, why string) {
 	}})
 }
 
-// sendAnswer sends the answer to a frame with waits or child runs, and then the results that are due.
-func (s *durableStream) sendAnswer(i *invocation, answer *compatv1.DurableTaskResponse, steps ...stepPosition) {
-	// The worker's request for the result can arrive before Send returns. Results need the same lock as this answer.
-	s.sendBuilt(0, func() *compatv1.DurableTaskResponse {
-		s.markAnswered(i, steps...)
+// sendAnswer sends the answer to a step. size is the number of bytes of data in the answer, and steps are the waits or child runs in it.
+//
+// An attempt that has ended meanwhile gets a stop instead. It may have got one already, which has made a branch of its
+// function go on to the next step. TypeScript would take the answer for the answer to that step, and break its stream.
+func (s *durableStream) sendAnswer(i *invocation, size int, answer *compatv1.DurableTaskResponse, steps ...stepPosition) (isSent bool) {
+	s.sendBuilt(size, func() *compatv1.DurableTaskResponse {
+		if s.isAttemptOver(s.cfg.Backend.View(), i.task, i.attempt) {
+			return nil
+		}
+		// The worker's request for the result can arrive before Send returns. Results need the same lock as this answer.
+		if len(steps) > 0 {
+			s.markAnswered(i, steps...)
+		}
+		isSent = true
 		return answer
 	})
-	s.sendResults(i.task)
+	if !isSent {
+		s.sendStop(i, "the attempt has ended")
+	}
+	return isSent
 }
 
 func (s *durableStream) addWait(i *invocation, r *compatv1.DurableTaskRequest) {
@@ -371,7 +383,7 @@ func (s *durableStream) addWait(i *invocation, r *compatv1.DurableTaskRequest) {
 		return
 	}
 	branch, node := parseStepNumber(ids[0]), parseStepNumber(ids[1])
-	s.sendAnswer(i, &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_WaitForAck{
+	s.sendAnswer(i, 0, &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_WaitForAck{
 		WaitForAck: &compatv1.DurableTaskEventWaitForAckResponse{Ref: i.ref(branch, node)},
 	}}, stepPosition{branch, node})
 }
@@ -490,7 +502,7 @@ func (s *durableStream) addChildren(i *invocation, r *compatv1.DurableTaskReques
 			BranchId: branch, NodeId: node, WorkflowRunExternalId: ids[k+2],
 		})
 	}
-	s.sendAnswer(i, &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_TriggerRunsAck{TriggerRunsAck: ack}}, steps...)
+	s.sendAnswer(i, 0, &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_TriggerRunsAck{TriggerRunsAck: ack}}, steps...)
 }
 
 func (s *durableStream) addMemo(i *invocation, r *compatv1.DurableTaskRequest) {
@@ -512,10 +524,8 @@ func (s *durableStream) addMemo(i *invocation, r *compatv1.DurableTaskRequest) {
 	if found && step.State == state.StepDone {
 		ack.MemoAlreadyExisted, ack.MemoResultPayload = true, step.Results[0].Data
 	}
-	s.sendBuilt(len(ack.GetMemoResultPayload()), func() *compatv1.DurableTaskResponse {
-		return &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_MemoAck{MemoAck: ack}}
-	})
-	if ack.GetMemoAlreadyExisted() {
+	answer := &compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_MemoAck{MemoAck: ack}}
+	if s.sendAnswer(i, len(ack.GetMemoResultPayload()), answer) && ack.GetMemoAlreadyExisted() {
 		s.sendCompletion(&compatv1.DurableTaskEventLogEntryCompletedResponse{Ref: ref})
 	}
 }
