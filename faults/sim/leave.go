@@ -87,8 +87,8 @@ func (in *workerProcess) unsubscribe() {
 	})
 }
 
-// pause tells the cluster to assign no new tasks to the worker. SDKs use the REST API for this, which the simulated nodes
-// don't serve, so pause sends the command itself. Then an SDK evicts its waiting durable tasks.
+// pause tells the cluster to assign no new tasks to the worker. An SDK then evicts its waiting durable tasks.
+// The simulated nodes don't serve the REST API that SDKs use for the pause, so pause proposes the command itself.
 func (in *workerProcess) pause() {
 	id := in.workerID()
 	if id == "" || !in.waitThawed() {

@@ -25,6 +25,9 @@ const (
 	// stepPatience is how long a node may take to answer a step or to send a result, in addition to the limit of I8b.
 	// Nodes hold some results back for a second, and look for missed ones once a second.
 	stepPatience = 2 * time.Second
+	// listsPatience is how much longer a result may take if the result of a later step has arrived on an earlier stream. The
+	// node of the new stream needs several lists of awaited results to see that the worker won't ask for that step.
+	listsPatience = 6 * time.Second
 )
 
 // stepStream is the gRPC stream on which the SDK of a process takes the steps of all its durable tasks.
@@ -266,6 +269,7 @@ func (b *streamedSteps) skipMessage() stepOutcome {
 
 func (b *streamedSteps) await(open []position) stepOutcome {
 	var asked time.Time
+	var extraPatience time.Duration
 	for began, due := time.Now(), time.Now(); ; {
 		if open = slices.DeleteFunc(open, func(at position) bool { return slices.Contains(b.received, at) }); len(open) == 0 {
 			return stepDone
@@ -281,13 +285,16 @@ func (b *streamedSteps) await(open []position) stepOutcome {
 		}
 		if !b.isOpen {
 			asked = time.Time{}
+			if b.asksForResults() && slices.ContainsFunc(b.received, func(at position) bool { return at.node > open[0].node }) {
+				extraPatience = listsPatience
+			}
 		} else if time.Since(began) < time.Second && b.world.chance(0.02) { // later, a new stream would hide that a result is late
 			b.steps.interrupt()
 		}
 		if !b.isOpen || !slices.ContainsFunc(open, b.hasEnded) {
 			due = time.Now()
 		}
-		b.recordDelay("the result of a step", due)
+		b.recordDelay("the result of a step", due.Add(extraPatience))
 	}
 }
 
