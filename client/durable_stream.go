@@ -324,3 +324,10 @@ func (s *stepStream) evictWaiting() (more bool) {
 	}
 	return more
 }
+
+// hasWaiting reports whether any task waits for a step.
+func (s *stepStream) hasWaiting() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.awaited) > 0
+}

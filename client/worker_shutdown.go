@@ -78,6 +78,10 @@ func (w *Worker) drain(ctx context.Context) {
 func (w *Worker) evictWaitingTasks(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, shutdownTimeout)
 	defer cancel()
+	if w.steps.hasWaiting() {
+		// The cluster must know of the drain first. Only then does it run the tasks again, in case a goroutine was at work.
+		w.isDrained(ctx)
+	}
 	for w.steps.evictWaiting() {
 		select {
 		case <-ctx.Done():

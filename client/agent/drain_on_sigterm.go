@@ -62,7 +62,6 @@ func (a *Agent) drain(ctx context.Context, p *process) {
 	tick := time.NewTicker(drainPollInterval)
 	defer tick.Stop()
 	for {
-		a.proxy.evictWaitingTasks()
 		left := 0
 		for _, worker := range workers {
 			if !a.isDrained(ctx, worker, incarnation) {
@@ -73,6 +72,8 @@ func (a *Agent) drain(ctx context.Context, p *process) {
 			a.log.Info("drained", "workers", len(workers))
 			return
 		}
+		// The cluster must know of the drain first. Only then does it run the tasks again, in case a branch was at work.
+		a.proxy.evictWaitingTasks()
 		select {
 		case <-ctx.Done():
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
