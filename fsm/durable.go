@@ -25,7 +25,8 @@ import (
 //
 //   - Whatever a task can have acted on is stored: the result of each step, the order of the results, and each refusal
 //     that depends on the state. A refusal that time can cure, such as a lack of room, never reaches the task.
-//   - An attempt adds a step only after it has repeated all stored steps. Changed code therefore starts nothing.
+//   - An attempt adds a step only after it has repeated all stored steps, or in the place of a withdrawn one. So changed
+//     code starts nothing that the stored steps have already done.
 //   - An evicted task has an open step or a hold, so something can wake it.
 
 // These constants limit the steps of one task run. A task that needs more can start a child run that continues its work.
@@ -133,6 +134,7 @@ func (m *Machine) storeTakenStep(l *state.DurableLog, x *state.DurableStep) {
 // x is new. The caller must own l and x.
 func (m *Machine) takeStep(l *state.DurableLog, x, old *state.DurableStep) {
 	m.markTaskStarted(l.Task)
+	l.AwaitsOneCall = false
 	if old != nil {
 		m.storeTakenStep(l, new(*old))
 		return
@@ -175,7 +177,8 @@ func (m *Machine) endStep(x *state.DurableStep, as state.StepState) {
 		l.Hold = nil
 	}
 	// Open still includes x.
-	if isAwaited && t.Status.Held() && t.Attempt == l.Attempt && l.Open > 1 && s.Has(feature.DurableHolds) {
+	continuesBranch := l.Open > 1 && (!l.AwaitsOneCall || as == state.StepFailed)
+	if isAwaited && t.Status.Held() && t.Attempt == l.Attempt && continuesBranch && s.Has(feature.DurableHolds) {
 		l.Overlapped = true
 	}
 	s.SetDurableStep(&l, x)

@@ -96,7 +96,10 @@ func TestReplayTakesFailedStepsAgain(t *testing.T) {
 			complete k.c output=1
 			fail l.c
 			complete m.c output=3
-			give-up r.a
+			fail r.a
+			fail r.a
+			fail r.a
+			? r => FAILED
 			replay r
 			? steps r.a => 1/1 run k done#1 1, 1/2 run l withdrawn, 1/3 run m done#3 3; at 3
 			spawn r.a k2=child l2=child m2=child
@@ -125,6 +128,13 @@ func TestReplayTakesFailedStepsAgain(t *testing.T) {
 			complete r.a
 			replay r
 			? steps r.a => 1/1 run k failed#1; at 1`},
+		{"a new branch keeps the failures before it", durableFlow + `
+			spawn r.a k=child
+			fail k.c
+			memo r.a m
+			give-up r.a
+			branch r.a 2
+			? steps r.a => 1/1 run k failed#1, 1/2 memo open; at 0`},
 		{"children that were cancelled with their parent", durableFlow + `
 			cancel-children on
 			spawn r.a k=child
@@ -199,6 +209,16 @@ func TestHolds(t *testing.T) {
 			resume one
 			sleep 25s
 			? r.a => ASSIGNED attempt=1 on one ...`},
+		{"with the policy fail, a worker that can't return ends the run", "workflow w HARD a:durable\non-lost w fail\nworker one 1 w\ntrigger r w" + interrupted + `
+			sleep 3s
+			? r => FAILED`},
+		{"the hold outlasts a lost worker", looseFlow + `
+			memo r.a m
+			evict r.a changed
+			restore r.a
+			lose one
+			sleep 20s
+			? r.a => QUEUED attempt=2`},
 		{"a result during a long wait gives its branch the whole ttl", looseFlow + `
 			wait r.a event/e
 			wait r.a event/f
@@ -210,6 +230,17 @@ func TestHolds(t *testing.T) {
 			evict r.a
 			sleep 1h
 			? r.a => EVICTED attempt=2`},
+		{"a call with several child runs continues only after the last one, or after a failure", looseFlow + `
+			worker two 1 child
+			spawn r.a k=child l=child m=child
+			complete k.c
+			evict r.a
+			? r.a => EVICTED attempt=1
+			restore r.a
+			spawn r.a k=child l=child m=child
+			cancel l
+			evict r.a
+			? r.a => ... attempt=2 on one ...`},
 		{"a task that is evicted before it has repeated its steps", looseFlow + `
 			wait r.a event/e
 			wait r.a event/f
@@ -241,13 +272,18 @@ func TestHolds(t *testing.T) {
 			sleep 1ms
 			? r.a => ASSIGNED attempt=2...
 			? retries r.a => 0`},
-		{"a trial can't complete before it has repeated its steps", looseFlow + `
+		{"a trial can't end before it has repeated its steps", looseFlow + `
 			wait r.a event/e
 			evict r.a changed
 			restore r.a
 			evict r.a changed
 			restore r.a
 			complete r.a
+			? why r.a => CODE_CHANGED
+			restore r.a
+			evict r.a changed
+			restore r.a
+			fail r.a
 			? why r.a => CODE_CHANGED
 			restore r.a
 			complete r.a
@@ -290,7 +326,7 @@ func TestEvictedParentOfRunWithLostWorker(t *testing.T) {
 			lose one
 			? r.a => ASSIGNED attempt=1 on two ...`},
 		{"fail", flow("fail", "2") + "lose one\n? r => FAILED"},
-		{"wait", flow("wait", "2") + "lose one\n? r.a => EVICTED attempt=1"},
+		{"wait, until the policy changes", flow("wait", "2") + "lose one\n? r.a => EVICTED attempt=1\non-lost w fail\n? r => FAILED"},
 	})
 }
 
@@ -324,6 +360,19 @@ func TestChildRunsStartAsTheyFindRoom(t *testing.T) {
 		? same k k2 => true
 		? steps r.a => ... 1/3 run m open, 1/4 run n open; at 4`)
 	verifyReplay(t, p.testCluster)
+}
+
+func TestParentsThatFillTheClusterCanStartChildRuns(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{Settings: &limpetv1.Settings{MaxLiveRuns: 2}}}})
+	p.playText(durableFlow + `
+		trigger s w
+		spawn r.a k=child
+		? refusal => none
+		spawn s.a l=child
+		? refusal => EXHAUSTED runs ...
+		spawn r.a m=child/second
+		? refusal => EXHAUSTED runs ...`)
 }
 
 func TestDurableTaskFromLevel6Continues(t *testing.T) {

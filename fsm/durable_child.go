@@ -49,6 +49,13 @@ func (m *Machine) addChildren(c *limpetv1.AddChildren) (Result, *Refusal) {
 	if len(steps.added) > 0 {
 		m.recordProgress(l)
 	}
+	otherOpenSteps := l.Open
+	for _, x := range steps.repeated {
+		if x.State == state.StepOpen {
+			otherOpenSteps--
+		}
+	}
+	l.AwaitsOneCall = len(steps.all) > 1 && otherOpenSteps == 0 && m.st.Has(feature.DurableHolds)
 	m.repeatChildren(l, steps.repeated)
 	m.startChildren(t, steps.added, plans)
 	for _, x := range steps.all {
@@ -125,7 +132,32 @@ func (m *Machine) planChildren(t *state.TaskRun, l *state.DurableLog, steps chil
 	if refusal != nil {
 		return nil, refusal
 	}
-	return plans, m.checkRoomForRuns(t.Tenant, plans)
+	return plans, m.checkRoomForChildren(t, plans)
+}
+
+// childReserveDivisor gives the share of max-live-runs that child runs of durable tasks can use above this limit.
+const childReserveDivisor = 10
+
+// checkRoomForChildren refuses the planned child runs of a durable task if there is no room for them. Waiting parents may be
+// the reason why the cluster is full, and only their children let them end. So a task without an unfinished child run can
+// start one above the limits.
+func (m *Machine) checkRoomForChildren(t *state.TaskRun, plans []runPlan) *Refusal {
+	s, refusal := m.st, m.checkRoomForRuns(t.Tenant, plans)
+	if refusal == nil || len(plans) != 1 || !s.Has(feature.RoomForChildren) ||
+		refusal.Why.Code != cause.NoRoomForRuns && refusal.Why.Code != cause.NoRoomForPayloads {
+		return refusal
+	}
+	runs, bytes, spec := s.MaxLiveRuns(), s.MaxLiveBytes(), plans[0].spec
+	if s.Counts().LiveRuns > runs+runs/childReserveDivisor || s.Counts().TaskRuns >= maxTaskRuns(s.View) ||
+		s.PayloadBytes()+len(spec.GetInput())+len(spec.GetMetadata()) > bytes+bytes/awaitedEventMemoryDivisor {
+		return refusal
+	}
+	for x := range s.DurableSteps(t.ID) {
+		if x.Kind == state.StepChild && x.State == state.StepOpen {
+			return refusal
+		}
+	}
+	return checkRoomForIdempotencyKeys(s.View, t.Tenant, plans)
 }
 
 // refuseChildren handles a command whose new child runs can't all start. If some have room, they start as steps that the
@@ -136,7 +168,7 @@ func (m *Machine) refuseChildren(t *state.TaskRun, l *state.DurableLog, steps ch
 		return m.refuseStep(new(*m.st.MustDurableLog(t.ID)), steps.added[0], r)
 	}
 	for n := len(plans) / 2; n > 0 && m.st.Has(feature.RoomForChildren) && IsTemporaryRefusal(r); n /= 2 {
-		if m.checkRoomForRuns(t.Tenant, plans[:n]) != nil {
+		if m.checkRoomForChildren(t, plans[:n]) != nil {
 			continue
 		}
 		m.markTaskStarted(t.ID)

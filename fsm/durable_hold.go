@@ -109,6 +109,15 @@ func (m *Machine) holdStalledAttempt(t *state.TaskRun) (isHeld bool) {
 	return true
 }
 
+// keepHold is called before an attempt is lost with its worker. The hold then applies to the next attempt too.
+func (m *Machine) keepHold(t *state.TaskRun) {
+	if m.st.HoldOf(t) != nil {
+		l := *m.st.MustDurableLog(t.ID)
+		l.EvictedAttempt++
+		m.st.SetDurableLog(&l)
+	}
+}
+
 // endHoldPause is called when the pause of a held task is over.
 func (m *Machine) endHoldPause(t *state.TaskRun) {
 	s := m.st
@@ -124,7 +133,8 @@ func (m *Machine) endHoldPause(t *state.TaskRun) {
 	s.SetTaskRun(&next)
 }
 
-// hasReadyWorker reports whether a worker could run the next attempt of a held task, if it had a free slot.
+// hasReadyWorker reports whether a worker could run the next attempt of a held task, if it had a free slot. It also returns
+// true if the task must be queued to fail, because its worker is gone for good.
 func (m *Machine) hasReadyWorker(t *state.TaskRun, l *state.DurableLog) bool {
 	s := m.st
 	p, isPinned := s.Pin(t.Run)
@@ -134,10 +144,12 @@ func (m *Machine) hasReadyWorker(t *state.TaskRun, l *state.DurableLog) bool {
 	if !isPinned {
 		return s.IsServed(t)
 	}
-	if w, ok := s.Worker(p.Worker); ok {
+	w, isKnown := s.Worker(p.Worker)
+	if isKnown {
 		c := candidate{view: s.View, worker: w, task: s.Task(t), run: s.MustRun(t.Run)}
 		// A process that drains would interrupt the task again and again.
-		hasInterrupted := w.Mode != state.ModeActive && w.Lease.Epoch == t.Epoch && l.Hold.Code == cause.StepsInterrupted
+		hasInterrupted := w.Mode != state.ModeActive && w.ID == t.Worker && w.Lease.Epoch == t.Epoch &&
+ l.Hold.Code == cause.StepsInterrupted
 		if checkLease(c).code == "" && checkMode(c).code == "" && checkAction(c).code == "" && !hasInterrupted {
 			return true
 		}
@@ -145,8 +157,11 @@ func (m *Machine) hasReadyWorker(t *state.TaskRun, l *state.DurableLog) bool {
 			return false
 		}
 	}
-	// The policies wait and fail leave the worker as much time to return as the task waits.
+	// The policies wait and fail leave the worker as much time to return as the task waits, if it can return at all.
 	policy := s.OnLost(s.MustRun(t.Run))
+	if policy == definition.OnLostFail && (!isKnown || !w.MayHaveState()) && m.findPinToLostWorker(t) != nil {
+		return true
+	}
 	mayMove := p.Strategy == definition.StrategySoft ||
 		(policy == definition.OnLostRepin || policy == definition.OnLostRestart) && m.findPinToLostWorker(t) != nil
 	return mayMove && s.IsServed(t)

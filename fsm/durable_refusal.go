@@ -47,7 +47,13 @@ func (m *Machine) prepareStepsForReplay(t *state.TaskRun) {
 	l := *m.st.MustDurableLog(t.ID)
 	l.Replayed = true
 	m.st.SetDurableLog(&l)
-	if t.Status != state.Completed {
+	// A branch without steps of its own has replaced the steps that followed the failures.
+	isNewBranch := false
+	if n := len(l.Forks); n > 0 {
+		_, hasStep := m.st.DurableStep(t.ID, l.Branch, l.Forks[n-1].First)
+		isNewBranch = !hasStep
+	}
+	if t.Status != state.Completed && !isNewBranch {
 		m.withdrawLastFailures(t.ID, true)
 	}
 }

@@ -252,7 +252,12 @@ func (m *model) applyStep(t *modelTask, x *modelDurableStep, attempt int32, chil
 	}
 	isNew := old == nil || old.state == state.StepWithdrawn
 	if isNew && x.kind == state.StepChild {
-		if x.refusal = m.startAll([]modelSpec{child}).code; x.refusal == fsm.CodeExhausted {
+		limit := m.settings.maxLiveRuns
+		if t.log == nil || !slices.ContainsFunc(t.log.steps, func(o *modelDurableStep) bool { return o.child != nil && o.isAwaitable() }) {
+			m.settings.maxLiveRuns += limit/10 + 1 // the reserve for a task without an unfinished child run
+		}
+		x.refusal = m.startAll([]modelSpec{child}).code
+		if m.settings.maxLiveRuns = limit; x.refusal == fsm.CodeExhausted {
 			return refusedAnswer(x.refusal) // a lack of room passes, so it isn't stored
 		}
 		if x.refusal == fsm.CodeNone {
@@ -308,6 +313,11 @@ func (m *model) addStep(t *modelTask, x, withdrawn *modelDurableStep) *modelDura
 		m.endStep(t, x, state.StepFailed)
 	}
 	return x
+}
+
+// isOnEmptyBranch reports whether the task has begun a new branch, and has taken no step on it.
+func (l *modelLog) isOnEmptyBranch() bool {
+	return l.branches > 1 && !slices.ContainsFunc(l.path, func(x *modelDurableStep) bool { return x.branch == l.branches })
 }
 
 // lastFailures returns the steps of a path on whose failure no other step can depend: refused steps without a later accepted
@@ -478,10 +488,6 @@ func (m *model) branchRandomTask() {
 		return
 	}
 	node := m.draw(1, len(t.log.path)+1, "node")
-	// The replay of a failed task would withdraw the failures just before the new branch, although they must keep their results.
-	if t.status.Final() && t.status != state.Completed && len(lastFailures(t.log.path[:node-1])) > 0 {
-		return
-	}
 	c := &limpetv1.BranchTask{TenantId: testTenant, TaskRunId: t.id, Node: int64(node)}
 	m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_BranchTask{BranchTask: c}}, func() modelAnswer {
 		switch {

@@ -124,6 +124,9 @@ func (m *model) hasReadyWorker(t *modelTask) bool {
 		return false
 	}
 	rule := r.effectiveOnLost()
+	if rule == definition.OnLostFail && t.hasLostItsWorker() && !w.mayHaveState() {
+		return true
+	}
 	return isServed && (!r.isHard() || t.hasLostItsWorker() && (rule == definition.OnLostRepin || rule == definition.OnLostRestart))
 }
 

@@ -224,13 +224,6 @@ func (m *model) registerModelVersion(v *modelVersion) {
 
 func (m *model) setRandomWorkflowPolicy() {
 	f, word := pick(m, m.flows, "workflow"), definition.OnLost(m.draw(0, len(definition.OnLostNames()), "on lost"))
-	// A new rule doesn't reach an evicted parent whose child run already waits for the lost worker.
-	old := f.onLost
-	f.onLost = word
-	wouldWake := m.findEvictedParentToWake() != nil
-	if f.onLost = old; wouldWake {
-		return
-	}
 	c := &limpetv1.SetWorkflow{TenantId: testTenant, Workflow: f.name, OnLost: limpetv1.OnLost(word), Actor: "ops"}
 	m.applyAndCompare(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: c}}, func() modelAnswer {
 		switch {

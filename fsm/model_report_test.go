@@ -55,7 +55,7 @@ func (m *model) applyReport(t *modelTask, verb string, attempt int32) modelAnswe
 		return refusedAnswer(fsm.CodeStale)
 	case verb == "started" && t.status == state.Running:
 		return repeatedAnswer()
-	case verb == "completed" && t.isTrial() && m.holdIfStalled(t):
+	case verb != "started" && verb != "cancelled" && t.isTrial() && m.holdIfStalled(t):
 		return acceptedAnswer(t.id)
 	}
 	t.run.started = true

@@ -363,7 +363,7 @@ func (m *model) replayRun(r *modelRun, chosen []*modelTask) []string {
 		}
 		if t.log != nil && t.status.Final() {
 			t.log.replayed = true
-			if t.status != state.Completed {
+			if t.status != state.Completed && !t.log.isOnEmptyBranch() {
 				t.withdrawLastFailures(false)
 			}
 		}

@@ -100,6 +100,9 @@ func (m *model) requeue(t *modelTask) {
 		m.endTaskRun(t, state.Failed, cause.Requeues)
 		return
 	}
+	if t.hold() != "" { // the hold applies to the next attempt too
+		t.log.evicted++
+	}
 	m.releaseSlotsOfTask(t)
 	t.attempt++
 	m.queueTask(t)

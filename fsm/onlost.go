@@ -235,4 +235,9 @@ func (m *Machine) applyNewOnLostPolicy(w state.WorkflowID) {
 	for t := range m.st.WaitingHardTasks(w) {
 		m.markForOnLostPolicy(t)
 	}
+	if flow, ok := m.st.WorkflowByID(w); ok && m.st.Has(feature.EvictedParents) {
+		for _, worker := range m.st.WorkersOf(flow.Tenant) {
+			m.wakeParentsOfWaitingRuns(worker.ID)
+		}
+	}
 }

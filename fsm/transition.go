@@ -48,7 +48,7 @@ import (
 //	startAttempt        set the execution timeout; the run starts
 //	releaseSlotsEarly   releaseSlots, while the task run stays on its worker
 //	retryTaskRun        a durable task forgets its failed children and its last refusals; endAttempt
-//	returnToQueue       endAttempt
+//	returnToQueue       a durable task keeps its hold; endAttempt
 //	evictTaskRun        endAttempt
 //	resetTaskRun        forget open expressions and children, or the last failed steps; endAttempt
 //	endTaskRun          endAttempt; endRun after the last task run; queue or end dependent and on-failure tasks
@@ -368,6 +368,7 @@ func (m *Machine) retryTaskRun(t *state.TaskRun, why endReason, delay time.Durat
 
 // returnToQueue takes a task run away from its worker, and queues it again. This uses up no retry.
 func (m *Machine) returnToQueue(t *state.TaskRun, why endReason) {
+	m.keepHold(t)
 	next := *t
 	m.st.NextAttempt(&next, why.event(taskevent.Reassigned, t.Worker))
 	next.Status = state.Queued

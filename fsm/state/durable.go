@@ -40,8 +40,11 @@ type DurableLog struct {
 	Holds, Checks int32
 	// WaitingLosses is the number of workers that were lost while the task waited, since its latest progress.
 	WaitingLosses int32
-	// Overlapped is true if a step has ended during the latest attempt while another one was open.
+	// Overlapped is true if a branch has got a result during the latest attempt while another step was open.
 	Overlapped bool
+	// AwaitsOneCall is true if all open steps are child runs of one call with several runs. The function then continues
+	// only after the last of them, or after a failure.
+	AwaitsOneCall bool
 	// Reordered is true if two attempts have numbered their child runs differently.
 	Reordered bool
 	// Replayed is true from the replay of an ended task until its next eviction or new step.
@@ -85,6 +88,7 @@ func (l *DurableLog) Fields(c *codec.Codec) {
 	codec.Flag(c, 17, &l.Overlapped)
 	codec.Flag(c, 18, &l.Reordered)
 	codec.Flag(c, 19, &l.Replayed)
+	codec.Flag(c, 20, &l.AwaitsOneCall)
 }
 
 // BranchOf returns the branch in which the task's step at the position node is stored. This is the current branch, or

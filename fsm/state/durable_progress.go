@@ -57,7 +57,7 @@ func (v View) WithholdsResult(l *DurableLog) bool {
 }
 
 // HoldOf returns the reason why an evicted task gets another attempt after a pause, or nil. The reason applies until
-// this attempt has ended, or has taken a new step.
+// the task takes a new step, or until an attempt ends for another reason than the loss of its worker.
 func (v View) HoldOf(t *TaskRun) *cause.Reason {
 	if l, ok := v.DurableLog(t.ID); ok && t.Attempt == l.EvictedAttempt+1 && !t.Status.Final() {
 		return l.Hold

@@ -135,14 +135,14 @@ func (s *durableStream) handleChangedStep(i *invocation, no *fsm.Refusal, cmd *l
 func (s *durableStream) endTrial(i *invocation) (hasEnded bool) {
 	view := s.cfg.Backend.View()
 	t, ok := view.TaskRun(i.task)
-	if !ok || t.Attempt != i.attempt || !view.IsTrial(t) {
+	if !ok || t.Attempt != i.attempt {
 		return false
 	}
 	s.mu.Lock()
 	// Another stream may have sent placeholders.
-	early, hasPlaceholders := i.stall.earlyStep, i.stall.earlyStep != nil || !i.beganHere
+	early, hasPlaceholders := i.stall.earlyStep, i.stall.earlyStep != nil || !i.beganHere && view.IsTrial(t)
 	s.mu.Unlock()
-	if l := view.MustDurableLog(i.task); !hasPlaceholders || l.Attempt != i.attempt || view.NextStepToRepeat(l) != nil {
+	if l, ok := view.DurableLog(i.task); !ok || !hasPlaceholders || l.Attempt != i.attempt || view.NextStepToRepeat(l) != nil {
 		return false
 	}
 	if early != nil {
