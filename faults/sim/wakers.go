@@ -7,9 +7,9 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
-	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/scheduler"
 )
@@ -25,8 +25,10 @@ type waker struct {
 	what string
 	// codes contains the reasons that can name the waker. If it is nil, any reason for a wait can.
 	codes []cause.Code
-	// text must be a part of this reason.
+	// text is the key of an event or the ID of a run, which this reason must contain.
 	text string
+	// isSleep is true if a sleep must be among the causes of the reason.
+	isSleep bool
 	// isTimer is true if the explanation must have a deadline. No reason is needed then, unless codes has one.
 	isTimer bool
 }
@@ -43,7 +45,7 @@ func checkWakers(v state.View, t *state.TaskRun) (history.Event, bool) {
 	}
 	explanation, named := scheduler.Explainer{}.TaskRun(v, t), 0
 	for _, w := range all {
-		if w.isNamedBy(explanation) {
+		if w.isNamedBy(explanation) && (!w.isSleep || namesSleep(v, t)) {
 			named++
 		} else {
 			e.Cause = w.what
@@ -129,7 +131,7 @@ func blockedWakers(v state.View, t *state.TaskRun) (all []waker) {
 		case c.Kind == definition.CondParent:
 			all = append(all, waker{what: "an expression", codes: codes})
 		case t.Deadline != 0:
-			all = append(all, waker{what: "a sleep", codes: codes, text: sleepText(), isTimer: true})
+			all = append(all, waker{what: "a sleep", codes: codes, isSleep: true, isTimer: true})
 		}
 	}
 	if len(def.Parents)+len(t.Conds) == 0 && slices.ContainsFunc(r.Tasks, isUnfinished) {
@@ -160,7 +162,7 @@ func stepWakers(v state.View, t *state.TaskRun, attempt int32, code cause.Code) 
 			switch c := &x.Conds[i]; {
 			case c.State != state.CondOpen:
 			case c.At != 0:
-				all = append(all, waker{what: "the sleep" + what, codes: codes, text: sleepText()})
+				all = append(all, waker{what: "the sleep" + what, codes: codes, isSleep: true})
 			case slices.ContainsFunc(v.StepListeners(t.Tenant, c.EventKey, c.Scope), isListener):
 				all = append(all, waker{what: "the event" + what, codes: codes, text: c.EventKey})
 			}
@@ -169,11 +171,15 @@ func stepWakers(v state.View, t *state.TaskRun, attempt int32, code cause.Code) 
 	return all
 }
 
-// sleepText returns the words before the duration in the description of a sleep.
-func sleepText() string {
-	const duration = "1h2m3s"
-	text, _, _ := strings.Cut(say.Reason(cause.Because(cause.SleepPending, duration)), duration)
-	return text
+// namesSleep reports whether the reasons from which the explanation of a task run is made contain a sleep.
+func namesSleep(v state.View, t *state.TaskRun) bool {
+	reasons := fsm.WaitReasons(v, t)
+	if t.Status == state.Running {
+		reasons = fsm.RunningTaskReasons(v, t)
+	}
+	return slices.ContainsFunc(reasons, func(r cause.Reason) bool {
+		return slices.ContainsFunc(r.Causes, func(c cause.Reason) bool { return c.Code == cause.SleepPending })
+	})
 }
 
 // recordWakers checks all unfinished task runs of a state.
