@@ -295,10 +295,11 @@ func (m *Machine) deliverEvent(update *waitUpdate, task state.TaskRunID, b *mail
 	return true
 }
 
-// handleMailboxVerdict stores the result of an expression in the condition of the wait x, and continues the delivery.
-func (m *Machine) handleMailboxVerdict(x *state.DurableStep, q *state.Case, holds bool) {
+// handleMailboxVerdict stores the result of an expression in its condition, and continues the delivery. The delivery also
+// continues if a replay has withdrawn the wait, because the other waits of the task have waited for this verdict too.
+func (m *Machine) handleMailboxVerdict(q *state.Case, holds bool) {
 	var update waitUpdate
-	if m.loadWait(&update, x) {
+	if x, ok := m.st.StepOfCase(q); ok && x.Conds[q.Cond].ReadsMailbox() && m.loadWait(&update, x) {
 		c := &update.step.Conds[q.Cond]
 		if holds {
 			c.Accepted = q.EventSeq
@@ -311,7 +312,9 @@ func (m *Machine) handleMailboxVerdict(x *state.DurableStep, q *state.Case, hold
 		c.Dropped = c.Dropped || holds && !isStored || c.Covers(exact.Seq, exact.Wall)
 	}
 	m.storeWait(&update)
-	m.deliverEvents(x.Task)
+	if _, ok := m.st.TaskRun(q.Task); ok {
+		m.deliverEvents(q.Task)
+	}
 }
 
 // offerEventToReader handles a new event for a condition that reads its mailbox, and reports whether the task needs a

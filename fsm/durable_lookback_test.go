@@ -113,6 +113,27 @@ func TestLateVerdictsKeepTheOrderOfEvents(t *testing.T) {
 	verifyReplay(t, p.testCluster)
 }
 
+// A replay withdraws a failed wait, although the leader still has to evaluate one of its expressions.
+func TestVerdictForAWithdrawnWait(t *testing.T) {
+	for _, kind := range []string{"event", "earlier"} {
+		t.Run(kind, func(t *testing.T) {
+			p := &scenarioPlayer{testCluster: newTestCluster(t)}
+			p.playText(durableFlow + "no-scheduler\nwait r.a earlier/other/s\nwait r.a " + kind + "/m/s/input.n>1|event/large\npush m scope=s\npush other scope=s")
+			p.pushMany(testTenant, 1, 5<<20, "large", "")
+			p.playText("cancel r\nreplay r")
+			questions := p.m.Peek().Questions(9, func(*state.Case) bool { return true })
+			if len(questions) != 1 {
+				t.Fatalf("got the questions %+v, want one", questions)
+			}
+			q := questions[0].Case
+			p.apply(&limpetv1.Command{Kind: &limpetv1.Command_JudgeCondition{JudgeCondition: &limpetv1.JudgeCondition{
+				TaskRunId: string(q.Task), Condition: int32(q.Cond), EventId: q.Event, Step: q.Step,
+			}}})
+			p.playText("? steps r.a => 1/1 wait done#... other, 1/2 wait withdrawn...")
+		})
+	}
+}
+
 func TestEventsOfLevel6AreNotRepeated(t *testing.T) {
 	p := &scenarioPlayer{testCluster: newTestClusterAt(t, 6)}
 	p.playText(durableFlow + `

@@ -254,12 +254,12 @@ func (m *Machine) meetStepCondition(update *waitUpdate, x *state.DurableStep, co
 // expression that can't be evaluated doesn't accept the event. If the event was pushed before the wait began, an earlier
 // event may still meet the condition.
 func (m *Machine) handleStepVerdict(q *state.Case, holds bool) {
-	x, ok := m.st.StepOfCase(q)
-	if !ok {
+	if q.EventSeq != 0 {
+		m.handleMailboxVerdict(q, holds)
 		return
 	}
-	if q.EventSeq != 0 {
-		m.handleMailboxVerdict(x, q, holds)
+	x, ok := m.st.StepOfCase(q)
+	if !ok {
 		return
 	}
 	var update waitUpdate
