@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -84,6 +86,16 @@ func TestTaskReceivesEachEventOnce(t *testing.T) {
 			wait r.a earlier/m/s
 			push m scope=s {"n":4}
 			? steps r.a => 1/1 wait done#1 m{"n":1}, 1/2 wait done#2 m{"n":2}, 1/3 wait open, 2/2 wait done#3 m{"n":2}; at 2`},
+		{"a new branch frees an event for an open wait with an expression", durableFlow + `
+			wait r.a earlier/m/s/input.n>0
+			wait r.a sleep/1s
+			sleep 1s
+			wait r.a earlier/m/s
+			push m scope=s {"n":1}
+			? steps r.a => 1/1 wait open, 1/2 wait done#1 1s, 1/3 wait done#2 m{"n":1}; at 3
+			branch r.a 3
+			wait r.a earlier/m/s/input.n>0
+			? steps r.a => 1/1 wait done#3 m{"n":1}, ...`},
 		{"a cancelled task skips events", durableFlow + "wait r.a earlier/m/s\ncancel r" + threeMessages + `
 			replay r
 			wait r.a earlier/m/s
@@ -201,6 +213,9 @@ func TestFloodsDoNotDisplaceAnApproval(t *testing.T) {
 				t.Errorf("events with a scope need %d bytes, want at most %d", v.ScopedEventBytes(), limit)
 			}
 			if c.isDropping {
+				if why := fsm.RunningTaskReasons(v, p.task("r.a")); len(why) != 1 || !strings.Contains(describeReason(&why[0]), string(cause.EventsDropped)) {
+					t.Errorf("got the reasons %v for the task on its worker, want one with dropped events", why)
+				}
 				p.playText("evict r.a\n? why r.a => CONDITIONS_PENDING/STEPS(...)[EVENT_PENDING(ok, ...)[...EVENT_PENDING/DROPPED]...")
 			}
 		})
