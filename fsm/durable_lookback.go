@@ -190,7 +190,21 @@ func (r mailboxReader) isSatisfied() bool { return r.wait.hasEnded || r.wait.met
 type mailbox struct {
 	mailboxName
 	readers []mailboxReader // in the order in which they may take an event
+	window  state.StepCond  // covers at least the events that the readers cover
 	next    *state.Event    // the oldest event that a reader may accept, or nil
+}
+
+// removeSatisfiedReaders removes the readers that need no more events, and fits the window to the others.
+func (b *mailbox) removeSatisfiedReaders() {
+	b.readers = slices.DeleteFunc(b.readers, mailboxReader.isSatisfied)
+	if len(b.readers) == 0 {
+		return
+	}
+	w := *b.readers[0].StepCond
+	for _, r := range b.readers {
+		w.Next, w.Since, w.Listening = min(w.Next, r.Next), min(w.Since, r.Since), min(w.Listening, r.Listening)
+	}
+	b.window = w
 }
 
 // deliverEvents passes stored events to the open waits of a task that read mailboxes, the oldest event first.
@@ -242,22 +256,18 @@ func (m *Machine) openMailboxes(task state.TaskRunID) (boxes []*mailbox) {
 	}
 	for _, b := range boxes {
 		slices.SortStableFunc(b.readers, func(x, y mailboxReader) int { return cmp.Compare(y.Turn, x.Turn) })
+		b.removeSatisfiedReaders()
 	}
 	return boxes
 }
 
-// findNextEvent sets b.next to the oldest event from the sequence number from on that a reader may accept.
+// findNextEvent sets b.next to the oldest event from the sequence number from on that a reader may accept. It must not
+// visit the readers: a task can have thousands of them, and thousands of taken events that each delivery passes.
 func (m *Machine) findNextEvent(tenant state.TenantID, b *mailbox, from state.Seq) {
-	b.next, b.readers = nil, slices.DeleteFunc(b.readers, mailboxReader.isSatisfied)
-	if len(b.readers) == 0 {
-		return
+	b.next, b.window.Next = nil, max(b.window.Next, from)
+	if len(b.readers) > 0 {
+		b.next, _ = m.st.OldestCoveredEvent(tenant, &b.window)
 	}
-	widest := *b.readers[0].StepCond
-	for _, r := range b.readers {
-		widest.Next, widest.Since, widest.Listening = min(widest.Next, r.Next), min(widest.Since, r.Since), min(widest.Listening, r.Listening)
-	}
-	widest.Next = max(widest.Next, from)
-	b.next, _ = m.st.OldestCoveredEvent(tenant, &widest)
 }
 
 // deliverEvent passes b.next to the first wait that accepts it, if there is one. The event can meet several groups of this
@@ -292,6 +302,7 @@ func (m *Machine) deliverEvent(update *waitUpdate, task state.TaskRunID, b *mail
 			r.wait.metGroups[r.Group], r.wait.hasEnded = true, update.step == nil
 		}
 	}
+	b.removeSatisfiedReaders()
 	return true
 }
 

@@ -221,3 +221,15 @@ func TestFloodsDoNotDisplaceAnApproval(t *testing.T) {
 		})
 	}
 }
+
+// BenchmarkManyWaitsOfOneMailbox measures one event for a task with 1,000 open waits and 1,000 received events.
+func BenchmarkManyWaitsOfOneMailbox(b *testing.B) {
+	p := &scenarioPlayer{testCluster: newTestCluster(b)}
+	p.skipsInvariantChecks = true
+	p.playText(durableFlow + "no-scheduler")
+	p.pushMany(testTenant, 1000, 2, "m", "s")
+	p.playText(strings.Repeat("wait r.a earlier/m/s\n", 2000))
+	for b.Loop() {
+		p.pushMany(testTenant, 1, 2, "m", "s")
+	}
+}
