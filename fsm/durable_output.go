@@ -42,7 +42,10 @@ func (m *Machine) addDurableChunk(t *state.TaskRun, x *state.Chunk) bool {
 	if l, ok := s.DurableLog(t.ID); ok {
 		x.Steps, x.EndedSteps = l.Steps, l.Ended
 	}
-	if last := s.LastChunk(t.ID); last != nil && !last.Closed {
+	if last := s.LastChunk(t.ID); last == nil {
+		// A late chunk must not begin the stream of the next attempt, whose own first chunk would then be ignored.
+		x.Attempt = max(0, attempt)
+	} else if !last.Closed {
 		x.Attempt = last.Attempt
 		if x.Index < 0 {
 			x.Index = m.nextIndexOfAttempt(last, attempt)

@@ -117,6 +117,7 @@ func TestLaterAttemptsContinueStreamedText(t *testing.T) {
 		{"chunks out of order", "a b" + away + "2=c 1=b 0=a", "a b c"},
 		{"a chunk after its eviction", "a /sleep /evict b /wake /next a b /sleep c", "a b c"},
 		{"only a chunk after its eviction", "/sleep /evict a /wake /next a /sleep b", "a b"},
+		{"different text after a late first chunk", "/sleep /evict a /wake /next b /sleep c", "a b c"},
 		{"different text", "I would pay" + retry + "I would not pay", "I would pay I would not pay"},
 		{"different text after a wait", "Q1 /sleep /wake I do" + retry + "Q1 /sleep I don't", "Q1 I do I don't"},
 		{"different text only once", "Q1 /sleep /wake a" + retry + "Q1 /sleep b" + retry + "Q1 /sleep b c", "Q1 a b c"},
