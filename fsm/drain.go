@@ -78,8 +78,9 @@ func (m *Machine) endLeaseIfDrained(id state.WorkerID) {
 	}
 }
 
-// handleWorkerTimer is called when the drain of a worker has reached its deadline, or at the end of the time during
-// which the scheduler avoids the worker because it has often lost its lease. at is the time of the timer.
+// handleWorkerTimer is called when the drain of a worker has reached its deadline, when its stream of steps has been
+// closed for too long, or at the end of the time during which the scheduler avoids the worker because it has often lost
+// its lease. at is the time of the timer.
 func (m *Machine) handleWorkerTimer(w *state.Worker, at state.Instant) {
 	n := *w
 	if w.QuietUntil == at {

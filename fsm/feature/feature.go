@@ -160,7 +160,7 @@ var (
 	LossesSinceProgress = Feature{7, "lost workers since the latest step"}
 	// StepStreams makes the state record whether a worker's stream for the steps of durable tasks is open.
 	StepStreams = Feature{7, "records of the streams of steps"}
-	// Mailboxes gives the waits of a durable task that look back each event once, the oldest first.
+	// Mailboxes makes waits with a lookback window receive each event once per task, the oldest first.
 	Mailboxes = Feature{7, "each event once for waits that look back"}
 	// ScopedEventRoom gives events with a scope their own limit in bytes, and records which of them were dropped.
 	ScopedEventRoom = Feature{7, "separate room for events with a scope"}
