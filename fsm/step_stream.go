@@ -108,8 +108,11 @@ func (m *Machine) evictAfterClosedSteps(w *state.Worker) {
 		if !t.Status.Held() || !s.Task(t).Durable {
 			continue
 		}
-		if !w.HasUnsubscribed() || s.AwaitsStep(m.copyLog(t)) {
-			m.restartAfterBreak(t, "")
+		// A task that waits gets a hold, so that it can't fail for lack of a worker before a step has ended.
+		if s.AwaitsStep(m.copyLog(t)) {
+			m.evictAfterBreak(t, "", new(cause.Because(cause.StepsInterrupted)))
+		} else if !w.HasUnsubscribed() {
+			m.evictAfterBreak(t, "", nil)
 		}
 	}
 }
@@ -122,13 +125,13 @@ func (m *Machine) excuseFailure(t *state.TaskRun, c *limpetv1.ReportFailed) bool
 	if !ok || !w.Steps.Closed || !m.st.Task(t).Durable || c.GetNoRetry() || c.RetryAfter != nil {
 		return false
 	}
-	m.restartAfterBreak(t, ": "+truncate(c.GetError(), maxTextBytes))
+	m.evictAfterBreak(t, ": "+truncate(c.GetError(), maxTextBytes), nil)
 	return true
 }
 
-// restartAfterBreak evicts a durable task that a worker holds, and queues it at once, because it may have lost a step or a
-// result. detail follows the code of the reason in the history of the task run.
-func (m *Machine) restartAfterBreak(t *state.TaskRun, detail string) {
+// evictAfterBreak evicts a durable task that a worker holds. It runs again, at once or after the pause of hold, because it
+// may have lost a step or a result. detail follows the code of the reason in the history of the task run.
+func (m *Machine) evictAfterBreak(t *state.TaskRun, detail string, hold *cause.Reason) {
 	event := taskevent.Event{Kind: taskevent.Evicted, Worker: string(t.Worker), Text: string(cause.StepStreamClosed) + detail}
-	m.evictAttempt(t, m.copyLog(t), event, nil, true)
+	m.evictAttempt(t, m.copyLog(t), event, hold, true)
 }

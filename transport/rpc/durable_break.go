@@ -14,7 +14,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
 )
@@ -353,24 +352,10 @@ func (s *durableStream) restart(task state.TaskRunID, d *doubt, reason string) {
 		evict := &limpetv1.EvictTask{
 			TenantId: string(s.tenant), TaskRunId: string(task), Attempt: d.attempt, Unsure: true, Reason: reason,
 		}
-		// Without its own work in the budget, the command would return the permit of a result that is being sent.
-		ctx, end := cpubudget.Fork(s.ctx)
-		defer end()
-		for s.ctx.Err() == nil {
-			cmd := &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: evict}}
-			_, err := s.cluster.ProposeFor(ctx, "evict durable task "+string(task), stepTimeout, cmd)
-			no, isRefused := errors.AsType[*fsm.Refusal](err)
-			if err == nil || isRefused && (no.Code == fsm.CodeStale || no.Code == fsm.CodeNotFound) {
-				s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_EvictionAck{
-					EvictionAck: &compatv1.DurableTaskEvictionAckResponse{DurableTaskExternalId: string(task), InvocationCount: d.attempt + 1},
-				}})
-				s.sendStop(&invocation{task: task, attempt: d.attempt}, reason)
-				break
-			}
-			select {
-			case <-s.ctx.Done():
-			case <-time.After(durableCheckInterval):
-			}
+		i := &invocation{task: task, attempt: d.attempt}
+		if s.proposeUntilAnswered(i, &limpetv1.Command{Kind: &limpetv1.Command_EvictTask{EvictTask: evict}}) {
+			s.sendEvictionAck(i)
+			s.sendStop(i, reason)
 		}
 		s.life.mu.Lock()
 		defer s.life.mu.Unlock()

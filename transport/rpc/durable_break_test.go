@@ -145,7 +145,7 @@ func TestDurableTasksLeaveWorkerThatDoesNotReconnect(t *testing.T) {
 				w.cluster.Advance(14 * time.Second)
 				w.wantAttempt(computing, 0, state.Running)
 				w.cluster.Advance(time.Second)
-				w.wantAttempt(waiting, 1, state.Queued)
+				w.wantHold(waiting, cause.StepsInterrupted)
 				if isStopping {
 					w.wantAttempt(computing, 0, state.Running)
 				} else {

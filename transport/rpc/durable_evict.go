@@ -58,6 +58,10 @@ func (s *durableStream) evict(i *invocation, r *compatv1.DurableTaskRequest) {
 		return
 	}
 	s.forget(i)
+	s.sendEvictionAck(i)
+}
+
+func (s *durableStream) sendEvictionAck(i *invocation) {
 	s.send(&compatv1.DurableTaskResponse{Message: &compatv1.DurableTaskResponse_EvictionAck{
 		EvictionAck: &compatv1.DurableTaskEvictionAckResponse{
 			DurableTaskExternalId: string(i.task), InvocationCount: i.attempt + 1,

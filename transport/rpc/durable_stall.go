@@ -240,23 +240,29 @@ func (s *durableStream) failTask(i *invocation, why string) {
 	}}}, why)
 }
 
-// endAttempt proposes a command that ends an attempt, and then tells the worker to stop the function. It repeats the command
-// until the cluster has answered, because the function may wait for an answer that no other code sends.
+// endAttempt proposes a command that ends an attempt, and then tells the worker to stop the function.
 func (s *durableStream) endAttempt(i *invocation, cmd *limpetv1.Command, why string) {
 	s.setEvicting(i, true)
+	if s.proposeUntilAnswered(i, cmd) {
+		s.forget(i)
+		s.sendStop(i, why)
+	}
+}
+
+// proposeUntilAnswered repeats a command that ends an attempt until the cluster has answered, because the function may wait
+// for a frame that no other code sends. It returns false if the stream has ended first.
+func (s *durableStream) proposeUntilAnswered(i *invocation, cmd *limpetv1.Command) bool {
 	for {
 		err := s.proposeAlone(i, "stop", &limpetv1.Command{Kind: cmd.GetKind()})
 		if no, ok := errors.AsType[*fsm.Refusal](err); err == nil || ok && !isTemporary(no) {
-			break
+			return true
 		}
 		select {
 		case <-s.ctx.Done():
-			return
+			return false
 		case <-time.After(durableCheckInterval):
 		}
 	}
-	s.forget(i)
-	s.sendStop(i, why)
 }
 
 // proposeAlone proposes a command that answers no frame.
