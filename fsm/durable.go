@@ -240,6 +240,10 @@ func (m *Machine) skipAttempts() {
 	}
 	for _, t := range durable {
 		n, l := *t, m.copyLog(t)
+		// Events of the current attempt, such as a move of its pin, need the events before them under the same number.
+		if s.Has(feature.DurableHolds) && len(t.Past) > 0 && t.Past[len(t.Past)-1].Attempt == t.Attempt {
+			n.Past = t.Events()
+		}
 		n.Attempt += skipped
 		l.Evictions += skipped
 		if s.HoldOf(t) != nil {

@@ -37,7 +37,7 @@ func TestParallelBranchesTakeStepsInAnyOrder(t *testing.T) {
 			fail r.a
 			memo r.a m
 			memo r.a m
-			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS(a, 1/1, sleep(10s), memo())`},
+			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS(a, 1, sleep(10s), memo())`},
 		{"the scope tells waits apart", durableFlow + `
 			wait r.a event/e/eu
 			wait r.a event/e/us
@@ -45,7 +45,7 @@ func TestParallelBranchesTakeStepsInAnyOrder(t *testing.T) {
 			wait r.a event/e/us
 			? result => 1 2 false
 			wait r.a event/e/asia
-			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS/CONDITION(a, 1/1, event(e), event(e))`},
+			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS/CONDITION(a, 1, event(e), event(e))`},
 		{"a new child run can have the index of a stored one", durableFlow + `
 			spawn r.a k=child index=1
 			fail r.a
@@ -128,6 +128,16 @@ func TestReplayTakesFailedStepsAgain(t *testing.T) {
 			complete r.a
 			replay r
 			? steps r.a => 1/1 run k failed#1; at 1`},
+		{"a child run that was replayed itself doesn't start again", durableFlow + `
+			spawn r.a k=child
+			fail k.c
+			give-up r.a
+			replay k
+			complete k.c output=1
+			replay r
+			spawn r.a l=child
+			? same k l => true
+			? steps r.a => 1/1 run k done#2 1; at 1`},
 		{"a new branch keeps the failures before it", durableFlow + `
 			spawn r.a k=child
 			fail k.c
@@ -390,4 +400,19 @@ func TestDurableTaskFromLevel6Continues(t *testing.T) {
 		spawn r.a l=child
 		? steps r.a => 1/1 wait open, 1/2 run l open; at 2`)
 	verifyReplay(t, p.testCluster)
+}
+
+func TestRestoreOfBackupKeepsHistoryOfQueuedTaskInOrder(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(durableFlow + `
+		worker two 2 w child
+		memo r.a m
+		no-scheduler
+		fail r.a
+		move r two
+		restore-backup
+		? r.a => QUEUED ...`)
+	if bad := p.task("r.a").Events().OrderError(); bad != "" {
+		t.Error(bad)
+	}
 }

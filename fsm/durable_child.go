@@ -119,6 +119,10 @@ func (m *Machine) planChildren(t *state.TaskRun, l *state.DurableLog, steps chil
 		// The run takes over the idempotency key of the failed one.
 		if isRetaken {
 			spec.Repeats = string(withdrawn.Child)
+			// If a user has replayed the failed run itself, its work must not be done twice.
+			if r, ok := m.st.Run(withdrawn.Child); ok && isSameStep(withdrawn, x) && (!r.Status.Final() || r.Status == state.Completed) {
+				spec.RunId = string(r.ID)
+			}
 		}
 		steps.specs[i] = spec
 	}

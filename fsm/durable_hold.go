@@ -75,6 +75,10 @@ func stallReason(v state.View, t *state.TaskRun, next *state.DurableStep) cause.
 	if hold := v.HoldOf(t); hold != nil && hold.Code == cause.CodeChanged {
 		return *hold
 	}
+	if next.Attempt == notTaken {
+		// The step is a child run of a call whose other runs have no room yet.
+		return cause.Because(cause.StepWaitsForRoom).From(noRoomForRuns(v, "", 0).Why)
+	}
 	return cause.Because(cause.StepNotRepeated, itoa(next.Node), describeStep(next))
 }
 
@@ -149,7 +153,7 @@ func (m *Machine) hasReadyWorker(t *state.TaskRun, l *state.DurableLog) bool {
 		c := candidate{view: s.View, worker: w, task: s.Task(t), run: s.MustRun(t.Run)}
 		// A process that drains would interrupt the task again and again.
 		hasInterrupted := w.Mode != state.ModeActive && w.ID == t.Worker && w.Lease.Epoch == t.Epoch &&
- l.Hold.Code == cause.StepsInterrupted
+			l.Hold.Code == cause.StepsInterrupted
 		if checkLease(c).code == "" && checkMode(c).code == "" && checkAction(c).code == "" && !hasInterrupted {
 			return true
 		}

@@ -127,13 +127,17 @@ func (f *stepMatcher) searchLaterStep(x *state.DurableStep) *state.DurableStep {
 // refuseChangedStep returns the refusal for the step x, which differs from the stored step old.
 func (f *stepMatcher) refuseChangedStep(old, x *state.DurableStep) *Refusal {
 	s := f.m.st
-	why, before, now := cause.StepDiffers, describeStep(old), describeStep(x)
+	why, at, before, now := cause.StepDiffers, x.Position(), describeStep(old), describeStep(x)
+	if s.Has(feature.ParallelSteps) {
+		// Commands name a step only by its number.
+		at = itoa(x.Node)
+	}
 	if before == now && s.Has(feature.ParallelSteps) {
 		why = [...]cause.Code{
 			state.StepWait: cause.ConditionDiffers, state.StepChild: cause.ChildInputDiffers, state.StepMemo: cause.MemoKeyDiffers,
 		}[x.Kind]
 	}
-	return refuse(CodeConflict, "durable_task_external_id", string(x.Task), why, s.Task(f.task).Name, x.Position(), before, now)
+	return refuse(CodeConflict, "durable_task_external_id", string(x.Task), why, s.Task(f.task).Name, at, before, now)
 }
 
 // IsChangedStep reports whether a step was refused because it differs from all steps that the attempt has to repeat.

@@ -49,13 +49,13 @@ func TestStepsOfDurableTasks(t *testing.T) {
 			memo r.a m
 			fail r.a
 			spawn r.a k=child
-			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS(a, 1/1, sleep(10s), run(child))
+			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS(a, 1, sleep(10s), run(child))
 			? result => 1 1 false
 			wait r.a sleep/11s
 			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS(a, ..., ...(...), ...(...))
 			wait r.a sleep/10s
 			memo r.a n
-			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS/MEMO(a, 1/2, memo(), memo())
+			? refusal => CONFLICT durable_task_external_id "r": STEP_DIFFERS/MEMO(a, 2, memo(), memo())
 			? steps r.a => 1/1 wait open, 1/2 memo open; at 1`},
 		{"the order of conditions has no meaning", durableFlow + `
 			wait r.a sleep/10s|event/e event/f

@@ -45,6 +45,7 @@ type modelDurableStep struct {
 	flow         string // the workflow of the child run
 	child        *modelRun
 	memo         string
+	failedChild  *modelRun // of a withdrawn step
 }
 
 // asksForSame reports whether two steps ask for the same.
@@ -251,7 +252,10 @@ func (m *model) applyStep(t *modelTask, x *modelDurableStep, attempt int32, chil
 		}
 	}
 	isNew := old == nil || old.state == state.StepWithdrawn
-	if isNew && x.kind == state.StepChild {
+	if isNew && old != nil && old.asksForSame(x) && old.failedChild != nil && m.run(old.failedChild.id) == old.failedChild &&
+		(!old.failedChild.ended || old.failedChild.status() == state.Completed) {
+		x.child = old.failedChild // a user has replayed it
+	} else if isNew && x.kind == state.StepChild {
 		limit := m.settings.maxLiveRuns
 		if t.log == nil || !slices.ContainsFunc(t.log.steps, func(o *modelDurableStep) bool { return o.child != nil && o.isAwaitable() }) {
 			m.settings.maxLiveRuns += limit/10 + 1 // the reserve for a task without an unfinished child run
@@ -340,6 +344,7 @@ func (t *modelTask) withdrawLastFailures(isRetry bool) {
 			continue
 		}
 		maps.DeleteFunc(t.children, func(_ string, r *modelRun) bool { return r == x.child })
+		x.failedChild = x.child
 		x.state, x.attempt, x.refusal, x.order, x.child = state.StepWithdrawn, -1, fsm.CodeNone, 0, nil
 	}
 }

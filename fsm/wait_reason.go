@@ -30,6 +30,11 @@ func WaitReasonsAmong(v state.View, t *state.TaskRun, workers []WorkerGroup) []c
 	if hold := v.HoldOf(t); hold != nil && t.Status == state.Evicted {
 		return holdReasons(v, t, *hold)
 	}
+	if t.Status == state.Running {
+		if why := findStall(v, t); why != nil {
+			return []cause.Reason{*why}
+		}
+	}
 	if t.Status != state.Queued {
 		return []cause.Reason{unqueuedReason(v, t)}
 	}
@@ -139,6 +144,12 @@ func holdReasons(v state.View, t *state.TaskRun, hold cause.Reason) []cause.Reas
 		out = append(out, unpinnedReasons(v, t, nil)...)
 	}
 	return out
+}
+
+// IsStalled reports whether a durable task is on its worker, but gets no further until it repeats a stored step.
+// [WaitReason] then names the step.
+func IsStalled(v state.View, t *state.TaskRun) bool {
+	return t.Status == state.Running && findStall(v, t) != nil
 }
 
 // RunningTaskReasons returns what a durable task waits for while it is on its worker. The result is empty for other tasks.

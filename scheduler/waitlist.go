@@ -238,14 +238,20 @@ func (l *waitlist) addUnqueuedTaskRuns() {
 			}
 			return
 		}
-		if t.Tenant != l.tenant || t.Status.Final() || t.Status == state.Queued || t.Status == state.Running {
+		if t.Tenant != l.tenant || t.Status.Final() || t.Status == state.Queued || t.Status == state.Running && !fsm.IsStalled(l.view, t) {
 			continue
 		}
 		workflow := ""
 		if v, ok := l.view.Version(t.Version); ok {
 			workflow = v.Name
 		}
-		l.addExample(l.countInGroup(waitGroupKey{cause.Code(fsm.WaitCode(t).Name()), workflow}, 1), t)
+		code := fsm.WaitCode(t)
+		if hold := l.view.HoldOf(t); t.Status == state.Running {
+			code = fsm.WaitReason(l.view, t).Code
+		} else if t.Status == state.Evicted && hold != nil && hold.Code != cause.StepsInterrupted {
+			code = hold.Code
+		}
+		l.addExample(l.countInGroup(waitGroupKey{cause.Code(code.Name()), workflow}, 1), t)
 	}
 }
 

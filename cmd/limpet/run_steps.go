@@ -84,6 +84,8 @@ func stepDetails(x *limpetv1.StepInfo) string {
 	switch {
 	case x.GetError() != "":
 		return failureMessage(x.GetError())
+	case x.GetStatus() == "WITHDRAWN":
+		return "failed, and is taken again"
 	case x.GetStatus() != "OPEN":
 		return x.GetResult()
 	case x.GetChildRun() != "":

@@ -68,7 +68,7 @@ const (
 	StepsInterrupted     Code = "STEPS_INTERRUPTED"
 	CodeChanged          Code = "CODE_CHANGED"
 	StepNotRepeated      Code = "STEP_NOT_REPEATED"
-	StepWaitsForRoom     Code = "STEP_WAITS_FOR_ROOM"
+	StepWaitsForRoom     Code = "STEP_WAITS_FOR_ROOM" //nolint:gosec // a code, and no credential
 	ChildPending         Code = "CHILD_PENDING"
 	SleepPending         Code = "SLEEP_PENDING"
 	EventPending         Code = "EVENT_PENDING"

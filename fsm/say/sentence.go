@@ -48,7 +48,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.ConditionsPending:    {text: "waits for {*, }"},
 	cause.StepsPending:         {text: "waits for {*, }, and has left its worker"},
 	cause.StepsPendingOnWorker: {text: "waits on its worker for {*, }"},
-	cause.StepsInterrupted:     {text: "its worker stopped while a branch of the task may have been at work, so it runs once more when a worker is ready"},
+	cause.StepsInterrupted:     {text: "had to leave its worker while a branch of the task may have been at work, so it runs once more when a worker is ready"},
 	cause.CodeChanged:          {text: "is held, because its code asks for other steps than before: {*}"},
 	cause.StepNotRepeated:      {text: "has not taken step {1}, {2}, again, and gets no later result before that"},
 	cause.StepWaitsForRoom:     {text: "waits for room for its next step: {*}"},

@@ -68,6 +68,7 @@ const workersCommand = "limpet worker list"
 
 const (
 	getRunCommand          = "limpet run get {run}"
+	heldTaskClears         = "the code takes the stored steps: deploy the earlier code, or keep the new one with `limpet run replay RUN --from-step N`"
 	stepsCommand           = "limpet run steps {run}"
 	getPinnedWorkerCommand = "limpet worker get {3}"
 	// resumeWorkerCommand lets the worker of a pinned run accept tasks again.
@@ -104,15 +105,15 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 	},
 	cause.StepsPendingOnWorker: {Wait, "waiting on its worker for {*, }", "one of them ends", solvingCommand("limpet event push {1} --scope {2} --payload {3}"), ""},
 	cause.StepsInterrupted: {
-		Wait, "its worker stopped, and a branch of the task may have been at work", "a worker is ready, and runs the task up to its waits again", diagnosticCommand(workersCommand),
-		"A worker that stops evicts each durable task that waits, even if a parallel branch of the task still has work. So the task runs once more, as soon as a worker for it is connected. No timeout applies until one of its steps ends.",
+		Wait, "it had to leave its worker, and a branch of the task may have been at work", "a worker is ready, and runs the task up to its waits again", diagnosticCommand(workersCommand),
+		"A worker that stops, drains or loses its stream of steps gives up each durable task that waits, even if a parallel branch of the task still has work. So the task runs once more, as soon as a worker for it is connected. No timeout applies until one of its steps ends.",
 	},
 	cause.CodeChanged: {
-		Blocked, "the task is held, because its code asks for other steps than before: {*}", "a worker runs code that takes the stored steps; the task tries again by itself", diagnosticCommand(stepsCommand),
+		Blocked, "the task is held, because its code asks for other steps than before: {*}", heldTaskClears, diagnosticCommand(stepsCommand),
 		"A deploy has changed a step that the run has already taken, or the task decides by time or chance. The task has not failed. Deploy code that takes the stored steps, and it continues at its next try, or at once after `limpet run restore`. To use the new steps instead, run `limpet run replay RUN --from-step N`.",
 	},
 	cause.StepNotRepeated: {
-		Blocked, "the task has not taken step {1}, {2}, again, and gets no later result before that", "its function takes this step", diagnosticCommand(stepsCommand),
+		Blocked, "the task has not taken step {1}, {2}, again, and gets no later result before that; it is slow, or its code has changed", heldTaskClears, diagnosticCommand(stepsCommand),
 		"Each attempt of a durable task gets its results in the same order. A slow attempt only needs time. If the reason stays, a deploy has removed or moved the step, or the task is evicted before it reaches the step. Deploy the earlier code, or use a longer `ttl` in the eviction policy.",
 	},
 	cause.StepWaitsForRoom: {

@@ -260,6 +260,28 @@ func (s *Service) RestoreRun(ctx context.Context, r *limpetv1.RestoreRunRequest)
 	return out, nil
 }
 
+// keptFailures returns a warning for each durable task of a replayed run that gets the stored error of a step again. It names
+// the latest of these steps.
+func keptFailures(v state.View, run *state.Run) (warnings []string) {
+	for _, id := range run.Tasks {
+		l, ok := v.DurableLog(id)
+		if !ok {
+			continue
+		}
+		var latest int64
+		for x := range v.DurableSteps(id) {
+			if x.State == state.StepFailed && l.Contains(x) {
+				latest = max(latest, x.Node)
+			}
+		}
+		if latest > 0 {
+			warnings = append(warnings, fmt.Sprintf("step %d of the task %q keeps its stored error, because the task took other steps after it; "+
+				"to take it and all later steps again, add --from-step %[1]d", latest, v.Task(v.MustTaskRun(id)).Name))
+		}
+	}
+	return warnings
+}
+
 // replayFromStep runs a durable task again from a step.
 func (s *Service) replayFromStep(ctx context.Context, tenant state.TenantID, r *limpetv1.ReplayRunRequest) (*limpetv1.ReplayRunResponse, error) {
 	if err := input.NotNegative("from_step", r.GetFromStep()); err != nil {

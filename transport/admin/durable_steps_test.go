@@ -2,7 +2,9 @@ package admin_test
 
 import (
 	"fmt"
+	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,6 +15,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -236,4 +239,26 @@ func TestStepShowsWhichConditionsRemain(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestReplayWarnsOfFailureThatStays(t *testing.T) {
+	for laterSteps := range 2 {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b := newTestCluster(t)
+			task := b.cluster.StartDurableTask(t, b.node.Client(t))
+			child := task.Spawn(t, "{}")
+			b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: string(b.cluster.Tenant), Ids: []string{string(child)}}}})
+			for range laterSteps {
+				task.Remember(t, "k", "1")
+			}
+			task.Stream.Failed(t, task.Assignment, "the child has failed")
+			header := http.Header{}
+			if _, err := b.admin.ReplayRun(request.WithHTTPWarnings(b.ctx, header), &limpetv1.ReplayRunRequest{Id: string(task.Run)}); err != nil {
+				t.Fatal(err)
+			}
+			if got := header.Values(limpetv1.HeaderWarning); len(got) != laterSteps || len(got) > 0 && !strings.HasSuffix(got[0], "--from-step 1") {
+				t.Errorf("with %d steps after the failure, the warnings are %q", laterSteps, got)
+			}
+		})
+	}
 }

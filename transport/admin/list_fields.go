@@ -107,7 +107,7 @@ func taskInfo(v state.View, t *state.TaskRun) *limpetv1.TaskRunInfo {
 			out.WorkerName = w.Name
 		}
 	}
-	if t.Status == state.Queued || t.Status == state.Backoff || t.Status == state.Blocked || t.Status == state.Evicted {
+	if t.Status == state.Queued || t.Status == state.Backoff || t.Status == state.Blocked || t.Status == state.Evicted || fsm.IsStalled(v, t) {
 		why := fsm.WaitReason(v, t)
 		out.WhyCode, out.WhyDetail, out.Why = why.Code.Name(), waitDetail(why), say.Reason(why)
 	}

@@ -239,6 +239,9 @@ func (s *Service) ReplayRun(ctx context.Context, r *limpetv1.ReplayRunRequest) (
 	if err != nil {
 		return nil, err
 	}
+	if run.Status != state.Completed {
+		s.calls.Warn(ctx, keptFailures(s.view(), run)...)
+	}
 	return &limpetv1.ReplayRunResponse{TaskRuns: res.IDs}, nil
 }
 

@@ -53,7 +53,7 @@ func findBlockingTask(v state.View, r *state.Run) (first *state.TaskRun) {
 		t, ok := v.TaskRun(id)
 		switch {
 		case !ok || t.Status.Final():
-		case t.Status.Held():
+		case t.Status.Held() && !fsm.IsStalled(v, t):
 			return nil
 		case first == nil || rank(t) < rank(first):
 			first = t

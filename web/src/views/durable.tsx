@@ -38,6 +38,7 @@ function Row({ run, s }: { run: RunInfo; s: StepInfo }) {
         {s.label && <b>{s.label}: </b>}
         {s.childRun ? <a href={href(['runs', s.childRun])}>{s.text}</a> : s.text}
         {open && num(s.sleepsUntilMs) > 0 && <span class="muted">, {left > 0 ? `${duration(left)} left` : 'ends now'}</span>}
+        {s.status === 'WITHDRAWN' && <span class="muted">, failed and is taken again</span>}
         {s.error && <pre>{errorText(s.error)}</pre>}
         {s.result && s.kind !== 'WAIT' && <Result text={s.result} />}
         {s.result && s.kind === 'WAIT' && !s.result.includes('"sleep_duration"') && <Result text={s.result} />}

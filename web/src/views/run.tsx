@@ -181,7 +181,7 @@ function StepPanel({ run, t, tasks }: { run: string; t: TaskRunInfo; tasks: Task
       <div class="card-head"><h2>{t.name}</h2><TaskStatus t={t} /></div>
       {t.status === 'EVICTED' && (
         <div class="stack">
-          <p>The task has left its worker, and returns when one of its waits ends.</p>
+          <p>{t.whyCode === 'CONDITIONS_PENDING' ? 'The task has left its worker, and returns when one of its waits ends.' : 'The task has left its worker, and tries again after a pause.'}</p>
           {may('client') && <div class="row"><button type="button" onClick={() => restore(run, t)}><Icon name="retry" size={14} /> Restore now…</button></div>}
         </div>
       )}

@@ -804,6 +804,11 @@ export interface AttachSession {
   incarnation: string;
   /** ID of the caller's token. */
   token: string;
+  /**
+   * If true, the session is the worker's stream for the steps of durable tasks, and the lease doesn't change. Since
+   * level 7.
+   */
+  steps: boolean;
 }
 
 /** DetachSession records that a session has ended. It doesn't affect a newer session of the same worker. */
@@ -813,7 +818,11 @@ export interface DetachSession {
   /** Reason as a text; only below level 5. */
   reason: string;
   /** Since level 5. */
-  why?: Why | undefined;
+  why?:
+    | Why
+    | undefined;
+  /** As in AttachSession. */
+  steps: boolean;
 }
 
 /**
