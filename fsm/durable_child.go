@@ -139,7 +139,7 @@ func (m *Machine) planChildren(t *state.TaskRun, l *state.DurableLog, steps chil
 	return plans, m.checkRoomForChildren(t, plans)
 }
 
-// childReserveDivisor gives the share of max-live-runs that child runs of durable tasks can use above this limit.
+// Child runs of durable tasks can exceed max-live-runs by this limit divided by childReserveDivisor.
 const childReserveDivisor = 10
 
 // checkRoomForChildren refuses the planned child runs of a durable task if there is no room for them. Waiting parents may be

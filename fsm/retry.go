@@ -61,7 +61,7 @@ func (m *Machine) countWaitingLoss(t *state.TaskRun) bool {
 	return true
 }
 
-// forgetLosses gives a durable task all its requeues again, because it has taken a new step or left its worker in an
+// forgetLosses resets the counts of lost workers of a durable task, because it has taken a new step or left its worker in an
 // orderly way. The caller must own l, and must store it.
 func (m *Machine) forgetLosses(l *state.DurableLog) {
 	l.WaitingLosses = 0

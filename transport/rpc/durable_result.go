@@ -18,7 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
-// Every attempt of a task gets its results in the order in which the steps ended, and no clock changes this order:
+// Every attempt of a task gets its results in the order in which the steps ended:
 //
 //   - A result waits until the attempt has repeated all steps that the task took before this result existed. The task took
 //     them without the result then, so it will do that again, however slow it is.
