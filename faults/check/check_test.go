@@ -357,6 +357,15 @@ var plantedHistories = []struct {
 	{"an eviction from a draining worker", "I22", "", history.History{
 		{Kind: history.Assigned}, {Kind: history.Lease, Mode: history.ModeDraining}, {Kind: history.Ended, Status: history.Evicted},
 	}},
+	{"a hold after the stream of steps has ended", "I22", "", history.History{
+		{Kind: history.Assigned}, {Kind: history.StepStreamClosed}, {Kind: history.Held, Cause: history.HeldForStop}, {Kind: history.Ended, Status: history.Evicted},
+	}},
+	{"a hold after the stream of another worker has ended", "I22", "has not asked for that", history.History{
+		{Kind: history.Assigned}, {Kind: history.StepStreamClosed, Worker: "b"}, {Kind: history.Held, Cause: history.HeldForStop}, {Kind: history.Ended, Status: history.Evicted},
+	}},
+	{"no hold after the stream of steps has ended", "I22", "has not asked for that", history.History{
+		{Kind: history.Assigned}, {Kind: history.StepStreamClosed}, {Kind: history.Ended, Status: history.Evicted},
+	}},
 	{"a hold without room", "I22", "", history.History{{Kind: history.Held, Cause: history.HeldForRoom}, {Kind: history.Ended, Status: history.Evicted}}},
 	{"a hold for unchanged code", "I21", "held for changed code", history.History{{Kind: history.Held, Cause: history.HeldForChangedCode}}},
 	{"a failed step that a replay takes anew", "I21", "", history.History{

@@ -4,17 +4,22 @@ import "github.com/limpet-dev/limpet/faults/history"
 
 // StepAttempts checks invariant I22: a step that was acknowledged to an attempt is in the replicated state as a step of
 // this attempt, and an attempt is only evicted if it has asked for that itself, if its worker was draining or paused, or
-// if it can't take its next step.
+// if it can't take its next step. After the end of its worker's stream of steps, it may be evicted with a hold.
 func StepAttempts(h history.History) []Violation {
 	f := violationList{invariant: "I22"}
 	stored, mayLeave := map[attemptStep]bool{}, map[attempt]bool{}
+	lostStream := map[attempt]bool{}
 	modes, assigned := map[string]string{}, map[string][]attempt{} // by worker
 	for _, e := range h {
 		switch {
 		case e.Kind == history.StepStored:
 			stored[attemptStepOf(e)] = true
-		case e.Kind == history.EvictionRequested, e.Kind == history.Held && e.Cause != history.HeldForStop:
+		case e.Kind == history.EvictionRequested, e.Kind == history.Held && (e.Cause != history.HeldForStop || lostStream[attemptOf(e)]):
 			mayLeave[attemptOf(e)] = true
+		case e.Kind == history.StepStreamClosed:
+			for _, a := range assigned[e.Worker] {
+				lostStream[a] = true
+			}
 		case e.Kind == history.Assigned:
 			assigned[e.Worker] = append(assigned[e.Worker], attemptOf(e))
 			mayLeave[attemptOf(e)] = isLeavingMode(modes[e.Worker])

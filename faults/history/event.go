@@ -178,6 +178,8 @@ const (
 	// Held records that Attempt of TaskRun ends with an eviction, and that the task tries again after a pause. Cause is
 	// the reason, for example HeldForChangedCode.
 	Held Kind = "state.held"
+	// StepStreamClosed records that the cluster has noticed the end of the stream on which Worker sends steps.
+	StepStreamClosed Kind = "state.step-stream-closed"
 	// EvictedAfterStep records that TaskRun is evicted without a hold, and that the step Call of its last attempt has ended.
 	EvictedAfterStep Kind = "state.evicted-after-step"
 	// CannotWake records that TaskRun has the unfinished Status, and that the state contains nothing that lets it continue.
@@ -321,7 +323,7 @@ const (
 	HeldForChangedCode = "changed-code" // the attempt took another step than the stored ones
 	HeldForMissingStep = "missing-step" // the attempt has not repeated a stored step
 	HeldForRoom        = "room"         // there was no room for a step
-	HeldForStop        = "stop"         // the worker was draining or stopping
+	HeldForStop        = "stop"         // the worker was draining or stopping, or its stream of steps stayed closed
 )
 
 // Values of Status and Mode in a Lease event.

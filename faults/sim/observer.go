@@ -301,6 +301,9 @@ func (d *entryDiff) recordWorker(old, w *state.Worker) {
 		d.leases = append(d.leases, e)
 		return
 	}
+	if w.Steps.Closed && !old.Steps.Closed {
+		d.losses = append(d.losses, history.Event{Kind: history.StepStreamClosed, Worker: e.Worker})
+	}
 	if old.Lease.State != state.LeaseLost && old.Lease.Epoch < w.Lease.Epoch { // the lease was lost and renewed in one entry
 		lost := e
 		lost.Epoch, lost.Status = old.Lease.Epoch, history.LeaseLost
