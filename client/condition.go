@@ -76,9 +76,10 @@ func WithExpression(expression string) EventOption {
 	return eventOption(func(e *compatv1.UserEventMatchCondition) { e.Base.Expression = expression })
 }
 
-// WithLookBack also accepts an event that was pushed before the wait began, but not longer ago than the given time. A task
-// receives each of these events once, the oldest first, and its later waits for the same key and scope look back at least as
-// far. It needs [WithScope]. The cluster keeps events within a limit in bytes.
+// WithLookBack also accepts an event that was pushed at most d before the wait began. It needs [WithScope].
+//
+// A task receives each of these events once, the oldest first. Its later waits for the same key and scope look back at least
+// as far. The cluster keeps the newest 64 MiB of events with a scope.
 func WithLookBack(d time.Duration) EventOption {
 	return eventOption(func(e *compatv1.UserEventMatchCondition) { e.ConsiderEventsSince = timestamppb.New(time.Now().Add(-d)) })
 }

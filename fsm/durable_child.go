@@ -49,19 +49,22 @@ func (m *Machine) addChildren(c *limpetv1.AddChildren) (Result, *Refusal) {
 	if len(steps.added) > 0 {
 		m.recordProgress(l)
 	}
-	otherOpenSteps := l.Open
-	for _, x := range steps.repeated {
-		if x.State == state.StepOpen {
-			otherOpenSteps--
-		}
-	}
-	l.AwaitsOneCall = len(steps.all) > 1 && otherOpenSteps == 0 && m.st.Has(feature.DurableHolds)
+	l.AwaitsOneCall = len(steps.all) > 1 && l.Open == countOpenSteps(steps.repeated) && m.st.Has(feature.DurableHolds)
 	m.repeatChildren(l, steps.repeated)
 	m.startChildren(t, steps.added, plans)
 	for _, x := range steps.all {
 		res.IDs = append(res.IDs, itoa(x.Branch), itoa(x.Node), string(x.Child))
 	}
 	return res, nil
+}
+
+func countOpenSteps(steps []*state.DurableStep) (n int32) {
+	for _, x := range steps {
+		if x.State == state.StepOpen {
+			n++
+		}
+	}
+	return n
 }
 
 // matchChildren finds the positions of the child runs in a command, up to the first one that is or was refused. It notes
@@ -106,25 +109,7 @@ func (m *Machine) hasOtherIndex(old *state.DurableStep, spec *limpetv1.RunSpec) 
 // planChildren checks the new child runs of a command. If there is only no room for them, it returns the plans too.
 func (m *Machine) planChildren(t *state.TaskRun, l *state.DurableLog, steps childSteps) ([]runPlan, *Refusal) {
 	for i, spec := range steps.specs {
-		x := steps.added[i]
-		withdrawn, isRetaken := m.st.StepAt(l, x.Node)
-		if !isRetaken && !l.Reordered {
-			continue
-		}
-		spec = proto.CloneOf(spec)
-		// The run may have the index that an earlier attempt gave to another run. So its position identifies it.
-		if l.Reordered && spec.GetChildKey() == "" {
-			spec.ChildKey = "#step " + x.Position()
-		}
-		// The run takes over the idempotency key of the failed one.
-		if isRetaken {
-			spec.Repeats = string(withdrawn.Child)
-			// If a user has replayed the failed run itself, its work must not be done twice.
-			if r, ok := m.st.Run(withdrawn.Child); ok && isSameStep(withdrawn, x) && (!r.Status.Final() || r.Status == state.Completed) {
-				spec.RunId = string(r.ID)
-			}
-		}
-		steps.specs[i] = spec
+		steps.specs[i] = m.childSpec(l, steps.added[i], spec)
 	}
 	plans, refusal := m.planRuns(t.Tenant, steps.specs, len(steps.repeated))
 	if refusal == nil {
@@ -139,7 +124,30 @@ func (m *Machine) planChildren(t *state.TaskRun, l *state.DurableLog, steps chil
 	return plans, m.checkRoomForChildren(t, plans)
 }
 
-// Child runs of durable tasks can exceed max-live-runs by this limit divided by childReserveDivisor.
+// childSpec returns the run that the new step x starts. It differs from the requested one if the attempt numbers its child
+// runs in a new way, or if x replaces a withdrawn step.
+func (m *Machine) childSpec(l *state.DurableLog, x *state.DurableStep, requested *limpetv1.RunSpec) *limpetv1.RunSpec {
+	withdrawn, isRetaken := m.st.StepAt(l, x.Node)
+	if !isRetaken && !l.Reordered {
+		return requested
+	}
+	spec := proto.CloneOf(requested)
+	// The run may have the index that an earlier attempt gave to another run. So its position identifies it.
+	if l.Reordered && spec.GetChildKey() == "" {
+		spec.ChildKey = "#step " + x.Position()
+	}
+	// The run takes over the idempotency key of the failed one.
+	if isRetaken {
+		spec.Repeats = string(withdrawn.Child)
+		// If a user has replayed the failed run itself, its work must not be done twice.
+		if r, ok := m.st.Run(withdrawn.Child); ok && isSameStep(withdrawn, x) && (!r.Status.Final() || r.Status == state.Completed) {
+			spec.RunId = string(r.ID)
+		}
+	}
+	return spec
+}
+
+// childReserveDivisor sets the reserve for the child runs of durable tasks: max-live-runs divided by this number.
 const childReserveDivisor = 10
 
 // checkRoomForChildren refuses the planned child runs of a durable task if there is no room for them. Waiting parents may be

@@ -129,13 +129,13 @@ func (f *stepMatcher) refuseChangedStep(old, x *state.DurableStep) *Refusal {
 	s := f.m.st
 	why, at, before, now := cause.StepDiffers, x.Position(), describeStep(old), describeStep(x)
 	if s.Has(feature.ParallelSteps) {
-		// Commands name a step only by its number.
+		// Users need only the number of the step, as in `limpet run replay --from-step`.
 		at = itoa(x.Node)
-	}
-	if before == now && s.Has(feature.ParallelSteps) {
-		why = [...]cause.Code{
-			state.StepWait: cause.ConditionDiffers, state.StepChild: cause.ChildInputDiffers, state.StepMemo: cause.MemoKeyDiffers,
-		}[x.Kind]
+		if before == now {
+			why = [...]cause.Code{
+				state.StepWait: cause.ConditionDiffers, state.StepChild: cause.ChildInputDiffers, state.StepMemo: cause.MemoKeyDiffers,
+			}[x.Kind]
+		}
 	}
 	return refuse(CodeConflict, "durable_task_external_id", string(x.Task), why, s.Task(f.task).Name, at, before, now)
 }

@@ -83,7 +83,8 @@ func (m *Machine) reportFailed(c *limpetv1.ReportFailed) (Result, *Refusal) {
 		return Result{Ignored: true}, nil
 	}
 	m.markRunStarted(t.Run)
-	if isHeld := m.st.IsTrial(t) && m.holdStalledAttempt(t); !isHeld && !m.excuseFailure(t, c) {
+	isHeld := m.st.IsTrial(t) && m.holdStalledAttempt(t)
+	if !isHeld && !m.excuseFailure(t, c) {
 		m.failAttempt(t, m.newEndReasonWithText(cause.TaskFailed, c.GetError()), c.GetNoRetry(), c.RetryAfter)
 	}
 	return Result{IDs: []string{string(t.ID)}}, nil

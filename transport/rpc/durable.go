@@ -48,6 +48,8 @@ const isolationPatience = 15 * time.Second
 //	processFrames   one per attempt   processes the queued frames, and ends when there are none (durable_step.go)
 //	run             one               sends results when a run changes, and checks all tasks every second
 //
+// Short goroutines end attempts and record the stream, so that these three don't wait for the leader.
+//
 // A step passes through these stages:
 //
 //  1. enqueue adds the frame to the queue of its attempt. If the stream has maxQueuedFrames, it stops reading.

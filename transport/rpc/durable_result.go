@@ -23,9 +23,9 @@ import (
 //   - A result waits until the attempt has repeated all steps that the task took before this result existed. The task took
 //     them without the result then, so it will do that again, however slow it is.
 //   - The SDKs for Python and TypeScript hold back all later results if they get one that the task doesn't await. So they
-//     get a result only when they ask for it, which they do right after the answer to the step. TypeScript always asks. Python doesn't for a
-//     child run that nobody awaits. Later results pass such a step only when the worker's own frames show that it won't
-//     ask; see hasPassed.
+//     get a result only when they ask for it, which they do right after the answer to the step. TypeScript always asks.
+//     Python doesn't for a child run that nobody awaits. Later results pass such a step only when the worker's own frames
+//     show that it won't ask; see hasPassed.
 const (
 	// askDelay is how long a request for a result can be on its way. Within this time after a result, a request for it
 	// doesn't mean that the result was lost.
@@ -35,8 +35,8 @@ const (
 	passSpan = 4 * time.Second
 	// unawaitedDelay is how long later results wait for a step that an earlier attempt has not awaited.
 	unawaitedDelay = askDelay / 2
-	// Both times grow by lagFactor times the longest time that the worker has needed to ask within the last lagMemory. So
-	// they also suffice if frames wait for seconds on an overloaded machine.
+	// lagFactor lengthens passSpan and unawaitedDelay on an overloaded machine, where frames wait for seconds. They grow by
+	// this factor times the longest time that the worker has needed to ask within the last lagMemory.
 	lagFactor = 4
 	lagMemory = time.Minute
 	// maxStepPosition is the highest position that a stored step can have, and the start of the ranks of answers.
