@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -181,5 +182,28 @@ func TestKilledNodesDontFailDurableTask(t *testing.T) {
 	}
 	if got, err := r.Result(ctx); err != nil || got.N != want || attempts.Load() != 2 {
 		t.Errorf("the replayed task returns %v, %v after %d attempts; want %d after two", got, err, attempts.Load(), want)
+	}
+}
+
+// Only its worker can continue a HARD run, so a drain waits for it, also while it sleeps.
+func TestDrainNamesTheSleepingRunThatItWaitsFor(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
+	defer cancel()
+	d, c := startThreeNodes(t)
+	sleeper := limpet.NewStandaloneDurableTask(c, "sleeper", func(ctx limpet.DurableContext, _ struct{}) (struct{}, error) {
+		_, err := ctx.WaitFor(limpet.After(time.Hour))
+		return struct{}{}, err
+	}, limpet.WithSticky(limpet.Hard), limpet.WithEvictAfter(time.Millisecond))
+	startWorkers(t, c, []limpet.Definition{sleeper}, "gpu-1")
+	r := startRun(ctx, t, sleeper, struct{}{})
+	connection := []string{"--addr", d.GRPC(1), "--token-file", d.Path("node-1", "admin.token")}
+	testkit.WaitFor(t, "the eviction", func() bool {
+		_, out, _ := runCLI(t, append([]string{"run", "get", r.ID()}, connection...)...)
+		return strings.Contains(out, "EVICTED")
+	})
+	code, out, progress := runCLI(t, append([]string{"worker", "drain", "gpu-1", "--wait", "--deadline", "3s"}, connection...)...)
+	if want := "HARD run " + r.ID() + ` of "sleeper" has no task on the worker now`; code != exitOK || !strings.Contains(progress, want) {
+		t.Errorf("the command exits with %d and prints %q and %q, want %q", code, progress, out, want)
 	}
 }

@@ -15,6 +15,9 @@ import (
 // drainPollInterval is the time between two requests while a command waits for a drain.
 const drainPollInterval = 500 * time.Millisecond
 
+// maxNamedBlockers limits the runs that a waiting command names after each change.
+const maxNamedBlockers = 3
+
 func newDrain(c *client) *cobra.Command {
 	req := &limpetv1.SetModeRequest{Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING}
 	var deadline time.Duration
@@ -57,6 +60,9 @@ func (c *client) drain(ctx context.Context, req *limpetv1.SetModeRequest, wait b
 		for last := -1; wait && !drain.GetDrained(); {
 			if n := len(drain.GetBlockers()); n != last && !c.isForPrograms() {
 				_, _ = fmt.Fprintln(c.io.err, "waiting for "+describeDrain(drain))
+				for _, b := range drain.GetBlockers()[:min(n, maxNamedBlockers)] {
+					_, _ = fmt.Fprintln(c.io.err, "  "+describeBlocker(b))
+				}
 				last = n
 			}
 			select {
@@ -94,6 +100,13 @@ func describeDrain(d *limpetv1.DrainInfo) string {
 		text += "; deadline in " + formatSeconds(d.GetDeadlineSeconds())
 	}
 	return text
+}
+
+func describeBlocker(b *limpetv1.DrainBlocker) string {
+	if b.GetTask() == "" {
+		return fmt.Sprintf("HARD run %s of %q has no task on the worker now; `limpet explain` shows what it waits for", b.GetRunId(), b.GetWorkflow())
+	}
+	return fmt.Sprintf("task %q of run %s", b.GetTask(), b.GetRunId())
 }
 
 // pinsAfterDrain returns how many unfinished runs are still pinned to a drained worker, or "" if there are none.
