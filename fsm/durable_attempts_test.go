@@ -138,6 +138,26 @@ func TestReplayTakesFailedStepsAgain(t *testing.T) {
 			spawn r.a l=child
 			? same k l => true
 			? steps r.a => 1/1 run k done#2 1; at 1`},
+		{"a child run that was replayed itself is still cancelled with its parent", durableFlow + `
+			spawn r.a k=child
+			fail k.c
+			give-up r.a
+			replay k
+			replay r
+			spawn r.a l=child
+			? same k l => true
+			cancel r children
+			? k => CANCELLED`},
+		{"a child run whose result was too large starts again", durableFlow + `
+			spawn r.a k=child
+			complete k.c output=` + strings.Repeat("1", 4<<20+1) + `
+			? k => COMPLETED
+			give-up r.a
+			replay r
+			spawn r.a l=child
+			? same k l => false
+			complete l.c output=1
+			? steps r.a => 1/1 run l done#2 1; at 1`},
 		{"a new branch keeps the failures before it", durableFlow + `
 			spawn r.a k=child
 			fail k.c
@@ -242,15 +262,21 @@ func TestHolds(t *testing.T) {
 			? r.a => EVICTED attempt=2`},
 		{"a call with several child runs continues only after the last one, or after a failure", looseFlow + `
 			worker two 1 child
-			spawn r.a k=child l=child m=child
+			spawn r.a k=child l=child m=child together
 			complete k.c
 			evict r.a
 			? r.a => EVICTED attempt=1
 			restore r.a
-			spawn r.a k=child l=child m=child
+			spawn r.a k=child l=child m=child together
 			cancel l
 			evict r.a
 			? r.a => ... attempt=2 on one ...`},
+		{"a task that can await each child run of a call continues after the first one", looseFlow + `
+			worker two 1 child
+			spawn r.a k=child l=child
+			complete k.c
+			evict r.a
+			? r.a => ... attempt=1 on one ...`},
 		{"a task that is evicted before it has repeated its steps", looseFlow + `
 			wait r.a event/e
 			wait r.a event/f
@@ -383,6 +409,23 @@ func TestParentsThatFillTheClusterCanStartChildRuns(t *testing.T) {
 		? refusal => EXHAUSTED runs ...
 		spawn r.a m=child/second
 		? refusal => EXHAUSTED runs ...`)
+}
+
+func TestNestedParentsThatFillTheReserveCanStartChildRuns(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{Settings: &limpetv1.Settings{MaxLiveRuns: 2}}}})
+	p.playText(`
+		workflow w NONE a:durable;timeout=1h
+		worker one 9 w
+		trigger r w
+		trigger s w
+		spawn r.a k=w
+		spawn s.a other=w
+		? refusal => EXHAUSTED runs ...
+		spawn k.a l=w
+		? refusal => none
+		spawn l.a m=w
+		? refusal => none`)
 }
 
 func TestDurableTaskFromLevel6Continues(t *testing.T) {

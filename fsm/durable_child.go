@@ -49,7 +49,8 @@ func (m *Machine) addChildren(c *limpetv1.AddChildren) (Result, *Refusal) {
 	if len(steps.added) > 0 {
 		m.recordProgress(l)
 	}
-	l.AwaitsOneCall = len(steps.all) > 1 && l.Open == countOpenSteps(steps.repeated) && m.st.Has(feature.DurableHolds)
+	l.AwaitsOneCall = c.GetAwaitedTogether() && len(steps.all) > 1 &&
+		l.Open == countOpenSteps(steps.repeated) && m.st.Has(feature.DurableHolds)
 	m.repeatChildren(l, steps.repeated)
 	m.startChildren(t, steps.added, plans)
 	for _, x := range steps.all {
@@ -140,15 +141,37 @@ func (m *Machine) childSpec(l *state.DurableLog, x *state.DurableStep, requested
 	if isRetaken {
 		spec.Repeats = string(withdrawn.Child)
 		// If a user has replayed the failed run itself, its work must not be done twice.
-		if r, ok := m.st.Run(withdrawn.Child); ok && isSameStep(withdrawn, x) && (!r.Status.Final() || r.Status == state.Completed) {
+		if r, ok := m.st.Run(withdrawn.Child); ok && isSameStep(withdrawn, x) && m.mayGiveResult(l, r) {
 			spec.RunId = string(r.ID)
 		}
 	}
 	return spec
 }
 
-// childReserveDivisor sets the reserve for the child runs of durable tasks: max-live-runs divided by this number.
-const childReserveDivisor = 10
+// mayGiveResult reports whether a step of the log could succeed with the child run r.
+func (m *Machine) mayGiveResult(l *state.DurableLog, r *state.Run) bool {
+	if r.Status != state.Completed {
+		return !r.Status.Final()
+	}
+	_, size := m.resultsOf(r)
+	return checkResultSize(l, 0, size) == nil
+}
+
+// The reserve for the child runs of durable tasks is max-live-runs divided by childReserveDivisor, and one more run for each
+// of the task's ancestors, up to maxReserveDepth. So the deepest task can continue even if its ancestors have used the reserve.
+const (
+	childReserveDivisor = 10
+	maxReserveDepth     = 100
+)
+
+// childReserve returns by how many runs the cluster can exceed max-live-runs when t starts a child run.
+func (m *Machine) childReserve(t *state.TaskRun) int {
+	depth := 0
+	for r, ok := m.st.Run(m.st.MustRun(t.Run).ParentRun); ok && depth < maxReserveDepth; r, ok = m.st.Run(r.ParentRun) {
+		depth++
+	}
+	return m.st.MaxLiveRuns()/childReserveDivisor + depth
+}
 
 // checkRoomForChildren refuses the planned child runs of a durable task if there is no room for them. Waiting parents may be
 // the reason why the cluster is full, and only their children let them end. So a task without an unfinished child run can
@@ -160,7 +183,7 @@ func (m *Machine) checkRoomForChildren(t *state.TaskRun, plans []runPlan) *Refus
 		return refusal
 	}
 	runs, bytes, spec := s.MaxLiveRuns(), s.MaxLiveBytes(), plans[0].spec
-	if s.Counts().LiveRuns > runs+runs/childReserveDivisor || s.Counts().TaskRuns >= maxTaskRuns(s.View) ||
+	if s.Counts().LiveRuns > runs+m.childReserve(t) || s.Counts().TaskRuns >= maxTaskRuns(s.View) ||
 		s.PayloadBytes()+len(spec.GetInput())+len(spec.GetMetadata()) > bytes+bytes/awaitedEventMemoryDivisor {
 		return refusal
 	}
@@ -211,7 +234,21 @@ func (m *Machine) startChildren(t *state.TaskRun, steps []*state.DurableStep, pl
 	started := m.startPlannedRuns(t.Tenant, plans)
 	for i, x := range steps {
 		x.Child = state.RunID(started.IDs[i])
+		if spec := plans[i].spec; spec.GetRunId() == spec.GetRepeats() {
+			m.restoreChildKey(t.Tenant, spec)
+		}
 		m.addChildStep(x)
+	}
+}
+
+// restoreChildKey stores the dedupe key for the run of a withdrawn step that a new step uses again. A cancel finds the
+// children of a task by these keys.
+func (m *Machine) restoreChildKey(tenant state.TenantID, spec *limpetv1.RunSpec) {
+	if w, ok := m.st.Workflow(tenant, spec.GetWorkflow()); ok {
+		key := dedupeKey(spec, w)
+		if _, isTaken := m.st.ChildRun(key); !isTaken {
+			m.st.AddChildKey(key, state.RunID(spec.GetRunId()))
+		}
 	}
 }
 

@@ -22,8 +22,8 @@ import (
 //	StepNotRepeated     has not reached one of the stored steps       doesn't
 //	StepWaitsForRoom    takes a step for which there is no room       doesn't
 //
-// A hold never fails a task, and uses no retries. The timer queues the task only if a worker is ready for it, and the
-// schedule timeout doesn't apply. The pause grows with each try, so many held tasks cost little.
+// A hold uses no retries, and fails a task only through on_lost=fail. The timer queues the task only if a worker is ready
+// for it, and the schedule timeout doesn't apply. The pause grows with each try, so many held tasks cost little.
 
 const (
 	// holdPauseStep is the first pause of a hold. Each further pause is longer by this time, up to maxHoldPause.

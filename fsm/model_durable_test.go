@@ -255,10 +255,16 @@ func (m *model) applyStep(t *modelTask, x *modelDurableStep, attempt int32, chil
 	if isNew && old != nil && old.asksForSame(x) && old.failedChild != nil && m.run(old.failedChild.id) == old.failedChild &&
 		(!old.failedChild.ended || old.failedChild.status() == state.Completed) {
 		x.child = old.failedChild // a user has replayed it
+		if key := child.flow.id + "/" + child.key; t.children[key] == nil {
+			t.children[key] = x.child
+		}
 	} else if isNew && x.kind == state.StepChild {
 		limit := m.settings.maxLiveRuns
 		if t.log == nil || !slices.ContainsFunc(t.log.steps, func(o *modelDurableStep) bool { return o.child != nil && o.isAwaitable() }) {
 			m.settings.maxLiveRuns += limit/10 + 1 // the reserve for a task without an unfinished child run
+			for a := t.run.parent; a != nil && m.run(a.run.id) == a.run; a = a.run.parent {
+				m.settings.maxLiveRuns++
+			}
 		}
 		x.refusal = m.startAll([]modelSpec{child}).code
 		if m.settings.maxLiveRuns = limit; x.refusal == fsm.CodeExhausted {

@@ -18,7 +18,8 @@ import (
 //	                          sleep/10s, event/KEY[/SCOPE[/EXPRESSION]], or earlier/KEY/SCOPE[/EXPRESSION] for events since the start;
 //	                          recent is like earlier, with a window of one second
 //	spawn RUN.TASK RUN=WORKFLOW[/KEY] ...   the index of each run is its position in the command, plus N with index=N.
-//	                          Its input is {}. got=N means that the attempt has received only the first N results
+//	                          Its input is {}. got=N means that the attempt has received only the first N results,
+//	                          and together that its SDK awaits all the runs at once
 //	memo RUN.TASK KEY | remember RUN.TASK NODE VALUE
 //	evict RUN.TASK [unsure] [changed] [seen=STEPS] | restore RUN.TASK | branch RUN.TASK NODE [BRANCH]
 //	? steps RUN.TASK   the steps, with the order in which they ended, and the position of the current attempt
@@ -36,7 +37,7 @@ func (p *scenarioPlayer) playDurable(verb string, args []string) bool {
 	if l, ok := p.m.Peek().DurableLog(t.ID); ok {
 		ended = l.Ended
 	}
-	firstIndex, lastResult := 0, (*int64)(nil)
+	firstIndex, lastResult, together := 0, (*int64)(nil), false
 	defer p.showStoredRefusal(t.ID)
 	for _, a := range args[1:] {
 		if v, ok := strings.CutPrefix(a, "index="); ok {
@@ -47,6 +48,8 @@ func (p *scenarioPlayer) playDurable(verb string, args []string) bool {
 			attempt = int32(atoi(p.t, v))
 		} else if v, ok := strings.CutPrefix(a, "seen="); ok {
 			ended = int64(atoi(p.t, v))
+		} else if a == "together" {
+			together = true
 		} else {
 			words = append(words, a)
 		}
@@ -56,7 +59,7 @@ func (p *scenarioPlayer) playDurable(verb string, args []string) bool {
 	case "wait":
 		c.Kind = &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{TenantId: testTenant, TaskRunId: id, Attempt: attempt, Conditions: p.stepConditions(words)}}
 	case "spawn":
-		x := &limpetv1.AddChildren{TenantId: testTenant, TaskRunId: id, Attempt: attempt, LastResult: lastResult}
+		x := &limpetv1.AddChildren{TenantId: testTenant, TaskRunId: id, Attempt: attempt, LastResult: lastResult, AwaitedTogether: together}
 		for i, w := range words {
 			name, flow, _ := strings.Cut(w, "=")
 			flow, key, _ := strings.Cut(flow, "/")

@@ -134,12 +134,7 @@ func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPla
 		return p, refuse(CodeInvalid, "on_lost", itoa(spec.GetOnLost()), cause.OnLostUnknown)
 	}
 	if parent := spec.GetParentTaskRunId(); parent != "" {
-		key := spec.GetChildKey()
-		if key == "" {
-			key = "#" + itoa(spec.GetChildIndex())
-		}
-		// The key contains the workflow, because an SDK may use the same index for two children.
-		p.childKey = parent + "/" + string(w.ID) + "/" + key
+		p.childKey = dedupeKey(spec, w)
 		if t, ok := s.TaskRun(state.TaskRunID(parent)); ok && t.Tenant != tenant {
 			// The parent belongs to another tenant, so its own children must not have the same key.
 			p.childKey = string(tenant) + "/" + p.childKey
@@ -150,6 +145,16 @@ func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPla
 	}
 	refusal := m.planIdempotencyKey(tenant, &p)
 	return p, refusal
+}
+
+// dedupeKey returns the key by which a task finds its child run of the workflow w again. The key contains the workflow,
+// because an SDK may use the same index for two children.
+func dedupeKey(spec *limpetv1.RunSpec, w *state.Workflow) string {
+	key := spec.GetChildKey()
+	if key == "" {
+		key = "#" + itoa(spec.GetChildIndex())
+	}
+	return spec.GetParentTaskRunId() + "/" + string(w.ID) + "/" + key
 }
 
 // planPin checks the worker that a trigger asks for, and plans the pin of the new run. If the trigger names no worker,

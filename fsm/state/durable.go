@@ -42,7 +42,7 @@ type DurableLog struct {
 	WaitingLosses int32
 	// Overlapped is true if a branch has got a result during the latest attempt while another step was open.
 	Overlapped bool
-	// AwaitsOneCall is true if all open steps are child runs of one call with several runs. The function then continues
+	// AwaitsOneCall is true if all open steps are child runs of one call with several runs, and if the function continues
 	// only after the last of them, or after a failure.
 	AwaitsOneCall bool
 	// Reordered is true if two attempts have numbered their child runs differently.

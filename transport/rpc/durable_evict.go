@@ -91,7 +91,7 @@ func (s *durableStream) mayContinue(view state.View, i *invocation) (may bool, u
 			continue
 		}
 		d := i.delivery(stepPosition{step.Branch, step.Node})
-		if l.AwaitsOneCall && l.Open > 0 && step.State == state.StepDone && asksForEach(w) && d.rank == maxStepPosition+i.answers && d.asked {
+		if l.AwaitsOneCall && l.Open > 0 && step.State == state.StepDone && d.rank == maxStepPosition+i.answers && d.asked {
 			// The function continues only after the other child runs of this call.
 			continue
 		}

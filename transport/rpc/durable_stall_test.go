@@ -187,6 +187,27 @@ func TestEvictionBetweenTwoStepsQueuesTask(t *testing.T) {
 	}
 }
 
+// In Go, a goroutine may still work with the result of one child run while another goroutine awaits the next one.
+func TestEvictionAfterFirstChildOfCallDependsOnSDK(t *testing.T) {
+	for sdk, mustWait := range map[compat.SDKS]bool{compat.SDKS_GO: false, compat.SDKS_PYTHON: true} {
+		testkit.Within(t, time.Minute, func(t *testing.T) {
+			w := newDurableWorker(t, sdk)
+			a := w.startTask()
+			w.send(childrenFrame(a, newChild(), newChild()))
+			w.next()
+			w.askForResult(stepRef(a, 1), stepRef(a, 2))
+			w.tasks.Completed(t, w.tasks.Next(t), "{}")
+			w.next()
+			time.Sleep(5 * time.Second)
+			w.frames.Arrived(t)
+			w.evict(a)
+			if got := w.taskRun(a).Status; (got == state.Evicted) != mustWait {
+				t.Errorf("with %s, the eviction leaves the task %s", sdk, got)
+			}
+		})
+	}
+}
+
 func TestRepeatedStepOfEndedAttemptGetsNoAnswer(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_TYPESCRIPT)

@@ -480,12 +480,22 @@ func (s *durableStream) lastResult(i *invocation) *int64 {
 	return new(i.lastSent)
 }
 
+// awaitsChildrenTogether reports whether the worker's SDK returns the results of one call's child runs all at once. In Go, a
+// task can await each of them separately.
+func (s *durableStream) awaitsChildrenTogether() bool {
+	s.mu.Lock()
+	id := s.worker
+	s.mu.Unlock()
+	view := s.cfg.Backend.View()
+	return view.Has(feature.DurableHolds) && asksForEach(s.ownWorker(view, id))
+}
+
 func (s *durableStream) addChildren(i *invocation, r *compatv1.DurableTaskRequest) {
-	lastResult := s.lastResult(i)
+	lastResult, together := s.lastResult(i), s.awaitsChildrenTogether()
 	ids, ok := s.propose(i, r, "start child runs of", func(ctx context.Context) (*limpetv1.Command, error) {
 		specs, err := s.convertChildren(ctx, i, r.GetTriggerRuns().GetTriggerOpts())
 		return &limpetv1.Command{Kind: &limpetv1.Command_AddChildren{AddChildren: &limpetv1.AddChildren{
-			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Runs: specs, LastResult: lastResult,
+			TenantId: string(s.tenant), TaskRunId: string(i.task), Attempt: i.attempt, Runs: specs, LastResult: lastResult, AwaitedTogether: together,
 		}}}, err
 	})
 	if !ok {

@@ -8005,9 +8005,11 @@ type AddChildren struct {
 	// IDs. The caller must then send the command again, with another request ID.
 	Runs []*RunSpec `protobuf:"bytes,4,rep,name=runs,proto3" json:"runs,omitempty"`
 	// If it is set, the attempt has received no result of a step with a higher order.
-	LastResult    *int64 `protobuf:"varint,5,opt,name=last_result,json=lastResult,proto3,oneof" json:"last_result,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LastResult *int64 `protobuf:"varint,5,opt,name=last_result,json=lastResult,proto3,oneof" json:"last_result,omitempty"`
+	// True if the SDK continues only after the last of the runs, or after a failure. Ignored below level 7.
+	AwaitedTogether bool `protobuf:"varint,6,opt,name=awaited_together,json=awaitedTogether,proto3" json:"awaited_together,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *AddChildren) Reset() {
@@ -8073,6 +8075,13 @@ func (x *AddChildren) GetLastResult() int64 {
 		return *x.LastResult
 	}
 	return 0
+}
+
+func (x *AddChildren) GetAwaitedTogether() bool {
+	if x != nil {
+		return x.AwaitedTogether
+	}
+	return false
 }
 
 // AddMemo makes a durable task remember a value. The IDs of the result are the branch and the node of the step.
@@ -9275,14 +9284,15 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"expression\x18\a \x01(\tR\n" +
 	"expression\x12\x14\n" +
-	"\x05since\x18\b \x01(\x03R\x05since\"\xc2\x01\n" +
+	"\x05since\x18\b \x01(\x03R\x05since\"\xed\x01\n" +
 	"\vAddChildren\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12&\n" +
 	"\x04runs\x18\x04 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\x12$\n" +
 	"\vlast_result\x18\x05 \x01(\x03H\x00R\n" +
-	"lastResult\x88\x01\x01B\x0e\n" +
+	"lastResult\x88\x01\x01\x12)\n" +
+	"\x10awaited_together\x18\x06 \x01(\bR\x0fawaitedTogetherB\x0e\n" +
 	"\f_last_result\"r\n" +
 	"\aAddMemo\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +

@@ -1356,7 +1356,11 @@ export interface AddChildren {
    */
   runs: RunSpec[];
   /** If it is set, the attempt has received no result of a step with a higher order. */
-  lastResult?: string | undefined;
+  lastResult?:
+    | string
+    | undefined;
+  /** True if the SDK continues only after the last of the runs, or after a failure. Ignored below level 7. */
+  awaitedTogether: boolean;
 }
 
 /** AddMemo makes a durable task remember a value. The IDs of the result are the branch and the node of the step. */
