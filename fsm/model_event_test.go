@@ -64,7 +64,7 @@ func (m *model) applyEvent(e modelEvent, wasAccepted *bool) modelAnswer {
 		}
 	}
 	if len(starts) > 0 && (!m.hasRoomForLiveRuns(len(starts)) || !m.isWithinTenantLimits(len(starts))) {
-		if !m.isAwaited(e.key) {
+		if !m.isAwaited(e.key, e.scope) {
 			return refusedAnswer(fsm.CodeExhausted)
 		}
 		starts = nil // the event is accepted because runs wait for it, but starts no runs
@@ -113,9 +113,12 @@ func (m *model) applyEvent(e modelEvent, wasAccepted *bool) modelAnswer {
 	return acceptedAnswer(e.id)
 }
 
-// isAwaited reports whether a condition waits for an event with the key, in any scope.
-func (m *model) isAwaited(key string) (awaited bool) {
-	m.eachOpenStep(func(_ *modelTask, x *modelDurableStep) { awaited = awaited || x.event == key })
+// isAwaited reports whether a condition waits for an event with the key. Only for the waits of durable tasks, the scope must
+// match too.
+func (m *model) isAwaited(key, scope string) (awaited bool) {
+	m.eachOpenStep(func(_ *modelTask, x *modelDurableStep) {
+		awaited = awaited || x.event == key && (x.scope == "" || x.scope == scope)
+	})
 	return awaited || len(m.tasks(func(t *modelTask) bool {
 		for i := range t.conditions {
 			if t.status == state.Blocked && t.def.conditions[i].event == key && !t.conditions[i].met {
