@@ -60,10 +60,11 @@ func (m *Machine) evictAttempt(t *state.TaskRun, l *state.DurableLog, event task
 	m.evictTaskRun(s.MustTaskRun(t.ID), event, hold != nil || !mayContinue, checkAt)
 }
 
-// markUnawaitedSteps counts an eviction without a request for the steps at some positions, and returns a new copy of the log. The caller must own l.
+// markUnawaitedSteps counts an eviction without a request for the steps at some positions, and returns a new copy of the
+// log. The caller must own l.
 func (m *Machine) markUnawaitedSteps(l *state.DurableLog, nodes []int64) *state.DurableLog {
 	for _, node := range nodes {
-		if old, ok := m.st.StepAt(l, node); ok && old.Unasked < state.SurelyUnasked {
+		if old, ok := m.st.StepAt(l, node); ok && old.Unasked < state.NeverAsked {
 			x := *old
 			x.Unasked++
 			m.st.SetDurableStep(l, &x)

@@ -138,7 +138,7 @@ type DurableStep struct {
 	Node   int64 // position in the branch, from 1
 	Kind   StepKind
 	State  StepState
-	// Unasked counts the attempts that were evicted without having asked for the result, up to [SurelyUnasked].
+	// Unasked counts the attempts that were evicted without having asked for the result, up to [NeverAsked].
 	Unasked uint8
 	// Attempt is the latest attempt that has taken the step, or -1.
 	Attempt int32
@@ -172,9 +172,14 @@ type DurableStep struct {
 	Refused *StepRefusal
 }
 
-// SurelyUnasked is the value of [DurableStep.Unasked] from which the task is taken not to await the step. A single eviction
-// can have crossed the request.
-const SurelyUnasked = 2
+// Values of [DurableStep.Unasked].
+const (
+	// SurelyUnasked is the value from which the task is taken not to await the step. A single eviction can have crossed the
+	// request. Later results still wait for a moment, in case the request comes after all.
+	SurelyUnasked = 2
+	// NeverAsked is the value from which later results don't wait at all, because a short ttl can end each attempt sooner.
+	NeverAsked = 4
+)
 
 // StepRefusal contains the fields of the refusal of a step, except for its reason.
 type StepRefusal struct {

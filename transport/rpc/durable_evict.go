@@ -131,7 +131,11 @@ func (i *invocation) judgeUnasked(step *state.DurableStep, d *stepDelivery, w *s
 		return false, 0
 	case hasPassed:
 		return false, state.SurelyUnasked
-	case d.answered.IsZero(), hasSDK(w, compat.SDKS_TYPESCRIPT), time.Since(i.lastAnswered) < unawaitedDelay+i.lag.margin():
+	case d.answered.IsZero(), hasSDK(w, compat.SDKS_TYPESCRIPT):
+		return true, 0
+	case step.Unasked >= state.SurelyUnasked:
+		return true, 1
+	case time.Since(i.lastAnswered) < unawaitedDelay+i.lag.margin():
 		return true, 0
 	}
 	return step.Unasked == 0, 1

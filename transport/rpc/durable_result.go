@@ -498,7 +498,8 @@ func (i *invocation) hasPassed(step *state.DurableStep, d *stepDelivery, w *stat
 		return true
 	case len(i.frames) > 0 && !i.evicting, !d.answered.IsZero() && hasSDK(w, compat.SDKS_TYPESCRIPT):
 		return false
-	case step.Unasked >= state.SurelyUnasked && time.Since(i.lastAnswered) >= unawaitedDelay+i.lag.margin():
+	case step.Unasked >= state.NeverAsked,
+		step.Unasked >= state.SurelyUnasked && time.Since(i.lastAnswered) >= unawaitedDelay+i.lag.margin():
 		return true
 	}
 	// A worker that was blocked sends its list before it reads the answer, and its request right after that.

@@ -140,6 +140,26 @@ func TestResultPassesChildThatEvictedAttemptLeftOut(t *testing.T) {
 	})
 }
 
+// A ttl can be shorter than the time that a request may be on its way. Then no attempt stays until that time is over.
+func TestResultPassesChildAlthoughEachAttemptIsShort(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		w, child := newDurableWorker(t, compat.SDKS_PYTHON), newChild()
+		a := w.raceWithChild(child)
+		for _, stay := range []time.Duration{2 * time.Second, 2 * time.Second, time.Second / 4, time.Second / 4} {
+			time.Sleep(stay)
+			w.wantFrames()
+			w.evict(a)
+			a = w.resume(a)
+			w.askForResult(w.sleep(a, "1m"))
+			w.send(childrenFrame(a, child))
+			if got := describeFrame(w.next()); got != "children 2" {
+				t.Fatalf("the worker has received %q, want the answer to its step", got)
+			}
+		}
+		w.wantFrames("result 1")
+	})
+}
+
 // On an overloaded machine, lists from before the answer keep arriving for seconds.
 func TestResultPassesNoStepWhoseRequestIsLate(t *testing.T) {
 	for sdk, lag := range map[compat.SDKS]time.Duration{compat.SDKS_PYTHON: 5 * time.Second, compat.SDKS_TYPESCRIPT: 0} {
