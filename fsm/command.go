@@ -226,6 +226,9 @@ func FeatureOf(c Command) feature.Feature {
 	if c.GetAttachSession().GetSteps() || c.GetDetachSession().GetSteps() {
 		return feature.StepStreams
 	}
+	if c.GetSetWorkerMode().GetUnlessDraining() {
+		return feature.PauseUnlessDraining
+	}
 	return TraitsOf(c).Needs
 }
 

@@ -6,6 +6,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -24,6 +25,9 @@ func (m *Machine) setWorkerMode(c *limpetv1.SetWorkerMode) (Result, *Refusal) {
 	}
 	if refusal := CheckProcess(w, newCaller(c)); refusal != nil && (c.GetByWorker() || refusal.Code == CodeFenced) {
 		return Result{}, refusal
+	}
+	if c.GetUnlessDraining() && w.Mode == state.ModeDraining && m.st.Has(feature.PauseUnlessDraining) {
+		return Result{IDs: []string{string(w.ID)}, Ignored: true}, nil
 	}
 	if c.GetByWorker() && !w.OwnMode && mode < w.Mode {
 		return Result{}, refuse(CodeConflict, "mode", mode.String(), cause.OperatorSetMode, w.Mode.String())

@@ -160,6 +160,8 @@ var (
 	LossesSinceProgress = Feature{7, "lost workers since the latest step"}
 	// StepStreams makes the state record whether a worker's stream for the steps of durable tasks is open.
 	StepStreams = Feature{7, "records of the streams of steps"}
+	// PauseUnlessDraining lets a request for a pause leave a drain as it is.
+	PauseUnlessDraining = Feature{7, "pauses that keep a drain"}
 	// Mailboxes makes waits with a lookback window receive each event once per task, the oldest first.
 	Mailboxes = Feature{7, "each event once for waits that look back"}
 	// ScopedEventRoom gives events with a scope their own limit in bytes, and records which of them were dropped.

@@ -3,17 +3,20 @@ package rest_test
 import (
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/uuid"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -97,6 +100,52 @@ func TestPauseAndResumeWorker(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestPauseKeepsDrainThatTheNodeHasNotSeen(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		id := b.node.Client(t).Register(t, workerRequest("w", "w:w"))
+		b.token = b.node.Token(t, auth.RoleAdmin)
+		b.node.Lag()
+		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
+			TenantId: string(b.cluster.Tenant), WorkerId: string(id), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING,
+		}}})
+		b.read(http.MethodPatch, "/api/v1/workers/"+string(id), `{"isPaused":true}`, new(row))
+		if w, _ := b.cluster.View().Worker(id); w.Mode != state.ModeDraining {
+			t.Errorf("the worker is %s, want draining", w.Mode)
+		}
+	})
+}
+
+// In a development cluster, workers have an admin token. The agent adds the incarnation of its program to each request.
+func TestOwnPauseEndsWithProcessDespiteAdminToken(t *testing.T) {
+	for sender, want := range map[string]state.Mode{"first": state.ModeActive, "other": state.ModePaused, "": state.ModePaused} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b := newTestCluster(t)
+			register := func(incarnation string) string {
+				r := workerRequest("w", "w:w")
+				r.Labels = map[string]*compat.WorkerLabels{limpetv1.LabelIdentity: {StrValue: new("place")}}
+				res, err := b.node.Client(t).Dispatcher.Register(metadata.AppendToOutgoingContext(t.Context(), limpetv1.HeaderIncarnation, incarnation), r)
+				if err != nil {
+					t.Fatal(err)
+				}
+				return res.GetWorkerId()
+			}
+			id := register("first")
+			b.token = b.node.Token(t, auth.RoleAdmin)
+			pause := httptest.NewRequestWithContext(t.Context(), http.MethodPatch, "/api/v1/workers/"+id, strings.NewReader(`{"isPaused":true}`))
+			pause.Header.Set(limpetv1.HeaderIncarnation, sender)
+			if w := b.serve(pause); w.Code != http.StatusOK {
+				t.Fatalf("the pause gets %d %s, want 200", w.Code, w.Body)
+			}
+			b.cluster.LoseLease(t, state.WorkerID(id), "its process has ended")
+			register("second")
+			if w, _ := b.cluster.View().Worker(state.WorkerID(id)); w.Mode != want {
+				t.Errorf("after a pause by %q, the next process is %s, want %s", sender, w.Mode, want)
+			}
+		})
+	}
 }
 
 func TestWorkerCannotEndDrain(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/request"
@@ -106,8 +107,10 @@ func (s *server) patchWorker(r *http.Request, tenant state.TenantID) (any, error
 		return nil, err
 	}
 	actor := operatorName(r)
-	own := actor == "" // own is true if the worker itself makes the call, and not an operator
 	by := request.CallerWithIncarnation(r.Context(), r.Header.Get(limpetv1.HeaderIncarnation))
+	// own is true if the worker itself makes the call, and not an operator. A worker can have an operator's token, but the
+	// pause with which it stops must still end with its process.
+	own := actor == "" || *patch.Paused && by.Incarnation != "" && w.IsSameProcess(by)
 	if !own {
 		by = state.Caller{} // accept an operator's call without the right incarnation: the Limpet agent adds its own one to all requests that it forwards
 	}
@@ -129,6 +132,8 @@ func (s *server) patchWorker(r *http.Request, tenant state.TenantID) (any, error
 		SetWorkerMode: &limpetv1.SetWorkerMode{
 			TenantId: string(tenant), WorkerId: string(w.ID), Mode: mode, Actor: actor, ByWorker: own,
 			Token: by.Token, Incarnation: by.Incarnation,
+			// This node may not know of a drain yet.
+			UnlessDraining: *patch.Paused && s.Backend.View().Has(feature.PauseUnlessDraining),
 		},
 	}}); err != nil {
 		return nil, err

@@ -5190,9 +5190,11 @@ type SetWorkerMode struct {
 	// Incarnation of the calling process; empty if it has not sent one.
 	Incarnation string `protobuf:"bytes,8,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	// ID of the caller's token.
-	Token         string `protobuf:"bytes,9,opt,name=token,proto3" json:"token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Token string `protobuf:"bytes,9,opt,name=token,proto3" json:"token,omitempty"`
+	// If this is true, the command doesn't change a worker that is draining. It needs level 7.
+	UnlessDraining bool `protobuf:"varint,10,opt,name=unless_draining,json=unlessDraining,proto3" json:"unless_draining,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SetWorkerMode) Reset() {
@@ -5286,6 +5288,13 @@ func (x *SetWorkerMode) GetToken() string {
 		return x.Token
 	}
 	return ""
+}
+
+func (x *SetWorkerMode) GetUnlessDraining() bool {
+	if x != nil {
+		return x.UnlessDraining
+	}
+	return false
 }
 
 // ReportExit reports that the process of a worker has ended. The program that started the process sends it, so that the
@@ -9047,7 +9056,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12(\n" +
 	"\x06labels\x18\x03 \x03(\v2\x10.limpet.v1.LabelR\x06labels\x12 \n" +
 	"\vincarnation\x18\x04 \x01(\tR\vincarnation\x12\x14\n" +
-	"\x05token\x18\x05 \x01(\tR\x05token\"\x93\x02\n" +
+	"\x05token\x18\x05 \x01(\tR\x05token\"\xbc\x02\n" +
 	"\rSetWorkerMode\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12)\n" +
@@ -9057,7 +9066,9 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x1b\n" +
 	"\tby_worker\x18\a \x01(\bR\bbyWorker\x12 \n" +
 	"\vincarnation\x18\b \x01(\tR\vincarnation\x12\x14\n" +
-	"\x05token\x18\t \x01(\tR\x05token\"\x80\x01\n" +
+	"\x05token\x18\t \x01(\tR\x05token\x12'\n" +
+	"\x0funless_draining\x18\n" +
+	" \x01(\bR\x0eunlessDraining\"\x80\x01\n" +
 	"\n" +
 	"ReportExit\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +

@@ -898,6 +898,8 @@ export interface SetWorkerMode {
   incarnation: string;
   /** ID of the caller's token. */
   token: string;
+  /** If this is true, the command doesn't change a worker that is draining. It needs level 7. */
+  unlessDraining: boolean;
 }
 
 /**
