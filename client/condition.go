@@ -79,7 +79,7 @@ func WithExpression(expression string) EventOption {
 // WithLookBack also accepts an event that was pushed at most d before the wait began. It needs [WithScope].
 //
 // A task receives each of these events once, the oldest first. Its later waits for the same key and scope look back at least
-// as far. The cluster keeps the newest 64 MiB of events with a scope.
+// as far. The cluster keeps events within a limit in bytes.
 func WithLookBack(d time.Duration) EventOption {
 	return eventOption(func(e *compatv1.UserEventMatchCondition) { e.ConsiderEventsSince = timestamppb.New(time.Now().Add(-d)) })
 }

@@ -242,8 +242,8 @@ func (v View) dropMarks(t TenantID) []DropMark {
 	return nil
 }
 
-// DroppedEvents returns two marks: that of the newest dropped event that had the key and the scope, and that of the newest
-// one that may have had them. The sequence number of a mark is 0 if there is no such event.
+// DroppedEvents returns marks for the newest dropped events. The event of exact had the key and the scope, and the event of
+// possible may have had them. The sequence number of a mark is 0 if there is no such event.
 func (v View) DroppedEvents(t TenantID, key, scope string) (exact, possible DropMark) {
 	for _, x := range v.dropMarks(t) {
 		switch {

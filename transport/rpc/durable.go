@@ -48,7 +48,7 @@ const isolationPatience = 15 * time.Second
 //	processFrames   one per attempt   processes the queued frames, and ends when there are none (durable_step.go)
 //	run             one               sends results when a run changes, and checks all tasks every second
 //
-// Short goroutines end attempts and record the stream, so that these three don't wait for the leader.
+// Further goroutines run only to end an attempt or to record the stream, so that run doesn't wait for the leader.
 //
 // A step passes through these stages:
 //
