@@ -128,6 +128,8 @@ func TestNewNodeCatchesUpOverSlowNetwork(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := &slowNetwork{bytesPerSecond: c.rate, listeners: map[string]chan net.Conn{}}
+				// Virtual time stops when this function returns, so the network must first finish its last write.
+				defer time.Sleep(time.Second)
 				store := raft.NewInmemStore()
 				first := raft.Configuration{Servers: []raft.Server{{ID: "node-1", Address: "node-1:1"}}}
 				logs, data := []*raft.Log{{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(first)}}, make([]byte, c.size)
