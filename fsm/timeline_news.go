@@ -8,7 +8,8 @@ import (
 // NewsKind is the kind of change that [News] reports.
 type NewsKind uint8
 
-// These are the kinds of changes to leases and pins.
+// These are the kinds of changes to leases, pins and sticky keys. Timelines leave out the last two kinds,
+// which are for metrics.
 const (
 	// LeaseLive means that the worker has opened a stream. Before, it had none, or its stream was interrupted.
 	LeaseLive NewsKind = iota + 1
@@ -21,6 +22,10 @@ const (
 	PinMoved
 	// PinReleased means that the run is no longer pinned to a worker. Its next assignment pins it again.
 	PinReleased
+	// KeyTaskAssigned means that a task run with a sticky key was assigned to the worker.
+	KeyTaskAssigned
+	// KeyFreed means that a sticky key has left the worker.
+	KeyFreed
 )
 
 // News describes a change to a lease or a pin, which nodes show in their timeline. It isn't part of the state, and no
@@ -42,6 +47,12 @@ type News struct {
 	Run      state.RunID
 	From     state.WorkerID
 	FromName string
+	// Key is the sticky key that the news is about, or empty. KeyState is for KeyTaskAssigned, and KeyEnd for KeyFreed.
+	// FreeFailed is true if the worker asked for a free run, which then could not start or did not complete.
+	Key        state.KeyID
+	KeyState   state.KeyState
+	KeyEnd     state.KeyEnd
+	FreeFailed bool
 }
 
 func (m *Machine) addLeaseNews(kind NewsKind, w *state.Worker) {

@@ -155,6 +155,8 @@ const (
 	FilterBroken
 	// Dropped means that the workflow is paused and that its schedules start no runs during a pause.
 	Dropped
+	// NoStickyKey means that the run would have no valid sticky key.
+	NoStickyKey
 )
 
 // Intended reports whether the result is what the workflow's author intended: a run, or no run because of a filter or a
@@ -165,6 +167,7 @@ func (c Start) Intended() bool {
 
 var startCauseNames = [...]string{ //nolint:gochecknoglobals // a table that is never changed
 	"NONE", "STARTED", "UNSERVED", "FILTERED", "WITHHELD", "KEY_TAKEN", "NO_KEY", "NO_SCOPE", "OTHER_SCOPE", "NO_MATCH", "FILTER_BROKEN", "DROPPED",
+	"NO_STICKY_KEY",
 }
 
 // String returns the name in capitals, such as "STARTED".

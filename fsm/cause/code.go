@@ -355,6 +355,36 @@ const (
 	MethodIsNone Code = "IDEMPOTENCY_METHOD_UNKNOWN"
 )
 
+// Reasons why a task run with a sticky key waits.
+const (
+	KeyClosing    Code = "KEY_CLOSING"
+	KeyWorkerAway Code = "KEY_WORKER_AWAY"
+	KeyLineFull   Code = "BEHIND_IN_QUEUE/KEY"
+	WorkersAtMax  Code = "NO_ROOM_FOR_KEY"
+	WorkerAtMax   Code = "NO_ROOM_FOR_KEY/WORKER"
+)
+
+// Codes for calls that are refused because of a sticky key.
+const (
+	StickyKeyBroken       Code = "STICKY_KEY_FAILED"
+	StickyKeyEmpty        Code = "MUST_NOT_BE_EMPTY/STICKY_KEY"
+	StickyKeyTooLong      Code = "TOO_LARGE/STICKY_KEY"
+	StickyKeyNotText      Code = "STICKY_KEY_NOT_TEXT"
+	StickyKeyUnbound      Code = "STICKY_KEY_UNKNOWN"
+	StickyKeyInUse        Code = "STICKY_KEY_IN_USE"
+	StickyKeyInCode       Code = "STICKY_KEY_IS_DECLARED"
+	StickyKeyOfBatch      Code = "STICKY_KEY_OF_BATCH"
+	StickyKeyDecides      Code = "STICKY_KEY_DECIDES"
+	KeySpaceInvalid       Code = "KEY_SPACE_INVALID"
+	KeyOptionUnknown      Code = "KEY_OPTION_UNKNOWN"
+	KeyMaxOutOfRange      Code = "KEY_OPTION_OUT_OF_RANGE/MAX"
+	KeyTimeOutOfRange     Code = "KEY_OPTION_OUT_OF_RANGE/TIME"
+	DrainKeysUnknown      Code = "DRAIN_KEYS_UNKNOWN"
+	FreeRunNotRepeated    Code = "FREE_RUN_NOT_REPEATED"
+	NoRoomForStickyKeys   Code = "NO_ROOM/STICKY_KEYS"
+	TenantStickyKeysLimit Code = "TENANT_LIMIT/STICKY_KEYS"
+)
+
 // Codes for problems with event filters.
 const (
 	FilterScopeMissing Code = "MUST_NOT_BE_EMPTY/FILTER_SCOPE"

@@ -48,6 +48,7 @@ var gatedOptions = []gatedOption{ //nolint:gochecknoglobals // a table that is n
 	{"batch tasks", feature.BatchTasks, nil, func(t *limpetv1.TaskDefinition) bool { return t.GetBatch() != nil }},
 	{"a batch task for failures", feature.Unsupported, func(d *limpetv1.WorkflowDefinition) bool { return d.GetOnFailure().GetBatch() != nil }, nil},
 	{"durable tasks", feature.DurableTasks, nil, (*limpetv1.TaskDefinition).GetDurable},
+	{StickyKeysOption, feature.StickyKeys, func(d *limpetv1.WorkflowDefinition) bool { return d.GetStickyKey() != nil }, nil},
 }
 
 // hasUnsupportedStrategy reports whether a concurrency limit has a strategy that Limpet does not support.

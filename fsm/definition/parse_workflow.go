@@ -30,6 +30,8 @@ type Spec struct {
 	CronInput []byte
 	// Idempotency is nil if the workflow has no idempotency keys.
 	Idempotency *Idempotency
+	// KeySpace and KeyExpression give runs their sticky key. They are empty if the code of the workflow declares none.
+	KeySpace, KeyExpression string
 	// GatedFeatures lists the features of the definition that clusters support only from a certain level of their rules
 	// on. [GatedFeature] returns the feature for a name.
 	GatedFeatures []string
@@ -50,6 +52,7 @@ func (s *Spec) Read(d *limpetv1.WorkflowDefinition) *refusal.Refusal {
 	if s.CronInput = nil; d.GetCronInput() != "" {
 		s.CronInput = []byte(d.GetCronInput())
 	}
+	s.KeySpace, s.KeyExpression = d.GetStickyKey().GetSpace(), d.GetStickyKey().GetExpression()
 	s.Idempotency = nil
 	if x := d.GetIdempotency(); x != nil {
 		s.Idempotency = &Idempotency{Expression: x.GetExpression(), TTL: time.Duration(x.GetTtl()), WhileLive: x.GetMethod() == IdempotencyStatus}

@@ -166,6 +166,10 @@ var (
 	Mailboxes = Feature{7, "each event once for waits that look back"}
 	// ScopedEventRoom gives events with a scope their own limit in bytes, and records which of them were dropped.
 	ScopedEventRoom = Feature{7, "separate room for events with a scope"}
+	// StickyKeys send all runs with the same key to the worker that has its state.
+	StickyKeys = Feature{7, "sticky keys"}
+	// WorkerVersions gives a run for a chosen worker the newest version of its workflow that this worker can run.
+	WorkerVersions = Feature{7, "earlier versions for chosen workers"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

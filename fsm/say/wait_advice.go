@@ -90,6 +90,19 @@ func abandonWorkerCommand(reason string) command {
 
 // guides has an entry for every reason for which a task run, a worker or a node may wait.
 var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is never changed
+	cause.KeyClosing: {
+		Wait, "its key {1q} is leaving {2} ({4})", "the started runs of the key have ended, and the worker has freed it", diagnosticCommand("limpet key get {1}"),
+		"The sticky key of the run is leaving its worker, for example because of a drain. No other worker gets it before its started runs and its free run have ended, so that the state is saved first.",
+	},
+	cause.KeyWorkerAway: {
+		Blocked, "its key {1q} stays with {2}, whose program is restarting", "the worker is back", diagnosticCommand(getPinnedWorkerCommand),
+		"An agent with `--state disk` restarts the program that has the state of the key. If the worker doesn't return, `limpet key release` lets the key go to another worker.",
+	},
+	cause.KeyLineFull: {Wait, "{2} older runs of its key {1q} have not started", "one of them starts or ends", diagnosticCommand("limpet key get {1}"), ""},
+	cause.WorkersAtMax: {
+		Wait, "{2 suitable worker has|suitable workers have} no room for another key of the space {1q}", "one of their keys is idle and has been freed", diagnosticCommand("limpet key list"),
+		"Each suitable worker has as many sticky keys as `max` in its label allows. The key that has been idle longest is freed, but never a key with unfinished runs. Add workers, or raise `max`.",
+	},
 	cause.ParentsPending: {
 		Wait, "{1 parent task is|parent tasks are} unfinished", "all parents have finished", diagnosticCommand(getRunCommand),
 		"The task runs after its parent tasks. If a parent takes too long, run `limpet explain` for the parent.",

@@ -5,10 +5,10 @@ import (
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
-// IsAssignable reports whether the scheduler looks for a worker for a queued task run. It doesn't while a limit or a
-// pause holds the task run back. In a batch, it looks only for a worker for the leader, which the others follow.
+// IsAssignable reports whether the scheduler looks for a worker for a queued task run. It doesn't while a limit, a key or
+// a pause holds the task run back. In a batch, it looks only for a worker for the leader, which the others follow.
 func (t *TaskRun) IsAssignable() bool {
-	return !t.HeldByLimit && !t.Paused && (t.Batch == nil || t.Batch.Leads)
+	return !t.HeldByLimit && !t.Paused && !t.HeldByKey && (t.Batch == nil || t.Batch.Leads)
 }
 
 // BatchQueueOf returns the queue in which a task run waits for a batch.

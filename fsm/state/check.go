@@ -179,6 +179,7 @@ func (c *checker) checkTenants() {
 	c.checkTokens(used)
 	c.checkSchedules(used)
 	c.checkKeyHolds(used)
+	c.checkBindings(used)
 	c.checkFilters(used)
 	c.checkRateLimits(used)
 	c.checkEvents(used)

@@ -6,7 +6,7 @@ import "github.com/limpet-dev/limpet/fsm/definition"
 // if there is none. Only HARD runs have one, because in other runs a task may still use the state on a worker after
 // another task has moved the pin. Cleanup runs have none.
 func (v View) CleanupOf(r *Run) string {
-	if version, ok := v.Version(r.Version); !ok || version.Sticky != definition.StrategyHard || r.Cleanup {
+	if v.StrategyOf(r) != definition.StrategyHard || r.Cleanup {
 		return ""
 	}
 	w, ok := tablesOf(v).workflows.Get(r.Workflow)

@@ -83,6 +83,7 @@ func (v View) checkHolder(t *TaskRun, say func(invariant, format string, args ..
 	if p, ok := tablesOf(v).pins.Get(t.Run); ok && p.Strategy == definition.StrategyHard && p.Worker != t.Worker {
 		say("I2", "task run %s of a run pinned HARD to %s is held by %s", t.ID, p.Worker, t.Worker)
 	}
+	v.checkKeyHolder(t, say)
 	if w.Tenant != t.Tenant {
 		say("I13", "task run %s of tenant %s is with worker %s of tenant %s", t.ID, t.Tenant, w.ID, w.Tenant)
 	}

@@ -63,9 +63,9 @@ func (v View) PauseOf(t *TaskRun) *Pause {
 	return nil
 }
 
-// WantsWorker reports whether the task run is queued and its workflow isn't paused. It may still have to wait for a
-// limit before it can get a worker.
-func (t *TaskRun) WantsWorker() bool { return t.Status == Queued && !t.Paused }
+// WantsWorker reports whether the task run is queued, and neither a pause nor its key holds it back. It may still have to
+// wait for a limit before it can get a worker.
+func (t *TaskRun) WantsWorker() bool { return t.Status == Queued && !t.Paused && !t.HeldByKey }
 
 // FailsIn returns the time until a queued task run exceeds its schedule timeout, or 0 if it has none.
 func (t *TaskRun) FailsIn(now Instant) time.Duration {

@@ -21,6 +21,8 @@ const (
 	PinAgain
 	// PinOperator means that an operator moved the run to the worker.
 	PinOperator
+	// PinKey means that the worker has the sticky key of the run.
+	PinKey
 )
 
 // String returns a short description of the cause.
@@ -36,6 +38,8 @@ func (p PinCause) String() string {
 		return "pinned anew"
 	case PinOperator:
 		return "moved by an operator"
+	case PinKey:
+		return "sticky key"
 	}
 	return "none"
 }

@@ -196,17 +196,19 @@ func (v View) queuePositionOf(t *TaskRun) queuePosition {
 }
 
 // classOf returns the class of a task run. Task runs of the same class have the same requirements for a worker: they
-// execute the same task of the same version, with the same labels from the trigger. A HARD run whose pin was cleared
+// execute the same task of the same version, with the same labels from the trigger and the same space of
+// sticky keys. A HARD run whose pin was cleared
 // gets a class of its own. Such a run may have fewer unfinished tasks than a new run. So a worker may exist for it,
 // even if no worker can run all tasks of a new run.
 func (v View) classOf(t *TaskRun) string {
 	class := v.Task(t).Class
 	if r, ok := v.Run(t.Run); ok {
 		class += r.class
-		if r.Unpinned > 0 && len(r.Tasks) > 1 {
-			if version, ok := v.Version(t.Version); ok && version.Sticky == definition.StrategyHard {
-				class += "/" + string(r.ID)
-			}
+		if r.Sticky != nil {
+			class += "/" + r.Sticky.Strategy.String() + "/" + r.Sticky.ID.Space()
+		}
+		if r.Unpinned > 0 && len(r.Tasks) > 1 && v.StrategyOf(r) == definition.StrategyHard {
+			class += "/" + string(r.ID)
 		}
 	}
 	return class

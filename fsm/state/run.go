@@ -118,6 +118,8 @@ type Run struct {
 	// ReleasedFrom is the worker that may have state of the run although the pin was removed. It is empty after the
 	// next assignment.
 	ReleasedFrom WorkerID
+	// Sticky is nil unless the run has a sticky key, or frees one.
+	Sticky *RunKey
 
 	class string // derived from Labels by classOfLabels; empty without labels
 }
@@ -125,6 +127,9 @@ type Run struct {
 // runPayloadBytes returns the total size of the run's fields of variable length, in bytes.
 func (r *Run) runPayloadBytes() int {
 	n := len(r.Input) + len(r.Metadata) + len(r.ChildKey) + len(r.EventKey) + len(r.Key) + len(r.FilterPayload)
+	if r.Sticky != nil {
+		n += len(r.Sticky.ID)
+	}
 	for i := range r.Labels {
 		n += len(r.Labels[i].Label.Key) + len(r.Labels[i].Label.Text)
 	}
@@ -168,6 +173,7 @@ func (r *Run) Fields(c *codec.Codec) {
 	codec.Flag(c, 70, &r.Cleanup)
 	codec.Str(c, 71, &r.CleanupRun)
 	codec.Name(c, 72, &r.ReleasedFrom)
+	codec.Opt(c, 80, &r.Sticky)
 }
 
 // RequirementsKey returns two texts that are equal for runs with the same requirements. A worker that can run all
@@ -206,6 +212,9 @@ func (s *State) SetRun(r *Run) {
 		s.changeRunCount(r.Version, 1)
 		tablesOf(s.View).payloadBytes += r.runPayloadBytes()
 		s.countNewRun(r)
+	}
+	if r.Sticky != nil {
+		s.reindexKeyRun(old, r)
 	}
 	if over := r.Status.Final(); over != (had && old.Status.Final()) {
 		if over {

@@ -54,6 +54,7 @@ const (
 	kindDeliveries
 	kindDurableLog
 	kindDurableStep
+	kindBinding
 )
 
 type snapshotHeader struct {
@@ -65,6 +66,7 @@ type snapshotHeader struct {
 	Level     int64 // 0 if it was never raised
 	Era       int64 // see [View.Era]; 0 for the first era
 	Former    []string
+	LastFence int64
 }
 
 // Fields implements codec.Object.
@@ -77,6 +79,7 @@ func (h *snapshotHeader) Fields(c *codec.Codec) {
 	codec.Num(c, 6, &h.Level)
 	codec.Num(c, 7, &h.Era)
 	codec.Strs(c, 8, &h.Former)
+	codec.Num(c, 9, &h.LastFence)
 }
 
 type childRecord struct {
@@ -92,7 +95,7 @@ func (x *childRecord) Fields(c *codec.Codec) {
 
 // visitRecords visits all objects of the state in the order of a snapshot.
 func (v View) visitRecords(visit recordVisitor) error {
-	if err := visit(kindHeader, &snapshotHeader{snapshotFormat(tablesOf(v).level), tablesOf(v).seq, tablesOf(v).stamp.Instant, tablesOf(v).stamp.Wall, tablesOf(v).clusterID, int64(tablesOf(v).level), tablesOf(v).era, tablesOf(v).formerIDs}); err != nil {
+	if err := visit(kindHeader, &snapshotHeader{snapshotFormat(tablesOf(v).level), tablesOf(v).seq, tablesOf(v).stamp.Instant, tablesOf(v).stamp.Wall, tablesOf(v).clusterID, int64(tablesOf(v).level), tablesOf(v).era, tablesOf(v).formerIDs, tablesOf(v).lastFence}); err != nil {
 		return err
 	}
 	if err := visit(kindSettings, &tablesOf(v).settings); err != nil {

@@ -92,6 +92,7 @@ func (in *snapshotLoader) loadHeader(body []byte) error {
 		in.codec.Move(int64(later))
 	}
 	tablesOf(in.s.View).level, tablesOf(in.s.View).era, tablesOf(in.s.View).formerIDs = int(h.Level), h.Era, h.Former
+	tablesOf(in.s.View).lastFence = h.LastFence
 	tablesOf(in.s.View).seq, tablesOf(in.s.View).stamp, tablesOf(in.s.View).clusterID = max(h.Seq, in.seq), Stamp{Instant: h.Instant, Wall: h.Wall}, h.ClusterID
 	return nil
 }
@@ -113,6 +114,7 @@ func (s *State) rebuild() {
 		return true
 	})
 	tablesOf(s.View).payloadBytes += s.childKeyBytes()
+	s.rebuildBindings()
 	s.rebuildRuns()
 	tablesOf(s.View).storedResults.Scan(func(id string, r *StoredResult) bool {
 		tablesOf(s.View).storedResultsByAge.Load(r.Seq, id)
@@ -212,6 +214,9 @@ func (s *State) rebuildRuns() {
 		tablesOf(s.View).payloadBytes += r.runPayloadBytes()
 		s.countNewRun(r)
 		r.class = classOfLabels(r.Labels)
+		if r.Sticky != nil {
+			s.reindexKeyRun(nil, r)
+		}
 		if r.Status.Final() {
 			tablesOf(s.View).finishedRuns.Set(timedObjectKey{r.FinishedAt, string(id)})
 			s.addLiveUsage(r.Tenant, -1, -r.runPayloadBytes())

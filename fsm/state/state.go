@@ -16,6 +16,7 @@ type tables struct {
 	clusterID    string
 	era          int64    // see [View.Era]; 0 for the first era
 	formerIDs    []string // IDs of the cluster before it was recovered
+	lastFence    int64    // the highest fence that a sticky key has had
 	settings     settings.Settings
 	level        int           // level of the cluster's rules; 0 if it was never raised
 	unsharedMark *unsharedMark // marks the objects that no copy of the state shares; nil if there are none
@@ -46,6 +47,12 @@ type tables struct {
 
 	durableLogs  table.Map[TaskRunID, *DurableLog]
 	durableSteps table.Map[string, *DurableStep]
+
+	bindings          table.Map[KeyID, *Binding]
+	bindingsOfWorkers table.Index[*Binding]    // see lessOnWorker
+	bindingCounts     table.Map[string, int]   // by the ID of a worker or a tenant, and by space
+	runsOfKeys        table.Index[keyRunEntry] // unfinished runs with a sticky key
+	stickyKeys        int                      // number of keys that are bound or have unfinished runs
 
 	workflowsByName      table.Map[string, WorkflowID]
 	workflowsBySpelling  table.Map[string, WorkflowID] // workflows that are only found by the exact spelling, because another name differs only in case

@@ -62,6 +62,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	objectTableInfo(kindDeliveries, func(t *tables) *table.Map[string, *Deliveries] { return &t.deliveries }, (*Deliveries).tableKey),
 	objectTableInfo(kindDurableLog, func(t *tables) *table.Map[TaskRunID, *DurableLog] { return &t.durableLogs }, func(l *DurableLog) TaskRunID { return l.Task }),
 	objectTableInfo(kindDurableStep, func(t *tables) *table.Map[string, *DurableStep] { return &t.durableSteps }, (*DurableStep).key),
+	objectTableInfo(kindBinding, func(t *tables) *table.Map[KeyID, *Binding] { return &t.bindings }, func(b *Binding) KeyID { return b.ID }),
 
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsByName }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsBySpelling }),
@@ -120,6 +121,9 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[receiptKey] { return &t.receipts }, lessReceipt),
 	setTableInfo(func(t *tables) *table.Index[childRunKey] { return &t.childRuns }, lessChildRun),
 	setTableInfo(func(t *tables) *table.Index[pausedKey] { return &t.pausedTasks }, lessPaused),
+	setTableInfo(func(t *tables) *table.Index[*Binding] { return &t.bindingsOfWorkers }, lessOnWorker),
+	setTableInfo(func(t *tables) *table.Index[keyRunEntry] { return &t.runsOfKeys }, lessKeyRun),
+	mapTableInfo(func(t *tables) *table.Map[string, int] { return &t.bindingCounts }),
 	{make: func(*tables) {}, clone: func(from, to *tables) { to.batches = from.batches.Clone() }},
 }
 

@@ -31,6 +31,10 @@ type TaskRun struct {
 	HeldByLimit bool
 	// Paused is true if the task run is queued but must not be assigned, because its workflow is paused.
 	Paused bool
+	// HeldByKey is true if the task run is queued but must not be assigned, because its run has the stage [KeyHeld].
+	HeldByKey bool
+	// KeyState tells the latest attempt whether its worker has the state of the sticky key. It is 0 without a key.
+	KeyState KeyState
 	// Cause is the reason why the task run has failed, or was cancelled or skipped.
 	Cause cause.End
 	// Attempt is the number of the current or next attempt, from 0. SDKs call it retry_count. Reports with an earlier
@@ -46,6 +50,7 @@ type TaskRun struct {
 	// Worker and Epoch identify the worker that holds the task run, or the last worker that held it.
 	Worker WorkerID
 	Epoch  int64
+	Fence  int64  // the fence of the sticky key for the latest attempt, or 0
 	Reason string // the scheduler's reason for choosing the worker
 
 	// QueueSeq is the position of the run in the list of runs. It determines the order of queues.
@@ -145,6 +150,9 @@ func (t *TaskRun) Fields(c *codec.Codec) {
 	codec.Opt(c, 34, &t.Batch)
 	codec.Flag(c, 35, &t.Paused)
 	codec.Num(c, 36, &t.Timeout)
+	codec.Flag(c, 37, &t.HeldByKey)
+	codec.Num(c, 38, &t.KeyState)
+	codec.Num(c, 39, &t.Fence)
 }
 
 // Task returns the definition of the task that a task run executes.

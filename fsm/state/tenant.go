@@ -42,6 +42,8 @@ type TenantLimits struct {
 	LiveBytes int64
 	// NewRuns is the maximum number of runs that start per second.
 	NewRuns int64
+	// StickyKeys is the maximum number of sticky keys that are bound or have unfinished runs.
+	StickyKeys int64
 }
 
 // Fields implements codec.Object.
@@ -59,6 +61,7 @@ func (t *Tenant) Fields(c *codec.Codec) {
 	codec.Str(c, 11, &t.SweptWorker)
 	codec.Opt(c, 12, &t.Webhooks)
 	codec.Opt(c, 13, &t.EventDrops)
+	codec.Num(c, 14, &t.Limits.StickyKeys)
 }
 
 // First reports whether the tenant was created with the cluster.
@@ -177,6 +180,8 @@ type Usage struct {
 	Rates int
 	// Events counts stored events.
 	Events, EventBytes int
+	// StickyKeys counts the sticky keys that are bound or have unfinished runs.
+	StickyKeys int
 }
 
 // plus returns a Usage in which each field is the sum of this field in u and more.
@@ -188,7 +193,7 @@ func (u Usage) plus(more Usage) Usage {
 		u.Schedules + more.Schedules, u.ScheduleBytes + more.ScheduleBytes, u.Fired + more.Fired,
 		u.Keys + more.Keys, u.KeyBytes + more.KeyBytes,
 		u.Filters + more.Filters, u.FilterBytes + more.FilterBytes, u.Rates + more.Rates,
-		u.Events + more.Events, u.EventBytes + more.EventBytes,
+		u.Events + more.Events, u.EventBytes + more.EventBytes, u.StickyKeys + more.StickyKeys,
 	}
 }
 

@@ -14,6 +14,8 @@ const (
 	RateTimer
 	// StepTimer is the end of a sleep in a step of a durable task.
 	StepTimer
+	// BindingTimer is the time at which a sticky key has been idle or bound for too long, or needs another look.
+	BindingTimer
 	// WorkflowTimer is the next step in moving task runs out of their queues because their workflow is paused, or back
 	// after the pause.
 	WorkflowTimer

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
@@ -91,6 +92,10 @@ type Worker struct {
 	DrainBy Instant
 	// Drained is true if the drain has ended, because nothing was left or because DrainBy has passed.
 	Drained bool
+	// DrainKeys is what the drain does with the sticky keys of the worker.
+	DrainKeys limpetv1.DrainKeys
+	// Process counts how often a new process has continued as this worker. It stays 0 below level 7.
+	Process int32
 	// OwnMode is true if the worker's process set the mode itself. Such a mode ends with the process.
 	OwnMode bool
 	// Paused is true if an operator had paused the worker before its process set the mode. When that mode ends, the
@@ -162,12 +167,14 @@ func (w *Worker) Fields(c *codec.Codec) {
 	codec.Flag(c, 32, &w.Steps.Closed)
 	codec.Num(c, 33, &w.Steps.ClosedAt)
 	codec.Num(c, 34, &w.Steps.EvictAt)
+	codec.Num(c, 35, &w.DrainKeys)
+	codec.Num(c, 36, &w.Process)
 }
 
 // EndOwnMode ends a mode that the worker's process has set itself, or a drain that is over. If an operator had paused
 // the worker before its process set the mode, the worker is paused again.
 func (w *Worker) EndOwnMode() {
-	w.Mode, w.DrainBy, w.Drained, w.OwnMode = ModeActive, 0, false, false
+	w.Mode, w.DrainBy, w.Drained, w.OwnMode, w.DrainKeys = ModeActive, 0, false, false, 0
 	if w.Paused {
 		w.Mode, w.Paused = ModePaused, false
 	}

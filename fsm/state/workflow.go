@@ -37,6 +37,8 @@ type Workflow struct {
 	// Cleanup is the name of the workflow that frees the state of ended runs, or empty. An operator sets it, or the
 	// worker that registers the workflow.
 	Cleanup string
+	// Key contains the settings of an operator for sticky keys. [Workflow.KeyRule] combines them with the code.
+	Key KeyRule
 }
 
 // Fields implements codec.Object.
@@ -56,6 +58,7 @@ func (w *Workflow) Fields(c *codec.Codec) {
 	codec.Num(c, 13, &w.SweepAt)
 	codec.Flag(c, 14, &w.Retired)
 	codec.Str(c, 15, &w.Cleanup)
+	codec.Sub(c, 16, &w.Key)
 }
 
 // workflowNameKey returns the key under which a workflow is found by its name, ignoring case.

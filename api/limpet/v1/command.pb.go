@@ -681,6 +681,59 @@ func (WorkerMode) EnumDescriptor() ([]byte, []int) {
 	return file_limpet_v1_command_proto_rawDescGZIP(), []int{11}
 }
 
+// DrainKeys says what a drain does with the sticky keys of a worker.
+type DrainKeys int32
+
+const (
+	// The keys are freed, and their runs continue on other workers.
+	DrainKeys_DRAIN_KEYS_HAND_OVER DrainKeys = 0
+	// The worker serves each key until its idle time is over.
+	DrainKeys_DRAIN_KEYS_UNTIL_IDLE DrainKeys = 1
+	// The keys stay, because the next process of the worker has their state. Their runs wait for it.
+	DrainKeys_DRAIN_KEYS_KEEP DrainKeys = 2
+)
+
+// Enum value maps for DrainKeys.
+var (
+	DrainKeys_name = map[int32]string{
+		0: "DRAIN_KEYS_HAND_OVER",
+		1: "DRAIN_KEYS_UNTIL_IDLE",
+		2: "DRAIN_KEYS_KEEP",
+	}
+	DrainKeys_value = map[string]int32{
+		"DRAIN_KEYS_HAND_OVER":  0,
+		"DRAIN_KEYS_UNTIL_IDLE": 1,
+		"DRAIN_KEYS_KEEP":       2,
+	}
+)
+
+func (x DrainKeys) Enum() *DrainKeys {
+	p := new(DrainKeys)
+	*p = x
+	return p
+}
+
+func (x DrainKeys) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DrainKeys) Descriptor() protoreflect.EnumDescriptor {
+	return file_limpet_v1_command_proto_enumTypes[12].Descriptor()
+}
+
+func (DrainKeys) Type() protoreflect.EnumType {
+	return &file_limpet_v1_command_proto_enumTypes[12]
+}
+
+func (x DrainKeys) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DrainKeys.Descriptor instead.
+func (DrainKeys) EnumDescriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{12}
+}
+
 // JudgementFault is the reason why an expression has no result.
 type JudgementFault int32
 
@@ -717,11 +770,11 @@ func (x JudgementFault) String() string {
 }
 
 func (JudgementFault) Descriptor() protoreflect.EnumDescriptor {
-	return file_limpet_v1_command_proto_enumTypes[12].Descriptor()
+	return file_limpet_v1_command_proto_enumTypes[13].Descriptor()
 }
 
 func (JudgementFault) Type() protoreflect.EnumType {
-	return &file_limpet_v1_command_proto_enumTypes[12]
+	return &file_limpet_v1_command_proto_enumTypes[13]
 }
 
 func (x JudgementFault) Number() protoreflect.EnumNumber {
@@ -730,7 +783,7 @@ func (x JudgementFault) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JudgementFault.Descriptor instead.
 func (JudgementFault) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{13}
 }
 
 // Entry is the content of a Raft log entry: the leader's time and a list of commands, which are applied in order.
@@ -875,6 +928,8 @@ type Command struct {
 	//	*Command_BranchTask
 	//	*Command_ReleasePin
 	//	*Command_MovePin
+	//	*Command_ReleaseStickyKey
+	//	*Command_EvictStickyKey
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1453,6 +1508,24 @@ func (x *Command) GetMovePin() *MovePin {
 	return nil
 }
 
+func (x *Command) GetReleaseStickyKey() *ReleaseStickyKey {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ReleaseStickyKey); ok {
+			return x.ReleaseStickyKey
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetEvictStickyKey() *EvictStickyKey {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_EvictStickyKey); ok {
+			return x.EvictStickyKey
+		}
+	}
+	return nil
+}
+
 type isCommand_Kind interface {
 	isCommand_Kind()
 }
@@ -1689,6 +1762,14 @@ type Command_MovePin struct {
 	MovePin *MovePin `protobuf:"bytes,601,opt,name=move_pin,json=movePin,proto3,oneof"`
 }
 
+type Command_ReleaseStickyKey struct {
+	ReleaseStickyKey *ReleaseStickyKey `protobuf:"bytes,610,opt,name=release_sticky_key,json=releaseStickyKey,proto3,oneof"`
+}
+
+type Command_EvictStickyKey struct {
+	EvictStickyKey *EvictStickyKey `protobuf:"bytes,611,opt,name=evict_sticky_key,json=evictStickyKey,proto3,oneof"`
+}
+
 func (*Command_Bootstrap) isCommand_Kind() {}
 
 func (*Command_PutSettings) isCommand_Kind() {}
@@ -1804,6 +1885,10 @@ func (*Command_BranchTask) isCommand_Kind() {}
 func (*Command_ReleasePin) isCommand_Kind() {}
 
 func (*Command_MovePin) isCommand_Kind() {}
+
+func (*Command_ReleaseStickyKey) isCommand_Kind() {}
+
+func (*Command_EvictStickyKey) isCommand_Kind() {}
 
 // Bootstrap creates the first tenant and the key that signs tokens. It does nothing if there is a tenant already.
 type Bootstrap struct {
@@ -2140,7 +2225,9 @@ type TenantLimits struct {
 	// Maximum size of the inputs, outputs and metadata of unfinished runs, in bytes.
 	LiveBytes *int64 `protobuf:"varint,2,opt,name=live_bytes,json=liveBytes,proto3,oneof" json:"live_bytes,omitempty"`
 	// Maximum number of runs that can start per second.
-	NewRuns       *int64 `protobuf:"varint,3,opt,name=new_runs,json=newRuns,proto3,oneof" json:"new_runs,omitempty"`
+	NewRuns *int64 `protobuf:"varint,3,opt,name=new_runs,json=newRuns,proto3,oneof" json:"new_runs,omitempty"`
+	// Maximum number of sticky keys that are bound to a worker or have unfinished runs. Since level 7.
+	StickyKeys    *int64 `protobuf:"varint,4,opt,name=sticky_keys,json=stickyKeys,proto3,oneof" json:"sticky_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2192,6 +2279,13 @@ func (x *TenantLimits) GetLiveBytes() int64 {
 func (x *TenantLimits) GetNewRuns() int64 {
 	if x != nil && x.NewRuns != nil {
 		return *x.NewRuns
+	}
+	return 0
+}
+
+func (x *TenantLimits) GetStickyKeys() int64 {
+	if x != nil && x.StickyKeys != nil {
+		return *x.StickyKeys
 	}
 	return 0
 }
@@ -2781,8 +2875,10 @@ type WorkflowDefinition struct {
 	Idempotency       *Idempotency           `protobuf:"bytes,14,opt,name=idempotency,proto3" json:"idempotency,omitempty"`
 	ScheduledTriggers []int64                `protobuf:"varint,15,rep,packed,name=scheduled_triggers,json=scheduledTriggers,proto3" json:"scheduled_triggers,omitempty"`
 	Kind              int32                  `protobuf:"varint,16,opt,name=kind,proto3" json:"kind,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Sticky key that the code of the workflow declares. Since level 7.
+	StickyKey     *StickyKeyDeclaration `protobuf:"bytes,17,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WorkflowDefinition) Reset() {
@@ -2927,6 +3023,67 @@ func (x *WorkflowDefinition) GetKind() int32 {
 	return 0
 }
 
+func (x *WorkflowDefinition) GetStickyKey() *StickyKeyDeclaration {
+	if x != nil {
+		return x.StickyKey
+	}
+	return nil
+}
+
+// StickyKeyDeclaration says how the runs of a workflow get their sticky key.
+type StickyKeyDeclaration struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Space string                 `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	// CEL expression over the input and the metadata of a run.
+	Expression    string `protobuf:"bytes,2,opt,name=expression,proto3" json:"expression,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StickyKeyDeclaration) Reset() {
+	*x = StickyKeyDeclaration{}
+	mi := &file_limpet_v1_command_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StickyKeyDeclaration) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StickyKeyDeclaration) ProtoMessage() {}
+
+func (x *StickyKeyDeclaration) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StickyKeyDeclaration.ProtoReflect.Descriptor instead.
+func (*StickyKeyDeclaration) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *StickyKeyDeclaration) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *StickyKeyDeclaration) GetExpression() string {
+	if x != nil {
+		return x.Expression
+	}
+	return ""
+}
+
 type TaskDefinition struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Name   string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2957,7 +3114,7 @@ type TaskDefinition struct {
 
 func (x *TaskDefinition) Reset() {
 	*x = TaskDefinition{}
-	mi := &file_limpet_v1_command_proto_msgTypes[15]
+	mi := &file_limpet_v1_command_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2969,7 +3126,7 @@ func (x *TaskDefinition) String() string {
 func (*TaskDefinition) ProtoMessage() {}
 
 func (x *TaskDefinition) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[15]
+	mi := &file_limpet_v1_command_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2982,7 +3139,7 @@ func (x *TaskDefinition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskDefinition.ProtoReflect.Descriptor instead.
 func (*TaskDefinition) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TaskDefinition) GetName() string {
@@ -3134,7 +3291,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_limpet_v1_command_proto_msgTypes[16]
+	mi := &file_limpet_v1_command_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3146,7 +3303,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[16]
+	mi := &file_limpet_v1_command_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3159,7 +3316,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Condition) GetKind() ConditionKind {
@@ -3238,14 +3395,16 @@ type SetWorkflow struct {
 	Cancelled Cancelled `protobuf:"varint,5,opt,name=cancelled,proto3,enum=limpet.v1.Cancelled" json:"cancelled,omitempty"`
 	// Name of the workflow that frees the state of ended runs, ignoring case. Empty for none, unset to keep the current
 	// value. Since level 6.
-	Cleanup       *string `protobuf:"bytes,6,opt,name=cleanup,proto3,oneof" json:"cleanup,omitempty"`
+	Cleanup *string `protobuf:"bytes,6,opt,name=cleanup,proto3,oneof" json:"cleanup,omitempty"`
+	// Unset to keep the current values. Since level 7.
+	StickyKey     *StickyKeySettings `protobuf:"bytes,7,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetWorkflow) Reset() {
 	*x = SetWorkflow{}
-	mi := &file_limpet_v1_command_proto_msgTypes[17]
+	mi := &file_limpet_v1_command_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3257,7 +3416,7 @@ func (x *SetWorkflow) String() string {
 func (*SetWorkflow) ProtoMessage() {}
 
 func (x *SetWorkflow) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[17]
+	mi := &file_limpet_v1_command_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3270,7 +3429,7 @@ func (x *SetWorkflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWorkflow.ProtoReflect.Descriptor instead.
 func (*SetWorkflow) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetWorkflow) GetTenantId() string {
@@ -3315,6 +3474,87 @@ func (x *SetWorkflow) GetCleanup() string {
 	return ""
 }
 
+func (x *SetWorkflow) GetStickyKey() *StickyKeySettings {
+	if x != nil {
+		return x.StickyKey
+	}
+	return nil
+}
+
+// StickyKeySettings contains an operator's settings for the sticky keys of a workflow. Unset fields keep their value,
+// and empty ones return to the default.
+type StickyKeySettings struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// CEL expression for the key of a run. The node that received the call has checked its syntax.
+	Expression *string `protobuf:"bytes,1,opt,name=expression,proto3,oneof" json:"expression,omitempty"`
+	// Space of the keys. The default is the name of the workflow.
+	Space *string `protobuf:"bytes,2,opt,name=space,proto3,oneof" json:"space,omitempty"`
+	// The default is SOFT for a SOFT workflow, and otherwise HARD.
+	Strategy *Strategy `protobuf:"varint,3,opt,name=strategy,proto3,enum=limpet.v1.Strategy,oneof" json:"strategy,omitempty"`
+	// Time in nanoseconds for which a worker keeps a key without unfinished runs, unless its label says otherwise.
+	Ttl           *int64 `protobuf:"varint,4,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StickyKeySettings) Reset() {
+	*x = StickyKeySettings{}
+	mi := &file_limpet_v1_command_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StickyKeySettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StickyKeySettings) ProtoMessage() {}
+
+func (x *StickyKeySettings) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StickyKeySettings.ProtoReflect.Descriptor instead.
+func (*StickyKeySettings) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *StickyKeySettings) GetExpression() string {
+	if x != nil && x.Expression != nil {
+		return *x.Expression
+	}
+	return ""
+}
+
+func (x *StickyKeySettings) GetSpace() string {
+	if x != nil && x.Space != nil {
+		return *x.Space
+	}
+	return ""
+}
+
+func (x *StickyKeySettings) GetStrategy() Strategy {
+	if x != nil && x.Strategy != nil {
+		return *x.Strategy
+	}
+	return Strategy_STRATEGY_NONE
+}
+
+func (x *StickyKeySettings) GetTtl() int64 {
+	if x != nil && x.Ttl != nil {
+		return *x.Ttl
+	}
+	return 0
+}
+
 // DeleteWorkflow deletes a workflow with its schedules and filters. Since level 6, its runs continue with their
 // version. Below this level, the command is refused while a run of the workflow is in memory.
 type DeleteWorkflow struct {
@@ -3331,7 +3571,7 @@ type DeleteWorkflow struct {
 
 func (x *DeleteWorkflow) Reset() {
 	*x = DeleteWorkflow{}
-	mi := &file_limpet_v1_command_proto_msgTypes[18]
+	mi := &file_limpet_v1_command_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3343,7 +3583,7 @@ func (x *DeleteWorkflow) String() string {
 func (*DeleteWorkflow) ProtoMessage() {}
 
 func (x *DeleteWorkflow) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[18]
+	mi := &file_limpet_v1_command_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3356,7 +3596,7 @@ func (x *DeleteWorkflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWorkflow.ProtoReflect.Descriptor instead.
 func (*DeleteWorkflow) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DeleteWorkflow) GetTenantId() string {
@@ -3407,7 +3647,7 @@ type PauseWorkflow struct {
 
 func (x *PauseWorkflow) Reset() {
 	*x = PauseWorkflow{}
-	mi := &file_limpet_v1_command_proto_msgTypes[19]
+	mi := &file_limpet_v1_command_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3419,7 +3659,7 @@ func (x *PauseWorkflow) String() string {
 func (*PauseWorkflow) ProtoMessage() {}
 
 func (x *PauseWorkflow) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[19]
+	mi := &file_limpet_v1_command_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3432,7 +3672,7 @@ func (x *PauseWorkflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflow.ProtoReflect.Descriptor instead.
 func (*PauseWorkflow) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PauseWorkflow) GetTenantId() string {
@@ -3505,7 +3745,7 @@ type PutFilter struct {
 
 func (x *PutFilter) Reset() {
 	*x = PutFilter{}
-	mi := &file_limpet_v1_command_proto_msgTypes[20]
+	mi := &file_limpet_v1_command_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3517,7 +3757,7 @@ func (x *PutFilter) String() string {
 func (*PutFilter) ProtoMessage() {}
 
 func (x *PutFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[20]
+	mi := &file_limpet_v1_command_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3530,7 +3770,7 @@ func (x *PutFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFilter.ProtoReflect.Descriptor instead.
 func (*PutFilter) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PutFilter) GetTenantId() string {
@@ -3595,7 +3835,7 @@ type DeleteFilter struct {
 
 func (x *DeleteFilter) Reset() {
 	*x = DeleteFilter{}
-	mi := &file_limpet_v1_command_proto_msgTypes[21]
+	mi := &file_limpet_v1_command_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3607,7 +3847,7 @@ func (x *DeleteFilter) String() string {
 func (*DeleteFilter) ProtoMessage() {}
 
 func (x *DeleteFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[21]
+	mi := &file_limpet_v1_command_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3620,7 +3860,7 @@ func (x *DeleteFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilter.ProtoReflect.Descriptor instead.
 func (*DeleteFilter) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DeleteFilter) GetTenantId() string {
@@ -3674,7 +3914,7 @@ type PutWebhook struct {
 
 func (x *PutWebhook) Reset() {
 	*x = PutWebhook{}
-	mi := &file_limpet_v1_command_proto_msgTypes[22]
+	mi := &file_limpet_v1_command_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3686,7 +3926,7 @@ func (x *PutWebhook) String() string {
 func (*PutWebhook) ProtoMessage() {}
 
 func (x *PutWebhook) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[22]
+	mi := &file_limpet_v1_command_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3699,7 +3939,7 @@ func (x *PutWebhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutWebhook.ProtoReflect.Descriptor instead.
 func (*PutWebhook) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PutWebhook) GetTenantId() string {
@@ -3784,7 +4024,7 @@ type DeleteWebhook struct {
 
 func (x *DeleteWebhook) Reset() {
 	*x = DeleteWebhook{}
-	mi := &file_limpet_v1_command_proto_msgTypes[23]
+	mi := &file_limpet_v1_command_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3796,7 +4036,7 @@ func (x *DeleteWebhook) String() string {
 func (*DeleteWebhook) ProtoMessage() {}
 
 func (x *DeleteWebhook) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[23]
+	mi := &file_limpet_v1_command_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3809,7 +4049,7 @@ func (x *DeleteWebhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhook.ProtoReflect.Descriptor instead.
 func (*DeleteWebhook) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{23}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeleteWebhook) GetTenantId() string {
@@ -3850,7 +4090,7 @@ type WebhookAuth struct {
 
 func (x *WebhookAuth) Reset() {
 	*x = WebhookAuth{}
-	mi := &file_limpet_v1_command_proto_msgTypes[24]
+	mi := &file_limpet_v1_command_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3862,7 +4102,7 @@ func (x *WebhookAuth) String() string {
 func (*WebhookAuth) ProtoMessage() {}
 
 func (x *WebhookAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[24]
+	mi := &file_limpet_v1_command_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3875,7 +4115,7 @@ func (x *WebhookAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAuth.ProtoReflect.Descriptor instead.
 func (*WebhookAuth) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{24}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *WebhookAuth) GetType() WebhookAuthType {
@@ -3924,7 +4164,7 @@ type SlotRequest struct {
 
 func (x *SlotRequest) Reset() {
 	*x = SlotRequest{}
-	mi := &file_limpet_v1_command_proto_msgTypes[25]
+	mi := &file_limpet_v1_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3936,7 +4176,7 @@ func (x *SlotRequest) String() string {
 func (*SlotRequest) ProtoMessage() {}
 
 func (x *SlotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[25]
+	mi := &file_limpet_v1_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3949,7 +4189,7 @@ func (x *SlotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotRequest.ProtoReflect.Descriptor instead.
 func (*SlotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{25}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SlotRequest) GetType() string {
@@ -3979,7 +4219,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_limpet_v1_command_proto_msgTypes[26]
+	mi := &file_limpet_v1_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3991,7 +4231,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[26]
+	mi := &file_limpet_v1_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4004,7 +4244,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{26}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Label) GetKey() string {
@@ -4048,7 +4288,7 @@ type LabelWish struct {
 
 func (x *LabelWish) Reset() {
 	*x = LabelWish{}
-	mi := &file_limpet_v1_command_proto_msgTypes[27]
+	mi := &file_limpet_v1_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4060,7 +4300,7 @@ func (x *LabelWish) String() string {
 func (*LabelWish) ProtoMessage() {}
 
 func (x *LabelWish) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[27]
+	mi := &file_limpet_v1_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4073,7 +4313,7 @@ func (x *LabelWish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelWish.ProtoReflect.Descriptor instead.
 func (*LabelWish) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{27}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LabelWish) GetLabel() *Label {
@@ -4118,7 +4358,7 @@ type Concurrency struct {
 
 func (x *Concurrency) Reset() {
 	*x = Concurrency{}
-	mi := &file_limpet_v1_command_proto_msgTypes[28]
+	mi := &file_limpet_v1_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4130,7 +4370,7 @@ func (x *Concurrency) String() string {
 func (*Concurrency) ProtoMessage() {}
 
 func (x *Concurrency) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[28]
+	mi := &file_limpet_v1_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4143,7 +4383,7 @@ func (x *Concurrency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Concurrency.ProtoReflect.Descriptor instead.
 func (*Concurrency) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{28}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Concurrency) GetExpression() string {
@@ -4205,7 +4445,7 @@ type RateLimit struct {
 
 func (x *RateLimit) Reset() {
 	*x = RateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[29]
+	mi := &file_limpet_v1_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4217,7 +4457,7 @@ func (x *RateLimit) String() string {
 func (*RateLimit) ProtoMessage() {}
 
 func (x *RateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[29]
+	mi := &file_limpet_v1_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4230,7 +4470,7 @@ func (x *RateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimit.ProtoReflect.Descriptor instead.
 func (*RateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{29}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RateLimit) GetKey() string {
@@ -4288,7 +4528,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_limpet_v1_command_proto_msgTypes[30]
+	mi := &file_limpet_v1_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4300,7 +4540,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[30]
+	mi := &file_limpet_v1_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4313,7 +4553,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{30}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Batch) GetMaxSize() int32 {
@@ -4362,7 +4602,7 @@ type DefaultFilter struct {
 
 func (x *DefaultFilter) Reset() {
 	*x = DefaultFilter{}
-	mi := &file_limpet_v1_command_proto_msgTypes[31]
+	mi := &file_limpet_v1_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4374,7 +4614,7 @@ func (x *DefaultFilter) String() string {
 func (*DefaultFilter) ProtoMessage() {}
 
 func (x *DefaultFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[31]
+	mi := &file_limpet_v1_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4387,7 +4627,7 @@ func (x *DefaultFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DefaultFilter.ProtoReflect.Descriptor instead.
 func (*DefaultFilter) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{31}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DefaultFilter) GetExpression() string {
@@ -4422,7 +4662,7 @@ type Idempotency struct {
 
 func (x *Idempotency) Reset() {
 	*x = Idempotency{}
-	mi := &file_limpet_v1_command_proto_msgTypes[32]
+	mi := &file_limpet_v1_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4434,7 +4674,7 @@ func (x *Idempotency) String() string {
 func (*Idempotency) ProtoMessage() {}
 
 func (x *Idempotency) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[32]
+	mi := &file_limpet_v1_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4447,7 +4687,7 @@ func (x *Idempotency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Idempotency.ProtoReflect.Descriptor instead.
 func (*Idempotency) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{32}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Idempotency) GetExpression() string {
@@ -4502,7 +4742,7 @@ type RegisterWorker struct {
 
 func (x *RegisterWorker) Reset() {
 	*x = RegisterWorker{}
-	mi := &file_limpet_v1_command_proto_msgTypes[33]
+	mi := &file_limpet_v1_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4514,7 +4754,7 @@ func (x *RegisterWorker) String() string {
 func (*RegisterWorker) ProtoMessage() {}
 
 func (x *RegisterWorker) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[33]
+	mi := &file_limpet_v1_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4527,7 +4767,7 @@ func (x *RegisterWorker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterWorker.ProtoReflect.Descriptor instead.
 func (*RegisterWorker) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{33}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RegisterWorker) GetTenantId() string {
@@ -4654,7 +4894,7 @@ type AttachSession struct {
 
 func (x *AttachSession) Reset() {
 	*x = AttachSession{}
-	mi := &file_limpet_v1_command_proto_msgTypes[34]
+	mi := &file_limpet_v1_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4666,7 +4906,7 @@ func (x *AttachSession) String() string {
 func (*AttachSession) ProtoMessage() {}
 
 func (x *AttachSession) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[34]
+	mi := &file_limpet_v1_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4679,7 +4919,7 @@ func (x *AttachSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachSession.ProtoReflect.Descriptor instead.
 func (*AttachSession) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{34}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *AttachSession) GetWorkerId() string {
@@ -4741,7 +4981,7 @@ type DetachSession struct {
 
 func (x *DetachSession) Reset() {
 	*x = DetachSession{}
-	mi := &file_limpet_v1_command_proto_msgTypes[35]
+	mi := &file_limpet_v1_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4753,7 +4993,7 @@ func (x *DetachSession) String() string {
 func (*DetachSession) ProtoMessage() {}
 
 func (x *DetachSession) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[35]
+	mi := &file_limpet_v1_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4766,7 +5006,7 @@ func (x *DetachSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachSession.ProtoReflect.Descriptor instead.
 func (*DetachSession) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{35}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DetachSession) GetWorkerId() string {
@@ -4817,7 +5057,7 @@ type Why struct {
 
 func (x *Why) Reset() {
 	*x = Why{}
-	mi := &file_limpet_v1_command_proto_msgTypes[36]
+	mi := &file_limpet_v1_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4829,7 +5069,7 @@ func (x *Why) String() string {
 func (*Why) ProtoMessage() {}
 
 func (x *Why) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[36]
+	mi := &file_limpet_v1_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4842,7 +5082,7 @@ func (x *Why) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Why.ProtoReflect.Descriptor instead.
 func (*Why) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{36}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Why) GetCode() string {
@@ -4883,7 +5123,7 @@ type SuspectSessions struct {
 
 func (x *SuspectSessions) Reset() {
 	*x = SuspectSessions{}
-	mi := &file_limpet_v1_command_proto_msgTypes[37]
+	mi := &file_limpet_v1_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4895,7 +5135,7 @@ func (x *SuspectSessions) String() string {
 func (*SuspectSessions) ProtoMessage() {}
 
 func (x *SuspectSessions) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[37]
+	mi := &file_limpet_v1_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4908,7 +5148,7 @@ func (x *SuspectSessions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectSessions.ProtoReflect.Descriptor instead.
 func (*SuspectSessions) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{37}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SuspectSessions) GetNode() string {
@@ -4956,7 +5196,7 @@ type LoseLease struct {
 
 func (x *LoseLease) Reset() {
 	*x = LoseLease{}
-	mi := &file_limpet_v1_command_proto_msgTypes[38]
+	mi := &file_limpet_v1_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4968,7 +5208,7 @@ func (x *LoseLease) String() string {
 func (*LoseLease) ProtoMessage() {}
 
 func (x *LoseLease) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[38]
+	mi := &file_limpet_v1_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4981,7 +5221,7 @@ func (x *LoseLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseLease.ProtoReflect.Descriptor instead.
 func (*LoseLease) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{38}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *LoseLease) GetWorkerId() string {
@@ -5041,7 +5281,7 @@ type RemoveWorker struct {
 
 func (x *RemoveWorker) Reset() {
 	*x = RemoveWorker{}
-	mi := &file_limpet_v1_command_proto_msgTypes[39]
+	mi := &file_limpet_v1_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5053,7 +5293,7 @@ func (x *RemoveWorker) String() string {
 func (*RemoveWorker) ProtoMessage() {}
 
 func (x *RemoveWorker) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[39]
+	mi := &file_limpet_v1_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5066,7 +5306,7 @@ func (x *RemoveWorker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveWorker.ProtoReflect.Descriptor instead.
 func (*RemoveWorker) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{39}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RemoveWorker) GetTenantId() string {
@@ -5112,7 +5352,7 @@ type PutWorkerLabels struct {
 
 func (x *PutWorkerLabels) Reset() {
 	*x = PutWorkerLabels{}
-	mi := &file_limpet_v1_command_proto_msgTypes[40]
+	mi := &file_limpet_v1_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5124,7 +5364,7 @@ func (x *PutWorkerLabels) String() string {
 func (*PutWorkerLabels) ProtoMessage() {}
 
 func (x *PutWorkerLabels) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[40]
+	mi := &file_limpet_v1_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5137,7 +5377,7 @@ func (x *PutWorkerLabels) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutWorkerLabels.ProtoReflect.Descriptor instead.
 func (*PutWorkerLabels) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{40}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PutWorkerLabels) GetTenantId() string {
@@ -5193,13 +5433,15 @@ type SetWorkerMode struct {
 	Token string `protobuf:"bytes,9,opt,name=token,proto3" json:"token,omitempty"`
 	// If this is true, the command doesn't change a worker that is draining. It needs level 7.
 	UnlessDraining bool `protobuf:"varint,10,opt,name=unless_draining,json=unlessDraining,proto3" json:"unless_draining,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// For a drain: what happens to the sticky keys of the worker. Since level 7.
+	Keys          DrainKeys `protobuf:"varint,11,opt,name=keys,proto3,enum=limpet.v1.DrainKeys" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetWorkerMode) Reset() {
 	*x = SetWorkerMode{}
-	mi := &file_limpet_v1_command_proto_msgTypes[41]
+	mi := &file_limpet_v1_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5211,7 +5453,7 @@ func (x *SetWorkerMode) String() string {
 func (*SetWorkerMode) ProtoMessage() {}
 
 func (x *SetWorkerMode) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[41]
+	mi := &file_limpet_v1_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5224,7 +5466,7 @@ func (x *SetWorkerMode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWorkerMode.ProtoReflect.Descriptor instead.
 func (*SetWorkerMode) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{41}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SetWorkerMode) GetTenantId() string {
@@ -5297,6 +5539,13 @@ func (x *SetWorkerMode) GetUnlessDraining() bool {
 	return false
 }
 
+func (x *SetWorkerMode) GetKeys() DrainKeys {
+	if x != nil {
+		return x.Keys
+	}
+	return DrainKeys_DRAIN_KEYS_HAND_OVER
+}
+
 // ReportExit reports that the process of a worker has ended. The program that started the process sends it, so that the
 // cluster doesn't have to wait until the lease expires.
 type ReportExit struct {
@@ -5311,7 +5560,7 @@ type ReportExit struct {
 
 func (x *ReportExit) Reset() {
 	*x = ReportExit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[42]
+	mi := &file_limpet_v1_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5323,7 +5572,7 @@ func (x *ReportExit) String() string {
 func (*ReportExit) ProtoMessage() {}
 
 func (x *ReportExit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[42]
+	mi := &file_limpet_v1_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5336,7 +5585,7 @@ func (x *ReportExit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExit.ProtoReflect.Descriptor instead.
 func (*ReportExit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{42}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ReportExit) GetTenantId() string {
@@ -5378,7 +5627,7 @@ type TriggerRuns struct {
 
 func (x *TriggerRuns) Reset() {
 	*x = TriggerRuns{}
-	mi := &file_limpet_v1_command_proto_msgTypes[43]
+	mi := &file_limpet_v1_command_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5390,7 +5639,7 @@ func (x *TriggerRuns) String() string {
 func (*TriggerRuns) ProtoMessage() {}
 
 func (x *TriggerRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[43]
+	mi := &file_limpet_v1_command_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5403,7 +5652,7 @@ func (x *TriggerRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TriggerRuns.ProtoReflect.Descriptor instead.
 func (*TriggerRuns) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{43}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *TriggerRuns) GetTenantId() string {
@@ -5449,7 +5698,7 @@ type RunSpec struct {
 
 func (x *RunSpec) Reset() {
 	*x = RunSpec{}
-	mi := &file_limpet_v1_command_proto_msgTypes[44]
+	mi := &file_limpet_v1_command_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5461,7 +5710,7 @@ func (x *RunSpec) String() string {
 func (*RunSpec) ProtoMessage() {}
 
 func (x *RunSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[44]
+	mi := &file_limpet_v1_command_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5474,7 +5723,7 @@ func (x *RunSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunSpec.ProtoReflect.Descriptor instead.
 func (*RunSpec) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{44}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RunSpec) GetRunId() string {
@@ -5595,14 +5844,16 @@ type Verdict struct {
 	FilterBroken string `protobuf:"bytes,7,opt,name=filter_broken,json=filterBroken,proto3" json:"filter_broken,omitempty"`
 	// For runs that a call starts: values of the expressions in the workflow's own concurrency limits, in the same order.
 	// Empty if an expression has no value or takes too long. Then the leader evaluates the expressions later.
-	Limits        []string `protobuf:"bytes,8,rep,name=limits,proto3" json:"limits,omitempty"`
+	Limits []string `protobuf:"bytes,8,rep,name=limits,proto3" json:"limits,omitempty"`
+	// Unset if neither the workflow nor the metadata gives the run a sticky key. Since level 7.
+	StickyKey     *StickyKeyVerdict `protobuf:"bytes,9,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_limpet_v1_command_proto_msgTypes[45]
+	mi := &file_limpet_v1_command_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5614,7 +5865,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[45]
+	mi := &file_limpet_v1_command_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5627,7 +5878,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{45}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Verdict) GetVersionId() string {
@@ -5686,6 +5937,94 @@ func (x *Verdict) GetLimits() []string {
 	return nil
 }
 
+func (x *Verdict) GetStickyKey() *StickyKeyVerdict {
+	if x != nil {
+		return x.StickyKey
+	}
+	return nil
+}
+
+// StickyKeyVerdict contains the sticky key of a new run.
+type StickyKeyVerdict struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Expression of the workflow that the node has evaluated. Empty if the key is from the metadata.
+	Expression string `protobuf:"bytes,1,opt,name=expression,proto3" json:"expression,omitempty"`
+	// Space of a key from the metadata.
+	Space string `protobuf:"bytes,2,opt,name=space,proto3" json:"space,omitempty"`
+	Key   string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// Reason why there is no key; up to 1 kB.
+	Fault string `protobuf:"bytes,4,opt,name=fault,proto3" json:"fault,omitempty"`
+	// True if the metadata asks to free the key at the end of the run.
+	Release       bool `protobuf:"varint,5,opt,name=release,proto3" json:"release,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StickyKeyVerdict) Reset() {
+	*x = StickyKeyVerdict{}
+	mi := &file_limpet_v1_command_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StickyKeyVerdict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StickyKeyVerdict) ProtoMessage() {}
+
+func (x *StickyKeyVerdict) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StickyKeyVerdict.ProtoReflect.Descriptor instead.
+func (*StickyKeyVerdict) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *StickyKeyVerdict) GetExpression() string {
+	if x != nil {
+		return x.Expression
+	}
+	return ""
+}
+
+func (x *StickyKeyVerdict) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *StickyKeyVerdict) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *StickyKeyVerdict) GetFault() string {
+	if x != nil {
+		return x.Fault
+	}
+	return ""
+}
+
+func (x *StickyKeyVerdict) GetRelease() bool {
+	if x != nil {
+		return x.Release
+	}
+	return false
+}
+
 // CancelTasks cancels runs or task runs by their IDs.
 type CancelTasks struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -5702,7 +6041,7 @@ type CancelTasks struct {
 
 func (x *CancelTasks) Reset() {
 	*x = CancelTasks{}
-	mi := &file_limpet_v1_command_proto_msgTypes[46]
+	mi := &file_limpet_v1_command_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5714,7 +6053,7 @@ func (x *CancelTasks) String() string {
 func (*CancelTasks) ProtoMessage() {}
 
 func (x *CancelTasks) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[46]
+	mi := &file_limpet_v1_command_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5727,7 +6066,7 @@ func (x *CancelTasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTasks.ProtoReflect.Descriptor instead.
 func (*CancelTasks) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{46}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CancelTasks) GetTenantId() string {
@@ -5778,7 +6117,7 @@ type ReplayTasks struct {
 
 func (x *ReplayTasks) Reset() {
 	*x = ReplayTasks{}
-	mi := &file_limpet_v1_command_proto_msgTypes[47]
+	mi := &file_limpet_v1_command_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5790,7 +6129,7 @@ func (x *ReplayTasks) String() string {
 func (*ReplayTasks) ProtoMessage() {}
 
 func (x *ReplayTasks) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[47]
+	mi := &file_limpet_v1_command_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5803,7 +6142,7 @@ func (x *ReplayTasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayTasks.ProtoReflect.Descriptor instead.
 func (*ReplayTasks) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{47}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ReplayTasks) GetTenantId() string {
@@ -5854,7 +6193,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_limpet_v1_command_proto_msgTypes[48]
+	mi := &file_limpet_v1_command_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5866,7 +6205,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[48]
+	mi := &file_limpet_v1_command_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5879,7 +6218,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{48}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Event) GetId() string {
@@ -5968,7 +6307,7 @@ type PushEvents struct {
 
 func (x *PushEvents) Reset() {
 	*x = PushEvents{}
-	mi := &file_limpet_v1_command_proto_msgTypes[49]
+	mi := &file_limpet_v1_command_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5980,7 +6319,7 @@ func (x *PushEvents) String() string {
 func (*PushEvents) ProtoMessage() {}
 
 func (x *PushEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[49]
+	mi := &file_limpet_v1_command_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5993,7 +6332,7 @@ func (x *PushEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PushEvents.ProtoReflect.Descriptor instead.
 func (*PushEvents) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{49}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PushEvents) GetTenantId() string {
@@ -6051,7 +6390,7 @@ type JudgeCondition struct {
 
 func (x *JudgeCondition) Reset() {
 	*x = JudgeCondition{}
-	mi := &file_limpet_v1_command_proto_msgTypes[50]
+	mi := &file_limpet_v1_command_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6063,7 +6402,7 @@ func (x *JudgeCondition) String() string {
 func (*JudgeCondition) ProtoMessage() {}
 
 func (x *JudgeCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[50]
+	mi := &file_limpet_v1_command_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6076,7 +6415,7 @@ func (x *JudgeCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JudgeCondition.ProtoReflect.Descriptor instead.
 func (*JudgeCondition) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{50}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *JudgeCondition) GetTaskRunId() string {
@@ -6155,7 +6494,7 @@ type PutSchedules struct {
 
 func (x *PutSchedules) Reset() {
 	*x = PutSchedules{}
-	mi := &file_limpet_v1_command_proto_msgTypes[51]
+	mi := &file_limpet_v1_command_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6167,7 +6506,7 @@ func (x *PutSchedules) String() string {
 func (*PutSchedules) ProtoMessage() {}
 
 func (x *PutSchedules) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[51]
+	mi := &file_limpet_v1_command_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6180,7 +6519,7 @@ func (x *PutSchedules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSchedules.ProtoReflect.Descriptor instead.
 func (*PutSchedules) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{51}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PutSchedules) GetTenantId() string {
@@ -6232,7 +6571,7 @@ type ScheduleSpec struct {
 
 func (x *ScheduleSpec) Reset() {
 	*x = ScheduleSpec{}
-	mi := &file_limpet_v1_command_proto_msgTypes[52]
+	mi := &file_limpet_v1_command_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6244,7 +6583,7 @@ func (x *ScheduleSpec) String() string {
 func (*ScheduleSpec) ProtoMessage() {}
 
 func (x *ScheduleSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[52]
+	mi := &file_limpet_v1_command_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6257,7 +6596,7 @@ func (x *ScheduleSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleSpec.ProtoReflect.Descriptor instead.
 func (*ScheduleSpec) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ScheduleSpec) GetId() string {
@@ -6343,7 +6682,7 @@ type SetSchedules struct {
 
 func (x *SetSchedules) Reset() {
 	*x = SetSchedules{}
-	mi := &file_limpet_v1_command_proto_msgTypes[53]
+	mi := &file_limpet_v1_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6355,7 +6694,7 @@ func (x *SetSchedules) String() string {
 func (*SetSchedules) ProtoMessage() {}
 
 func (x *SetSchedules) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[53]
+	mi := &file_limpet_v1_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6368,7 +6707,7 @@ func (x *SetSchedules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedules.ProtoReflect.Descriptor instead.
 func (*SetSchedules) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SetSchedules) GetTenantId() string {
@@ -6405,7 +6744,7 @@ type ScheduleChange struct {
 
 func (x *ScheduleChange) Reset() {
 	*x = ScheduleChange{}
-	mi := &file_limpet_v1_command_proto_msgTypes[54]
+	mi := &file_limpet_v1_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6417,7 +6756,7 @@ func (x *ScheduleChange) String() string {
 func (*ScheduleChange) ProtoMessage() {}
 
 func (x *ScheduleChange) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[54]
+	mi := &file_limpet_v1_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6430,7 +6769,7 @@ func (x *ScheduleChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleChange.ProtoReflect.Descriptor instead.
 func (*ScheduleChange) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ScheduleChange) GetId() string {
@@ -6466,7 +6805,7 @@ type DeleteSchedules struct {
 
 func (x *DeleteSchedules) Reset() {
 	*x = DeleteSchedules{}
-	mi := &file_limpet_v1_command_proto_msgTypes[55]
+	mi := &file_limpet_v1_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6478,7 +6817,7 @@ func (x *DeleteSchedules) String() string {
 func (*DeleteSchedules) ProtoMessage() {}
 
 func (x *DeleteSchedules) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[55]
+	mi := &file_limpet_v1_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6491,7 +6830,7 @@ func (x *DeleteSchedules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSchedules.ProtoReflect.Descriptor instead.
 func (*DeleteSchedules) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DeleteSchedules) GetTenantId() string {
@@ -6540,7 +6879,7 @@ type FireSchedule struct {
 
 func (x *FireSchedule) Reset() {
 	*x = FireSchedule{}
-	mi := &file_limpet_v1_command_proto_msgTypes[56]
+	mi := &file_limpet_v1_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6552,7 +6891,7 @@ func (x *FireSchedule) String() string {
 func (*FireSchedule) ProtoMessage() {}
 
 func (x *FireSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[56]
+	mi := &file_limpet_v1_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6565,7 +6904,7 @@ func (x *FireSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FireSchedule.ProtoReflect.Descriptor instead.
 func (*FireSchedule) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *FireSchedule) GetScheduleId() string {
@@ -6639,7 +6978,7 @@ type PutRateLimit struct {
 
 func (x *PutRateLimit) Reset() {
 	*x = PutRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[57]
+	mi := &file_limpet_v1_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6651,7 +6990,7 @@ func (x *PutRateLimit) String() string {
 func (*PutRateLimit) ProtoMessage() {}
 
 func (x *PutRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[57]
+	mi := &file_limpet_v1_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6664,7 +7003,7 @@ func (x *PutRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimit.ProtoReflect.Descriptor instead.
 func (*PutRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PutRateLimit) GetTenantId() string {
@@ -6717,7 +7056,7 @@ type PauseRateLimit struct {
 
 func (x *PauseRateLimit) Reset() {
 	*x = PauseRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[58]
+	mi := &file_limpet_v1_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6729,7 +7068,7 @@ func (x *PauseRateLimit) String() string {
 func (*PauseRateLimit) ProtoMessage() {}
 
 func (x *PauseRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[58]
+	mi := &file_limpet_v1_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6742,7 +7081,7 @@ func (x *PauseRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimit.ProtoReflect.Descriptor instead.
 func (*PauseRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *PauseRateLimit) GetTenantId() string {
@@ -6785,7 +7124,7 @@ type ResumeRateLimit struct {
 
 func (x *ResumeRateLimit) Reset() {
 	*x = ResumeRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[59]
+	mi := &file_limpet_v1_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6797,7 +7136,7 @@ func (x *ResumeRateLimit) String() string {
 func (*ResumeRateLimit) ProtoMessage() {}
 
 func (x *ResumeRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[59]
+	mi := &file_limpet_v1_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6810,7 +7149,7 @@ func (x *ResumeRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeRateLimit.ProtoReflect.Descriptor instead.
 func (*ResumeRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ResumeRateLimit) GetTenantId() string {
@@ -6846,7 +7185,7 @@ type DeleteRateLimit struct {
 
 func (x *DeleteRateLimit) Reset() {
 	*x = DeleteRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[60]
+	mi := &file_limpet_v1_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6858,7 +7197,7 @@ func (x *DeleteRateLimit) String() string {
 func (*DeleteRateLimit) ProtoMessage() {}
 
 func (x *DeleteRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[60]
+	mi := &file_limpet_v1_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6871,7 +7210,7 @@ func (x *DeleteRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimit.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DeleteRateLimit) GetTenantId() string {
@@ -6909,7 +7248,7 @@ type ReleaseKey struct {
 
 func (x *ReleaseKey) Reset() {
 	*x = ReleaseKey{}
-	mi := &file_limpet_v1_command_proto_msgTypes[61]
+	mi := &file_limpet_v1_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6921,7 +7260,7 @@ func (x *ReleaseKey) String() string {
 func (*ReleaseKey) ProtoMessage() {}
 
 func (x *ReleaseKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[61]
+	mi := &file_limpet_v1_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6934,7 +7273,7 @@ func (x *ReleaseKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKey.ProtoReflect.Descriptor instead.
 func (*ReleaseKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ReleaseKey) GetTenantId() string {
@@ -6984,7 +7323,7 @@ type Assign struct {
 
 func (x *Assign) Reset() {
 	*x = Assign{}
-	mi := &file_limpet_v1_command_proto_msgTypes[62]
+	mi := &file_limpet_v1_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6996,7 +7335,7 @@ func (x *Assign) String() string {
 func (*Assign) ProtoMessage() {}
 
 func (x *Assign) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[62]
+	mi := &file_limpet_v1_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7009,7 +7348,7 @@ func (x *Assign) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assign.ProtoReflect.Descriptor instead.
 func (*Assign) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Assign) GetTaskRunId() string {
@@ -7076,7 +7415,7 @@ type ReportStarted struct {
 
 func (x *ReportStarted) Reset() {
 	*x = ReportStarted{}
-	mi := &file_limpet_v1_command_proto_msgTypes[63]
+	mi := &file_limpet_v1_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7088,7 +7427,7 @@ func (x *ReportStarted) String() string {
 func (*ReportStarted) ProtoMessage() {}
 
 func (x *ReportStarted) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[63]
+	mi := &file_limpet_v1_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7101,7 +7440,7 @@ func (x *ReportStarted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportStarted.ProtoReflect.Descriptor instead.
 func (*ReportStarted) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReportStarted) GetTenantId() string {
@@ -7145,7 +7484,7 @@ type ReportCompleted struct {
 
 func (x *ReportCompleted) Reset() {
 	*x = ReportCompleted{}
-	mi := &file_limpet_v1_command_proto_msgTypes[64]
+	mi := &file_limpet_v1_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7157,7 +7496,7 @@ func (x *ReportCompleted) String() string {
 func (*ReportCompleted) ProtoMessage() {}
 
 func (x *ReportCompleted) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[64]
+	mi := &file_limpet_v1_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7170,7 +7509,7 @@ func (x *ReportCompleted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportCompleted.ProtoReflect.Descriptor instead.
 func (*ReportCompleted) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ReportCompleted) GetTenantId() string {
@@ -7225,7 +7564,7 @@ type ReportFailed struct {
 
 func (x *ReportFailed) Reset() {
 	*x = ReportFailed{}
-	mi := &file_limpet_v1_command_proto_msgTypes[65]
+	mi := &file_limpet_v1_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7237,7 +7576,7 @@ func (x *ReportFailed) String() string {
 func (*ReportFailed) ProtoMessage() {}
 
 func (x *ReportFailed) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[65]
+	mi := &file_limpet_v1_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7250,7 +7589,7 @@ func (x *ReportFailed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFailed.ProtoReflect.Descriptor instead.
 func (*ReportFailed) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReportFailed) GetTenantId() string {
@@ -7316,7 +7655,7 @@ type ReportCancelled struct {
 
 func (x *ReportCancelled) Reset() {
 	*x = ReportCancelled{}
-	mi := &file_limpet_v1_command_proto_msgTypes[66]
+	mi := &file_limpet_v1_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7328,7 +7667,7 @@ func (x *ReportCancelled) String() string {
 func (*ReportCancelled) ProtoMessage() {}
 
 func (x *ReportCancelled) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[66]
+	mi := &file_limpet_v1_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7341,7 +7680,7 @@ func (x *ReportCancelled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportCancelled.ProtoReflect.Descriptor instead.
 func (*ReportCancelled) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReportCancelled) GetTenantId() string {
@@ -7388,7 +7727,7 @@ type RefreshTimeout struct {
 
 func (x *RefreshTimeout) Reset() {
 	*x = RefreshTimeout{}
-	mi := &file_limpet_v1_command_proto_msgTypes[67]
+	mi := &file_limpet_v1_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7400,7 +7739,7 @@ func (x *RefreshTimeout) String() string {
 func (*RefreshTimeout) ProtoMessage() {}
 
 func (x *RefreshTimeout) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[67]
+	mi := &file_limpet_v1_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7413,7 +7752,7 @@ func (x *RefreshTimeout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshTimeout.ProtoReflect.Descriptor instead.
 func (*RefreshTimeout) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RefreshTimeout) GetTenantId() string {
@@ -7465,7 +7804,7 @@ type ReleaseSlot struct {
 
 func (x *ReleaseSlot) Reset() {
 	*x = ReleaseSlot{}
-	mi := &file_limpet_v1_command_proto_msgTypes[68]
+	mi := &file_limpet_v1_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7477,7 +7816,7 @@ func (x *ReleaseSlot) String() string {
 func (*ReleaseSlot) ProtoMessage() {}
 
 func (x *ReleaseSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[68]
+	mi := &file_limpet_v1_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7490,7 +7829,7 @@ func (x *ReleaseSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseSlot.ProtoReflect.Descriptor instead.
 func (*ReleaseSlot) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ReleaseSlot) GetTenantId() string {
@@ -7536,7 +7875,7 @@ type LogLine struct {
 
 func (x *LogLine) Reset() {
 	*x = LogLine{}
-	mi := &file_limpet_v1_command_proto_msgTypes[69]
+	mi := &file_limpet_v1_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7548,7 +7887,7 @@ func (x *LogLine) String() string {
 func (*LogLine) ProtoMessage() {}
 
 func (x *LogLine) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[69]
+	mi := &file_limpet_v1_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7561,7 +7900,7 @@ func (x *LogLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogLine.ProtoReflect.Descriptor instead.
 func (*LogLine) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *LogLine) GetTaskRunId() string {
@@ -7619,7 +7958,7 @@ type PutLogs struct {
 
 func (x *PutLogs) Reset() {
 	*x = PutLogs{}
-	mi := &file_limpet_v1_command_proto_msgTypes[70]
+	mi := &file_limpet_v1_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7631,7 +7970,7 @@ func (x *PutLogs) String() string {
 func (*PutLogs) ProtoMessage() {}
 
 func (x *PutLogs) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[70]
+	mi := &file_limpet_v1_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7644,7 +7983,7 @@ func (x *PutLogs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutLogs.ProtoReflect.Descriptor instead.
 func (*PutLogs) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *PutLogs) GetTenantId() string {
@@ -7690,7 +8029,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_limpet_v1_command_proto_msgTypes[71]
+	mi := &file_limpet_v1_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7702,7 +8041,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[71]
+	mi := &file_limpet_v1_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7715,7 +8054,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Chunk) GetTaskRunId() string {
@@ -7759,7 +8098,7 @@ type PutChunks struct {
 
 func (x *PutChunks) Reset() {
 	*x = PutChunks{}
-	mi := &file_limpet_v1_command_proto_msgTypes[72]
+	mi := &file_limpet_v1_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7771,7 +8110,7 @@ func (x *PutChunks) String() string {
 func (*PutChunks) ProtoMessage() {}
 
 func (x *PutChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[72]
+	mi := &file_limpet_v1_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7784,7 +8123,7 @@ func (x *PutChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutChunks.ProtoReflect.Descriptor instead.
 func (*PutChunks) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{72}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *PutChunks) GetTenantId() string {
@@ -7832,7 +8171,7 @@ type AddWait struct {
 
 func (x *AddWait) Reset() {
 	*x = AddWait{}
-	mi := &file_limpet_v1_command_proto_msgTypes[73]
+	mi := &file_limpet_v1_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7844,7 +8183,7 @@ func (x *AddWait) String() string {
 func (*AddWait) ProtoMessage() {}
 
 func (x *AddWait) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[73]
+	mi := &file_limpet_v1_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7857,7 +8196,7 @@ func (x *AddWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddWait.ProtoReflect.Descriptor instead.
 func (*AddWait) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{73}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AddWait) GetTenantId() string {
@@ -7919,7 +8258,7 @@ type StepCondition struct {
 
 func (x *StepCondition) Reset() {
 	*x = StepCondition{}
-	mi := &file_limpet_v1_command_proto_msgTypes[74]
+	mi := &file_limpet_v1_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7931,7 +8270,7 @@ func (x *StepCondition) String() string {
 func (*StepCondition) ProtoMessage() {}
 
 func (x *StepCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[74]
+	mi := &file_limpet_v1_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7944,7 +8283,7 @@ func (x *StepCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepCondition.ProtoReflect.Descriptor instead.
 func (*StepCondition) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{74}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *StepCondition) GetKey() string {
@@ -8023,7 +8362,7 @@ type AddChildren struct {
 
 func (x *AddChildren) Reset() {
 	*x = AddChildren{}
-	mi := &file_limpet_v1_command_proto_msgTypes[75]
+	mi := &file_limpet_v1_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8035,7 +8374,7 @@ func (x *AddChildren) String() string {
 func (*AddChildren) ProtoMessage() {}
 
 func (x *AddChildren) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[75]
+	mi := &file_limpet_v1_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8048,7 +8387,7 @@ func (x *AddChildren) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddChildren.ProtoReflect.Descriptor instead.
 func (*AddChildren) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{75}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *AddChildren) GetTenantId() string {
@@ -8107,7 +8446,7 @@ type AddMemo struct {
 
 func (x *AddMemo) Reset() {
 	*x = AddMemo{}
-	mi := &file_limpet_v1_command_proto_msgTypes[76]
+	mi := &file_limpet_v1_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8119,7 +8458,7 @@ func (x *AddMemo) String() string {
 func (*AddMemo) ProtoMessage() {}
 
 func (x *AddMemo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[76]
+	mi := &file_limpet_v1_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8132,7 +8471,7 @@ func (x *AddMemo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemo.ProtoReflect.Descriptor instead.
 func (*AddMemo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{76}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *AddMemo) GetTenantId() string {
@@ -8178,7 +8517,7 @@ type SetMemo struct {
 
 func (x *SetMemo) Reset() {
 	*x = SetMemo{}
-	mi := &file_limpet_v1_command_proto_msgTypes[77]
+	mi := &file_limpet_v1_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8190,7 +8529,7 @@ func (x *SetMemo) String() string {
 func (*SetMemo) ProtoMessage() {}
 
 func (x *SetMemo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[77]
+	mi := &file_limpet_v1_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8203,7 +8542,7 @@ func (x *SetMemo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemo.ProtoReflect.Descriptor instead.
 func (*SetMemo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{77}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SetMemo) GetTenantId() string {
@@ -8271,7 +8610,7 @@ type EvictTask struct {
 
 func (x *EvictTask) Reset() {
 	*x = EvictTask{}
-	mi := &file_limpet_v1_command_proto_msgTypes[78]
+	mi := &file_limpet_v1_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8283,7 +8622,7 @@ func (x *EvictTask) String() string {
 func (*EvictTask) ProtoMessage() {}
 
 func (x *EvictTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[78]
+	mi := &file_limpet_v1_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8296,7 +8635,7 @@ func (x *EvictTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictTask.ProtoReflect.Descriptor instead.
 func (*EvictTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{78}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *EvictTask) GetTenantId() string {
@@ -8368,7 +8707,7 @@ type RestoreTask struct {
 
 func (x *RestoreTask) Reset() {
 	*x = RestoreTask{}
-	mi := &file_limpet_v1_command_proto_msgTypes[79]
+	mi := &file_limpet_v1_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8380,7 +8719,7 @@ func (x *RestoreTask) String() string {
 func (*RestoreTask) ProtoMessage() {}
 
 func (x *RestoreTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[79]
+	mi := &file_limpet_v1_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8393,7 +8732,7 @@ func (x *RestoreTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTask.ProtoReflect.Descriptor instead.
 func (*RestoreTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{79}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RestoreTask) GetTenantId() string {
@@ -8434,7 +8773,7 @@ type BranchTask struct {
 
 func (x *BranchTask) Reset() {
 	*x = BranchTask{}
-	mi := &file_limpet_v1_command_proto_msgTypes[80]
+	mi := &file_limpet_v1_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8446,7 +8785,7 @@ func (x *BranchTask) String() string {
 func (*BranchTask) ProtoMessage() {}
 
 func (x *BranchTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[80]
+	mi := &file_limpet_v1_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8459,7 +8798,7 @@ func (x *BranchTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchTask.ProtoReflect.Descriptor instead.
 func (*BranchTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{80}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *BranchTask) GetTenantId() string {
@@ -8510,7 +8849,7 @@ type ReleasePin struct {
 
 func (x *ReleasePin) Reset() {
 	*x = ReleasePin{}
-	mi := &file_limpet_v1_command_proto_msgTypes[81]
+	mi := &file_limpet_v1_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8522,7 +8861,7 @@ func (x *ReleasePin) String() string {
 func (*ReleasePin) ProtoMessage() {}
 
 func (x *ReleasePin) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[81]
+	mi := &file_limpet_v1_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8535,7 +8874,7 @@ func (x *ReleasePin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleasePin.ProtoReflect.Descriptor instead.
 func (*ReleasePin) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{81}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ReleasePin) GetTenantId() string {
@@ -8580,7 +8919,7 @@ type MovePin struct {
 
 func (x *MovePin) Reset() {
 	*x = MovePin{}
-	mi := &file_limpet_v1_command_proto_msgTypes[82]
+	mi := &file_limpet_v1_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8592,7 +8931,7 @@ func (x *MovePin) String() string {
 func (*MovePin) ProtoMessage() {}
 
 func (x *MovePin) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[82]
+	mi := &file_limpet_v1_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8605,7 +8944,7 @@ func (x *MovePin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovePin.ProtoReflect.Descriptor instead.
 func (*MovePin) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{82}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *MovePin) GetTenantId() string {
@@ -8643,6 +8982,138 @@ func (x *MovePin) GetActor() string {
 	return ""
 }
 
+// ReleaseStickyKey frees a sticky key after its started runs. Its next run can start on any worker. Since level 7.
+type ReleaseStickyKey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TenantId      string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	Space         string                 `protobuf:"bytes,2,opt,name=space,proto3" json:"space,omitempty"`
+	Key           string                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Reason        string                 `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	Actor         string                 `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReleaseStickyKey) Reset() {
+	*x = ReleaseStickyKey{}
+	mi := &file_limpet_v1_command_proto_msgTypes[86]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReleaseStickyKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReleaseStickyKey) ProtoMessage() {}
+
+func (x *ReleaseStickyKey) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[86]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReleaseStickyKey.ProtoReflect.Descriptor instead.
+func (*ReleaseStickyKey) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{86}
+}
+
+func (x *ReleaseStickyKey) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *ReleaseStickyKey) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *ReleaseStickyKey) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ReleaseStickyKey) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *ReleaseStickyKey) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+// EvictStickyKey frees a sticky key, so that a queued task run can start. Only the leader proposes it. Since level 7.
+type EvictStickyKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// If this task run has the key itself, the key's worker can't run it. Otherwise, it needs the room of the key.
+	TaskRunId string `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	// The key is in the space of the task run's key.
+	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EvictStickyKey) Reset() {
+	*x = EvictStickyKey{}
+	mi := &file_limpet_v1_command_proto_msgTypes[87]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EvictStickyKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EvictStickyKey) ProtoMessage() {}
+
+func (x *EvictStickyKey) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[87]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EvictStickyKey.ProtoReflect.Descriptor instead.
+func (*EvictStickyKey) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{87}
+}
+
+func (x *EvictStickyKey) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *EvictStickyKey) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
 var File_limpet_v1_command_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_command_proto_rawDesc = "" +
@@ -8652,7 +9123,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xf1\x1c\n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\x87\x1e\n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -8728,7 +9199,9 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"branchTask\x129\n" +
 	"\vrelease_pin\x18\xd8\x04 \x01(\v2\x15.limpet.v1.ReleasePinH\x00R\n" +
 	"releasePin\x120\n" +
-	"\bmove_pin\x18\xd9\x04 \x01(\v2\x12.limpet.v1.MovePinH\x00R\amovePinB\x06\n" +
+	"\bmove_pin\x18\xd9\x04 \x01(\v2\x12.limpet.v1.MovePinH\x00R\amovePin\x12L\n" +
+	"\x12release_sticky_key\x18\xe2\x04 \x01(\v2\x1b.limpet.v1.ReleaseStickyKeyH\x00R\x10releaseStickyKey\x12F\n" +
+	"\x10evict_sticky_key\x18\xe3\x04 \x01(\v2\x19.limpet.v1.EvictStickyKeyH\x00R\x0eevictStickyKeyB\x06\n" +
 	"\x04kind\"\xf7\x01\n" +
 	"\tBootstrap\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1f\n" +
@@ -8758,16 +9231,19 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06limits\x18\x03 \x01(\v2\x17.limpet.v1.TenantLimitsR\x06limits\x12\x16\n" +
 	"\x06create\x18\x04 \x01(\bR\x06create\x12&\n" +
 	"\x0factor_tenant_id\x18\x05 \x01(\tR\ractorTenantId\x12\x14\n" +
-	"\x05actor\x18\x06 \x01(\tR\x05actor\"\x9e\x01\n" +
+	"\x05actor\x18\x06 \x01(\tR\x05actor\"\xd4\x01\n" +
 	"\fTenantLimits\x12 \n" +
 	"\tlive_runs\x18\x01 \x01(\x03H\x00R\bliveRuns\x88\x01\x01\x12\"\n" +
 	"\n" +
 	"live_bytes\x18\x02 \x01(\x03H\x01R\tliveBytes\x88\x01\x01\x12\x1e\n" +
-	"\bnew_runs\x18\x03 \x01(\x03H\x02R\anewRuns\x88\x01\x01B\f\n" +
+	"\bnew_runs\x18\x03 \x01(\x03H\x02R\anewRuns\x88\x01\x01\x12$\n" +
+	"\vsticky_keys\x18\x04 \x01(\x03H\x03R\n" +
+	"stickyKeys\x88\x01\x01B\f\n" +
 	"\n" +
 	"_live_runsB\r\n" +
 	"\v_live_bytesB\v\n" +
-	"\t_new_runs\"\x8a\x01\n" +
+	"\t_new_runsB\x0e\n" +
+	"\f_sticky_keys\"\x8a\x01\n" +
 	"\fDeleteTenant\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1f\n" +
 	"\vcancel_runs\x18\x02 \x01(\bR\n" +
@@ -8816,7 +9292,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"version_id\x18\x03 \x01(\tR\tversionId\x12\x1e\n" +
 	"\n" +
 	"definition\x18\x04 \x01(\fR\n" +
-	"definition\"\xb8\x05\n" +
+	"definition\"\xf8\x05\n" +
 	"\x12WorkflowDefinition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12\x18\n" +
@@ -8836,7 +9312,14 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x11input_json_schema\x18\r \x01(\fR\x0finputJsonSchema\x128\n" +
 	"\vidempotency\x18\x0e \x01(\v2\x16.limpet.v1.IdempotencyR\vidempotency\x12-\n" +
 	"\x12scheduled_triggers\x18\x0f \x03(\x03R\x11scheduledTriggers\x12\x12\n" +
-	"\x04kind\x18\x10 \x01(\x05R\x04kind\"\xb7\x05\n" +
+	"\x04kind\x18\x10 \x01(\x05R\x04kind\x12>\n" +
+	"\n" +
+	"sticky_key\x18\x11 \x01(\v2\x1f.limpet.v1.StickyKeyDeclarationR\tstickyKey\"L\n" +
+	"\x14StickyKeyDeclaration\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x1e\n" +
+	"\n" +
+	"expression\x18\x02 \x01(\tR\n" +
+	"expression\"\xb7\x05\n" +
 	"\x0eTaskDefinition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12+\n" +
@@ -8873,16 +9356,29 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05sleep\x18\a \x01(\x03R\x05sleep\x12\x1b\n" +
 	"\tevent_key\x18\b \x01(\tR\beventKey\x12\x1f\n" +
 	"\vevent_scope\x18\t \x01(\tR\n" +
-	"eventScope\"\xe7\x01\n" +
+	"eventScope\"\xa4\x02\n" +
 	"\vSetWorkflow\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12*\n" +
 	"\aon_lost\x18\x03 \x01(\x0e2\x11.limpet.v1.OnLostR\x06onLost\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x122\n" +
 	"\tcancelled\x18\x05 \x01(\x0e2\x14.limpet.v1.CancelledR\tcancelled\x12\x1d\n" +
-	"\acleanup\x18\x06 \x01(\tH\x00R\acleanup\x88\x01\x01B\n" +
+	"\acleanup\x18\x06 \x01(\tH\x00R\acleanup\x88\x01\x01\x12;\n" +
 	"\n" +
-	"\b_cleanup\"u\n" +
+	"sticky_key\x18\a \x01(\v2\x1c.limpet.v1.StickyKeySettingsR\tstickyKeyB\n" +
+	"\n" +
+	"\b_cleanup\"\xce\x01\n" +
+	"\x11StickyKeySettings\x12#\n" +
+	"\n" +
+	"expression\x18\x01 \x01(\tH\x00R\n" +
+	"expression\x88\x01\x01\x12\x19\n" +
+	"\x05space\x18\x02 \x01(\tH\x01R\x05space\x88\x01\x01\x124\n" +
+	"\bstrategy\x18\x03 \x01(\x0e2\x13.limpet.v1.StrategyH\x02R\bstrategy\x88\x01\x01\x12\x15\n" +
+	"\x03ttl\x18\x04 \x01(\x03H\x03R\x03ttl\x88\x01\x01B\r\n" +
+	"\v_expressionB\b\n" +
+	"\x06_spaceB\v\n" +
+	"\t_strategyB\x06\n" +
+	"\x04_ttl\"u\n" +
 	"\x0eDeleteWorkflow\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x14\n" +
@@ -9056,7 +9552,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12(\n" +
 	"\x06labels\x18\x03 \x03(\v2\x10.limpet.v1.LabelR\x06labels\x12 \n" +
 	"\vincarnation\x18\x04 \x01(\tR\vincarnation\x12\x14\n" +
-	"\x05token\x18\x05 \x01(\tR\x05token\"\xbc\x02\n" +
+	"\x05token\x18\x05 \x01(\tR\x05token\"\xe6\x02\n" +
 	"\rSetWorkerMode\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12)\n" +
@@ -9068,7 +9564,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\vincarnation\x18\b \x01(\tR\vincarnation\x12\x14\n" +
 	"\x05token\x18\t \x01(\tR\x05token\x12'\n" +
 	"\x0funless_draining\x18\n" +
-	" \x01(\bR\x0eunlessDraining\"\x80\x01\n" +
+	" \x01(\bR\x0eunlessDraining\x12(\n" +
+	"\x04keys\x18\v \x01(\x0e2\x14.limpet.v1.DrainKeysR\x04keys\"\x80\x01\n" +
 	"\n" +
 	"ReportExit\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
@@ -9094,7 +9591,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06labels\x18\v \x03(\v2\x14.limpet.v1.LabelWishR\x06labels\x12*\n" +
 	"\aon_lost\x18\f \x01(\x0e2\x11.limpet.v1.OnLostR\x06onLost\x12\x18\n" +
 	"\arepeats\x18\r \x01(\tR\arepeats\x12,\n" +
-	"\averdict\x182 \x01(\v2\x12.limpet.v1.VerdictR\averdict\"\xe4\x01\n" +
+	"\averdict\x182 \x01(\v2\x12.limpet.v1.VerdictR\averdict\"\xa0\x02\n" +
 	"\aVerdict\x12\x1d\n" +
 	"\n" +
 	"version_id\x18\x01 \x01(\tR\tversionId\x12\x10\n" +
@@ -9104,7 +9601,17 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\amatches\x18\x05 \x03(\tR\amatches\x12!\n" +
 	"\ffilter_fault\x18\x06 \x01(\tR\vfilterFault\x12#\n" +
 	"\rfilter_broken\x18\a \x01(\tR\ffilterBroken\x12\x16\n" +
-	"\x06limits\x18\b \x03(\tR\x06limits\"\x86\x01\n" +
+	"\x06limits\x18\b \x03(\tR\x06limits\x12:\n" +
+	"\n" +
+	"sticky_key\x18\t \x01(\v2\x1b.limpet.v1.StickyKeyVerdictR\tstickyKey\"\x8a\x01\n" +
+	"\x10StickyKeyVerdict\x12\x1e\n" +
+	"\n" +
+	"expression\x18\x01 \x01(\tR\n" +
+	"expression\x12\x14\n" +
+	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x14\n" +
+	"\x05fault\x18\x04 \x01(\tR\x05fault\x12\x18\n" +
+	"\arelease\x18\x05 \x01(\bR\arelease\"\x86\x01\n" +
 	"\vCancelTasks\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x16\n" +
@@ -9349,7 +9856,16 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06run_id\x18\x02 \x01(\tR\x05runId\x12\x1b\n" +
 	"\tworker_id\x18\x03 \x01(\tR\bworkerId\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05actor\x18\x05 \x01(\tR\x05actor*C\n" +
+	"\x05actor\x18\x05 \x01(\tR\x05actor\"\x85\x01\n" +
+	"\x10ReleaseStickyKey\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x14\n" +
+	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05actor\x18\x05 \x01(\tR\x05actor\"B\n" +
+	"\x0eEvictStickyKey\x12\x1e\n" +
+	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key*C\n" +
 	"\bStrategy\x12\x11\n" +
 	"\rSTRATEGY_NONE\x10\x00\x12\x11\n" +
 	"\rSTRATEGY_SOFT\x10\x01\x12\x11\n" +
@@ -9415,7 +9931,11 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"WorkerMode\x12\x16\n" +
 	"\x12WORKER_MODE_ACTIVE\x10\x00\x12\x16\n" +
 	"\x12WORKER_MODE_PAUSED\x10\x01\x12\x18\n" +
-	"\x14WORKER_MODE_DRAINING\x10\x02*i\n" +
+	"\x14WORKER_MODE_DRAINING\x10\x02*U\n" +
+	"\tDrainKeys\x12\x18\n" +
+	"\x14DRAIN_KEYS_HAND_OVER\x10\x00\x12\x19\n" +
+	"\x15DRAIN_KEYS_UNTIL_IDLE\x10\x01\x12\x13\n" +
+	"\x0fDRAIN_KEYS_KEEP\x10\x02*i\n" +
 	"\x0eJudgementFault\x12\x1f\n" +
 	"\x1bJUDGEMENT_FAULT_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16JUDGEMENT_FAULT_BROKEN\x10\x01\x12\x1a\n" +
@@ -9433,223 +9953,236 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_command_proto_rawDescData
 }
 
-var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 13)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
+var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 14)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_limpet_v1_command_proto_goTypes = []any{
-	(Strategy)(0),              // 0: limpet.v1.Strategy
-	(ConditionKind)(0),         // 1: limpet.v1.ConditionKind
-	(ConditionAction)(0),       // 2: limpet.v1.ConditionAction
-	(OnLost)(0),                // 3: limpet.v1.OnLost
-	(Cancelled)(0),             // 4: limpet.v1.Cancelled
-	(WebhookSource)(0),         // 5: limpet.v1.WebhookSource
-	(WebhookAuthType)(0),       // 6: limpet.v1.WebhookAuthType
-	(WebhookAlgorithm)(0),      // 7: limpet.v1.WebhookAlgorithm
-	(WebhookEncoding)(0),       // 8: limpet.v1.WebhookEncoding
-	(Comparator)(0),            // 9: limpet.v1.Comparator
-	(LeaseCause)(0),            // 10: limpet.v1.LeaseCause
-	(WorkerMode)(0),            // 11: limpet.v1.WorkerMode
-	(JudgementFault)(0),        // 12: limpet.v1.JudgementFault
-	(*Entry)(nil),              // 13: limpet.v1.Entry
-	(*Command)(nil),            // 14: limpet.v1.Command
-	(*Bootstrap)(nil),          // 15: limpet.v1.Bootstrap
-	(*RaiseLevel)(nil),         // 16: limpet.v1.RaiseLevel
-	(*RevokeToken)(nil),        // 17: limpet.v1.RevokeToken
-	(*PutTenant)(nil),          // 18: limpet.v1.PutTenant
-	(*TenantLimits)(nil),       // 19: limpet.v1.TenantLimits
-	(*DeleteTenant)(nil),       // 20: limpet.v1.DeleteTenant
-	(*KeepToken)(nil),          // 21: limpet.v1.KeepToken
-	(*PutKey)(nil),             // 22: limpet.v1.PutKey
-	(*PutSettings)(nil),        // 23: limpet.v1.PutSettings
-	(*RecordAct)(nil),          // 24: limpet.v1.RecordAct
-	(*Settings)(nil),           // 25: limpet.v1.Settings
-	(*PutWorkflow)(nil),        // 26: limpet.v1.PutWorkflow
-	(*WorkflowDefinition)(nil), // 27: limpet.v1.WorkflowDefinition
-	(*TaskDefinition)(nil),     // 28: limpet.v1.TaskDefinition
-	(*Condition)(nil),          // 29: limpet.v1.Condition
-	(*SetWorkflow)(nil),        // 30: limpet.v1.SetWorkflow
-	(*DeleteWorkflow)(nil),     // 31: limpet.v1.DeleteWorkflow
-	(*PauseWorkflow)(nil),      // 32: limpet.v1.PauseWorkflow
-	(*PutFilter)(nil),          // 33: limpet.v1.PutFilter
-	(*DeleteFilter)(nil),       // 34: limpet.v1.DeleteFilter
-	(*PutWebhook)(nil),         // 35: limpet.v1.PutWebhook
-	(*DeleteWebhook)(nil),      // 36: limpet.v1.DeleteWebhook
-	(*WebhookAuth)(nil),        // 37: limpet.v1.WebhookAuth
-	(*SlotRequest)(nil),        // 38: limpet.v1.SlotRequest
-	(*Label)(nil),              // 39: limpet.v1.Label
-	(*LabelWish)(nil),          // 40: limpet.v1.LabelWish
-	(*Concurrency)(nil),        // 41: limpet.v1.Concurrency
-	(*RateLimit)(nil),          // 42: limpet.v1.RateLimit
-	(*Batch)(nil),              // 43: limpet.v1.Batch
-	(*DefaultFilter)(nil),      // 44: limpet.v1.DefaultFilter
-	(*Idempotency)(nil),        // 45: limpet.v1.Idempotency
-	(*RegisterWorker)(nil),     // 46: limpet.v1.RegisterWorker
-	(*AttachSession)(nil),      // 47: limpet.v1.AttachSession
-	(*DetachSession)(nil),      // 48: limpet.v1.DetachSession
-	(*Why)(nil),                // 49: limpet.v1.Why
-	(*SuspectSessions)(nil),    // 50: limpet.v1.SuspectSessions
-	(*LoseLease)(nil),          // 51: limpet.v1.LoseLease
-	(*RemoveWorker)(nil),       // 52: limpet.v1.RemoveWorker
-	(*PutWorkerLabels)(nil),    // 53: limpet.v1.PutWorkerLabels
-	(*SetWorkerMode)(nil),      // 54: limpet.v1.SetWorkerMode
-	(*ReportExit)(nil),         // 55: limpet.v1.ReportExit
-	(*TriggerRuns)(nil),        // 56: limpet.v1.TriggerRuns
-	(*RunSpec)(nil),            // 57: limpet.v1.RunSpec
-	(*Verdict)(nil),            // 58: limpet.v1.Verdict
-	(*CancelTasks)(nil),        // 59: limpet.v1.CancelTasks
-	(*ReplayTasks)(nil),        // 60: limpet.v1.ReplayTasks
-	(*Event)(nil),              // 61: limpet.v1.Event
-	(*PushEvents)(nil),         // 62: limpet.v1.PushEvents
-	(*JudgeCondition)(nil),     // 63: limpet.v1.JudgeCondition
-	(*PutSchedules)(nil),       // 64: limpet.v1.PutSchedules
-	(*ScheduleSpec)(nil),       // 65: limpet.v1.ScheduleSpec
-	(*SetSchedules)(nil),       // 66: limpet.v1.SetSchedules
-	(*ScheduleChange)(nil),     // 67: limpet.v1.ScheduleChange
-	(*DeleteSchedules)(nil),    // 68: limpet.v1.DeleteSchedules
-	(*FireSchedule)(nil),       // 69: limpet.v1.FireSchedule
-	(*PutRateLimit)(nil),       // 70: limpet.v1.PutRateLimit
-	(*PauseRateLimit)(nil),     // 71: limpet.v1.PauseRateLimit
-	(*ResumeRateLimit)(nil),    // 72: limpet.v1.ResumeRateLimit
-	(*DeleteRateLimit)(nil),    // 73: limpet.v1.DeleteRateLimit
-	(*ReleaseKey)(nil),         // 74: limpet.v1.ReleaseKey
-	(*Assign)(nil),             // 75: limpet.v1.Assign
-	(*ReportStarted)(nil),      // 76: limpet.v1.ReportStarted
-	(*ReportCompleted)(nil),    // 77: limpet.v1.ReportCompleted
-	(*ReportFailed)(nil),       // 78: limpet.v1.ReportFailed
-	(*ReportCancelled)(nil),    // 79: limpet.v1.ReportCancelled
-	(*RefreshTimeout)(nil),     // 80: limpet.v1.RefreshTimeout
-	(*ReleaseSlot)(nil),        // 81: limpet.v1.ReleaseSlot
-	(*LogLine)(nil),            // 82: limpet.v1.LogLine
-	(*PutLogs)(nil),            // 83: limpet.v1.PutLogs
-	(*Chunk)(nil),              // 84: limpet.v1.Chunk
-	(*PutChunks)(nil),          // 85: limpet.v1.PutChunks
-	(*AddWait)(nil),            // 86: limpet.v1.AddWait
-	(*StepCondition)(nil),      // 87: limpet.v1.StepCondition
-	(*AddChildren)(nil),        // 88: limpet.v1.AddChildren
-	(*AddMemo)(nil),            // 89: limpet.v1.AddMemo
-	(*SetMemo)(nil),            // 90: limpet.v1.SetMemo
-	(*EvictTask)(nil),          // 91: limpet.v1.EvictTask
-	(*RestoreTask)(nil),        // 92: limpet.v1.RestoreTask
-	(*BranchTask)(nil),         // 93: limpet.v1.BranchTask
-	(*ReleasePin)(nil),         // 94: limpet.v1.ReleasePin
-	(*MovePin)(nil),            // 95: limpet.v1.MovePin
+	(Strategy)(0),                // 0: limpet.v1.Strategy
+	(ConditionKind)(0),           // 1: limpet.v1.ConditionKind
+	(ConditionAction)(0),         // 2: limpet.v1.ConditionAction
+	(OnLost)(0),                  // 3: limpet.v1.OnLost
+	(Cancelled)(0),               // 4: limpet.v1.Cancelled
+	(WebhookSource)(0),           // 5: limpet.v1.WebhookSource
+	(WebhookAuthType)(0),         // 6: limpet.v1.WebhookAuthType
+	(WebhookAlgorithm)(0),        // 7: limpet.v1.WebhookAlgorithm
+	(WebhookEncoding)(0),         // 8: limpet.v1.WebhookEncoding
+	(Comparator)(0),              // 9: limpet.v1.Comparator
+	(LeaseCause)(0),              // 10: limpet.v1.LeaseCause
+	(WorkerMode)(0),              // 11: limpet.v1.WorkerMode
+	(DrainKeys)(0),               // 12: limpet.v1.DrainKeys
+	(JudgementFault)(0),          // 13: limpet.v1.JudgementFault
+	(*Entry)(nil),                // 14: limpet.v1.Entry
+	(*Command)(nil),              // 15: limpet.v1.Command
+	(*Bootstrap)(nil),            // 16: limpet.v1.Bootstrap
+	(*RaiseLevel)(nil),           // 17: limpet.v1.RaiseLevel
+	(*RevokeToken)(nil),          // 18: limpet.v1.RevokeToken
+	(*PutTenant)(nil),            // 19: limpet.v1.PutTenant
+	(*TenantLimits)(nil),         // 20: limpet.v1.TenantLimits
+	(*DeleteTenant)(nil),         // 21: limpet.v1.DeleteTenant
+	(*KeepToken)(nil),            // 22: limpet.v1.KeepToken
+	(*PutKey)(nil),               // 23: limpet.v1.PutKey
+	(*PutSettings)(nil),          // 24: limpet.v1.PutSettings
+	(*RecordAct)(nil),            // 25: limpet.v1.RecordAct
+	(*Settings)(nil),             // 26: limpet.v1.Settings
+	(*PutWorkflow)(nil),          // 27: limpet.v1.PutWorkflow
+	(*WorkflowDefinition)(nil),   // 28: limpet.v1.WorkflowDefinition
+	(*StickyKeyDeclaration)(nil), // 29: limpet.v1.StickyKeyDeclaration
+	(*TaskDefinition)(nil),       // 30: limpet.v1.TaskDefinition
+	(*Condition)(nil),            // 31: limpet.v1.Condition
+	(*SetWorkflow)(nil),          // 32: limpet.v1.SetWorkflow
+	(*StickyKeySettings)(nil),    // 33: limpet.v1.StickyKeySettings
+	(*DeleteWorkflow)(nil),       // 34: limpet.v1.DeleteWorkflow
+	(*PauseWorkflow)(nil),        // 35: limpet.v1.PauseWorkflow
+	(*PutFilter)(nil),            // 36: limpet.v1.PutFilter
+	(*DeleteFilter)(nil),         // 37: limpet.v1.DeleteFilter
+	(*PutWebhook)(nil),           // 38: limpet.v1.PutWebhook
+	(*DeleteWebhook)(nil),        // 39: limpet.v1.DeleteWebhook
+	(*WebhookAuth)(nil),          // 40: limpet.v1.WebhookAuth
+	(*SlotRequest)(nil),          // 41: limpet.v1.SlotRequest
+	(*Label)(nil),                // 42: limpet.v1.Label
+	(*LabelWish)(nil),            // 43: limpet.v1.LabelWish
+	(*Concurrency)(nil),          // 44: limpet.v1.Concurrency
+	(*RateLimit)(nil),            // 45: limpet.v1.RateLimit
+	(*Batch)(nil),                // 46: limpet.v1.Batch
+	(*DefaultFilter)(nil),        // 47: limpet.v1.DefaultFilter
+	(*Idempotency)(nil),          // 48: limpet.v1.Idempotency
+	(*RegisterWorker)(nil),       // 49: limpet.v1.RegisterWorker
+	(*AttachSession)(nil),        // 50: limpet.v1.AttachSession
+	(*DetachSession)(nil),        // 51: limpet.v1.DetachSession
+	(*Why)(nil),                  // 52: limpet.v1.Why
+	(*SuspectSessions)(nil),      // 53: limpet.v1.SuspectSessions
+	(*LoseLease)(nil),            // 54: limpet.v1.LoseLease
+	(*RemoveWorker)(nil),         // 55: limpet.v1.RemoveWorker
+	(*PutWorkerLabels)(nil),      // 56: limpet.v1.PutWorkerLabels
+	(*SetWorkerMode)(nil),        // 57: limpet.v1.SetWorkerMode
+	(*ReportExit)(nil),           // 58: limpet.v1.ReportExit
+	(*TriggerRuns)(nil),          // 59: limpet.v1.TriggerRuns
+	(*RunSpec)(nil),              // 60: limpet.v1.RunSpec
+	(*Verdict)(nil),              // 61: limpet.v1.Verdict
+	(*StickyKeyVerdict)(nil),     // 62: limpet.v1.StickyKeyVerdict
+	(*CancelTasks)(nil),          // 63: limpet.v1.CancelTasks
+	(*ReplayTasks)(nil),          // 64: limpet.v1.ReplayTasks
+	(*Event)(nil),                // 65: limpet.v1.Event
+	(*PushEvents)(nil),           // 66: limpet.v1.PushEvents
+	(*JudgeCondition)(nil),       // 67: limpet.v1.JudgeCondition
+	(*PutSchedules)(nil),         // 68: limpet.v1.PutSchedules
+	(*ScheduleSpec)(nil),         // 69: limpet.v1.ScheduleSpec
+	(*SetSchedules)(nil),         // 70: limpet.v1.SetSchedules
+	(*ScheduleChange)(nil),       // 71: limpet.v1.ScheduleChange
+	(*DeleteSchedules)(nil),      // 72: limpet.v1.DeleteSchedules
+	(*FireSchedule)(nil),         // 73: limpet.v1.FireSchedule
+	(*PutRateLimit)(nil),         // 74: limpet.v1.PutRateLimit
+	(*PauseRateLimit)(nil),       // 75: limpet.v1.PauseRateLimit
+	(*ResumeRateLimit)(nil),      // 76: limpet.v1.ResumeRateLimit
+	(*DeleteRateLimit)(nil),      // 77: limpet.v1.DeleteRateLimit
+	(*ReleaseKey)(nil),           // 78: limpet.v1.ReleaseKey
+	(*Assign)(nil),               // 79: limpet.v1.Assign
+	(*ReportStarted)(nil),        // 80: limpet.v1.ReportStarted
+	(*ReportCompleted)(nil),      // 81: limpet.v1.ReportCompleted
+	(*ReportFailed)(nil),         // 82: limpet.v1.ReportFailed
+	(*ReportCancelled)(nil),      // 83: limpet.v1.ReportCancelled
+	(*RefreshTimeout)(nil),       // 84: limpet.v1.RefreshTimeout
+	(*ReleaseSlot)(nil),          // 85: limpet.v1.ReleaseSlot
+	(*LogLine)(nil),              // 86: limpet.v1.LogLine
+	(*PutLogs)(nil),              // 87: limpet.v1.PutLogs
+	(*Chunk)(nil),                // 88: limpet.v1.Chunk
+	(*PutChunks)(nil),            // 89: limpet.v1.PutChunks
+	(*AddWait)(nil),              // 90: limpet.v1.AddWait
+	(*StepCondition)(nil),        // 91: limpet.v1.StepCondition
+	(*AddChildren)(nil),          // 92: limpet.v1.AddChildren
+	(*AddMemo)(nil),              // 93: limpet.v1.AddMemo
+	(*SetMemo)(nil),              // 94: limpet.v1.SetMemo
+	(*EvictTask)(nil),            // 95: limpet.v1.EvictTask
+	(*RestoreTask)(nil),          // 96: limpet.v1.RestoreTask
+	(*BranchTask)(nil),           // 97: limpet.v1.BranchTask
+	(*ReleasePin)(nil),           // 98: limpet.v1.ReleasePin
+	(*MovePin)(nil),              // 99: limpet.v1.MovePin
+	(*ReleaseStickyKey)(nil),     // 100: limpet.v1.ReleaseStickyKey
+	(*EvictStickyKey)(nil),       // 101: limpet.v1.EvictStickyKey
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
-	14,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
-	15,  // 1: limpet.v1.Command.bootstrap:type_name -> limpet.v1.Bootstrap
-	23,  // 2: limpet.v1.Command.put_settings:type_name -> limpet.v1.PutSettings
-	24,  // 3: limpet.v1.Command.record_act:type_name -> limpet.v1.RecordAct
-	22,  // 4: limpet.v1.Command.put_key:type_name -> limpet.v1.PutKey
-	16,  // 5: limpet.v1.Command.raise_level:type_name -> limpet.v1.RaiseLevel
-	17,  // 6: limpet.v1.Command.revoke_token:type_name -> limpet.v1.RevokeToken
-	18,  // 7: limpet.v1.Command.put_tenant:type_name -> limpet.v1.PutTenant
-	20,  // 8: limpet.v1.Command.delete_tenant:type_name -> limpet.v1.DeleteTenant
-	21,  // 9: limpet.v1.Command.keep_token:type_name -> limpet.v1.KeepToken
-	26,  // 10: limpet.v1.Command.put_workflow:type_name -> limpet.v1.PutWorkflow
-	30,  // 11: limpet.v1.Command.set_workflow:type_name -> limpet.v1.SetWorkflow
-	31,  // 12: limpet.v1.Command.delete_workflow:type_name -> limpet.v1.DeleteWorkflow
-	32,  // 13: limpet.v1.Command.pause_workflow:type_name -> limpet.v1.PauseWorkflow
-	33,  // 14: limpet.v1.Command.put_filter:type_name -> limpet.v1.PutFilter
-	34,  // 15: limpet.v1.Command.delete_filter:type_name -> limpet.v1.DeleteFilter
-	35,  // 16: limpet.v1.Command.put_webhook:type_name -> limpet.v1.PutWebhook
-	36,  // 17: limpet.v1.Command.delete_webhook:type_name -> limpet.v1.DeleteWebhook
-	46,  // 18: limpet.v1.Command.register_worker:type_name -> limpet.v1.RegisterWorker
-	47,  // 19: limpet.v1.Command.attach_session:type_name -> limpet.v1.AttachSession
-	48,  // 20: limpet.v1.Command.detach_session:type_name -> limpet.v1.DetachSession
-	50,  // 21: limpet.v1.Command.suspect_sessions:type_name -> limpet.v1.SuspectSessions
-	51,  // 22: limpet.v1.Command.lose_lease:type_name -> limpet.v1.LoseLease
-	52,  // 23: limpet.v1.Command.remove_worker:type_name -> limpet.v1.RemoveWorker
-	53,  // 24: limpet.v1.Command.put_worker_labels:type_name -> limpet.v1.PutWorkerLabels
-	54,  // 25: limpet.v1.Command.set_worker_mode:type_name -> limpet.v1.SetWorkerMode
-	55,  // 26: limpet.v1.Command.report_exit:type_name -> limpet.v1.ReportExit
-	56,  // 27: limpet.v1.Command.trigger_runs:type_name -> limpet.v1.TriggerRuns
-	59,  // 28: limpet.v1.Command.cancel_tasks:type_name -> limpet.v1.CancelTasks
-	60,  // 29: limpet.v1.Command.replay_tasks:type_name -> limpet.v1.ReplayTasks
-	62,  // 30: limpet.v1.Command.push_events:type_name -> limpet.v1.PushEvents
-	63,  // 31: limpet.v1.Command.judge_condition:type_name -> limpet.v1.JudgeCondition
-	64,  // 32: limpet.v1.Command.put_schedules:type_name -> limpet.v1.PutSchedules
-	66,  // 33: limpet.v1.Command.set_schedules:type_name -> limpet.v1.SetSchedules
-	68,  // 34: limpet.v1.Command.delete_schedules:type_name -> limpet.v1.DeleteSchedules
-	69,  // 35: limpet.v1.Command.fire_schedule:type_name -> limpet.v1.FireSchedule
-	70,  // 36: limpet.v1.Command.put_rate_limit:type_name -> limpet.v1.PutRateLimit
-	73,  // 37: limpet.v1.Command.delete_rate_limit:type_name -> limpet.v1.DeleteRateLimit
-	71,  // 38: limpet.v1.Command.pause_rate_limit:type_name -> limpet.v1.PauseRateLimit
-	72,  // 39: limpet.v1.Command.resume_rate_limit:type_name -> limpet.v1.ResumeRateLimit
-	74,  // 40: limpet.v1.Command.release_key:type_name -> limpet.v1.ReleaseKey
-	75,  // 41: limpet.v1.Command.assign:type_name -> limpet.v1.Assign
-	76,  // 42: limpet.v1.Command.report_started:type_name -> limpet.v1.ReportStarted
-	77,  // 43: limpet.v1.Command.report_completed:type_name -> limpet.v1.ReportCompleted
-	78,  // 44: limpet.v1.Command.report_failed:type_name -> limpet.v1.ReportFailed
-	80,  // 45: limpet.v1.Command.refresh_timeout:type_name -> limpet.v1.RefreshTimeout
-	81,  // 46: limpet.v1.Command.release_slot:type_name -> limpet.v1.ReleaseSlot
-	79,  // 47: limpet.v1.Command.report_cancelled:type_name -> limpet.v1.ReportCancelled
-	83,  // 48: limpet.v1.Command.put_logs:type_name -> limpet.v1.PutLogs
-	85,  // 49: limpet.v1.Command.put_chunks:type_name -> limpet.v1.PutChunks
-	86,  // 50: limpet.v1.Command.add_wait:type_name -> limpet.v1.AddWait
-	88,  // 51: limpet.v1.Command.add_children:type_name -> limpet.v1.AddChildren
-	89,  // 52: limpet.v1.Command.add_memo:type_name -> limpet.v1.AddMemo
-	90,  // 53: limpet.v1.Command.set_memo:type_name -> limpet.v1.SetMemo
-	91,  // 54: limpet.v1.Command.evict_task:type_name -> limpet.v1.EvictTask
-	92,  // 55: limpet.v1.Command.restore_task:type_name -> limpet.v1.RestoreTask
-	93,  // 56: limpet.v1.Command.branch_task:type_name -> limpet.v1.BranchTask
-	94,  // 57: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
-	95,  // 58: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
-	25,  // 59: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	19,  // 60: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	25,  // 61: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	28,  // 62: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	28,  // 63: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 64: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	41,  // 65: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	44,  // 66: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	45,  // 67: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	38,  // 68: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	40,  // 69: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	42,  // 70: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	41,  // 71: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	43,  // 72: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	29,  // 73: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 74: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 75: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 76: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 77: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	5,   // 78: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	37,  // 79: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 80: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 81: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 82: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	39,  // 83: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 84: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	38,  // 85: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	39,  // 86: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	49,  // 87: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	49,  // 88: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	49,  // 89: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 90: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	49,  // 91: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	39,  // 92: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 93: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	57,  // 94: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	40,  // 95: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 96: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	58,  // 97: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	3,   // 98: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	58,  // 99: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	61,  // 100: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	12,  // 101: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	65,  // 102: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	67,  // 103: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 104: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	58,  // 105: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	82,  // 106: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	84,  // 107: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	87,  // 108: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	57,  // 109: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	49,  // 110: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	111, // [111:111] is the sub-list for method output_type
-	111, // [111:111] is the sub-list for method input_type
-	111, // [111:111] is the sub-list for extension type_name
-	111, // [111:111] is the sub-list for extension extendee
-	0,   // [0:111] is the sub-list for field type_name
+	15,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
+	16,  // 1: limpet.v1.Command.bootstrap:type_name -> limpet.v1.Bootstrap
+	24,  // 2: limpet.v1.Command.put_settings:type_name -> limpet.v1.PutSettings
+	25,  // 3: limpet.v1.Command.record_act:type_name -> limpet.v1.RecordAct
+	23,  // 4: limpet.v1.Command.put_key:type_name -> limpet.v1.PutKey
+	17,  // 5: limpet.v1.Command.raise_level:type_name -> limpet.v1.RaiseLevel
+	18,  // 6: limpet.v1.Command.revoke_token:type_name -> limpet.v1.RevokeToken
+	19,  // 7: limpet.v1.Command.put_tenant:type_name -> limpet.v1.PutTenant
+	21,  // 8: limpet.v1.Command.delete_tenant:type_name -> limpet.v1.DeleteTenant
+	22,  // 9: limpet.v1.Command.keep_token:type_name -> limpet.v1.KeepToken
+	27,  // 10: limpet.v1.Command.put_workflow:type_name -> limpet.v1.PutWorkflow
+	32,  // 11: limpet.v1.Command.set_workflow:type_name -> limpet.v1.SetWorkflow
+	34,  // 12: limpet.v1.Command.delete_workflow:type_name -> limpet.v1.DeleteWorkflow
+	35,  // 13: limpet.v1.Command.pause_workflow:type_name -> limpet.v1.PauseWorkflow
+	36,  // 14: limpet.v1.Command.put_filter:type_name -> limpet.v1.PutFilter
+	37,  // 15: limpet.v1.Command.delete_filter:type_name -> limpet.v1.DeleteFilter
+	38,  // 16: limpet.v1.Command.put_webhook:type_name -> limpet.v1.PutWebhook
+	39,  // 17: limpet.v1.Command.delete_webhook:type_name -> limpet.v1.DeleteWebhook
+	49,  // 18: limpet.v1.Command.register_worker:type_name -> limpet.v1.RegisterWorker
+	50,  // 19: limpet.v1.Command.attach_session:type_name -> limpet.v1.AttachSession
+	51,  // 20: limpet.v1.Command.detach_session:type_name -> limpet.v1.DetachSession
+	53,  // 21: limpet.v1.Command.suspect_sessions:type_name -> limpet.v1.SuspectSessions
+	54,  // 22: limpet.v1.Command.lose_lease:type_name -> limpet.v1.LoseLease
+	55,  // 23: limpet.v1.Command.remove_worker:type_name -> limpet.v1.RemoveWorker
+	56,  // 24: limpet.v1.Command.put_worker_labels:type_name -> limpet.v1.PutWorkerLabels
+	57,  // 25: limpet.v1.Command.set_worker_mode:type_name -> limpet.v1.SetWorkerMode
+	58,  // 26: limpet.v1.Command.report_exit:type_name -> limpet.v1.ReportExit
+	59,  // 27: limpet.v1.Command.trigger_runs:type_name -> limpet.v1.TriggerRuns
+	63,  // 28: limpet.v1.Command.cancel_tasks:type_name -> limpet.v1.CancelTasks
+	64,  // 29: limpet.v1.Command.replay_tasks:type_name -> limpet.v1.ReplayTasks
+	66,  // 30: limpet.v1.Command.push_events:type_name -> limpet.v1.PushEvents
+	67,  // 31: limpet.v1.Command.judge_condition:type_name -> limpet.v1.JudgeCondition
+	68,  // 32: limpet.v1.Command.put_schedules:type_name -> limpet.v1.PutSchedules
+	70,  // 33: limpet.v1.Command.set_schedules:type_name -> limpet.v1.SetSchedules
+	72,  // 34: limpet.v1.Command.delete_schedules:type_name -> limpet.v1.DeleteSchedules
+	73,  // 35: limpet.v1.Command.fire_schedule:type_name -> limpet.v1.FireSchedule
+	74,  // 36: limpet.v1.Command.put_rate_limit:type_name -> limpet.v1.PutRateLimit
+	77,  // 37: limpet.v1.Command.delete_rate_limit:type_name -> limpet.v1.DeleteRateLimit
+	75,  // 38: limpet.v1.Command.pause_rate_limit:type_name -> limpet.v1.PauseRateLimit
+	76,  // 39: limpet.v1.Command.resume_rate_limit:type_name -> limpet.v1.ResumeRateLimit
+	78,  // 40: limpet.v1.Command.release_key:type_name -> limpet.v1.ReleaseKey
+	79,  // 41: limpet.v1.Command.assign:type_name -> limpet.v1.Assign
+	80,  // 42: limpet.v1.Command.report_started:type_name -> limpet.v1.ReportStarted
+	81,  // 43: limpet.v1.Command.report_completed:type_name -> limpet.v1.ReportCompleted
+	82,  // 44: limpet.v1.Command.report_failed:type_name -> limpet.v1.ReportFailed
+	84,  // 45: limpet.v1.Command.refresh_timeout:type_name -> limpet.v1.RefreshTimeout
+	85,  // 46: limpet.v1.Command.release_slot:type_name -> limpet.v1.ReleaseSlot
+	83,  // 47: limpet.v1.Command.report_cancelled:type_name -> limpet.v1.ReportCancelled
+	87,  // 48: limpet.v1.Command.put_logs:type_name -> limpet.v1.PutLogs
+	89,  // 49: limpet.v1.Command.put_chunks:type_name -> limpet.v1.PutChunks
+	90,  // 50: limpet.v1.Command.add_wait:type_name -> limpet.v1.AddWait
+	92,  // 51: limpet.v1.Command.add_children:type_name -> limpet.v1.AddChildren
+	93,  // 52: limpet.v1.Command.add_memo:type_name -> limpet.v1.AddMemo
+	94,  // 53: limpet.v1.Command.set_memo:type_name -> limpet.v1.SetMemo
+	95,  // 54: limpet.v1.Command.evict_task:type_name -> limpet.v1.EvictTask
+	96,  // 55: limpet.v1.Command.restore_task:type_name -> limpet.v1.RestoreTask
+	97,  // 56: limpet.v1.Command.branch_task:type_name -> limpet.v1.BranchTask
+	98,  // 57: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
+	99,  // 58: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
+	100, // 59: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
+	101, // 60: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
+	26,  // 61: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	20,  // 62: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	26,  // 63: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	30,  // 64: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	30,  // 65: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 66: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	44,  // 67: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	47,  // 68: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	48,  // 69: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	29,  // 70: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	41,  // 71: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	43,  // 72: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	45,  // 73: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	44,  // 74: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	46,  // 75: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	31,  // 76: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 77: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 78: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 79: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 80: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	33,  // 81: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 82: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 83: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	40,  // 84: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 85: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 86: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 87: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	42,  // 88: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 89: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	41,  // 90: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	42,  // 91: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	52,  // 92: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	52,  // 93: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	52,  // 94: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 95: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	52,  // 96: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	42,  // 97: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 98: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 99: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	60,  // 100: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	43,  // 101: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 102: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	61,  // 103: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	62,  // 104: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	3,   // 105: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	61,  // 106: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	65,  // 107: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	13,  // 108: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	69,  // 109: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	71,  // 110: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 111: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	61,  // 112: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	86,  // 113: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	88,  // 114: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	91,  // 115: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	60,  // 116: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	52,  // 117: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	118, // [118:118] is the sub-list for method output_type
+	118, // [118:118] is the sub-list for method input_type
+	118, // [118:118] is the sub-list for extension type_name
+	118, // [118:118] is the sub-list for extension extendee
+	0,   // [0:118] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -9716,22 +10249,25 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_BranchTask)(nil),
 		(*Command_ReleasePin)(nil),
 		(*Command_MovePin)(nil),
+		(*Command_ReleaseStickyKey)(nil),
+		(*Command_EvictStickyKey)(nil),
 	}
 	file_limpet_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
-	file_limpet_v1_command_proto_msgTypes[17].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[18].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[19].OneofWrappers = []any{}
-	file_limpet_v1_command_proto_msgTypes[20].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[21].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[22].OneofWrappers = []any{}
-	file_limpet_v1_command_proto_msgTypes[54].OneofWrappers = []any{}
-	file_limpet_v1_command_proto_msgTypes[65].OneofWrappers = []any{}
-	file_limpet_v1_command_proto_msgTypes[75].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[24].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[57].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[68].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[78].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
-			NumEnums:      13,
-			NumMessages:   83,
+			NumEnums:      14,
+			NumMessages:   88,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

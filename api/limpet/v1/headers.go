@@ -57,5 +57,28 @@ const MetadataOnLost = "limpet.on_lost"
 // Otherwise, it is "cold".
 const MetadataResumed = "limpet.resumed"
 
+// StickyKeyPrefix, followed by a space of keys such as "chat", is the name of the shared concurrency limit whose expression
+// gives runs their sticky key. It is also the name of the label with a worker's options for this space.
+const StickyKeyPrefix = "limpet.key."
+
+// Keys in the metadata of a trigger that concern sticky keys. Tasks and child runs don't receive them.
+const (
+	// MetadataKey gives a run a sticky key, written like "chat/17", unless its workflow has one.
+	MetadataKey = "limpet.key"
+	// MetadataRelease frees the sticky key at the end of the run if its value is "true".
+	MetadataRelease = "limpet.release"
+)
+
+// Keys in the metadata that the task of a run with a sticky key receives. All values are strings.
+const (
+	// MetadataPinKey is the sticky key, without its space.
+	MetadataPinKey = "limpet.pin.key"
+	// MetadataPinState is "warm" if a task of the key has completed on this worker, which has had the key ever since. It
+	// is "away" if another worker has the key. Otherwise, it is "cold".
+	MetadataPinState = "limpet.pin.state"
+	// MetadataPinFence is a number that grows whenever another process gets the key. It is missing for "away".
+	MetadataPinFence = "limpet.pin.fence"
+)
+
 // OwnSDKVersion is the SDK version with which workers of Limpet's Go SDK register.
 const OwnSDKVersion = "limpet"

@@ -230,6 +230,24 @@ export namespace WorkerMode {
   export type WORKER_MODE_DRAINING = typeof WorkerMode.WORKER_MODE_DRAINING;
 }
 
+/** DrainKeys says what a drain does with the sticky keys of a worker. */
+export const DrainKeys = {
+  /** DRAIN_KEYS_HAND_OVER - The keys are freed, and their runs continue on other workers. */
+  DRAIN_KEYS_HAND_OVER: "DRAIN_KEYS_HAND_OVER",
+  /** DRAIN_KEYS_UNTIL_IDLE - The worker serves each key until its idle time is over. */
+  DRAIN_KEYS_UNTIL_IDLE: "DRAIN_KEYS_UNTIL_IDLE",
+  /** DRAIN_KEYS_KEEP - The keys stay, because the next process of the worker has their state. Their runs wait for it. */
+  DRAIN_KEYS_KEEP: "DRAIN_KEYS_KEEP",
+} as const;
+
+export type DrainKeys = typeof DrainKeys[keyof typeof DrainKeys];
+
+export namespace DrainKeys {
+  export type DRAIN_KEYS_HAND_OVER = typeof DrainKeys.DRAIN_KEYS_HAND_OVER;
+  export type DRAIN_KEYS_UNTIL_IDLE = typeof DrainKeys.DRAIN_KEYS_UNTIL_IDLE;
+  export type DRAIN_KEYS_KEEP = typeof DrainKeys.DRAIN_KEYS_KEEP;
+}
+
 /** JudgementFault is the reason why an expression has no result. */
 export const JudgementFault = {
   JUDGEMENT_FAULT_UNSPECIFIED: "JUDGEMENT_FAULT_UNSPECIFIED",
@@ -331,6 +349,8 @@ export interface Command {
   branchTask?: BranchTask | undefined;
   releasePin?: ReleasePin | undefined;
   movePin?: MovePin | undefined;
+  releaseStickyKey?: ReleaseStickyKey | undefined;
+  evictStickyKey?: EvictStickyKey | undefined;
 }
 
 /** Bootstrap creates the first tenant and the key that signs tokens. It does nothing if there is a tenant already. */
@@ -398,7 +418,11 @@ export interface TenantLimits {
     | string
     | undefined;
   /** Maximum number of runs that can start per second. */
-  newRuns?: string | undefined;
+  newRuns?:
+    | string
+    | undefined;
+  /** Maximum number of sticky keys that are bound to a worker or have unfinished runs. Since level 7. */
+  stickyKeys?: string | undefined;
 }
 
 /**
@@ -514,6 +538,15 @@ export interface WorkflowDefinition {
   idempotency?: Idempotency | undefined;
   scheduledTriggers: string[];
   kind: number;
+  /** Sticky key that the code of the workflow declares. Since level 7. */
+  stickyKey?: StickyKeyDeclaration | undefined;
+}
+
+/** StickyKeyDeclaration says how the runs of a workflow get their sticky key. */
+export interface StickyKeyDeclaration {
+  space: string;
+  /** CEL expression over the input and the metadata of a run. */
+  expression: string;
 }
 
 export interface TaskDefinition {
@@ -575,7 +608,32 @@ export interface SetWorkflow {
    * Name of the workflow that frees the state of ended runs, ignoring case. Empty for none, unset to keep the current
    * value. Since level 6.
    */
-  cleanup?: string | undefined;
+  cleanup?:
+    | string
+    | undefined;
+  /** Unset to keep the current values. Since level 7. */
+  stickyKey?: StickyKeySettings | undefined;
+}
+
+/**
+ * StickyKeySettings contains an operator's settings for the sticky keys of a workflow. Unset fields keep their value,
+ * and empty ones return to the default.
+ */
+export interface StickyKeySettings {
+  /** CEL expression for the key of a run. The node that received the call has checked its syntax. */
+  expression?:
+    | string
+    | undefined;
+  /** Space of the keys. The default is the name of the workflow. */
+  space?:
+    | string
+    | undefined;
+  /** The default is SOFT for a SOFT workflow, and otherwise HARD. */
+  strategy?:
+    | Strategy
+    | undefined;
+  /** Time in nanoseconds for which a worker keeps a key without unfinished runs, unless its label says otherwise. */
+  ttl?: string | undefined;
 }
 
 /**
@@ -900,6 +958,8 @@ export interface SetWorkerMode {
   token: string;
   /** If this is true, the command doesn't change a worker that is draining. It needs level 7. */
   unlessDraining: boolean;
+  /** For a drain: what happens to the sticky keys of the worker. Since level 7. */
+  keys: DrainKeys;
 }
 
 /**
@@ -971,6 +1031,21 @@ export interface Verdict {
    * Empty if an expression has no value or takes too long. Then the leader evaluates the expressions later.
    */
   limits: string[];
+  /** Unset if neither the workflow nor the metadata gives the run a sticky key. Since level 7. */
+  stickyKey?: StickyKeyVerdict | undefined;
+}
+
+/** StickyKeyVerdict contains the sticky key of a new run. */
+export interface StickyKeyVerdict {
+  /** Expression of the workflow that the node has evaluated. Empty if the key is from the metadata. */
+  expression: string;
+  /** Space of a key from the metadata. */
+  space: string;
+  key: string;
+  /** Reason why there is no key; up to 1 kB. */
+  fault: string;
+  /** True if the metadata asks to free the key at the end of the run. */
+  release: boolean;
 }
 
 /** CancelTasks cancels runs or task runs by their IDs. */
@@ -1443,4 +1518,21 @@ export interface MovePin {
   workerId: string;
   reason: string;
   actor: string;
+}
+
+/** ReleaseStickyKey frees a sticky key after its started runs. Its next run can start on any worker. Since level 7. */
+export interface ReleaseStickyKey {
+  tenantId: string;
+  space: string;
+  key: string;
+  reason: string;
+  actor: string;
+}
+
+/** EvictStickyKey frees a sticky key, so that a queued task run can start. Only the leader proposes it. Since level 7. */
+export interface EvictStickyKey {
+  /** If this task run has the key itself, the key's worker can't run it. Otherwise, it needs the room of the key. */
+  taskRunId: string;
+  /** The key is in the space of the task run's key. */
+  key: string;
 }

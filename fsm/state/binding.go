@@ -1,0 +1,307 @@
+package state
+
+import (
+	"cmp"
+	"iter"
+	"strings"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state/codec"
+)
+
+// Binding says which worker has the state of a sticky key. A key has at most one binding. fsm/sticky_key.go explains
+// the rules.
+type Binding struct {
+	ID     KeyID
+	Worker WorkerID
+	// Fence is the number that tasks of the key receive. It was given out in the era Era to the process Process of the
+	// worker. If either has changed since, the next assignment gets a higher one.
+	Fence   int64
+	Era     int64
+	Process int32
+	Phase   BindingPhase
+	// End is the reason why the binding is closing, or 0 if it is open.
+	End KeyEnd
+	// Warm is true if a task has completed under this binding; see [View.IsWarm].
+	Warm bool
+	// Since is the time at which the key was bound. IdleSince is the end of its last run, or 0 if it has unfinished runs.
+	// LastUse is the number of the command that ended this run.
+	Since, IdleSince Instant
+	LastUse          Seq
+	// WakeAt is the time of the only timer that the binding has, or 0.
+	WakeAt Instant
+	TTL    time.Duration // from the latest run that was assigned; see [KeyRule]
+	// FreeRun is the run that frees the state of the key, in the phase [BindingFreeing].
+	FreeRun RunID
+}
+
+// Fields implements codec.Object.
+func (b *Binding) Fields(c *codec.Codec) {
+	codec.Str(c, 1, &b.ID)
+	codec.Name(c, 2, &b.Worker)
+	codec.Num(c, 3, &b.Fence)
+	codec.Num(c, 4, &b.Era)
+	codec.Num(c, 5, &b.Process)
+	codec.Num(c, 6, &b.Phase)
+	codec.Num(c, 7, &b.End)
+	codec.Flag(c, 8, &b.Warm)
+	codec.Num(c, 9, &b.Since)
+	codec.Num(c, 10, &b.IdleSince)
+	codec.Num(c, 11, &b.LastUse)
+	codec.Num(c, 12, &b.WakeAt)
+	codec.Num(c, 13, &b.TTL)
+	codec.Str(c, 14, &b.FreeRun)
+}
+
+// IdleTime returns how long the key stays without runs on a worker with the given options.
+func (b *Binding) IdleTime(o definition.KeyOptions) time.Duration {
+	return cmp.Or(o.Idle, b.TTL, definition.DefaultKeyIdle)
+}
+
+// IsWarm reports whether the next task of a key is told that its worker has the state. After the restore of a backup, the
+// key may have been on another worker meanwhile.
+func (v View) IsWarm(b *Binding) bool { return b.Warm && b.Era == v.Era() }
+
+// BindingPhase is what a binding waits for.
+type BindingPhase uint8
+
+// The phases of a binding. It is open in the first two, and closing in the others.
+const (
+	// BindingIdle means that the key has no unfinished run.
+	BindingIdle BindingPhase = iota + 1
+	// BindingBusy means that the key has unfinished runs.
+	BindingBusy
+	// BindingFinishing means that the key waits for the end of its started runs.
+	BindingFinishing
+	// BindingDue and BindingDueWithRuns mean that the key waits until its worker has fewer free runs. Keys with runs
+	// come first.
+	BindingDue
+	BindingDueWithRuns
+	// BindingFreeing means that the key waits for the end of its free run.
+	BindingFreeing
+)
+
+// KeyEnd is the reason why a sticky key leaves its worker.
+type KeyEnd uint8
+
+// The reasons why a key leaves its worker.
+const (
+	// KeyIdle means that the key had no run for its idle time.
+	KeyIdle KeyEnd = iota + 1
+	// KeyEvicted means that another key needs the room.
+	KeyEvicted
+	// KeyAged means that the key was on the worker for the longest time that the worker allows.
+	KeyAged
+	// KeyDrained means that the worker is draining.
+	KeyDrained
+	// KeyReleased means that a run or an operator has asked for it.
+	KeyReleased
+	// KeyMoved means that only another worker can run the next run of the key.
+	KeyMoved
+	// KeyLost means that the worker was lost. It gets no free run.
+	KeyLost
+)
+
+// KeyEnds returns all reasons why a key leaves its worker.
+func KeyEnds() []KeyEnd {
+	return []KeyEnd{KeyIdle, KeyEvicted, KeyAged, KeyDrained, KeyReleased, KeyMoved, KeyLost}
+}
+
+// String returns a word such as "idle", or an empty string for 0. The inputs of free runs contain it, so it must never
+// change.
+func (e KeyEnd) String() string {
+	return [...]string{"", "idle", "evicted", "aged", "drained", "released", "moved", "lost"}[e&7]
+}
+
+// lessOnWorker orders bindings by their worker, phase and space, and then the one that was used least recently first.
+func lessOnWorker(a, b *Binding) bool {
+	if a.Worker != b.Worker {
+		return a.Worker < b.Worker
+	}
+	if a.Phase != b.Phase {
+		return a.Phase < b.Phase
+	}
+	return cmp.Or(strings.Compare(a.ID.Space(), b.ID.Space()), cmp.Compare(a.LastUse, b.LastUse), cmp.Compare(a.ID, b.ID)) < 0
+}
+
+// Binding returns the binding of a sticky key.
+//
+//go:noinline
+func (v View) Binding(id KeyID) (*Binding, bool) { return tablesOf(v).bindings.Get(id) }
+
+// CountBindings returns the number of bindings of all tenants.
+//
+//go:noinline
+func (v View) CountBindings() int { return tablesOf(v).bindings.Len() }
+
+// Bindings iterates over the bindings of a tenant in the order of their names. It begins at the first name that is not
+// less than from, such as "chat/". The state must not change during the iteration.
+func (v View) Bindings(t TenantID, from string) iter.Seq[*Binding] {
+	return func(yield func(*Binding) bool) { v.eachBinding(t, from, yield) }
+}
+
+func (v View) eachBinding(t TenantID, from string, yield func(*Binding) bool) {
+	tablesOf(v).bindings.Ascend(KeyID(string(t)+"/"+from), func(id KeyID, b *Binding) bool { return id.Tenant() == t && yield(b) })
+}
+
+// BindingsOn iterates over the bindings of a worker, ordered by phase, and beginning with the phase from. The state must
+// not change during the iteration.
+func (v View) BindingsOn(w WorkerID, from BindingPhase) iter.Seq[*Binding] {
+	return func(yield func(*Binding) bool) { v.eachBindingOn(w, from, yield) }
+}
+
+func (v View) eachBindingOn(w WorkerID, from BindingPhase, yield func(*Binding) bool) {
+	tablesOf(v).bindingsOfWorkers.Ascend(&Binding{Worker: w, Phase: from}, func(b *Binding) bool { return b.Worker == w && yield(b) })
+}
+
+// HasBindings reports whether any sticky key is bound to a worker.
+func (v View) HasBindings(w WorkerID) bool {
+	if v.CountBindings() == 0 {
+		return false
+	}
+	b, ok := tablesOf(v).bindingsOfWorkers.First(&Binding{Worker: w})
+	return ok && b.Worker == w
+}
+
+// OldestBinding returns the least recently used binding of a worker in a phase and a space, or nil. If space is empty,
+// it takes the first space that has one.
+//
+//go:noinline
+func (v View) OldestBinding(w WorkerID, phase BindingPhase, space string) *Binding {
+	b, ok := tablesOf(v).bindingsOfWorkers.First(&Binding{Worker: w, Phase: phase, ID: NewKeyID("", space, "")})
+	if !ok || b.Worker != w || b.Phase != phase || space != "" && b.ID.Space() != space {
+		return nil
+	}
+	return b
+}
+
+// CountInPhase returns how many bindings of a worker are in a phase and a space. An empty space stands for all.
+//
+//go:noinline
+func (v View) CountInPhase(w WorkerID, phase BindingPhase, space string) int {
+	first := v.OldestBinding(w, phase, space)
+	if first == nil {
+		return 0
+	}
+	end := &Binding{Worker: w, Phase: phase + 1}
+	if space != "" {
+		end.Phase, end.ID = phase, NewKeyID("", space+"\x00", "")
+	}
+	return tablesOf(v).bindingsOfWorkers.Rank(end) - tablesOf(v).bindingsOfWorkers.Rank(first)
+}
+
+// CountKeysOn returns how many keys of a space are bound to a worker. Closing keys count too.
+//
+//go:noinline
+func (v View) CountKeysOn(w WorkerID, space string) int {
+	n, _ := tablesOf(v).bindingCounts.Get(workerCountPrefix(w) + space)
+	return n
+}
+
+// CountKeysOf returns how many keys of a space are bound to the workers of a tenant.
+//
+//go:noinline
+func (v View) CountKeysOf(t TenantID, space string) int {
+	n, _ := tablesOf(v).bindingCounts.Get(tenantCountPrefix(t) + space)
+	return n
+}
+
+// SpaceCount is a number of bound keys in one space.
+type SpaceCount struct {
+	Space string
+	Keys  int
+}
+
+// SpacesOn returns the numbers of keys that are bound to a worker, ordered by space.
+func (v View) SpacesOn(w WorkerID) []SpaceCount { return v.spaceCounts(workerCountPrefix(w)) }
+
+// SpacesOf returns the numbers of bound keys of a tenant, ordered by space.
+func (v View) SpacesOf(t TenantID) []SpaceCount { return v.spaceCounts(tenantCountPrefix(t)) }
+
+func workerCountPrefix(w WorkerID) string { return "w" + string(w) + "/" }
+
+func tenantCountPrefix(t TenantID) string { return "t" + string(t) + "/" }
+
+func (v View) spaceCounts(prefix string) (out []SpaceCount) {
+	tablesOf(v).bindingCounts.Ascend(prefix, func(key string, n int) bool {
+		space, ok := strings.CutPrefix(key, prefix)
+		if ok {
+			out = append(out, SpaceCount{space, n})
+		}
+		return ok
+	})
+	return out
+}
+
+// HasRoomForKey reports whether another key of a space may be bound to a worker.
+func (v View) HasRoomForKey(w *Worker, space string) bool {
+	limit := w.KeyOptions(space).Max
+	return limit == 0 || v.CountKeysOn(w.ID, space) < limit
+}
+
+// NextFence returns a number that is higher than all fences so far. It is at least the wall time in microseconds, so that
+// it also exceeds the fences that the restore of a backup has made the cluster forget.
+//
+//go:noinline
+func (s *State) NextFence() int64 {
+	t := tablesOf(s.View)
+	t.lastFence = max(t.lastFence+1, s.Wall()/int64(time.Microsecond))
+	return t.lastFence
+}
+
+// SetBinding stores a binding. The caller must not change it afterwards. The worker of a stored binding never changes.
+//
+//go:noinline
+func (s *State) SetBinding(b *Binding) {
+	old, had := tablesOf(s.View).bindings.Set(b.ID, b)
+	if had {
+		s.unindexBinding(old)
+	} else {
+		s.countBinding(b, 1)
+		s.recountStickyKey(b.ID, s.KeyHasRuns(b.ID))
+	}
+	s.indexBinding(b)
+}
+
+// DeleteBinding deletes the binding of a key.
+//
+//go:noinline
+func (s *State) DeleteBinding(id KeyID) {
+	if old, had := tablesOf(s.View).bindings.Delete(id); had {
+		s.unindexBinding(old)
+		s.countBinding(old, -1)
+		s.recountStickyKey(id, true)
+	}
+}
+
+func (s *State) indexBinding(b *Binding) {
+	tablesOf(s.View).bindingsOfWorkers.Set(b)
+	s.setTimer(BindingTimer, b.WakeAt, string(b.ID))
+}
+
+func (s *State) unindexBinding(b *Binding) {
+	tablesOf(s.View).bindingsOfWorkers.Delete(b)
+	s.stopTimer(BindingTimer, b.WakeAt, string(b.ID))
+}
+
+func (s *State) countBinding(b *Binding, by int) {
+	counts := &tablesOf(s.View).bindingCounts
+	for _, key := range [...]string{workerCountPrefix(b.Worker) + b.ID.Space(), tenantCountPrefix(b.ID.Tenant()) + b.ID.Space()} {
+		if n, _ := counts.Get(key); n+by == 0 {
+			counts.Delete(key)
+		} else {
+			counts.Set(key, n+by)
+		}
+	}
+}
+
+// rebuildBindings builds the indexes of bindings. The runs must not be indexed yet.
+func (s *State) rebuildBindings() {
+	tablesOf(s.View).bindings.Scan(func(id KeyID, b *Binding) bool {
+		s.indexBinding(b)
+		s.countBinding(b, 1)
+		s.recountStickyKey(id, false)
+		return true
+	})
+}

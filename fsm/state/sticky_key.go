@@ -1,0 +1,259 @@
+package state
+
+import (
+	"cmp"
+	"iter"
+	"strings"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state/codec"
+)
+
+// This file contains the sticky keys of runs, and binding.go their workers. fsm/sticky_key.go explains the rules.
+
+// KeyID identifies a sticky key. It consists of the tenant, the space and the key, with slashes between them.
+type KeyID string
+
+// NewKeyID returns the ID of a key. The space must not contain a slash.
+func NewKeyID(t TenantID, space, key string) KeyID { return KeyID(string(t) + "/" + space + "/" + key) }
+
+// Tenant returns the tenant of the key.
+func (id KeyID) Tenant() TenantID {
+	tenant, _, _ := strings.Cut(string(id), "/")
+	return TenantID(tenant)
+}
+
+// Name returns the key with its space, as users write it: "chat/17".
+func (id KeyID) Name() string {
+	_, name, _ := strings.Cut(string(id), "/")
+	return name
+}
+
+// Space returns the space of the key.
+func (id KeyID) Space() string {
+	space, _, _ := strings.Cut(id.Name(), "/")
+	return space
+}
+
+// Key returns the key without its space.
+func (id KeyID) Key() string {
+	_, key, _ := strings.Cut(id.Name(), "/")
+	return key
+}
+
+// KeyRule says how the runs of a workflow get their sticky key, and how they use it.
+type KeyRule struct {
+	// Expression computes the key, which belongs to Space. Without an expression, only metadata gives a run a key.
+	Expression, Space string
+	Strategy          definition.Strategy
+	// TTL is the idle time of keys on workers that don't set one, or 0 for the default.
+	TTL time.Duration
+}
+
+// Fields implements codec.Object.
+func (r *KeyRule) Fields(c *codec.Codec) {
+	codec.Str(c, 1, &r.Expression)
+	codec.Str(c, 2, &r.Space)
+	codec.Num(c, 3, &r.Strategy)
+	codec.Num(c, 4, &r.TTL)
+}
+
+// KeyRule returns the rule for new runs of a version of the workflow. A key in the code comes before the operator's.
+func (w *Workflow) KeyRule(v *Version) KeyRule {
+	rule := w.Key
+	rule.Space, rule.Strategy = cmp.Or(rule.Space, w.Name), cmp.Or(rule.Strategy, v.Sticky, definition.StrategyHard)
+	if v.KeyExpression != "" {
+		rule.Expression, rule.Space = v.KeyExpression, v.KeySpace
+	}
+	return rule
+}
+
+// KeyStage is what an unfinished run has to do with its sticky key.
+type KeyStage uint8
+
+// The stages of a run.
+const (
+	// KeyHeld means that the run must not start yet, for example because its key is closing. It has no pin.
+	KeyHeld KeyStage = iota + 1
+	// KeyReady means that the run may start. If the key is bound, the run is pinned to its worker.
+	KeyReady
+	// KeyStarted means that the run stays with the present binding, because it has had a task assigned, or because such a
+	// run waits for it.
+	KeyStarted
+	// KeyFreeing means that the run doesn't use the key, but frees its state.
+	KeyFreeing
+)
+
+// RunKey is the sticky key of a run.
+type RunKey struct {
+	ID       KeyID
+	Strategy definition.Strategy
+	Stage    KeyStage
+	// Release is true if the end of the run frees the key.
+	Release bool
+	TTL     time.Duration // see [KeyRule]
+}
+
+// Fields implements codec.Object.
+func (k *RunKey) Fields(c *codec.Codec) {
+	codec.Str(c, 1, &k.ID)
+	codec.Num(c, 2, &k.Strategy)
+	codec.Num(c, 3, &k.Stage)
+	codec.Flag(c, 4, &k.Release)
+	codec.Num(c, 5, &k.TTL)
+}
+
+// UsesKey reports whether the run has a sticky key, and is not a free run.
+func (r *Run) UsesKey() bool { return r.Sticky != nil && r.Sticky.Stage != KeyFreeing }
+
+// StrategyOf returns the sticky strategy of a run: that of its key, or else that of its workflow.
+func (v View) StrategyOf(r *Run) definition.Strategy {
+	if r.Sticky != nil {
+		return r.Sticky.Strategy
+	}
+	if version, ok := v.Version(r.Version); ok {
+		return version.Sticky
+	}
+	return definition.StrategyNone
+}
+
+// KeyState tells a task whether its worker has the state of its sticky key.
+type KeyState uint8
+
+// The values of [limpetv1.MetadataPinState].
+const (
+	KeyCold KeyState = iota + 1
+	KeyWarm
+	KeyAway
+)
+
+// String returns "cold", "warm" or "away", or an empty string for a task without a key.
+func (s KeyState) String() string { return [...]string{"", "cold", "warm", "away"}[s&3] }
+
+// KeyOptions returns the options in the worker's label for a space of sticky keys. An invalid label, which only an older
+// build can have accepted, has none.
+func (w *Worker) KeyOptions(space string) (o definition.KeyOptions) {
+	for i := range w.Labels {
+		if name, ok := strings.CutPrefix(w.Labels[i].Key, limpetv1.StickyKeyPrefix); ok && name == space {
+			o, _ = definition.ParseKeyOptions(w.Labels[i].Text)
+		}
+	}
+	return o
+}
+
+// keyRunEntry orders unfinished runs by their key, by their stage, and then the oldest first.
+type keyRunEntry struct {
+	key   KeyID
+	stage KeyStage
+	seq   Seq
+	run   RunID
+}
+
+func lessKeyRun(a, b keyRunEntry) bool {
+	return cmp.Or(cmp.Compare(a.key, b.key), cmp.Compare(a.stage, b.stage), cmp.Compare(a.seq, b.seq)) < 0
+}
+
+// keyRunEntryOf returns the index entry of a run. It is zero unless the run is unfinished and uses a key.
+func keyRunEntryOf(r *Run) keyRunEntry {
+	if r == nil || !r.UsesKey() || r.Status.Final() {
+		return keyRunEntry{}
+	}
+	return keyRunEntry{r.Sticky.ID, r.Sticky.Stage, r.Seq, r.ID}
+}
+
+// reindexKeyRun updates the indexes after a run with a sticky key has changed. old is nil for a new run.
+func (s *State) reindexKeyRun(old, r *Run) {
+	from, to := keyRunEntryOf(old), keyRunEntryOf(r)
+	if from == to {
+		return
+	}
+	was := s.HasStickyKey(r.Sticky.ID)
+	if to.run != "" {
+		tablesOf(s.View).runsOfKeys.Set(to)
+	}
+	if from.run != "" {
+		tablesOf(s.View).runsOfKeys.Delete(from)
+	}
+	s.recountStickyKey(r.Sticky.ID, was)
+}
+
+// HasStickyKey reports whether a key is bound or has unfinished runs. Such keys count towards the limits.
+func (v View) HasStickyKey(id KeyID) bool {
+	_, isBound := v.Binding(id)
+	return isBound || v.KeyHasRuns(id)
+}
+
+// CountStickyKeys returns the number of keys that are bound or have unfinished runs.
+//
+//go:noinline
+func (v View) CountStickyKeys() int { return tablesOf(v).stickyKeys }
+
+// recountStickyKey updates the totals after a change of a key. was is the earlier result of [View.HasStickyKey].
+func (s *State) recountStickyKey(id KeyID, was bool) {
+	if s.HasStickyKey(id) == was {
+		return
+	}
+	by := 1
+	if was {
+		by = -1
+	}
+	tablesOf(s.View).stickyKeys += by
+	s.addUsage(id.Tenant(), Usage{StickyKeys: by})
+}
+
+// KeyHasRuns reports whether an unfinished run uses a key.
+//
+//go:noinline
+func (v View) KeyHasRuns(id KeyID) bool {
+	first, ok := tablesOf(v).runsOfKeys.First(keyRunEntry{key: id})
+	return ok && first.key == id
+}
+
+// OldestKeyRun returns the oldest unfinished run of a key that has a stage, or nil.
+//
+//go:noinline
+func (v View) OldestKeyRun(id KeyID, stage KeyStage) *Run {
+	first, ok := tablesOf(v).runsOfKeys.First(keyRunEntry{key: id, stage: stage})
+	if !ok || first.key != id || first.stage != stage {
+		return nil
+	}
+	return v.MustRun(first.run)
+}
+
+// CountKeyRuns returns the number of unfinished runs of a key that have a stage.
+//
+//go:noinline
+func (v View) CountKeyRuns(id KeyID, stage KeyStage) int {
+	if v.OldestKeyRun(id, stage) == nil {
+		return 0
+	}
+	runs := &tablesOf(v).runsOfKeys
+	return runs.Rank(keyRunEntry{key: id, stage: stage + 1}) - runs.Rank(keyRunEntry{key: id, stage: stage})
+}
+
+// KeyRuns iterates over the unfinished runs of a key that have a stage, the oldest first. The state must not change
+// during the iteration.
+func (v View) KeyRuns(id KeyID, stage KeyStage) iter.Seq[*Run] {
+	return func(yield func(*Run) bool) { v.eachKeyRun(id, stage, yield) }
+}
+
+func (v View) eachKeyRun(id KeyID, stage KeyStage, yield func(*Run) bool) {
+	tablesOf(v).runsOfKeys.Ascend(keyRunEntry{key: id, stage: stage}, func(k keyRunEntry) bool {
+		return k.key == id && k.stage == stage && yield(v.MustRun(k.run))
+	})
+}
+
+// KeysWithRuns iterates over the keys of a tenant that have unfinished runs, in the order of their names. The state must
+// not change during the iteration.
+func (v View) KeysWithRuns(t TenantID) iter.Seq[KeyID] {
+	return func(yield func(KeyID) bool) { v.eachKeyWithRuns(t, yield) }
+}
+
+func (v View) eachKeyWithRuns(t TenantID, yield func(KeyID) bool) {
+	k, ok := tablesOf(v).runsOfKeys.First(keyRunEntry{key: KeyID(t + "/")})
+	for ok && k.key.Tenant() == t && yield(k.key) {
+		k, ok = tablesOf(v).runsOfKeys.First(keyRunEntry{key: k.key, stage: KeyFreeing})
+	}
+}
