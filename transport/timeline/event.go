@@ -71,6 +71,7 @@ func eventFromNews(n *fsm.News) Event {
 	case fsm.PinReleased:
 		e.Type, e.Code, e.Kind, e.Subject = Pins, "PIN_RELEASED", "run", string(n.Run)
 		e.Text = fmt.Sprintf("a run was released from worker %s; its next task can go to any worker", workerNameOrID(n.FromName, n.From))
+	case fsm.KeyTaskAssigned, fsm.KeyFreed: // see [Timeline.RecordEntry]
 	}
 	return e
 }

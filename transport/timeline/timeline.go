@@ -81,7 +81,10 @@ func (t *Timeline) RecordEntry(at state.Stamp, waited []time.Duration, news []fs
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range news {
-		t.addEvent(eventFromNews(&news[i]))
+		// News of sticky keys comes with each task that has a key, and would displace the rare events.
+		if kind := news[i].Kind; kind != fsm.KeyTaskAssigned && kind != fsm.KeyFreed {
+			t.addEvent(eventFromNews(&news[i]))
+		}
 	}
 	if old {
 		return

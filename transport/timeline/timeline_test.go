@@ -175,6 +175,17 @@ func TestNewestEventsAreKept(t *testing.T) {
 	}
 }
 
+func TestNewsOfStickyKeysDisplacesNoEvents(t *testing.T) {
+	line := New(time.Now)
+	line.RecordEntry(stamp(time.Now()), nil, []fsm.News{{Kind: fsm.LeaseLost, Worker: "w"}})
+	for range 2 * maxEvents {
+		line.RecordEntry(stamp(time.Now()), nil, []fsm.News{{Kind: fsm.KeyTaskAssigned, Worker: "w"}, {Kind: fsm.KeyFreed, Worker: "w"}})
+	}
+	if got := eventTexts(line, Leases) + eventTexts(line, Pins); got != "LEASE_LOST w" {
+		t.Errorf("the events are %.80s", got)
+	}
+}
+
 // A backup brings task runs that were queued long ago. They must not count as enqueued, but the task runs after each
 // restore must.
 func TestRestoredTaskRunsAreNotCountedAsEnqueued(t *testing.T) {
