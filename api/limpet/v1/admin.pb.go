@@ -953,7 +953,11 @@ type WorkerInfo struct {
 	Drained bool `protobuf:"varint,20,opt,name=drained,proto3" json:"drained,omitempty"`
 	// live, suspect, drained, stopped or lost. With the last three, the lease is lost. The status says whether an operator
 	// drained the worker, its program shut down, or it failed.
-	Status        string `protobuf:"bytes,21,opt,name=status,proto3" json:"status,omitempty"`
+	Status string `protobuf:"bytes,21,opt,name=status,proto3" json:"status,omitempty"`
+	// Number of sticky keys that the worker holds.
+	Keys int64 `protobuf:"varint,22,opt,name=keys,proto3" json:"keys,omitempty"`
+	// The same by space, ordered by name. It includes empty spaces for which the worker has a label.
+	KeySpaces     []*WorkerKeySpace `protobuf:"bytes,23,rep,name=key_spaces,json=keySpaces,proto3" json:"key_spaces,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1133,6 +1137,20 @@ func (x *WorkerInfo) GetStatus() string {
 		return x.Status
 	}
 	return ""
+}
+
+func (x *WorkerInfo) GetKeys() int64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *WorkerInfo) GetKeySpaces() []*WorkerKeySpace {
+	if x != nil {
+		return x.KeySpaces
+	}
+	return nil
 }
 
 type GetWorkerRequest struct {
@@ -1320,8 +1338,10 @@ type SetModeRequest struct {
 	Mode   WorkerMode `protobuf:"varint,2,opt,name=mode,proto3,enum=limpet.v1.WorkerMode" json:"mode,omitempty"`
 	// Time from now until the end of a drain. Then the worker's lease ends, even if it still has unfinished tasks. 0 for
 	// no deadline.
-	DeadlineMs    int64  `protobuf:"varint,3,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
-	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	DeadlineMs int64  `protobuf:"varint,3,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
+	Reason     string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// For a drain: what happens to the sticky keys of the worker.
+	Keys          DrainKeys `protobuf:"varint,5,opt,name=keys,proto3,enum=limpet.v1.DrainKeys" json:"keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1382,6 +1402,13 @@ func (x *SetModeRequest) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *SetModeRequest) GetKeys() DrainKeys {
+	if x != nil {
+		return x.Keys
+	}
+	return DrainKeys_DRAIN_KEYS_HAND_OVER
 }
 
 type SetModeResponse struct {
@@ -1551,7 +1578,9 @@ type WorkflowInfo struct {
 	// Stored versions, newest first (up to 100). Only present if the request names the workflow.
 	History []*WorkflowVersion `protobuf:"bytes,12,rep,name=history,proto3" json:"history,omitempty"`
 	// Name of the workflow that frees the state which workers have kept for ended runs of this workflow; empty for none.
-	Cleanup       string `protobuf:"bytes,13,opt,name=cleanup,proto3" json:"cleanup,omitempty"`
+	Cleanup string `protobuf:"bytes,13,opt,name=cleanup,proto3" json:"cleanup,omitempty"`
+	// How the runs of the workflow get their sticky key; unset if neither its code nor an operator has a setting.
+	StickyKey     *WorkflowKey `protobuf:"bytes,14,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1677,6 +1706,95 @@ func (x *WorkflowInfo) GetCleanup() string {
 	return ""
 }
 
+func (x *WorkflowInfo) GetStickyKey() *WorkflowKey {
+	if x != nil {
+		return x.StickyKey
+	}
+	return nil
+}
+
+// WorkflowKey contains the settings for sticky keys that apply to new runs of a workflow.
+type WorkflowKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// CEL expression for the key of a run. If it is empty, only its metadata gives a run a key.
+	Expression string `protobuf:"bytes,1,opt,name=expression,proto3" json:"expression,omitempty"`
+	// Space of the keys from the expression.
+	Space string `protobuf:"bytes,2,opt,name=space,proto3" json:"space,omitempty"`
+	// True if the code of the workflow declares the expression and the space. Then an operator can't change them.
+	Declared bool `protobuf:"varint,3,opt,name=declared,proto3" json:"declared,omitempty"`
+	// SOFT or HARD.
+	Strategy string `protobuf:"bytes,4,opt,name=strategy,proto3" json:"strategy,omitempty"`
+	// Time for which a worker keeps a key without unfinished runs, unless its label says otherwise. For example 15m0s.
+	Ttl           string `protobuf:"bytes,5,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WorkflowKey) Reset() {
+	*x = WorkflowKey{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WorkflowKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WorkflowKey) ProtoMessage() {}
+
+func (x *WorkflowKey) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WorkflowKey.ProtoReflect.Descriptor instead.
+func (*WorkflowKey) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *WorkflowKey) GetExpression() string {
+	if x != nil {
+		return x.Expression
+	}
+	return ""
+}
+
+func (x *WorkflowKey) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *WorkflowKey) GetDeclared() bool {
+	if x != nil {
+		return x.Declared
+	}
+	return false
+}
+
+func (x *WorkflowKey) GetStrategy() string {
+	if x != nil {
+		return x.Strategy
+	}
+	return ""
+}
+
+func (x *WorkflowKey) GetTtl() string {
+	if x != nil {
+		return x.Ttl
+	}
+	return ""
+}
+
 // WorkflowTask is a task in the definition of a workflow.
 type WorkflowTask struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1697,7 +1815,7 @@ type WorkflowTask struct {
 
 func (x *WorkflowTask) Reset() {
 	*x = WorkflowTask{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[21]
+	mi := &file_limpet_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1709,7 +1827,7 @@ func (x *WorkflowTask) String() string {
 func (*WorkflowTask) ProtoMessage() {}
 
 func (x *WorkflowTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[21]
+	mi := &file_limpet_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1722,7 +1840,7 @@ func (x *WorkflowTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowTask.ProtoReflect.Descriptor instead.
 func (*WorkflowTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *WorkflowTask) GetName() string {
@@ -1783,7 +1901,7 @@ type WorkflowVersion struct {
 
 func (x *WorkflowVersion) Reset() {
 	*x = WorkflowVersion{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[22]
+	mi := &file_limpet_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1795,7 +1913,7 @@ func (x *WorkflowVersion) String() string {
 func (*WorkflowVersion) ProtoMessage() {}
 
 func (x *WorkflowVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[22]
+	mi := &file_limpet_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1808,7 +1926,7 @@ func (x *WorkflowVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowVersion.ProtoReflect.Descriptor instead.
 func (*WorkflowVersion) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WorkflowVersion) GetId() string {
@@ -1863,7 +1981,7 @@ type WorkflowPause struct {
 
 func (x *WorkflowPause) Reset() {
 	*x = WorkflowPause{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[23]
+	mi := &file_limpet_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1875,7 +1993,7 @@ func (x *WorkflowPause) String() string {
 func (*WorkflowPause) ProtoMessage() {}
 
 func (x *WorkflowPause) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[23]
+	mi := &file_limpet_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1888,7 +2006,7 @@ func (x *WorkflowPause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowPause.ProtoReflect.Descriptor instead.
 func (*WorkflowPause) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WorkflowPause) GetSinceMs() int64 {
@@ -1942,7 +2060,7 @@ type PauseWorkflowRequest struct {
 
 func (x *PauseWorkflowRequest) Reset() {
 	*x = PauseWorkflowRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[24]
+	mi := &file_limpet_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1954,7 +2072,7 @@ func (x *PauseWorkflowRequest) String() string {
 func (*PauseWorkflowRequest) ProtoMessage() {}
 
 func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[24]
+	mi := &file_limpet_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1967,7 +2085,7 @@ func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PauseWorkflowRequest) GetWorkflow() string {
@@ -2007,7 +2125,7 @@ type PauseWorkflowResponse struct {
 
 func (x *PauseWorkflowResponse) Reset() {
 	*x = PauseWorkflowResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[25]
+	mi := &file_limpet_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2019,7 +2137,7 @@ func (x *PauseWorkflowResponse) String() string {
 func (*PauseWorkflowResponse) ProtoMessage() {}
 
 func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[25]
+	mi := &file_limpet_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2032,7 +2150,7 @@ func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PauseWorkflowResponse) GetWorkflow() *WorkflowInfo {
@@ -2052,7 +2170,7 @@ type UnpauseWorkflowRequest struct {
 
 func (x *UnpauseWorkflowRequest) Reset() {
 	*x = UnpauseWorkflowRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[26]
+	mi := &file_limpet_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2064,7 +2182,7 @@ func (x *UnpauseWorkflowRequest) String() string {
 func (*UnpauseWorkflowRequest) ProtoMessage() {}
 
 func (x *UnpauseWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[26]
+	mi := &file_limpet_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2077,7 +2195,7 @@ func (x *UnpauseWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpauseWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*UnpauseWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *UnpauseWorkflowRequest) GetWorkflow() string {
@@ -2096,7 +2214,7 @@ type UnpauseWorkflowResponse struct {
 
 func (x *UnpauseWorkflowResponse) Reset() {
 	*x = UnpauseWorkflowResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[27]
+	mi := &file_limpet_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2108,7 +2226,7 @@ func (x *UnpauseWorkflowResponse) String() string {
 func (*UnpauseWorkflowResponse) ProtoMessage() {}
 
 func (x *UnpauseWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[27]
+	mi := &file_limpet_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2121,7 +2239,7 @@ func (x *UnpauseWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpauseWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*UnpauseWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *UnpauseWorkflowResponse) GetWorkflow() *WorkflowInfo {
@@ -2142,14 +2260,23 @@ type SetWorkflowPolicyRequest struct {
 	Cancelled string `protobuf:"bytes,3,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
 	// Name of the workflow that frees the state which workers have kept for ended runs: it runs on the worker of each run
 	// that has ended or moved. Empty for none, unset to keep the current value.
-	Cleanup       *string `protobuf:"bytes,4,opt,name=cleanup,proto3,oneof" json:"cleanup,omitempty"`
+	Cleanup *string `protobuf:"bytes,4,opt,name=cleanup,proto3,oneof" json:"cleanup,omitempty"`
+	// Settings for sticky keys. Unset fields keep their value, and empty ones return to the default.
+	// CEL expression for the key of a run, for example input.chat.
+	Key *string `protobuf:"bytes,5,opt,name=key,proto3,oneof" json:"key,omitempty"`
+	// Space of these keys. The default is the name of the workflow.
+	KeySpace *string `protobuf:"bytes,6,opt,name=key_space,json=keySpace,proto3,oneof" json:"key_space,omitempty"`
+	// hard or soft. The default is soft for a SOFT workflow, and otherwise hard.
+	KeyStrategy *string `protobuf:"bytes,7,opt,name=key_strategy,json=keyStrategy,proto3,oneof" json:"key_strategy,omitempty"`
+	// Time for which a worker keeps a key without unfinished runs, for example 30m or 7d. The default is 15m.
+	KeyTtl        *string `protobuf:"bytes,8,opt,name=key_ttl,json=keyTtl,proto3,oneof" json:"key_ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetWorkflowPolicyRequest) Reset() {
 	*x = SetWorkflowPolicyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[28]
+	mi := &file_limpet_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2161,7 +2288,7 @@ func (x *SetWorkflowPolicyRequest) String() string {
 func (*SetWorkflowPolicyRequest) ProtoMessage() {}
 
 func (x *SetWorkflowPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[28]
+	mi := &file_limpet_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2174,7 +2301,7 @@ func (x *SetWorkflowPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWorkflowPolicyRequest.ProtoReflect.Descriptor instead.
 func (*SetWorkflowPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SetWorkflowPolicyRequest) GetWorkflow() string {
@@ -2205,6 +2332,34 @@ func (x *SetWorkflowPolicyRequest) GetCleanup() string {
 	return ""
 }
 
+func (x *SetWorkflowPolicyRequest) GetKey() string {
+	if x != nil && x.Key != nil {
+		return *x.Key
+	}
+	return ""
+}
+
+func (x *SetWorkflowPolicyRequest) GetKeySpace() string {
+	if x != nil && x.KeySpace != nil {
+		return *x.KeySpace
+	}
+	return ""
+}
+
+func (x *SetWorkflowPolicyRequest) GetKeyStrategy() string {
+	if x != nil && x.KeyStrategy != nil {
+		return *x.KeyStrategy
+	}
+	return ""
+}
+
+func (x *SetWorkflowPolicyRequest) GetKeyTtl() string {
+	if x != nil && x.KeyTtl != nil {
+		return *x.KeyTtl
+	}
+	return ""
+}
+
 type SetWorkflowPolicyResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workflow      *WorkflowInfo          `protobuf:"bytes,1,opt,name=workflow,proto3" json:"workflow,omitempty"`
@@ -2214,7 +2369,7 @@ type SetWorkflowPolicyResponse struct {
 
 func (x *SetWorkflowPolicyResponse) Reset() {
 	*x = SetWorkflowPolicyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[29]
+	mi := &file_limpet_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2226,7 +2381,7 @@ func (x *SetWorkflowPolicyResponse) String() string {
 func (*SetWorkflowPolicyResponse) ProtoMessage() {}
 
 func (x *SetWorkflowPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[29]
+	mi := &file_limpet_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2239,7 +2394,7 @@ func (x *SetWorkflowPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWorkflowPolicyResponse.ProtoReflect.Descriptor instead.
 func (*SetWorkflowPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetWorkflowPolicyResponse) GetWorkflow() *WorkflowInfo {
@@ -2261,7 +2416,7 @@ type DeleteWorkflowRequest struct {
 
 func (x *DeleteWorkflowRequest) Reset() {
 	*x = DeleteWorkflowRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[30]
+	mi := &file_limpet_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2273,7 +2428,7 @@ func (x *DeleteWorkflowRequest) String() string {
 func (*DeleteWorkflowRequest) ProtoMessage() {}
 
 func (x *DeleteWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[30]
+	mi := &file_limpet_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2286,7 +2441,7 @@ func (x *DeleteWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DeleteWorkflowRequest) GetWorkflow() string {
@@ -2313,7 +2468,7 @@ type DeleteWorkflowResponse struct {
 
 func (x *DeleteWorkflowResponse) Reset() {
 	*x = DeleteWorkflowResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[31]
+	mi := &file_limpet_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2325,7 +2480,7 @@ func (x *DeleteWorkflowResponse) String() string {
 func (*DeleteWorkflowResponse) ProtoMessage() {}
 
 func (x *DeleteWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[31]
+	mi := &file_limpet_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2338,7 +2493,7 @@ func (x *DeleteWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DeleteWorkflowResponse) GetWorkflow() *WorkflowInfo {
@@ -2367,14 +2522,16 @@ type ListRunsRequest struct {
 	// Return only runs that this run or task run has started.
 	Parent string `protobuf:"bytes,8,opt,name=parent,proto3" json:"parent,omitempty"`
 	// Value of next in an earlier response, to continue that list.
-	Cursor        string `protobuf:"bytes,9,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	Cursor string `protobuf:"bytes,9,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// Return only runs with this sticky key, written like chat/17, and the runs that have freed it.
+	StickyKey     string `protobuf:"bytes,10,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListRunsRequest) Reset() {
 	*x = ListRunsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[32]
+	mi := &file_limpet_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2386,7 +2543,7 @@ func (x *ListRunsRequest) String() string {
 func (*ListRunsRequest) ProtoMessage() {}
 
 func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[32]
+	mi := &file_limpet_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2399,7 +2556,7 @@ func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsRequest.ProtoReflect.Descriptor instead.
 func (*ListRunsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListRunsRequest) GetStatus() string {
@@ -2465,6 +2622,13 @@ func (x *ListRunsRequest) GetCursor() string {
 	return ""
 }
 
+func (x *ListRunsRequest) GetStickyKey() string {
+	if x != nil {
+		return x.StickyKey
+	}
+	return ""
+}
+
 type ListRunsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Runs  []*RunInfo             `protobuf:"bytes,1,rep,name=runs,proto3" json:"runs,omitempty"`
@@ -2479,7 +2643,7 @@ type ListRunsResponse struct {
 
 func (x *ListRunsResponse) Reset() {
 	*x = ListRunsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[33]
+	mi := &file_limpet_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2491,7 +2655,7 @@ func (x *ListRunsResponse) String() string {
 func (*ListRunsResponse) ProtoMessage() {}
 
 func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[33]
+	mi := &file_limpet_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2504,7 +2668,7 @@ func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
 func (*ListRunsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListRunsResponse) GetRuns() []*RunInfo {
@@ -2557,13 +2721,17 @@ type RunInfo struct {
 	Restarts int32 `protobuf:"varint,15,opt,name=restarts,proto3" json:"restarts,omitempty"`
 	// Reason for the latest of these restarts.
 	RestartReason string `protobuf:"bytes,16,opt,name=restart_reason,json=restartReason,proto3" json:"restart_reason,omitempty"`
+	// Sticky key of the run, written like chat/17; empty if it has none.
+	StickyKey string `protobuf:"bytes,17,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	// True if the run doesn't use this key, but frees its state on the worker.
+	FreesKey      bool `protobuf:"varint,18,opt,name=frees_key,json=freesKey,proto3" json:"frees_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RunInfo) Reset() {
 	*x = RunInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[34]
+	mi := &file_limpet_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2575,7 +2743,7 @@ func (x *RunInfo) String() string {
 func (*RunInfo) ProtoMessage() {}
 
 func (x *RunInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[34]
+	mi := &file_limpet_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2588,7 +2756,7 @@ func (x *RunInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunInfo.ProtoReflect.Descriptor instead.
 func (*RunInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RunInfo) GetId() string {
@@ -2703,6 +2871,20 @@ func (x *RunInfo) GetRestartReason() string {
 	return ""
 }
 
+func (x *RunInfo) GetStickyKey() string {
+	if x != nil {
+		return x.StickyKey
+	}
+	return ""
+}
+
+func (x *RunInfo) GetFreesKey() bool {
+	if x != nil {
+		return x.FreesKey
+	}
+	return false
+}
+
 type GetRunRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID or unique prefix of an ID.
@@ -2715,7 +2897,7 @@ type GetRunRequest struct {
 
 func (x *GetRunRequest) Reset() {
 	*x = GetRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[35]
+	mi := &file_limpet_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +2909,7 @@ func (x *GetRunRequest) String() string {
 func (*GetRunRequest) ProtoMessage() {}
 
 func (x *GetRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[35]
+	mi := &file_limpet_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +2922,7 @@ func (x *GetRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRunRequest.ProtoReflect.Descriptor instead.
 func (*GetRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetRunRequest) GetId() string {
@@ -2779,7 +2961,7 @@ type GetRunResponse struct {
 
 func (x *GetRunResponse) Reset() {
 	*x = GetRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[36]
+	mi := &file_limpet_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2791,7 +2973,7 @@ func (x *GetRunResponse) String() string {
 func (*GetRunResponse) ProtoMessage() {}
 
 func (x *GetRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[36]
+	mi := &file_limpet_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2804,7 +2986,7 @@ func (x *GetRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRunResponse.ProtoReflect.Descriptor instead.
 func (*GetRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetRunResponse) GetRun() *RunInfo {
@@ -2902,14 +3084,18 @@ type TaskRunInfo struct {
 	Steps int32 `protobuf:"varint,22,opt,name=steps,proto3" json:"steps,omitempty"`
 	// How often a durable task has left its worker because it waited for long. Each time, a new attempt follows, which does
 	// not count as a retry.
-	Evictions     int32 `protobuf:"varint,23,opt,name=evictions,proto3" json:"evictions,omitempty"`
+	Evictions int32 `protobuf:"varint,23,opt,name=evictions,proto3" json:"evictions,omitempty"`
+	// What the latest attempt was told about the state of the sticky key: cold, warm or away. Empty without a key.
+	KeyState string `protobuf:"bytes,24,opt,name=key_state,json=keyState,proto3" json:"key_state,omitempty"`
+	// Fence that the latest attempt has received; 0 for none.
+	Fence         int64 `protobuf:"varint,25,opt,name=fence,proto3" json:"fence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TaskRunInfo) Reset() {
 	*x = TaskRunInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[37]
+	mi := &file_limpet_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2921,7 +3107,7 @@ func (x *TaskRunInfo) String() string {
 func (*TaskRunInfo) ProtoMessage() {}
 
 func (x *TaskRunInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[37]
+	mi := &file_limpet_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2934,7 +3120,7 @@ func (x *TaskRunInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskRunInfo.ProtoReflect.Descriptor instead.
 func (*TaskRunInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *TaskRunInfo) GetId() string {
@@ -3098,6 +3284,20 @@ func (x *TaskRunInfo) GetEvictions() int32 {
 	return 0
 }
 
+func (x *TaskRunInfo) GetKeyState() string {
+	if x != nil {
+		return x.KeyState
+	}
+	return ""
+}
+
+func (x *TaskRunInfo) GetFence() int64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
 // TaskEventInfo is an event in the life of a task run.
 type TaskEventInfo struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -3119,7 +3319,7 @@ type TaskEventInfo struct {
 
 func (x *TaskEventInfo) Reset() {
 	*x = TaskEventInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[38]
+	mi := &file_limpet_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3131,7 +3331,7 @@ func (x *TaskEventInfo) String() string {
 func (*TaskEventInfo) ProtoMessage() {}
 
 func (x *TaskEventInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[38]
+	mi := &file_limpet_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3144,7 +3344,7 @@ func (x *TaskEventInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskEventInfo.ProtoReflect.Descriptor instead.
 func (*TaskEventInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TaskEventInfo) GetAtMs() int64 {
@@ -3216,7 +3416,7 @@ type TriggerRunRequest struct {
 
 func (x *TriggerRunRequest) Reset() {
 	*x = TriggerRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[39]
+	mi := &file_limpet_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3428,7 @@ func (x *TriggerRunRequest) String() string {
 func (*TriggerRunRequest) ProtoMessage() {}
 
 func (x *TriggerRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[39]
+	mi := &file_limpet_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3441,7 @@ func (x *TriggerRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TriggerRunRequest.ProtoReflect.Descriptor instead.
 func (*TriggerRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *TriggerRunRequest) GetWorkflow() string {
@@ -3288,7 +3488,7 @@ type TriggerRunResponse struct {
 
 func (x *TriggerRunResponse) Reset() {
 	*x = TriggerRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[40]
+	mi := &file_limpet_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3300,7 +3500,7 @@ func (x *TriggerRunResponse) String() string {
 func (*TriggerRunResponse) ProtoMessage() {}
 
 func (x *TriggerRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[40]
+	mi := &file_limpet_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3313,7 +3513,7 @@ func (x *TriggerRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TriggerRunResponse.ProtoReflect.Descriptor instead.
 func (*TriggerRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *TriggerRunResponse) GetId() string {
@@ -3334,7 +3534,7 @@ type CancelRunRequest struct {
 
 func (x *CancelRunRequest) Reset() {
 	*x = CancelRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[41]
+	mi := &file_limpet_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3346,7 +3546,7 @@ func (x *CancelRunRequest) String() string {
 func (*CancelRunRequest) ProtoMessage() {}
 
 func (x *CancelRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[41]
+	mi := &file_limpet_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3359,7 +3559,7 @@ func (x *CancelRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRunRequest.ProtoReflect.Descriptor instead.
 func (*CancelRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CancelRunRequest) GetId() string {
@@ -3385,7 +3585,7 @@ type CancelRunResponse struct {
 
 func (x *CancelRunResponse) Reset() {
 	*x = CancelRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[42]
+	mi := &file_limpet_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3397,7 +3597,7 @@ func (x *CancelRunResponse) String() string {
 func (*CancelRunResponse) ProtoMessage() {}
 
 func (x *CancelRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[42]
+	mi := &file_limpet_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3410,7 +3610,7 @@ func (x *CancelRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRunResponse.ProtoReflect.Descriptor instead.
 func (*CancelRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CancelRunResponse) GetTaskRuns() []string {
@@ -3434,7 +3634,7 @@ type ReplayRunRequest struct {
 
 func (x *ReplayRunRequest) Reset() {
 	*x = ReplayRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[43]
+	mi := &file_limpet_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3446,7 +3646,7 @@ func (x *ReplayRunRequest) String() string {
 func (*ReplayRunRequest) ProtoMessage() {}
 
 func (x *ReplayRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[43]
+	mi := &file_limpet_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3459,7 +3659,7 @@ func (x *ReplayRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRunRequest.ProtoReflect.Descriptor instead.
 func (*ReplayRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ReplayRunRequest) GetId() string {
@@ -3494,7 +3694,7 @@ type ReplayRunResponse struct {
 
 func (x *ReplayRunResponse) Reset() {
 	*x = ReplayRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[44]
+	mi := &file_limpet_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +3706,7 @@ func (x *ReplayRunResponse) String() string {
 func (*ReplayRunResponse) ProtoMessage() {}
 
 func (x *ReplayRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[44]
+	mi := &file_limpet_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +3719,7 @@ func (x *ReplayRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRunResponse.ProtoReflect.Descriptor instead.
 func (*ReplayRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ReplayRunResponse) GetTaskRuns() []string {
@@ -3552,7 +3752,7 @@ type ListStepsRequest struct {
 
 func (x *ListStepsRequest) Reset() {
 	*x = ListStepsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[45]
+	mi := &file_limpet_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3564,7 +3764,7 @@ func (x *ListStepsRequest) String() string {
 func (*ListStepsRequest) ProtoMessage() {}
 
 func (x *ListStepsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[45]
+	mi := &file_limpet_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3577,7 +3777,7 @@ func (x *ListStepsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStepsRequest.ProtoReflect.Descriptor instead.
 func (*ListStepsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListStepsRequest) GetId() string {
@@ -3620,7 +3820,7 @@ type ListStepsResponse struct {
 
 func (x *ListStepsResponse) Reset() {
 	*x = ListStepsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	mi := &file_limpet_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3632,7 +3832,7 @@ func (x *ListStepsResponse) String() string {
 func (*ListStepsResponse) ProtoMessage() {}
 
 func (x *ListStepsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	mi := &file_limpet_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3645,7 +3845,7 @@ func (x *ListStepsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStepsResponse.ProtoReflect.Descriptor instead.
 func (*ListStepsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListStepsResponse) GetSteps() []*StepInfo {
@@ -3699,7 +3899,7 @@ type StepInfo struct {
 
 func (x *StepInfo) Reset() {
 	*x = StepInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[47]
+	mi := &file_limpet_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3711,7 +3911,7 @@ func (x *StepInfo) String() string {
 func (*StepInfo) ProtoMessage() {}
 
 func (x *StepInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[47]
+	mi := &file_limpet_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3724,7 +3924,7 @@ func (x *StepInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepInfo.ProtoReflect.Descriptor instead.
 func (*StepInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StepInfo) GetTaskRun() string {
@@ -3851,7 +4051,7 @@ type RestoreRunRequest struct {
 
 func (x *RestoreRunRequest) Reset() {
 	*x = RestoreRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[48]
+	mi := &file_limpet_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3863,7 +4063,7 @@ func (x *RestoreRunRequest) String() string {
 func (*RestoreRunRequest) ProtoMessage() {}
 
 func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[48]
+	mi := &file_limpet_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3876,7 +4076,7 @@ func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RestoreRunRequest) GetId() string {
@@ -3903,7 +4103,7 @@ type RestoreRunResponse struct {
 
 func (x *RestoreRunResponse) Reset() {
 	*x = RestoreRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[49]
+	mi := &file_limpet_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3915,7 +4115,7 @@ func (x *RestoreRunResponse) String() string {
 func (*RestoreRunResponse) ProtoMessage() {}
 
 func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[49]
+	mi := &file_limpet_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3928,7 +4128,7 @@ func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunResponse.ProtoReflect.Descriptor instead.
 func (*RestoreRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RestoreRunResponse) GetTaskRuns() []string {
@@ -3950,7 +4150,7 @@ type ReleaseKeyRequest struct {
 
 func (x *ReleaseKeyRequest) Reset() {
 	*x = ReleaseKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[50]
+	mi := &file_limpet_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3962,7 +4162,7 @@ func (x *ReleaseKeyRequest) String() string {
 func (*ReleaseKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[50]
+	mi := &file_limpet_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3975,7 +4175,7 @@ func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReleaseKeyRequest) GetRun() string {
@@ -4003,7 +4203,7 @@ type ReleaseKeyResponse struct {
 
 func (x *ReleaseKeyResponse) Reset() {
 	*x = ReleaseKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[51]
+	mi := &file_limpet_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4015,7 +4215,7 @@ func (x *ReleaseKeyResponse) String() string {
 func (*ReleaseKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[51]
+	mi := &file_limpet_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4028,7 +4228,7 @@ func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReleaseKeyResponse) GetKey() string {
@@ -4061,7 +4261,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[52]
+	mi := &file_limpet_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4073,7 +4273,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[52]
+	mi := &file_limpet_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4086,7 +4286,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListPinsRequest) GetWorker() string {
@@ -4130,7 +4330,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[53]
+	mi := &file_limpet_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4142,7 +4342,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[53]
+	mi := &file_limpet_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4155,7 +4355,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinInfo {
@@ -4215,7 +4415,7 @@ type PinInfo struct {
 
 func (x *PinInfo) Reset() {
 	*x = PinInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[54]
+	mi := &file_limpet_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4227,7 +4427,7 @@ func (x *PinInfo) String() string {
 func (*PinInfo) ProtoMessage() {}
 
 func (x *PinInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[54]
+	mi := &file_limpet_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4240,7 +4440,7 @@ func (x *PinInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinInfo.ProtoReflect.Descriptor instead.
 func (*PinInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PinInfo) GetRunId() string {
@@ -4358,7 +4558,7 @@ type ReleaseRunPinRequest struct {
 
 func (x *ReleaseRunPinRequest) Reset() {
 	*x = ReleaseRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[55]
+	mi := &file_limpet_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4370,7 +4570,7 @@ func (x *ReleaseRunPinRequest) String() string {
 func (*ReleaseRunPinRequest) ProtoMessage() {}
 
 func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[55]
+	mi := &file_limpet_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4383,7 +4583,7 @@ func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReleaseRunPinRequest) GetRunId() string {
@@ -4409,7 +4609,7 @@ type ReleaseRunPinResponse struct {
 
 func (x *ReleaseRunPinResponse) Reset() {
 	*x = ReleaseRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[56]
+	mi := &file_limpet_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4421,7 +4621,7 @@ func (x *ReleaseRunPinResponse) String() string {
 func (*ReleaseRunPinResponse) ProtoMessage() {}
 
 func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[56]
+	mi := &file_limpet_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4434,7 +4634,7 @@ func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReleaseRunPinResponse) GetRunId() string {
@@ -4456,7 +4656,7 @@ type MoveRunPinRequest struct {
 
 func (x *MoveRunPinRequest) Reset() {
 	*x = MoveRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[57]
+	mi := &file_limpet_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4468,7 +4668,7 @@ func (x *MoveRunPinRequest) String() string {
 func (*MoveRunPinRequest) ProtoMessage() {}
 
 func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[57]
+	mi := &file_limpet_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4481,7 +4681,7 @@ func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinRequest.ProtoReflect.Descriptor instead.
 func (*MoveRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *MoveRunPinRequest) GetRunId() string {
@@ -4515,7 +4715,7 @@ type MoveRunPinResponse struct {
 
 func (x *MoveRunPinResponse) Reset() {
 	*x = MoveRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[58]
+	mi := &file_limpet_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4527,7 +4727,7 @@ func (x *MoveRunPinResponse) String() string {
 func (*MoveRunPinResponse) ProtoMessage() {}
 
 func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[58]
+	mi := &file_limpet_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4540,7 +4740,7 @@ func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinResponse.ProtoReflect.Descriptor instead.
 func (*MoveRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MoveRunPinResponse) GetRunId() string {
@@ -4557,6 +4757,739 @@ func (x *MoveRunPinResponse) GetWorkerId() string {
 	return ""
 }
 
+type ListStickyKeysRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Return only keys of this space.
+	Space string `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	// Return only keys of this worker: ID, unique prefix of an ID, or name.
+	Worker string `protobuf:"bytes,2,opt,name=worker,proto3" json:"worker,omitempty"`
+	// Maximum number of keys; 0 for 50.
+	Limit int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Value of next in an earlier response, to continue that list.
+	Cursor        string `protobuf:"bytes,4,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListStickyKeysRequest) Reset() {
+	*x = ListStickyKeysRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListStickyKeysRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListStickyKeysRequest) ProtoMessage() {}
+
+func (x *ListStickyKeysRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListStickyKeysRequest.ProtoReflect.Descriptor instead.
+func (*ListStickyKeysRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{60}
+}
+
+func (x *ListStickyKeysRequest) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *ListStickyKeysRequest) GetWorker() string {
+	if x != nil {
+		return x.Worker
+	}
+	return ""
+}
+
+func (x *ListStickyKeysRequest) GetLimit() int32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *ListStickyKeysRequest) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
+}
+
+type ListStickyKeysResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Keys, ordered by space and key.
+	Keys []*StickyKeyInfo `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	// True if there are more matching keys, or if the call has not checked all keys.
+	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	// Cursor for the next page; empty if there is none. Each call checks a limited number of keys, so a page can be short
+	// or empty although there are more.
+	Next string `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
+	// Numbers of all matching keys by space, ordered by name. Only the first page has them.
+	Spaces []*KeySpaceCount `protobuf:"bytes,4,rep,name=spaces,proto3" json:"spaces,omitempty"`
+	// The same by worker and space, ordered by the name of the worker; up to 1,000 entries. They include empty spaces for
+	// which a worker that is not lost has a label. Only the first page has them.
+	Workers []*WorkerKeySpace `protobuf:"bytes,5,rep,name=workers,proto3" json:"workers,omitempty"`
+	// True if workers is incomplete.
+	MoreWorkers   bool `protobuf:"varint,6,opt,name=more_workers,json=moreWorkers,proto3" json:"more_workers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListStickyKeysResponse) Reset() {
+	*x = ListStickyKeysResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListStickyKeysResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListStickyKeysResponse) ProtoMessage() {}
+
+func (x *ListStickyKeysResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListStickyKeysResponse.ProtoReflect.Descriptor instead.
+func (*ListStickyKeysResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *ListStickyKeysResponse) GetKeys() []*StickyKeyInfo {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *ListStickyKeysResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+func (x *ListStickyKeysResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
+func (x *ListStickyKeysResponse) GetSpaces() []*KeySpaceCount {
+	if x != nil {
+		return x.Spaces
+	}
+	return nil
+}
+
+func (x *ListStickyKeysResponse) GetWorkers() []*WorkerKeySpace {
+	if x != nil {
+		return x.Workers
+	}
+	return nil
+}
+
+func (x *ListStickyKeysResponse) GetMoreWorkers() bool {
+	if x != nil {
+		return x.MoreWorkers
+	}
+	return false
+}
+
+// StickyKeyInfo describes a sticky key. If no worker holds it, it only has its names, its state and its runs.
+type StickyKeyInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Space and key, written like chat/17.
+	Name  string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Space string `protobuf:"bytes,2,opt,name=space,proto3" json:"space,omitempty"`
+	Key   string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// idle: it has no unfinished run. busy: it has some. closing: it is leaving its worker. unbound: no worker holds it.
+	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
+	// ID of the worker that holds the key.
+	Worker     string `protobuf:"bytes,5,opt,name=worker,proto3" json:"worker,omitempty"`
+	WorkerName string `protobuf:"bytes,6,opt,name=worker_name,json=workerName,proto3" json:"worker_name,omitempty"`
+	// Status of the worker: live, suspect, drained, stopped, lost or unknown. If the worker is paused or draining, its mode
+	// follows after a comma.
+	WorkerStatus string `protobuf:"bytes,7,opt,name=worker_status,json=workerStatus,proto3" json:"worker_status,omitempty"`
+	// True if a task of the key has completed on this worker, which has had the key ever since.
+	Warm bool `protobuf:"varint,8,opt,name=warm,proto3" json:"warm,omitempty"`
+	// Number that the latest task of the key has received. It grows whenever another process gets the key.
+	Fence int64 `protobuf:"varint,9,opt,name=fence,proto3" json:"fence,omitempty"`
+	// Time at which the worker got the key.
+	SinceMs int64 `protobuf:"varint,10,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	// Time since the end of the last run; 0 unless the key is idle.
+	IdleSeconds float64 `protobuf:"fixed64,11,opt,name=idle_seconds,json=idleSeconds,proto3" json:"idle_seconds,omitempty"`
+	// Time without an unfinished run, after which the key is freed.
+	IdleLimitSeconds float64 `protobuf:"fixed64,12,opt,name=idle_limit_seconds,json=idleLimitSeconds,proto3" json:"idle_limit_seconds,omitempty"`
+	// Reason why the key is closing: idle, evicted, aged, drained, released or moved. Empty if it is not closing.
+	ClosingReason string `protobuf:"bytes,13,opt,name=closing_reason,json=closingReason,proto3" json:"closing_reason,omitempty"`
+	// ID of the unfinished run that frees the state of the key; empty if there is none.
+	FreeRun string `protobuf:"bytes,14,opt,name=free_run,json=freeRun,proto3" json:"free_run,omitempty"`
+	// Numbers of the unfinished runs of the key that have started, and that have not.
+	StartedRuns   int64 `protobuf:"varint,15,opt,name=started_runs,json=startedRuns,proto3" json:"started_runs,omitempty"`
+	WaitingRuns   int64 `protobuf:"varint,16,opt,name=waiting_runs,json=waitingRuns,proto3" json:"waiting_runs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StickyKeyInfo) Reset() {
+	*x = StickyKeyInfo{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StickyKeyInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StickyKeyInfo) ProtoMessage() {}
+
+func (x *StickyKeyInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StickyKeyInfo.ProtoReflect.Descriptor instead.
+func (*StickyKeyInfo) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *StickyKeyInfo) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *StickyKeyInfo) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *StickyKeyInfo) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *StickyKeyInfo) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *StickyKeyInfo) GetWorker() string {
+	if x != nil {
+		return x.Worker
+	}
+	return ""
+}
+
+func (x *StickyKeyInfo) GetWorkerName() string {
+	if x != nil {
+		return x.WorkerName
+	}
+	return ""
+}
+
+func (x *StickyKeyInfo) GetWorkerStatus() string {
+	if x != nil {
+		return x.WorkerStatus
+	}
+	return ""
+}
+
+func (x *StickyKeyInfo) GetWarm() bool {
+	if x != nil {
+		return x.Warm
+	}
+	return false
+}
+
+func (x *StickyKeyInfo) GetFence() int64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+func (x *StickyKeyInfo) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *StickyKeyInfo) GetIdleSeconds() float64 {
+	if x != nil {
+		return x.IdleSeconds
+	}
+	return 0
+}
+
+func (x *StickyKeyInfo) GetIdleLimitSeconds() float64 {
+	if x != nil {
+		return x.IdleLimitSeconds
+	}
+	return 0
+}
+
+func (x *StickyKeyInfo) GetClosingReason() string {
+	if x != nil {
+		return x.ClosingReason
+	}
+	return ""
+}
+
+func (x *StickyKeyInfo) GetFreeRun() string {
+	if x != nil {
+		return x.FreeRun
+	}
+	return ""
+}
+
+func (x *StickyKeyInfo) GetStartedRuns() int64 {
+	if x != nil {
+		return x.StartedRuns
+	}
+	return 0
+}
+
+func (x *StickyKeyInfo) GetWaitingRuns() int64 {
+	if x != nil {
+		return x.WaitingRuns
+	}
+	return 0
+}
+
+type KeySpaceCount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Space string                 `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	// Number of keys that workers hold.
+	Keys          int64 `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeySpaceCount) Reset() {
+	*x = KeySpaceCount{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeySpaceCount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeySpaceCount) ProtoMessage() {}
+
+func (x *KeySpaceCount) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeySpaceCount.ProtoReflect.Descriptor instead.
+func (*KeySpaceCount) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *KeySpaceCount) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *KeySpaceCount) GetKeys() int64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+// WorkerKeySpace describes the sticky keys of one space on one worker.
+type WorkerKeySpace struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the worker.
+	Worker     string `protobuf:"bytes,1,opt,name=worker,proto3" json:"worker,omitempty"`
+	WorkerName string `protobuf:"bytes,2,opt,name=worker_name,json=workerName,proto3" json:"worker_name,omitempty"`
+	// See StickyKeyInfo.
+	WorkerStatus string `protobuf:"bytes,3,opt,name=worker_status,json=workerStatus,proto3" json:"worker_status,omitempty"`
+	Space        string `protobuf:"bytes,4,opt,name=space,proto3" json:"space,omitempty"`
+	// Number of keys that the worker holds, and how many of them are idle and closing.
+	Keys    int64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
+	Idle    int64 `protobuf:"varint,6,opt,name=idle,proto3" json:"idle,omitempty"`
+	Closing int64 `protobuf:"varint,7,opt,name=closing,proto3" json:"closing,omitempty"`
+	// Number of keys that the worker has room for; 0 for no limit.
+	Max int64 `protobuf:"varint,8,opt,name=max,proto3" json:"max,omitempty"`
+	// Name of the workflow that saves and frees the state of a key; empty for none.
+	FreeWorkflow  string `protobuf:"bytes,9,opt,name=free_workflow,json=freeWorkflow,proto3" json:"free_workflow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WorkerKeySpace) Reset() {
+	*x = WorkerKeySpace{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WorkerKeySpace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WorkerKeySpace) ProtoMessage() {}
+
+func (x *WorkerKeySpace) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WorkerKeySpace.ProtoReflect.Descriptor instead.
+func (*WorkerKeySpace) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *WorkerKeySpace) GetWorker() string {
+	if x != nil {
+		return x.Worker
+	}
+	return ""
+}
+
+func (x *WorkerKeySpace) GetWorkerName() string {
+	if x != nil {
+		return x.WorkerName
+	}
+	return ""
+}
+
+func (x *WorkerKeySpace) GetWorkerStatus() string {
+	if x != nil {
+		return x.WorkerStatus
+	}
+	return ""
+}
+
+func (x *WorkerKeySpace) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *WorkerKeySpace) GetKeys() int64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *WorkerKeySpace) GetIdle() int64 {
+	if x != nil {
+		return x.Idle
+	}
+	return 0
+}
+
+func (x *WorkerKeySpace) GetClosing() int64 {
+	if x != nil {
+		return x.Closing
+	}
+	return 0
+}
+
+func (x *WorkerKeySpace) GetMax() int64 {
+	if x != nil {
+		return x.Max
+	}
+	return 0
+}
+
+func (x *WorkerKeySpace) GetFreeWorkflow() string {
+	if x != nil {
+		return x.FreeWorkflow
+	}
+	return ""
+}
+
+type GetStickyKeyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Space and key, written like chat/17.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetStickyKeyRequest) Reset() {
+	*x = GetStickyKeyRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetStickyKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetStickyKeyRequest) ProtoMessage() {}
+
+func (x *GetStickyKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetStickyKeyRequest.ProtoReflect.Descriptor instead.
+func (*GetStickyKeyRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *GetStickyKeyRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type GetStickyKeyResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   *StickyKeyInfo         `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// Up to 100 unfinished runs of the key: its free run, the started runs, and then the others, oldest first.
+	Runs []*RunInfo `protobuf:"bytes,2,rep,name=runs,proto3" json:"runs,omitempty"`
+	// True if the key has more unfinished runs.
+	MoreRuns bool `protobuf:"varint,3,opt,name=more_runs,json=moreRuns,proto3" json:"more_runs,omitempty"`
+	// Name of the workflow with which the worker saves and frees the state of the key; empty for none.
+	FreeWorkflow  string `protobuf:"bytes,4,opt,name=free_workflow,json=freeWorkflow,proto3" json:"free_workflow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetStickyKeyResponse) Reset() {
+	*x = GetStickyKeyResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetStickyKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetStickyKeyResponse) ProtoMessage() {}
+
+func (x *GetStickyKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetStickyKeyResponse.ProtoReflect.Descriptor instead.
+func (*GetStickyKeyResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *GetStickyKeyResponse) GetKey() *StickyKeyInfo {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *GetStickyKeyResponse) GetRuns() []*RunInfo {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+func (x *GetStickyKeyResponse) GetMoreRuns() bool {
+	if x != nil {
+		return x.MoreRuns
+	}
+	return false
+}
+
+func (x *GetStickyKeyResponse) GetFreeWorkflow() string {
+	if x != nil {
+		return x.FreeWorkflow
+	}
+	return ""
+}
+
+type ReleaseStickyKeyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Space and key, written like chat/17.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Reason for the audit log; may be empty.
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReleaseStickyKeyRequest) Reset() {
+	*x = ReleaseStickyKeyRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReleaseStickyKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReleaseStickyKeyRequest) ProtoMessage() {}
+
+func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReleaseStickyKeyRequest.ProtoReflect.Descriptor instead.
+func (*ReleaseStickyKeyRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *ReleaseStickyKeyRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ReleaseStickyKeyRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type ReleaseStickyKeyResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key after the call. It is unbound if nothing had to end first.
+	Key *StickyKeyInfo `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// True if the key was already closing.
+	Already       bool `protobuf:"varint,2,opt,name=already,proto3" json:"already,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReleaseStickyKeyResponse) Reset() {
+	*x = ReleaseStickyKeyResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReleaseStickyKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReleaseStickyKeyResponse) ProtoMessage() {}
+
+func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReleaseStickyKeyResponse.ProtoReflect.Descriptor instead.
+func (*ReleaseStickyKeyResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *ReleaseStickyKeyResponse) GetKey() *StickyKeyInfo {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *ReleaseStickyKeyResponse) GetAlready() bool {
+	if x != nil {
+		return x.Already
+	}
+	return false
+}
+
 type ListFiltersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Return only filters of this workflow; name, ignoring case.
@@ -4571,7 +5504,7 @@ type ListFiltersRequest struct {
 
 func (x *ListFiltersRequest) Reset() {
 	*x = ListFiltersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[59]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4583,7 +5516,7 @@ func (x *ListFiltersRequest) String() string {
 func (*ListFiltersRequest) ProtoMessage() {}
 
 func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[59]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4596,7 +5529,7 @@ func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersRequest.ProtoReflect.Descriptor instead.
 func (*ListFiltersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListFiltersRequest) GetWorkflow() string {
@@ -4631,7 +5564,7 @@ type ListFiltersResponse struct {
 
 func (x *ListFiltersResponse) Reset() {
 	*x = ListFiltersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4643,7 +5576,7 @@ func (x *ListFiltersResponse) String() string {
 func (*ListFiltersResponse) ProtoMessage() {}
 
 func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4656,7 +5589,7 @@ func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersResponse.ProtoReflect.Descriptor instead.
 func (*ListFiltersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListFiltersResponse) GetFilters() []*FilterInfo {
@@ -4692,7 +5625,7 @@ type FilterInfo struct {
 
 func (x *FilterInfo) Reset() {
 	*x = FilterInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4704,7 +5637,7 @@ func (x *FilterInfo) String() string {
 func (*FilterInfo) ProtoMessage() {}
 
 func (x *FilterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4717,7 +5650,7 @@ func (x *FilterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilterInfo.ProtoReflect.Descriptor instead.
 func (*FilterInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *FilterInfo) GetId() string {
@@ -4775,7 +5708,7 @@ type CreateFilterRequest struct {
 
 func (x *CreateFilterRequest) Reset() {
 	*x = CreateFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4787,7 +5720,7 @@ func (x *CreateFilterRequest) String() string {
 func (*CreateFilterRequest) ProtoMessage() {}
 
 func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4800,7 +5733,7 @@ func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterRequest.ProtoReflect.Descriptor instead.
 func (*CreateFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *CreateFilterRequest) GetWorkflow() string {
@@ -4840,7 +5773,7 @@ type CreateFilterResponse struct {
 
 func (x *CreateFilterResponse) Reset() {
 	*x = CreateFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4852,7 +5785,7 @@ func (x *CreateFilterResponse) String() string {
 func (*CreateFilterResponse) ProtoMessage() {}
 
 func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4865,7 +5798,7 @@ func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterResponse.ProtoReflect.Descriptor instead.
 func (*CreateFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *CreateFilterResponse) GetFilter() *FilterInfo {
@@ -4885,7 +5818,7 @@ type DeleteFilterRequest struct {
 
 func (x *DeleteFilterRequest) Reset() {
 	*x = DeleteFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4897,7 +5830,7 @@ func (x *DeleteFilterRequest) String() string {
 func (*DeleteFilterRequest) ProtoMessage() {}
 
 func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4910,7 +5843,7 @@ func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterRequest.ProtoReflect.Descriptor instead.
 func (*DeleteFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DeleteFilterRequest) GetFilter() string {
@@ -4930,7 +5863,7 @@ type DeleteFilterResponse struct {
 
 func (x *DeleteFilterResponse) Reset() {
 	*x = DeleteFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4942,7 +5875,7 @@ func (x *DeleteFilterResponse) String() string {
 func (*DeleteFilterResponse) ProtoMessage() {}
 
 func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4955,7 +5888,7 @@ func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterResponse.ProtoReflect.Descriptor instead.
 func (*DeleteFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DeleteFilterResponse) GetFilter() *FilterInfo {
@@ -4975,7 +5908,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4987,7 +5920,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5000,7 +5933,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListWebhooksRequest) GetLimit() int32 {
@@ -5021,7 +5954,7 @@ type ListWebhooksResponse struct {
 
 func (x *ListWebhooksResponse) Reset() {
 	*x = ListWebhooksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5033,7 +5966,7 @@ func (x *ListWebhooksResponse) String() string {
 func (*ListWebhooksResponse) ProtoMessage() {}
 
 func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5046,7 +5979,7 @@ func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksResponse.ProtoReflect.Descriptor instead.
 func (*ListWebhooksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListWebhooksResponse) GetWebhooks() []*WebhookInfo {
@@ -5086,7 +6019,7 @@ type WebhookInfo struct {
 
 func (x *WebhookInfo) Reset() {
 	*x = WebhookInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5098,7 +6031,7 @@ func (x *WebhookInfo) String() string {
 func (*WebhookInfo) ProtoMessage() {}
 
 func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5111,7 +6044,7 @@ func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookInfo.ProtoReflect.Descriptor instead.
 func (*WebhookInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *WebhookInfo) GetName() string {
@@ -5194,7 +6127,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5206,7 +6139,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5219,7 +6152,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -5315,7 +6248,7 @@ type CreateWebhookResponse struct {
 
 func (x *CreateWebhookResponse) Reset() {
 	*x = CreateWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5327,7 +6260,7 @@ func (x *CreateWebhookResponse) String() string {
 func (*CreateWebhookResponse) ProtoMessage() {}
 
 func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5340,7 +6273,7 @@ func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookResponse.ProtoReflect.Descriptor instead.
 func (*CreateWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *CreateWebhookResponse) GetWebhook() *WebhookInfo {
@@ -5359,7 +6292,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5371,7 +6304,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5384,7 +6317,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -5404,7 +6337,7 @@ type DeleteWebhookResponse struct {
 
 func (x *DeleteWebhookResponse) Reset() {
 	*x = DeleteWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5416,7 +6349,7 @@ func (x *DeleteWebhookResponse) String() string {
 func (*DeleteWebhookResponse) ProtoMessage() {}
 
 func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5429,7 +6362,7 @@ func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DeleteWebhookResponse) GetWebhook() *WebhookInfo {
@@ -5453,7 +6386,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5465,7 +6398,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5478,7 +6411,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListSchedulesRequest) GetKind() string {
@@ -5513,7 +6446,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5525,7 +6458,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5538,7 +6471,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleInfo {
@@ -5580,7 +6513,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5592,7 +6525,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5605,7 +6538,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ScheduleInfo) GetId() string {
@@ -5696,7 +6629,7 @@ type CreateScheduleRequest struct {
 
 func (x *CreateScheduleRequest) Reset() {
 	*x = CreateScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5708,7 +6641,7 @@ func (x *CreateScheduleRequest) String() string {
 func (*CreateScheduleRequest) ProtoMessage() {}
 
 func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5721,7 +6654,7 @@ func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleRequest.ProtoReflect.Descriptor instead.
 func (*CreateScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *CreateScheduleRequest) GetWorkflow() string {
@@ -5782,7 +6715,7 @@ type CreateScheduleResponse struct {
 
 func (x *CreateScheduleResponse) Reset() {
 	*x = CreateScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5794,7 +6727,7 @@ func (x *CreateScheduleResponse) String() string {
 func (*CreateScheduleResponse) ProtoMessage() {}
 
 func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5807,7 +6740,7 @@ func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleResponse.ProtoReflect.Descriptor instead.
 func (*CreateScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *CreateScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -5829,7 +6762,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5841,7 +6774,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5854,7 +6787,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SetScheduleRequest) GetSchedule() string {
@@ -5887,7 +6820,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5899,7 +6832,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5912,7 +6845,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SetScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -5932,7 +6865,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5944,7 +6877,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5957,7 +6890,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *DeleteScheduleRequest) GetSchedule() string {
@@ -5977,7 +6910,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5989,7 +6922,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6002,7 +6935,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -6024,7 +6957,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6036,7 +6969,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6049,7 +6982,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -6077,7 +7010,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6089,7 +7022,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6102,7 +7035,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -6141,7 +7074,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6153,7 +7086,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6166,7 +7099,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -6237,7 +7170,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6249,7 +7182,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6262,7 +7195,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -6295,7 +7228,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6307,7 +7240,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6320,7 +7253,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -6339,7 +7272,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6351,7 +7284,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6364,7 +7297,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -6384,7 +7317,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6396,7 +7329,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6409,7 +7342,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -6430,7 +7363,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6442,7 +7375,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6455,7 +7388,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -6481,7 +7414,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6493,7 +7426,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6506,7 +7439,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -6526,7 +7459,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6538,7 +7471,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6551,7 +7484,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -6570,7 +7503,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6582,7 +7515,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6595,7 +7528,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -6626,7 +7559,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6638,7 +7571,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6651,7 +7584,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -6727,7 +7660,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6739,7 +7672,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6752,7 +7685,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -6801,7 +7734,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6813,7 +7746,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6826,7 +7759,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -6860,7 +7793,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6872,7 +7805,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6885,7 +7818,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -6937,7 +7870,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6949,7 +7882,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6962,7 +7895,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -6996,7 +7929,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7008,7 +7941,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7021,7 +7954,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -7040,7 +7973,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7052,7 +7985,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7065,7 +7998,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -7097,7 +8030,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7109,7 +8042,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7122,7 +8055,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -7203,7 +8136,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7215,7 +8148,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7228,7 +8161,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 type GetCallerResponse struct {
@@ -7243,7 +8176,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7255,7 +8188,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7268,7 +8201,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -7300,7 +8233,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7312,7 +8245,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7325,7 +8258,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 type ListTenantsResponse struct {
@@ -7338,7 +8271,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7350,7 +8283,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7363,7 +8296,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -7390,14 +8323,16 @@ type TenantInfo struct {
 	// True for the first tenant of the cluster. Only its tokens can operate the cluster.
 	Operates bool `protobuf:"varint,9,opt,name=operates,proto3" json:"operates,omitempty"`
 	// True if the tenant was deleted and its last runs are still in memory.
-	Deleted       bool `protobuf:"varint,10,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Deleted bool `protobuf:"varint,10,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// Sticky keys that a worker holds, or that have unfinished runs.
+	StickyKeys    int64 `protobuf:"varint,11,opt,name=sticky_keys,json=stickyKeys,proto3" json:"sticky_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7409,7 +8344,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7422,7 +8357,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -7495,6 +8430,13 @@ func (x *TenantInfo) GetDeleted() bool {
 	return false
 }
 
+func (x *TenantInfo) GetStickyKeys() int64 {
+	if x != nil {
+		return x.StickyKeys
+	}
+	return 0
+}
+
 type CreateTenantRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -7505,7 +8447,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7517,7 +8459,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7530,7 +8472,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -7556,7 +8498,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7568,7 +8510,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7581,7 +8523,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -7605,7 +8547,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7617,7 +8559,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7630,7 +8572,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -7663,7 +8605,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7675,7 +8617,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7688,7 +8630,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -7710,7 +8652,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7722,7 +8664,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7735,7 +8677,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -7762,7 +8704,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7774,7 +8716,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7787,7 +8729,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -7805,7 +8747,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7817,7 +8759,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7830,7 +8772,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 type SaveSnapshotResponse struct {
@@ -7844,7 +8786,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7856,7 +8798,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7869,7 +8811,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -7901,7 +8843,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7913,7 +8855,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7926,7 +8868,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -7980,7 +8922,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7992,7 +8934,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8005,7 +8947,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -8024,7 +8966,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8036,7 +8978,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8049,7 +8991,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -8073,7 +9015,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8085,7 +9027,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8098,7 +9040,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -8135,7 +9077,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8147,7 +9089,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8160,7 +9102,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -8265,7 +9207,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x13ListWorkersResponse\x12/\n" +
 	"\aworkers\x18\x01 \x03(\v2\x15.limpet.v1.WorkerInfoR\aworkers\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\xa3\x04\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xf1\x04\n" +
 	"\n" +
 	"WorkerInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -8291,7 +9233,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x06member\x18\x12 \x01(\tR\x06member\x12#\n" +
 	"\rquiet_seconds\x18\x13 \x01(\x01R\fquietSeconds\x12\x18\n" +
 	"\adrained\x18\x14 \x01(\bR\adrained\x12\x16\n" +
-	"\x06status\x18\x15 \x01(\tR\x06status\"*\n" +
+	"\x06status\x18\x15 \x01(\tR\x06status\x12\x12\n" +
+	"\x04keys\x18\x16 \x01(\x03R\x04keys\x128\n" +
+	"\n" +
+	"key_spaces\x18\x17 \x03(\v2\x19.limpet.v1.WorkerKeySpaceR\tkeySpaces\"*\n" +
 	"\x10GetWorkerRequest\x12\x16\n" +
 	"\x06worker\x18\x01 \x01(\tR\x06worker\"\xb3\x01\n" +
 	"\x11GetWorkerResponse\x12-\n" +
@@ -8302,20 +9247,21 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\bSlotInfo\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x12\n" +
 	"\x04used\x18\x02 \x01(\x05R\x04used\x12\x14\n" +
-	"\x05total\x18\x03 \x01(\x05R\x05total\"\x8c\x01\n" +
+	"\x05total\x18\x03 \x01(\x05R\x05total\"\xb6\x01\n" +
 	"\x0eSetModeRequest\x12\x16\n" +
 	"\x06worker\x18\x01 \x01(\tR\x06worker\x12)\n" +
 	"\x04mode\x18\x02 \x01(\x0e2\x15.limpet.v1.WorkerModeR\x04mode\x12\x1f\n" +
 	"\vdeadline_ms\x18\x03 \x01(\x03R\n" +
 	"deadlineMs\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\"Z\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12(\n" +
+	"\x04keys\x18\x05 \x01(\x0e2\x14.limpet.v1.DrainKeysR\x04keys\"Z\n" +
 	"\x0fSetModeResponse\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12*\n" +
 	"\x05drain\x18\x02 \x01(\v2\x14.limpet.v1.DrainInfoR\x05drain\"*\n" +
 	"\x14ListWorkflowsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"N\n" +
 	"\x15ListWorkflowsResponse\x125\n" +
-	"\tworkflows\x18\x01 \x03(\v2\x17.limpet.v1.WorkflowInfoR\tworkflows\"\x9c\x03\n" +
+	"\tworkflows\x18\x01 \x03(\v2\x17.limpet.v1.WorkflowInfoR\tworkflows\"\xd3\x03\n" +
 	"\fWorkflowInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -8332,7 +9278,17 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"definition\x18\v \x03(\v2\x17.limpet.v1.WorkflowTaskR\n" +
 	"definition\x124\n" +
 	"\ahistory\x18\f \x03(\v2\x1a.limpet.v1.WorkflowVersionR\ahistory\x12\x18\n" +
-	"\acleanup\x18\r \x01(\tR\acleanup\"\xaf\x01\n" +
+	"\acleanup\x18\r \x01(\tR\acleanup\x125\n" +
+	"\n" +
+	"sticky_key\x18\x0e \x01(\v2\x16.limpet.v1.WorkflowKeyR\tstickyKey\"\x8d\x01\n" +
+	"\vWorkflowKey\x12\x1e\n" +
+	"\n" +
+	"expression\x18\x01 \x01(\tR\n" +
+	"expression\x12\x14\n" +
+	"\x05space\x18\x02 \x01(\tR\x05space\x12\x1a\n" +
+	"\bdeclared\x18\x03 \x01(\bR\bdeclared\x12\x1a\n" +
+	"\bstrategy\x18\x04 \x01(\tR\bstrategy\x12\x10\n" +
+	"\x03ttl\x18\x05 \x01(\tR\x03ttl\"\xaf\x01\n" +
 	"\fWorkflowTask\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aparents\x18\x02 \x03(\tR\aparents\x12\x1e\n" +
@@ -8366,21 +9322,31 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x16UnpauseWorkflowRequest\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\"N\n" +
 	"\x17UnpauseWorkflowResponse\x123\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x17.limpet.v1.WorkflowInfoR\bworkflow\"\x98\x01\n" +
+	"\bworkflow\x18\x01 \x01(\v2\x17.limpet.v1.WorkflowInfoR\bworkflow\"\xca\x02\n" +
 	"\x18SetWorkflowPolicyRequest\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x17\n" +
 	"\aon_lost\x18\x02 \x01(\tR\x06onLost\x12\x1c\n" +
 	"\tcancelled\x18\x03 \x01(\tR\tcancelled\x12\x1d\n" +
-	"\acleanup\x18\x04 \x01(\tH\x00R\acleanup\x88\x01\x01B\n" +
+	"\acleanup\x18\x04 \x01(\tH\x00R\acleanup\x88\x01\x01\x12\x15\n" +
+	"\x03key\x18\x05 \x01(\tH\x01R\x03key\x88\x01\x01\x12 \n" +
+	"\tkey_space\x18\x06 \x01(\tH\x02R\bkeySpace\x88\x01\x01\x12&\n" +
+	"\fkey_strategy\x18\a \x01(\tH\x03R\vkeyStrategy\x88\x01\x01\x12\x1c\n" +
+	"\akey_ttl\x18\b \x01(\tH\x04R\x06keyTtl\x88\x01\x01B\n" +
 	"\n" +
-	"\b_cleanup\"P\n" +
+	"\b_cleanupB\x06\n" +
+	"\x04_keyB\f\n" +
+	"\n" +
+	"_key_spaceB\x0f\n" +
+	"\r_key_strategyB\n" +
+	"\n" +
+	"\b_key_ttl\"P\n" +
 	"\x19SetWorkflowPolicyResponse\x123\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x17.limpet.v1.WorkflowInfoR\bworkflow\"I\n" +
 	"\x15DeleteWorkflowRequest\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"M\n" +
 	"\x16DeleteWorkflowResponse\x123\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x17.limpet.v1.WorkflowInfoR\bworkflow\"\x81\x02\n" +
+	"\bworkflow\x18\x01 \x01(\v2\x17.limpet.v1.WorkflowInfoR\bworkflow\"\xa0\x02\n" +
 	"\x0fListRunsRequest\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\tR\x06status\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x14\n" +
@@ -8390,11 +9356,14 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\tid_prefix\x18\x06 \x01(\tR\bidPrefix\x12#\n" +
 	"\rsince_seconds\x18\a \x01(\x03R\fsinceSeconds\x12\x16\n" +
 	"\x06parent\x18\b \x01(\tR\x06parent\x12\x16\n" +
-	"\x06cursor\x18\t \x01(\tR\x06cursor\"b\n" +
+	"\x06cursor\x18\t \x01(\tR\x06cursor\x12\x1d\n" +
+	"\n" +
+	"sticky_key\x18\n" +
+	" \x01(\tR\tstickyKey\"b\n" +
 	"\x10ListRunsResponse\x12&\n" +
 	"\x04runs\x18\x01 \x03(\v2\x12.limpet.v1.RunInfoR\x04runs\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\xd7\x03\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\x93\x04\n" +
 	"\aRunInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x16\n" +
@@ -8416,7 +9385,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\twaits_for\x18\r \x01(\tR\bwaitsFor\x12!\n" +
 	"\fwaits_detail\x18\x0e \x01(\tR\vwaitsDetail\x12\x1a\n" +
 	"\brestarts\x18\x0f \x01(\x05R\brestarts\x12%\n" +
-	"\x0erestart_reason\x18\x10 \x01(\tR\rrestartReason\"7\n" +
+	"\x0erestart_reason\x18\x10 \x01(\tR\rrestartReason\x12\x1d\n" +
+	"\n" +
+	"sticky_key\x18\x11 \x01(\tR\tstickyKey\x12\x1b\n" +
+	"\tfrees_key\x18\x12 \x01(\bR\bfreesKey\"7\n" +
 	"\rGetRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06events\x18\x02 \x01(\bR\x06events\"\xa3\x02\n" +
@@ -8429,7 +9401,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0fidempotency_key\x18\x06 \x01(\tR\x0eidempotencyKey\x12 \n" +
 	"\fkey_until_ms\x18\a \x01(\x03R\n" +
 	"keyUntilMs\x12\x1a\n" +
-	"\bwarnings\x18\b \x03(\tR\bwarnings\"\xb3\x05\n" +
+	"\bwarnings\x18\b \x03(\tR\bwarnings\"\xe6\x05\n" +
 	"\vTaskRunInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -8459,7 +9431,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"why_detail\x18\x15 \x01(\tR\twhyDetail\x12\x14\n" +
 	"\x05steps\x18\x16 \x01(\x05R\x05steps\x12\x1c\n" +
-	"\tevictions\x18\x17 \x01(\x05R\tevictions\"\xcb\x01\n" +
+	"\tevictions\x18\x17 \x01(\x05R\tevictions\x12\x1b\n" +
+	"\tkey_state\x18\x18 \x01(\tR\bkeyState\x12\x14\n" +
+	"\x05fence\x18\x19 \x01(\x03R\x05fence\"\xcb\x01\n" +
 	"\rTaskEventInfo\x12\x13\n" +
 	"\x05at_ms\x18\x01 \x01(\x03R\x04atMs\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x12\n" +
@@ -8567,7 +9541,65 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\"H\n" +
 	"\x12MoveRunPinResponse\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1b\n" +
-	"\tworker_id\x18\x02 \x01(\tR\bworkerId\"\\\n" +
+	"\tworker_id\x18\x02 \x01(\tR\bworkerId\"s\n" +
+	"\x15ListStickyKeysRequest\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x16\n" +
+	"\x06worker\x18\x02 \x01(\tR\x06worker\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\x05R\x05limit\x12\x16\n" +
+	"\x06cursor\x18\x04 \x01(\tR\x06cursor\"\xf8\x01\n" +
+	"\x16ListStickyKeysResponse\x12,\n" +
+	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StickyKeyInfoR\x04keys\x12\x12\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\x120\n" +
+	"\x06spaces\x18\x04 \x03(\v2\x18.limpet.v1.KeySpaceCountR\x06spaces\x123\n" +
+	"\aworkers\x18\x05 \x03(\v2\x19.limpet.v1.WorkerKeySpaceR\aworkers\x12!\n" +
+	"\fmore_workers\x18\x06 \x01(\bR\vmoreWorkers\"\xdd\x03\n" +
+	"\rStickyKeyInfo\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\tR\x05state\x12\x16\n" +
+	"\x06worker\x18\x05 \x01(\tR\x06worker\x12\x1f\n" +
+	"\vworker_name\x18\x06 \x01(\tR\n" +
+	"workerName\x12#\n" +
+	"\rworker_status\x18\a \x01(\tR\fworkerStatus\x12\x12\n" +
+	"\x04warm\x18\b \x01(\bR\x04warm\x12\x14\n" +
+	"\x05fence\x18\t \x01(\x03R\x05fence\x12\x19\n" +
+	"\bsince_ms\x18\n" +
+	" \x01(\x03R\asinceMs\x12!\n" +
+	"\fidle_seconds\x18\v \x01(\x01R\vidleSeconds\x12,\n" +
+	"\x12idle_limit_seconds\x18\f \x01(\x01R\x10idleLimitSeconds\x12%\n" +
+	"\x0eclosing_reason\x18\r \x01(\tR\rclosingReason\x12\x19\n" +
+	"\bfree_run\x18\x0e \x01(\tR\afreeRun\x12!\n" +
+	"\fstarted_runs\x18\x0f \x01(\x03R\vstartedRuns\x12!\n" +
+	"\fwaiting_runs\x18\x10 \x01(\x03R\vwaitingRuns\"9\n" +
+	"\rKeySpaceCount\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x12\n" +
+	"\x04keys\x18\x02 \x01(\x03R\x04keys\"\xfd\x01\n" +
+	"\x0eWorkerKeySpace\x12\x16\n" +
+	"\x06worker\x18\x01 \x01(\tR\x06worker\x12\x1f\n" +
+	"\vworker_name\x18\x02 \x01(\tR\n" +
+	"workerName\x12#\n" +
+	"\rworker_status\x18\x03 \x01(\tR\fworkerStatus\x12\x14\n" +
+	"\x05space\x18\x04 \x01(\tR\x05space\x12\x12\n" +
+	"\x04keys\x18\x05 \x01(\x03R\x04keys\x12\x12\n" +
+	"\x04idle\x18\x06 \x01(\x03R\x04idle\x12\x18\n" +
+	"\aclosing\x18\a \x01(\x03R\aclosing\x12\x10\n" +
+	"\x03max\x18\b \x01(\x03R\x03max\x12#\n" +
+	"\rfree_workflow\x18\t \x01(\tR\ffreeWorkflow\")\n" +
+	"\x13GetStickyKeyRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xac\x01\n" +
+	"\x14GetStickyKeyResponse\x12*\n" +
+	"\x03key\x18\x01 \x01(\v2\x18.limpet.v1.StickyKeyInfoR\x03key\x12&\n" +
+	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunInfoR\x04runs\x12\x1b\n" +
+	"\tmore_runs\x18\x03 \x01(\bR\bmoreRuns\x12#\n" +
+	"\rfree_workflow\x18\x04 \x01(\tR\ffreeWorkflow\"E\n" +
+	"\x17ReleaseStickyKeyRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"`\n" +
+	"\x18ReleaseStickyKeyResponse\x12*\n" +
+	"\x03key\x18\x01 \x01(\v2\x18.limpet.v1.StickyKeyInfoR\x03key\x12\x18\n" +
+	"\aalready\x18\x02 \x01(\bR\aalready\"\\\n" +
 	"\x12ListFiltersRequest\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x14\n" +
 	"\x05scope\x18\x02 \x01(\tR\x05scope\x12\x14\n" +
@@ -8769,7 +9801,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04node\x18\x03 \x01(\tR\x04node\"\x14\n" +
 	"\x12ListTenantsRequest\"F\n" +
 	"\x13ListTenantsResponse\x12/\n" +
-	"\atenants\x18\x01 \x03(\v2\x15.limpet.v1.TenantInfoR\atenants\"\xaa\x02\n" +
+	"\atenants\x18\x01 \x03(\v2\x15.limpet.v1.TenantInfoR\atenants\"\xcb\x02\n" +
 	"\n" +
 	"TenantInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -8784,7 +9816,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\aworkers\x18\b \x01(\x03R\aworkers\x12\x1a\n" +
 	"\boperates\x18\t \x01(\bR\boperates\x12\x18\n" +
 	"\adeleted\x18\n" +
-	" \x01(\bR\adeleted\"Z\n" +
+	" \x01(\bR\adeleted\x12\x1f\n" +
+	"\vsticky_keys\x18\v \x01(\x03R\n" +
+	"stickyKeys\"Z\n" +
 	"\x13CreateTenantRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x06limits\x18\x02 \x01(\v2\x17.limpet.v1.TenantLimitsR\x06limits\"E\n" +
@@ -8826,7 +9860,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\tlive_runs\x18\x01 \x01(\x03R\bliveRuns\x12\x12\n" +
 	"\x04pins\x18\x02 \x01(\x03R\x04pins\x12\x18\n" +
 	"\aworkers\x18\x03 \x01(\x03R\aworkers\x12\x10\n" +
-	"\x03seq\x18\x04 \x01(\x04R\x03seq2\xb8$\n" +
+	"\x03seq\x18\x04 \x01(\x04R\x03seq2\xbd&\n" +
 	"\x05Admin\x12[\n" +
 	"\x10GetClusterStatus\x12\".limpet.v1.GetClusterStatusRequest\x1a#.limpet.v1.GetClusterStatusResponse\x12I\n" +
 	"\n" +
@@ -8862,7 +9896,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\bListPins\x12\x1a.limpet.v1.ListPinsRequest\x1a\x1b.limpet.v1.ListPinsResponse\x12R\n" +
 	"\rReleaseRunPin\x12\x1f.limpet.v1.ReleaseRunPinRequest\x1a .limpet.v1.ReleaseRunPinResponse\x12I\n" +
 	"\n" +
-	"MoveRunPin\x12\x1c.limpet.v1.MoveRunPinRequest\x1a\x1d.limpet.v1.MoveRunPinResponse\x12<\n" +
+	"MoveRunPin\x12\x1c.limpet.v1.MoveRunPinRequest\x1a\x1d.limpet.v1.MoveRunPinResponse\x12U\n" +
+	"\x0eListStickyKeys\x12 .limpet.v1.ListStickyKeysRequest\x1a!.limpet.v1.ListStickyKeysResponse\x12O\n" +
+	"\fGetStickyKey\x12\x1e.limpet.v1.GetStickyKeyRequest\x1a\x1f.limpet.v1.GetStickyKeyResponse\x12[\n" +
+	"\x10ReleaseStickyKey\x12\".limpet.v1.ReleaseStickyKeyRequest\x1a#.limpet.v1.ReleaseStickyKeyResponse\x12<\n" +
 	"\aExplain\x12\x19.limpet.v1.ExplainRequest\x1a\x16.limpet.v1.Explanation\x12L\n" +
 	"\vListWaiting\x12\x1d.limpet.v1.ListWaitingRequest\x1a\x1e.limpet.v1.ListWaitingResponse\x12F\n" +
 	"\tPlanDrain\x12\x1b.limpet.v1.PlanDrainRequest\x1a\x1c.limpet.v1.PlanDrainResponse\x12@\n" +
@@ -8907,7 +9944,7 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 119)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 129)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
@@ -8930,301 +9967,327 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*ListWorkflowsRequest)(nil),       // 18: limpet.v1.ListWorkflowsRequest
 	(*ListWorkflowsResponse)(nil),      // 19: limpet.v1.ListWorkflowsResponse
 	(*WorkflowInfo)(nil),               // 20: limpet.v1.WorkflowInfo
-	(*WorkflowTask)(nil),               // 21: limpet.v1.WorkflowTask
-	(*WorkflowVersion)(nil),            // 22: limpet.v1.WorkflowVersion
-	(*WorkflowPause)(nil),              // 23: limpet.v1.WorkflowPause
-	(*PauseWorkflowRequest)(nil),       // 24: limpet.v1.PauseWorkflowRequest
-	(*PauseWorkflowResponse)(nil),      // 25: limpet.v1.PauseWorkflowResponse
-	(*UnpauseWorkflowRequest)(nil),     // 26: limpet.v1.UnpauseWorkflowRequest
-	(*UnpauseWorkflowResponse)(nil),    // 27: limpet.v1.UnpauseWorkflowResponse
-	(*SetWorkflowPolicyRequest)(nil),   // 28: limpet.v1.SetWorkflowPolicyRequest
-	(*SetWorkflowPolicyResponse)(nil),  // 29: limpet.v1.SetWorkflowPolicyResponse
-	(*DeleteWorkflowRequest)(nil),      // 30: limpet.v1.DeleteWorkflowRequest
-	(*DeleteWorkflowResponse)(nil),     // 31: limpet.v1.DeleteWorkflowResponse
-	(*ListRunsRequest)(nil),            // 32: limpet.v1.ListRunsRequest
-	(*ListRunsResponse)(nil),           // 33: limpet.v1.ListRunsResponse
-	(*RunInfo)(nil),                    // 34: limpet.v1.RunInfo
-	(*GetRunRequest)(nil),              // 35: limpet.v1.GetRunRequest
-	(*GetRunResponse)(nil),             // 36: limpet.v1.GetRunResponse
-	(*TaskRunInfo)(nil),                // 37: limpet.v1.TaskRunInfo
-	(*TaskEventInfo)(nil),              // 38: limpet.v1.TaskEventInfo
-	(*TriggerRunRequest)(nil),          // 39: limpet.v1.TriggerRunRequest
-	(*TriggerRunResponse)(nil),         // 40: limpet.v1.TriggerRunResponse
-	(*CancelRunRequest)(nil),           // 41: limpet.v1.CancelRunRequest
-	(*CancelRunResponse)(nil),          // 42: limpet.v1.CancelRunResponse
-	(*ReplayRunRequest)(nil),           // 43: limpet.v1.ReplayRunRequest
-	(*ReplayRunResponse)(nil),          // 44: limpet.v1.ReplayRunResponse
-	(*ListStepsRequest)(nil),           // 45: limpet.v1.ListStepsRequest
-	(*ListStepsResponse)(nil),          // 46: limpet.v1.ListStepsResponse
-	(*StepInfo)(nil),                   // 47: limpet.v1.StepInfo
-	(*RestoreRunRequest)(nil),          // 48: limpet.v1.RestoreRunRequest
-	(*RestoreRunResponse)(nil),         // 49: limpet.v1.RestoreRunResponse
-	(*ReleaseKeyRequest)(nil),          // 50: limpet.v1.ReleaseKeyRequest
-	(*ReleaseKeyResponse)(nil),         // 51: limpet.v1.ReleaseKeyResponse
-	(*ListPinsRequest)(nil),            // 52: limpet.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),           // 53: limpet.v1.ListPinsResponse
-	(*PinInfo)(nil),                    // 54: limpet.v1.PinInfo
-	(*ReleaseRunPinRequest)(nil),       // 55: limpet.v1.ReleaseRunPinRequest
-	(*ReleaseRunPinResponse)(nil),      // 56: limpet.v1.ReleaseRunPinResponse
-	(*MoveRunPinRequest)(nil),          // 57: limpet.v1.MoveRunPinRequest
-	(*MoveRunPinResponse)(nil),         // 58: limpet.v1.MoveRunPinResponse
-	(*ListFiltersRequest)(nil),         // 59: limpet.v1.ListFiltersRequest
-	(*ListFiltersResponse)(nil),        // 60: limpet.v1.ListFiltersResponse
-	(*FilterInfo)(nil),                 // 61: limpet.v1.FilterInfo
-	(*CreateFilterRequest)(nil),        // 62: limpet.v1.CreateFilterRequest
-	(*CreateFilterResponse)(nil),       // 63: limpet.v1.CreateFilterResponse
-	(*DeleteFilterRequest)(nil),        // 64: limpet.v1.DeleteFilterRequest
-	(*DeleteFilterResponse)(nil),       // 65: limpet.v1.DeleteFilterResponse
-	(*ListWebhooksRequest)(nil),        // 66: limpet.v1.ListWebhooksRequest
-	(*ListWebhooksResponse)(nil),       // 67: limpet.v1.ListWebhooksResponse
-	(*WebhookInfo)(nil),                // 68: limpet.v1.WebhookInfo
-	(*CreateWebhookRequest)(nil),       // 69: limpet.v1.CreateWebhookRequest
-	(*CreateWebhookResponse)(nil),      // 70: limpet.v1.CreateWebhookResponse
-	(*DeleteWebhookRequest)(nil),       // 71: limpet.v1.DeleteWebhookRequest
-	(*DeleteWebhookResponse)(nil),      // 72: limpet.v1.DeleteWebhookResponse
-	(*ListSchedulesRequest)(nil),       // 73: limpet.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 74: limpet.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),               // 75: limpet.v1.ScheduleInfo
-	(*CreateScheduleRequest)(nil),      // 76: limpet.v1.CreateScheduleRequest
-	(*CreateScheduleResponse)(nil),     // 77: limpet.v1.CreateScheduleResponse
-	(*SetScheduleRequest)(nil),         // 78: limpet.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),        // 79: limpet.v1.SetScheduleResponse
-	(*DeleteScheduleRequest)(nil),      // 80: limpet.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),     // 81: limpet.v1.DeleteScheduleResponse
-	(*ListRateLimitsRequest)(nil),      // 82: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 83: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 84: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 85: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 86: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 87: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 88: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 89: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 90: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 91: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 92: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 93: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 94: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 95: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 96: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 97: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 98: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 99: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 100: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 101: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 102: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 103: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 104: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 105: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 106: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 107: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 108: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 109: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 110: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 111: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 112: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 113: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 114: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 115: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 116: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 117: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 118: limpet.v1.RestoreSnapshotResponse
-	(*DrainInfo)(nil),                  // 119: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 120: limpet.v1.WorkerMode
-	(*TenantLimits)(nil),               // 121: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 122: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 123: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 124: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 125: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 126: limpet.v1.ListLogsRequest
-	(*ExplainRequest)(nil),             // 127: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 128: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 129: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 130: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 131: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 132: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 133: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 134: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 135: limpet.v1.ListLogsResponse
-	(*Explanation)(nil),                // 136: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 137: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 138: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 139: limpet.v1.PlanRunResponse
+	(*WorkflowKey)(nil),                // 21: limpet.v1.WorkflowKey
+	(*WorkflowTask)(nil),               // 22: limpet.v1.WorkflowTask
+	(*WorkflowVersion)(nil),            // 23: limpet.v1.WorkflowVersion
+	(*WorkflowPause)(nil),              // 24: limpet.v1.WorkflowPause
+	(*PauseWorkflowRequest)(nil),       // 25: limpet.v1.PauseWorkflowRequest
+	(*PauseWorkflowResponse)(nil),      // 26: limpet.v1.PauseWorkflowResponse
+	(*UnpauseWorkflowRequest)(nil),     // 27: limpet.v1.UnpauseWorkflowRequest
+	(*UnpauseWorkflowResponse)(nil),    // 28: limpet.v1.UnpauseWorkflowResponse
+	(*SetWorkflowPolicyRequest)(nil),   // 29: limpet.v1.SetWorkflowPolicyRequest
+	(*SetWorkflowPolicyResponse)(nil),  // 30: limpet.v1.SetWorkflowPolicyResponse
+	(*DeleteWorkflowRequest)(nil),      // 31: limpet.v1.DeleteWorkflowRequest
+	(*DeleteWorkflowResponse)(nil),     // 32: limpet.v1.DeleteWorkflowResponse
+	(*ListRunsRequest)(nil),            // 33: limpet.v1.ListRunsRequest
+	(*ListRunsResponse)(nil),           // 34: limpet.v1.ListRunsResponse
+	(*RunInfo)(nil),                    // 35: limpet.v1.RunInfo
+	(*GetRunRequest)(nil),              // 36: limpet.v1.GetRunRequest
+	(*GetRunResponse)(nil),             // 37: limpet.v1.GetRunResponse
+	(*TaskRunInfo)(nil),                // 38: limpet.v1.TaskRunInfo
+	(*TaskEventInfo)(nil),              // 39: limpet.v1.TaskEventInfo
+	(*TriggerRunRequest)(nil),          // 40: limpet.v1.TriggerRunRequest
+	(*TriggerRunResponse)(nil),         // 41: limpet.v1.TriggerRunResponse
+	(*CancelRunRequest)(nil),           // 42: limpet.v1.CancelRunRequest
+	(*CancelRunResponse)(nil),          // 43: limpet.v1.CancelRunResponse
+	(*ReplayRunRequest)(nil),           // 44: limpet.v1.ReplayRunRequest
+	(*ReplayRunResponse)(nil),          // 45: limpet.v1.ReplayRunResponse
+	(*ListStepsRequest)(nil),           // 46: limpet.v1.ListStepsRequest
+	(*ListStepsResponse)(nil),          // 47: limpet.v1.ListStepsResponse
+	(*StepInfo)(nil),                   // 48: limpet.v1.StepInfo
+	(*RestoreRunRequest)(nil),          // 49: limpet.v1.RestoreRunRequest
+	(*RestoreRunResponse)(nil),         // 50: limpet.v1.RestoreRunResponse
+	(*ReleaseKeyRequest)(nil),          // 51: limpet.v1.ReleaseKeyRequest
+	(*ReleaseKeyResponse)(nil),         // 52: limpet.v1.ReleaseKeyResponse
+	(*ListPinsRequest)(nil),            // 53: limpet.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),           // 54: limpet.v1.ListPinsResponse
+	(*PinInfo)(nil),                    // 55: limpet.v1.PinInfo
+	(*ReleaseRunPinRequest)(nil),       // 56: limpet.v1.ReleaseRunPinRequest
+	(*ReleaseRunPinResponse)(nil),      // 57: limpet.v1.ReleaseRunPinResponse
+	(*MoveRunPinRequest)(nil),          // 58: limpet.v1.MoveRunPinRequest
+	(*MoveRunPinResponse)(nil),         // 59: limpet.v1.MoveRunPinResponse
+	(*ListStickyKeysRequest)(nil),      // 60: limpet.v1.ListStickyKeysRequest
+	(*ListStickyKeysResponse)(nil),     // 61: limpet.v1.ListStickyKeysResponse
+	(*StickyKeyInfo)(nil),              // 62: limpet.v1.StickyKeyInfo
+	(*KeySpaceCount)(nil),              // 63: limpet.v1.KeySpaceCount
+	(*WorkerKeySpace)(nil),             // 64: limpet.v1.WorkerKeySpace
+	(*GetStickyKeyRequest)(nil),        // 65: limpet.v1.GetStickyKeyRequest
+	(*GetStickyKeyResponse)(nil),       // 66: limpet.v1.GetStickyKeyResponse
+	(*ReleaseStickyKeyRequest)(nil),    // 67: limpet.v1.ReleaseStickyKeyRequest
+	(*ReleaseStickyKeyResponse)(nil),   // 68: limpet.v1.ReleaseStickyKeyResponse
+	(*ListFiltersRequest)(nil),         // 69: limpet.v1.ListFiltersRequest
+	(*ListFiltersResponse)(nil),        // 70: limpet.v1.ListFiltersResponse
+	(*FilterInfo)(nil),                 // 71: limpet.v1.FilterInfo
+	(*CreateFilterRequest)(nil),        // 72: limpet.v1.CreateFilterRequest
+	(*CreateFilterResponse)(nil),       // 73: limpet.v1.CreateFilterResponse
+	(*DeleteFilterRequest)(nil),        // 74: limpet.v1.DeleteFilterRequest
+	(*DeleteFilterResponse)(nil),       // 75: limpet.v1.DeleteFilterResponse
+	(*ListWebhooksRequest)(nil),        // 76: limpet.v1.ListWebhooksRequest
+	(*ListWebhooksResponse)(nil),       // 77: limpet.v1.ListWebhooksResponse
+	(*WebhookInfo)(nil),                // 78: limpet.v1.WebhookInfo
+	(*CreateWebhookRequest)(nil),       // 79: limpet.v1.CreateWebhookRequest
+	(*CreateWebhookResponse)(nil),      // 80: limpet.v1.CreateWebhookResponse
+	(*DeleteWebhookRequest)(nil),       // 81: limpet.v1.DeleteWebhookRequest
+	(*DeleteWebhookResponse)(nil),      // 82: limpet.v1.DeleteWebhookResponse
+	(*ListSchedulesRequest)(nil),       // 83: limpet.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 84: limpet.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),               // 85: limpet.v1.ScheduleInfo
+	(*CreateScheduleRequest)(nil),      // 86: limpet.v1.CreateScheduleRequest
+	(*CreateScheduleResponse)(nil),     // 87: limpet.v1.CreateScheduleResponse
+	(*SetScheduleRequest)(nil),         // 88: limpet.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),        // 89: limpet.v1.SetScheduleResponse
+	(*DeleteScheduleRequest)(nil),      // 90: limpet.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 91: limpet.v1.DeleteScheduleResponse
+	(*ListRateLimitsRequest)(nil),      // 92: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 93: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 94: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 95: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 96: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 97: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 98: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 99: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 100: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 101: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 102: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 103: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 104: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 105: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 106: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 107: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 108: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 109: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 110: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 111: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 112: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 113: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 114: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 115: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 116: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 117: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 118: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 119: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 120: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 121: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 122: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 123: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 124: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 125: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 126: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 127: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 128: limpet.v1.RestoreSnapshotResponse
+	(*DrainInfo)(nil),                  // 129: limpet.v1.DrainInfo
+	(WorkerMode)(0),                    // 130: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 131: limpet.v1.DrainKeys
+	(*TenantLimits)(nil),               // 132: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 133: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 134: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 135: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 136: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 137: limpet.v1.ListLogsRequest
+	(*ExplainRequest)(nil),             // 138: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 139: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 140: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 141: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 142: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 143: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 144: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 145: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 146: limpet.v1.ListLogsResponse
+	(*Explanation)(nil),                // 147: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 148: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 149: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 150: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	3,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
 	2,   // 1: limpet.v1.GetClusterStatusResponse.limits:type_name -> limpet.v1.LimitUse
 	12,  // 2: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
 	15,  // 3: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
-	12,  // 4: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	119, // 5: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	54,  // 6: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	120, // 7: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	119, // 8: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
-	20,  // 9: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
-	23,  // 10: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
-	21,  // 11: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
-	22,  // 12: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
-	20,  // 13: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	20,  // 14: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	20,  // 15: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	20,  // 16: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	34,  // 17: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
-	34,  // 18: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
-	54,  // 19: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
-	37,  // 20: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
-	38,  // 21: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
-	34,  // 22: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
-	47,  // 23: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	54,  // 24: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	61,  // 25: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	61,  // 26: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	61,  // 27: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	68,  // 28: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	68,  // 29: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	68,  // 30: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	75,  // 31: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	75,  // 32: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	75,  // 33: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	75,  // 34: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	84,  // 35: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	84,  // 36: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	84,  // 37: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	84,  // 38: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	93,  // 39: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	100, // 40: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	100, // 41: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	105, // 42: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	121, // 43: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	121, // 44: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	105, // 45: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	121, // 46: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	105, // 47: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	105, // 48: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	114, // 49: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	114, // 50: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 51: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	4,   // 52: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	6,   // 53: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	8,   // 54: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	122, // 55: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	123, // 56: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	124, // 57: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	125, // 58: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	10,  // 59: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	13,  // 60: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	16,  // 61: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	18,  // 62: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	28,  // 63: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	30,  // 64: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	24,  // 65: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	26,  // 66: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	32,  // 67: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	35,  // 68: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	35,  // 69: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	126, // 70: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	39,  // 71: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	41,  // 72: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	43,  // 73: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	45,  // 74: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	48,  // 75: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	50,  // 76: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	52,  // 77: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	55,  // 78: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	57,  // 79: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	127, // 80: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	128, // 81: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	129, // 82: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	130, // 83: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	73,  // 84: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	76,  // 85: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	78,  // 86: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	80,  // 87: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	59,  // 88: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	62,  // 89: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	64,  // 90: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	66,  // 91: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	69,  // 92: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	71,  // 93: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	82,  // 94: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	85,  // 95: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	87,  // 96: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	89,  // 97: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	91,  // 98: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	94,  // 99: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	96,  // 100: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	103, // 101: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	106, // 102: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	108, // 103: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	110, // 104: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	98,  // 105: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	101, // 106: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	112, // 107: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	115, // 108: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	117, // 109: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 110: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	5,   // 111: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	7,   // 112: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	9,   // 113: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	131, // 114: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	132, // 115: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	133, // 116: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	134, // 117: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	11,  // 118: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	14,  // 119: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	17,  // 120: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	19,  // 121: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	29,  // 122: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	31,  // 123: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	25,  // 124: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	27,  // 125: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	33,  // 126: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	36,  // 127: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	36,  // 128: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	135, // 129: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	40,  // 130: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	42,  // 131: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	44,  // 132: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	46,  // 133: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	49,  // 134: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	51,  // 135: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	53,  // 136: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	56,  // 137: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	58,  // 138: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	136, // 139: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	137, // 140: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	138, // 141: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	139, // 142: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	74,  // 143: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	77,  // 144: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	79,  // 145: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	81,  // 146: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	60,  // 147: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	63,  // 148: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	65,  // 149: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	67,  // 150: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	70,  // 151: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	72,  // 152: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	83,  // 153: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	86,  // 154: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	88,  // 155: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	90,  // 156: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	92,  // 157: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	95,  // 158: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	97,  // 159: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	104, // 160: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	107, // 161: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	109, // 162: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	111, // 163: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	99,  // 164: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	102, // 165: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	113, // 166: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	116, // 167: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	118, // 168: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	110, // [110:169] is the sub-list for method output_type
-	51,  // [51:110] is the sub-list for method input_type
-	51,  // [51:51] is the sub-list for extension type_name
-	51,  // [51:51] is the sub-list for extension extendee
-	0,   // [0:51] is the sub-list for field type_name
+	64,  // 4: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
+	12,  // 5: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
+	129, // 6: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	55,  // 7: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
+	130, // 8: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	131, // 9: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	129, // 10: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	20,  // 11: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
+	24,  // 12: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
+	22,  // 13: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
+	23,  // 14: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
+	21,  // 15: limpet.v1.WorkflowInfo.sticky_key:type_name -> limpet.v1.WorkflowKey
+	20,  // 16: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	20,  // 17: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	20,  // 18: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	20,  // 19: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	35,  // 20: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
+	35,  // 21: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
+	55,  // 22: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
+	38,  // 23: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
+	39,  // 24: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
+	35,  // 25: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
+	48,  // 26: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
+	55,  // 27: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	62,  // 28: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
+	63,  // 29: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
+	64,  // 30: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
+	62,  // 31: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	35,  // 32: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
+	62,  // 33: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	71,  // 34: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	71,  // 35: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	71,  // 36: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	78,  // 37: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	78,  // 38: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	78,  // 39: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	85,  // 40: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	85,  // 41: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	85,  // 42: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	85,  // 43: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	94,  // 44: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	94,  // 45: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	94,  // 46: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	94,  // 47: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	103, // 48: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	110, // 49: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	110, // 50: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	115, // 51: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	132, // 52: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	132, // 53: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	115, // 54: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	132, // 55: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	115, // 56: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	115, // 57: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	124, // 58: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	124, // 59: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 60: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	4,   // 61: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	6,   // 62: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	8,   // 63: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	133, // 64: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	134, // 65: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	135, // 66: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	136, // 67: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	10,  // 68: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	13,  // 69: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	16,  // 70: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	18,  // 71: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	29,  // 72: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	31,  // 73: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	25,  // 74: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	27,  // 75: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	33,  // 76: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	36,  // 77: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	36,  // 78: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	137, // 79: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	40,  // 80: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	42,  // 81: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	44,  // 82: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	46,  // 83: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	49,  // 84: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	51,  // 85: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	53,  // 86: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	56,  // 87: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	58,  // 88: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	60,  // 89: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	65,  // 90: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	67,  // 91: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	138, // 92: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	139, // 93: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	140, // 94: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	141, // 95: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	83,  // 96: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	86,  // 97: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	88,  // 98: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	90,  // 99: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	69,  // 100: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	72,  // 101: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	74,  // 102: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	76,  // 103: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	79,  // 104: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	81,  // 105: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	92,  // 106: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	95,  // 107: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	97,  // 108: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	99,  // 109: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	101, // 110: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	104, // 111: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	106, // 112: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	113, // 113: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	116, // 114: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	118, // 115: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	120, // 116: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	108, // 117: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	111, // 118: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	122, // 119: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	125, // 120: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	127, // 121: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 122: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	5,   // 123: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	7,   // 124: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	9,   // 125: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	142, // 126: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	143, // 127: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	144, // 128: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	145, // 129: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	11,  // 130: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	14,  // 131: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	17,  // 132: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	19,  // 133: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	30,  // 134: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	32,  // 135: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	26,  // 136: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	28,  // 137: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	34,  // 138: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	37,  // 139: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	37,  // 140: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	146, // 141: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	41,  // 142: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	43,  // 143: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	45,  // 144: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	47,  // 145: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	50,  // 146: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	52,  // 147: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	54,  // 148: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	57,  // 149: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	59,  // 150: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	61,  // 151: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	66,  // 152: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	68,  // 153: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	147, // 154: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	148, // 155: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	149, // 156: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	150, // 157: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	84,  // 158: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	87,  // 159: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	89,  // 160: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	91,  // 161: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	70,  // 162: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	73,  // 163: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	75,  // 164: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	77,  // 165: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	80,  // 166: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	82,  // 167: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	93,  // 168: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	96,  // 169: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	98,  // 170: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	100, // 171: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	102, // 172: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	105, // 173: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	107, // 174: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	114, // 175: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	117, // 176: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	119, // 177: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	121, // 178: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	109, // 179: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	112, // 180: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	123, // 181: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	126, // 182: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	128, // 183: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	122, // [122:184] is the sub-list for method output_type
+	60,  // [60:122] is the sub-list for method input_type
+	60,  // [60:60] is the sub-list for extension type_name
+	60,  // [60:60] is the sub-list for extension extendee
+	0,   // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -9237,15 +10300,15 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_member_proto_init()
 	file_limpet_v1_overview_proto_init()
 	file_limpet_v1_settings_proto_init()
-	file_limpet_v1_admin_proto_msgTypes[28].OneofWrappers = []any{}
-	file_limpet_v1_admin_proto_msgTypes[78].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[29].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[88].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   119,
+			NumMessages:   129,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -51,6 +51,9 @@ const (
 	Admin_ListPins_FullMethodName           = "/limpet.v1.Admin/ListPins"
 	Admin_ReleaseRunPin_FullMethodName      = "/limpet.v1.Admin/ReleaseRunPin"
 	Admin_MoveRunPin_FullMethodName         = "/limpet.v1.Admin/MoveRunPin"
+	Admin_ListStickyKeys_FullMethodName     = "/limpet.v1.Admin/ListStickyKeys"
+	Admin_GetStickyKey_FullMethodName       = "/limpet.v1.Admin/GetStickyKey"
+	Admin_ReleaseStickyKey_FullMethodName   = "/limpet.v1.Admin/ReleaseStickyKey"
 	Admin_Explain_FullMethodName            = "/limpet.v1.Admin/Explain"
 	Admin_ListWaiting_FullMethodName        = "/limpet.v1.Admin/ListWaiting"
 	Admin_PlanDrain_FullMethodName          = "/limpet.v1.Admin/PlanDrain"
@@ -135,6 +138,12 @@ type AdminClient interface {
 	ListPins(ctx context.Context, in *ListPinsRequest, opts ...grpc.CallOption) (*ListPinsResponse, error)
 	ReleaseRunPin(ctx context.Context, in *ReleaseRunPinRequest, opts ...grpc.CallOption) (*ReleaseRunPinResponse, error)
 	MoveRunPin(ctx context.Context, in *MoveRunPinRequest, opts ...grpc.CallOption) (*MoveRunPinResponse, error)
+	// Returns the sticky keys that workers hold, and their numbers by space and by worker.
+	ListStickyKeys(ctx context.Context, in *ListStickyKeysRequest, opts ...grpc.CallOption) (*ListStickyKeysResponse, error)
+	// Returns a sticky key that a worker holds or that has unfinished runs, and these runs.
+	GetStickyKey(ctx context.Context, in *GetStickyKeyRequest, opts ...grpc.CallOption) (*GetStickyKeyResponse, error)
+	// Frees a sticky key after its started runs. Its next run can start on any worker.
+	ReleaseStickyKey(ctx context.Context, in *ReleaseStickyKeyRequest, opts ...grpc.CallOption) (*ReleaseStickyKeyResponse, error)
 	// Explains the state of a task run, run, pin, worker or node, and suggests what to do about it.
 	Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*Explanation, error)
 	// Returns the waiting task runs, grouped by the reason why they wait.
@@ -479,6 +488,36 @@ func (c *adminClient) MoveRunPin(ctx context.Context, in *MoveRunPinRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MoveRunPinResponse)
 	err := c.cc.Invoke(ctx, Admin_MoveRunPin_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) ListStickyKeys(ctx context.Context, in *ListStickyKeysRequest, opts ...grpc.CallOption) (*ListStickyKeysResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListStickyKeysResponse)
+	err := c.cc.Invoke(ctx, Admin_ListStickyKeys_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) GetStickyKey(ctx context.Context, in *GetStickyKeyRequest, opts ...grpc.CallOption) (*GetStickyKeyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetStickyKeyResponse)
+	err := c.cc.Invoke(ctx, Admin_GetStickyKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) ReleaseStickyKey(ctx context.Context, in *ReleaseStickyKeyRequest, opts ...grpc.CallOption) (*ReleaseStickyKeyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReleaseStickyKeyResponse)
+	err := c.cc.Invoke(ctx, Admin_ReleaseStickyKey_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -849,6 +888,12 @@ type AdminServer interface {
 	ListPins(context.Context, *ListPinsRequest) (*ListPinsResponse, error)
 	ReleaseRunPin(context.Context, *ReleaseRunPinRequest) (*ReleaseRunPinResponse, error)
 	MoveRunPin(context.Context, *MoveRunPinRequest) (*MoveRunPinResponse, error)
+	// Returns the sticky keys that workers hold, and their numbers by space and by worker.
+	ListStickyKeys(context.Context, *ListStickyKeysRequest) (*ListStickyKeysResponse, error)
+	// Returns a sticky key that a worker holds or that has unfinished runs, and these runs.
+	GetStickyKey(context.Context, *GetStickyKeyRequest) (*GetStickyKeyResponse, error)
+	// Frees a sticky key after its started runs. Its next run can start on any worker.
+	ReleaseStickyKey(context.Context, *ReleaseStickyKeyRequest) (*ReleaseStickyKeyResponse, error)
 	// Explains the state of a task run, run, pin, worker or node, and suggests what to do about it.
 	Explain(context.Context, *ExplainRequest) (*Explanation, error)
 	// Returns the waiting task runs, grouped by the reason why they wait.
@@ -995,6 +1040,15 @@ func (UnimplementedAdminServer) ReleaseRunPin(context.Context, *ReleaseRunPinReq
 }
 func (UnimplementedAdminServer) MoveRunPin(context.Context, *MoveRunPinRequest) (*MoveRunPinResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method MoveRunPin not implemented")
+}
+func (UnimplementedAdminServer) ListStickyKeys(context.Context, *ListStickyKeysRequest) (*ListStickyKeysResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListStickyKeys not implemented")
+}
+func (UnimplementedAdminServer) GetStickyKey(context.Context, *GetStickyKeyRequest) (*GetStickyKeyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetStickyKey not implemented")
+}
+func (UnimplementedAdminServer) ReleaseStickyKey(context.Context, *ReleaseStickyKeyRequest) (*ReleaseStickyKeyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReleaseStickyKey not implemented")
 }
 func (UnimplementedAdminServer) Explain(context.Context, *ExplainRequest) (*Explanation, error) {
 	return nil, status.Error(codes.Unimplemented, "method Explain not implemented")
@@ -1625,6 +1679,60 @@ func _Admin_MoveRunPin_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).MoveRunPin(ctx, req.(*MoveRunPinRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_ListStickyKeys_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListStickyKeysRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ListStickyKeys(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ListStickyKeys_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ListStickyKeys(ctx, req.(*ListStickyKeysRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_GetStickyKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetStickyKeyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).GetStickyKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_GetStickyKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).GetStickyKey(ctx, req.(*GetStickyKeyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_ReleaseStickyKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReleaseStickyKeyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ReleaseStickyKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ReleaseStickyKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ReleaseStickyKey(ctx, req.(*ReleaseStickyKeyRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2273,6 +2381,18 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "MoveRunPin",
 			Handler:    _Admin_MoveRunPin_Handler,
+		},
+		{
+			MethodName: "ListStickyKeys",
+			Handler:    _Admin_ListStickyKeys_Handler,
+		},
+		{
+			MethodName: "GetStickyKey",
+			Handler:    _Admin_GetStickyKey_Handler,
+		},
+		{
+			MethodName: "ReleaseStickyKey",
+			Handler:    _Admin_ReleaseStickyKey_Handler,
 		},
 		{
 			MethodName: "Explain",

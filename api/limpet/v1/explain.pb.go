@@ -126,6 +126,8 @@ type Explanation struct {
 	Restarts int32 `protobuf:"varint,20,opt,name=restarts,proto3" json:"restarts,omitempty"`
 	// Reason for the latest of these restarts.
 	RestartReason string `protobuf:"bytes,21,opt,name=restart_reason,json=restartReason,proto3" json:"restart_reason,omitempty"`
+	// For task runs, runs and pins: the sticky key of the run, written like chat/17; empty if it has none.
+	StickyKey string `protobuf:"bytes,22,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
 	// Node that answered, number of commands that it has applied to its state, and whether this included all commands
 	// that were committed at the time of the call. If not, the reasons explain why.
 	Node          string `protobuf:"bytes,30,opt,name=node,proto3" json:"node,omitempty"`
@@ -308,6 +310,13 @@ func (x *Explanation) GetRestarts() int32 {
 func (x *Explanation) GetRestartReason() string {
 	if x != nil {
 		return x.RestartReason
+	}
+	return ""
+}
+
+func (x *Explanation) GetStickyKey() string {
+	if x != nil {
+		return x.StickyKey
 	}
 	return ""
 }
@@ -1552,7 +1561,9 @@ type PlanDrainResponse struct {
 	// Number of runs by outcome.
 	Outcomes []*VerdictCount `protobuf:"bytes,4,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
 	// Tasks that no other live and active worker can execute.
-	OnlyHere      []*OnlyHere `protobuf:"bytes,5,rep,name=only_here,json=onlyHere,proto3" json:"only_here,omitempty"`
+	OnlyHere []*OnlyHere `protobuf:"bytes,5,rep,name=only_here,json=onlyHere,proto3" json:"only_here,omitempty"`
+	// Sticky keys that the drain would take from the worker, by space.
+	Keys          []*PlannedKeys `protobuf:"bytes,6,rep,name=keys,proto3" json:"keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1622,6 +1633,111 @@ func (x *PlanDrainResponse) GetOnlyHere() []*OnlyHere {
 	return nil
 }
 
+func (x *PlanDrainResponse) GetKeys() []*PlannedKeys {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+// PlannedKeys describes what a drain would do with the sticky keys of one space.
+type PlannedKeys struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Space string                 `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	// Number of keys, and how many of them have unfinished runs.
+	Count int64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	Busy  int64 `protobuf:"varint,3,opt,name=busy,proto3" json:"busy,omitempty"`
+	// Up to 100 of these keys, without their space, beginning with those that have unfinished runs.
+	Keys []string `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
+	// True if a free run can save the state of each key before the key moves.
+	Saved bool `protobuf:"varint,5,opt,name=saved,proto3" json:"saved,omitempty"`
+	// Name of the workflow of these free runs, from the worker's label; empty for none.
+	FreeWorkflow string `protobuf:"bytes,6,opt,name=free_workflow,json=freeWorkflow,proto3" json:"free_workflow,omitempty"`
+	// Explanation of saved.
+	Why           string `protobuf:"bytes,7,opt,name=why,proto3" json:"why,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlannedKeys) Reset() {
+	*x = PlannedKeys{}
+	mi := &file_limpet_v1_explain_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlannedKeys) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlannedKeys) ProtoMessage() {}
+
+func (x *PlannedKeys) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_explain_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlannedKeys.ProtoReflect.Descriptor instead.
+func (*PlannedKeys) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *PlannedKeys) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *PlannedKeys) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *PlannedKeys) GetBusy() int64 {
+	if x != nil {
+		return x.Busy
+	}
+	return 0
+}
+
+func (x *PlannedKeys) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *PlannedKeys) GetSaved() bool {
+	if x != nil {
+		return x.Saved
+	}
+	return false
+}
+
+func (x *PlannedKeys) GetFreeWorkflow() string {
+	if x != nil {
+		return x.FreeWorkflow
+	}
+	return ""
+}
+
+func (x *PlannedKeys) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
 type PlannedRun struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	RunId    string                 `protobuf:"bytes,1,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
@@ -1643,7 +1759,7 @@ type PlannedRun struct {
 
 func (x *PlannedRun) Reset() {
 	*x = PlannedRun{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[19]
+	mi := &file_limpet_v1_explain_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1655,7 +1771,7 @@ func (x *PlannedRun) String() string {
 func (*PlannedRun) ProtoMessage() {}
 
 func (x *PlannedRun) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[19]
+	mi := &file_limpet_v1_explain_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1668,7 +1784,7 @@ func (x *PlannedRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedRun.ProtoReflect.Descriptor instead.
 func (*PlannedRun) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlannedRun) GetRunId() string {
@@ -1738,7 +1854,7 @@ type OnlyHere struct {
 
 func (x *OnlyHere) Reset() {
 	*x = OnlyHere{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[20]
+	mi := &file_limpet_v1_explain_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1750,7 +1866,7 @@ func (x *OnlyHere) String() string {
 func (*OnlyHere) ProtoMessage() {}
 
 func (x *OnlyHere) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[20]
+	mi := &file_limpet_v1_explain_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1763,7 +1879,7 @@ func (x *OnlyHere) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnlyHere.ProtoReflect.Descriptor instead.
 func (*OnlyHere) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *OnlyHere) GetWorkflow() string {
@@ -1802,7 +1918,7 @@ type PlanRunRequest struct {
 
 func (x *PlanRunRequest) Reset() {
 	*x = PlanRunRequest{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[21]
+	mi := &file_limpet_v1_explain_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1814,7 +1930,7 @@ func (x *PlanRunRequest) String() string {
 func (*PlanRunRequest) ProtoMessage() {}
 
 func (x *PlanRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[21]
+	mi := &file_limpet_v1_explain_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1827,7 +1943,7 @@ func (x *PlanRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRunRequest.ProtoReflect.Descriptor instead.
 func (*PlanRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PlanRunRequest) GetWorkflow() string {
@@ -1879,7 +1995,7 @@ type PlanRunResponse struct {
 
 func (x *PlanRunResponse) Reset() {
 	*x = PlanRunResponse{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[22]
+	mi := &file_limpet_v1_explain_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1891,7 +2007,7 @@ func (x *PlanRunResponse) String() string {
 func (*PlanRunResponse) ProtoMessage() {}
 
 func (x *PlanRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[22]
+	mi := &file_limpet_v1_explain_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1904,7 +2020,7 @@ func (x *PlanRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRunResponse.ProtoReflect.Descriptor instead.
 func (*PlanRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PlanRunResponse) GetWorkflow() string {
@@ -1942,7 +2058,7 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\x17limpet/v1/explain.proto\x12\tlimpet.v1\"4\n" +
 	"\x0eExplainRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xd3\x06\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xf2\x06\n" +
 	"\vExplanation\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x12\n" +
@@ -1966,7 +2082,9 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\awaiting\x18\x12 \x03(\v2\x17.limpet.v1.WaitingGroupR\awaiting\x12\x14\n" +
 	"\x05error\x18\x13 \x01(\tR\x05error\x12\x1a\n" +
 	"\brestarts\x18\x14 \x01(\x05R\brestarts\x12%\n" +
-	"\x0erestart_reason\x18\x15 \x01(\tR\rrestartReason\x12\x12\n" +
+	"\x0erestart_reason\x18\x15 \x01(\tR\rrestartReason\x12\x1d\n" +
+	"\n" +
+	"sticky_key\x18\x16 \x01(\tR\tstickyKey\x12\x12\n" +
 	"\x04node\x18\x1e \x01(\tR\x04node\x12\x10\n" +
 	"\x03seq\x18\x1f \x01(\x04R\x03seq\x12\x18\n" +
 	"\acurrent\x18  \x01(\bR\acurrent\"\xe9\x01\n" +
@@ -2069,14 +2187,23 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\bwaits_ms\x18\b \x01(\x03R\awaitsMs\x12(\n" +
 	"\x10fails_in_seconds\x18\t \x01(\x01R\x0efailsInSeconds\"*\n" +
 	"\x10PlanDrainRequest\x12\x16\n" +
-	"\x06worker\x18\x01 \x01(\tR\x06worker\"\xe3\x01\n" +
+	"\x06worker\x18\x01 \x01(\tR\x06worker\"\x8f\x02\n" +
 	"\x11PlanDrainResponse\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1f\n" +
 	"\vworker_name\x18\x02 \x01(\tR\n" +
 	"workerName\x12)\n" +
 	"\x04runs\x18\x03 \x03(\v2\x15.limpet.v1.PlannedRunR\x04runs\x123\n" +
 	"\boutcomes\x18\x04 \x03(\v2\x17.limpet.v1.VerdictCountR\boutcomes\x120\n" +
-	"\tonly_here\x18\x05 \x03(\v2\x13.limpet.v1.OnlyHereR\bonlyHere\"\xe7\x01\n" +
+	"\tonly_here\x18\x05 \x03(\v2\x13.limpet.v1.OnlyHereR\bonlyHere\x12*\n" +
+	"\x04keys\x18\x06 \x03(\v2\x16.limpet.v1.PlannedKeysR\x04keys\"\xae\x01\n" +
+	"\vPlannedKeys\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x12\n" +
+	"\x04busy\x18\x03 \x01(\x03R\x04busy\x12\x12\n" +
+	"\x04keys\x18\x04 \x03(\tR\x04keys\x12\x14\n" +
+	"\x05saved\x18\x05 \x01(\bR\x05saved\x12#\n" +
+	"\rfree_workflow\x18\x06 \x01(\tR\ffreeWorkflow\x12\x10\n" +
+	"\x03why\x18\a \x01(\tR\x03why\"\xe7\x01\n" +
 	"\n" +
 	"PlannedRun\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
@@ -2115,7 +2242,7 @@ func file_limpet_v1_explain_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_explain_proto_rawDescData
 }
 
-var file_limpet_v1_explain_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_limpet_v1_explain_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_limpet_v1_explain_proto_goTypes = []any{
 	(*ExplainRequest)(nil),      // 0: limpet.v1.ExplainRequest
 	(*Explanation)(nil),         // 1: limpet.v1.Explanation
@@ -2136,10 +2263,11 @@ var file_limpet_v1_explain_proto_goTypes = []any{
 	(*WaitingTask)(nil),         // 16: limpet.v1.WaitingTask
 	(*PlanDrainRequest)(nil),    // 17: limpet.v1.PlanDrainRequest
 	(*PlanDrainResponse)(nil),   // 18: limpet.v1.PlanDrainResponse
-	(*PlannedRun)(nil),          // 19: limpet.v1.PlannedRun
-	(*OnlyHere)(nil),            // 20: limpet.v1.OnlyHere
-	(*PlanRunRequest)(nil),      // 21: limpet.v1.PlanRunRequest
-	(*PlanRunResponse)(nil),     // 22: limpet.v1.PlanRunResponse
+	(*PlannedKeys)(nil),         // 19: limpet.v1.PlannedKeys
+	(*PlannedRun)(nil),          // 20: limpet.v1.PlannedRun
+	(*OnlyHere)(nil),            // 21: limpet.v1.OnlyHere
+	(*PlanRunRequest)(nil),      // 22: limpet.v1.PlanRunRequest
+	(*PlanRunResponse)(nil),     // 23: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_explain_proto_depIdxs = []int32{
 	2,  // 0: limpet.v1.Explanation.reasons:type_name -> limpet.v1.ExplainedReason
@@ -2156,15 +2284,16 @@ var file_limpet_v1_explain_proto_depIdxs = []int32{
 	12, // 11: limpet.v1.Placement.pin:type_name -> limpet.v1.PinOrigin
 	15, // 12: limpet.v1.ListWaitingResponse.groups:type_name -> limpet.v1.WaitingGroup
 	16, // 13: limpet.v1.ListWaitingResponse.tasks:type_name -> limpet.v1.WaitingTask
-	19, // 14: limpet.v1.PlanDrainResponse.runs:type_name -> limpet.v1.PlannedRun
+	20, // 14: limpet.v1.PlanDrainResponse.runs:type_name -> limpet.v1.PlannedRun
 	8,  // 15: limpet.v1.PlanDrainResponse.outcomes:type_name -> limpet.v1.VerdictCount
-	20, // 16: limpet.v1.PlanDrainResponse.only_here:type_name -> limpet.v1.OnlyHere
-	1,  // 17: limpet.v1.PlanRunResponse.tasks:type_name -> limpet.v1.Explanation
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	21, // 16: limpet.v1.PlanDrainResponse.only_here:type_name -> limpet.v1.OnlyHere
+	19, // 17: limpet.v1.PlanDrainResponse.keys:type_name -> limpet.v1.PlannedKeys
+	1,  // 18: limpet.v1.PlanRunResponse.tasks:type_name -> limpet.v1.Explanation
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_explain_proto_init() }
@@ -2178,7 +2307,7 @@ func file_limpet_v1_explain_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_explain_proto_rawDesc), len(file_limpet_v1_explain_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -326,8 +326,10 @@ type DrainWorkerRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	WorkerId string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
 	// Time until the deadline, counted from the first call; 0 for no deadline.
-	DeadlineMs    int64  `protobuf:"varint,2,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
-	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	DeadlineMs int64  `protobuf:"varint,2,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
+	Reason     string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// What happens to the sticky keys of the worker.
+	Keys          DrainKeys `protobuf:"varint,4,opt,name=keys,proto3,enum=limpet.v1.DrainKeys" json:"keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -381,6 +383,13 @@ func (x *DrainWorkerRequest) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *DrainWorkerRequest) GetKeys() DrainKeys {
+	if x != nil {
+		return x.Keys
+	}
+	return DrainKeys_DRAIN_KEYS_HAND_OVER
 }
 
 type DrainWorkerResponse struct {
@@ -443,7 +452,13 @@ type DrainInfo struct {
 	HardPins int64 `protobuf:"varint,5,opt,name=hard_pins,json=hardPins,proto3" json:"hard_pins,omitempty"`
 	// Number of unfinished runs that are pinned SOFT to the worker. They continue on other workers, but without the state
 	// that this worker has for them.
-	SoftPins      int64 `protobuf:"varint,6,opt,name=soft_pins,json=softPins,proto3" json:"soft_pins,omitempty"`
+	SoftPins int64 `protobuf:"varint,6,opt,name=soft_pins,json=softPins,proto3" json:"soft_pins,omitempty"`
+	// Number of sticky keys that the drain still waits for.
+	Keys int64 `protobuf:"varint,7,opt,name=keys,proto3" json:"keys,omitempty"`
+	// The first of these keys.
+	KeyBlockers []*DrainKey `protobuf:"bytes,8,rep,name=key_blockers,json=keyBlockers,proto3" json:"key_blockers,omitempty"`
+	// What the drain does with sticky keys.
+	KeyMode       DrainKeys `protobuf:"varint,9,opt,name=key_mode,json=keyMode,proto3,enum=limpet.v1.DrainKeys" json:"key_mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -520,6 +535,91 @@ func (x *DrainInfo) GetSoftPins() int64 {
 	return 0
 }
 
+func (x *DrainInfo) GetKeys() int64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *DrainInfo) GetKeyBlockers() []*DrainKey {
+	if x != nil {
+		return x.KeyBlockers
+	}
+	return nil
+}
+
+func (x *DrainInfo) GetKeyMode() DrainKeys {
+	if x != nil {
+		return x.KeyMode
+	}
+	return DrainKeys_DRAIN_KEYS_HAND_OVER
+}
+
+// DrainKey is a sticky key that a drain waits for.
+type DrainKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Space and key, written like chat/17.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// idle, busy or closing.
+	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	// ID of the unfinished run that frees the state of the key; empty if there is none.
+	FreeRun       string `protobuf:"bytes,3,opt,name=free_run,json=freeRun,proto3" json:"free_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DrainKey) Reset() {
+	*x = DrainKey{}
+	mi := &file_limpet_v1_member_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DrainKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DrainKey) ProtoMessage() {}
+
+func (x *DrainKey) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DrainKey.ProtoReflect.Descriptor instead.
+func (*DrainKey) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *DrainKey) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DrainKey) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *DrainKey) GetFreeRun() string {
+	if x != nil {
+		return x.FreeRun
+	}
+	return ""
+}
+
 // DrainBlocker is an unfinished task run or pinned run that a drain waits for.
 type DrainBlocker struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -537,7 +637,7 @@ type DrainBlocker struct {
 
 func (x *DrainBlocker) Reset() {
 	*x = DrainBlocker{}
-	mi := &file_limpet_v1_member_proto_msgTypes[8]
+	mi := &file_limpet_v1_member_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -549,7 +649,7 @@ func (x *DrainBlocker) String() string {
 func (*DrainBlocker) ProtoMessage() {}
 
 func (x *DrainBlocker) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[8]
+	mi := &file_limpet_v1_member_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -562,7 +662,7 @@ func (x *DrainBlocker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBlocker.ProtoReflect.Descriptor instead.
 func (*DrainBlocker) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DrainBlocker) GetRunId() string {
@@ -619,7 +719,7 @@ type GetPlaceRequest struct {
 
 func (x *GetPlaceRequest) Reset() {
 	*x = GetPlaceRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[9]
+	mi := &file_limpet_v1_member_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -631,7 +731,7 @@ func (x *GetPlaceRequest) String() string {
 func (*GetPlaceRequest) ProtoMessage() {}
 
 func (x *GetPlaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[9]
+	mi := &file_limpet_v1_member_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -644,7 +744,7 @@ func (x *GetPlaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlaceRequest.ProtoReflect.Descriptor instead.
 func (*GetPlaceRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetPlaceRequest) GetIdentity() string {
@@ -679,7 +779,7 @@ type GetPlaceResponse struct {
 
 func (x *GetPlaceResponse) Reset() {
 	*x = GetPlaceResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[10]
+	mi := &file_limpet_v1_member_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -691,7 +791,7 @@ func (x *GetPlaceResponse) String() string {
 func (*GetPlaceResponse) ProtoMessage() {}
 
 func (x *GetPlaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[10]
+	mi := &file_limpet_v1_member_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -704,7 +804,7 @@ func (x *GetPlaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlaceResponse.ProtoReflect.Descriptor instead.
 func (*GetPlaceResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetPlaceResponse) GetHeld() bool {
@@ -760,7 +860,7 @@ var File_limpet_v1_member_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_member_proto_rawDesc = "" +
 	"\n" +
-	"\x16limpet/v1/member.proto\x12\tlimpet.v1\"\x11\n" +
+	"\x16limpet/v1/member.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\"\x11\n" +
 	"\x0fGetNodesRequest\"\xc4\x01\n" +
 	"\x10GetNodesResponse\x12\x1d\n" +
 	"\n" +
@@ -783,14 +883,15 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\"0\n" +
 	"\x12ReportExitResponse\x12\x1a\n" +
-	"\brequeued\x18\x01 \x01(\x05R\brequeued\"j\n" +
+	"\brequeued\x18\x01 \x01(\x05R\brequeued\"\x94\x01\n" +
 	"\x12DrainWorkerRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1f\n" +
 	"\vdeadline_ms\x18\x02 \x01(\x03R\n" +
 	"deadlineMs\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"A\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12(\n" +
+	"\x04keys\x18\x04 \x01(\x0e2\x14.limpet.v1.DrainKeysR\x04keys\"A\n" +
 	"\x13DrainWorkerResponse\x12*\n" +
-	"\x05drain\x18\x01 \x01(\v2\x14.limpet.v1.DrainInfoR\x05drain\"\xe0\x01\n" +
+	"\x05drain\x18\x01 \x01(\v2\x14.limpet.v1.DrainInfoR\x05drain\"\xdd\x02\n" +
 	"\tDrainInfo\x12\x18\n" +
 	"\adrained\x18\x01 \x01(\bR\adrained\x12)\n" +
 	"\x10deadline_seconds\x18\x02 \x01(\x01R\x0fdeadlineSeconds\x12\x1f\n" +
@@ -798,7 +899,14 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"etaSeconds\x123\n" +
 	"\bblockers\x18\x04 \x03(\v2\x17.limpet.v1.DrainBlockerR\bblockers\x12\x1b\n" +
 	"\thard_pins\x18\x05 \x01(\x03R\bhardPins\x12\x1b\n" +
-	"\tsoft_pins\x18\x06 \x01(\x03R\bsoftPins\"\xb5\x01\n" +
+	"\tsoft_pins\x18\x06 \x01(\x03R\bsoftPins\x12\x12\n" +
+	"\x04keys\x18\a \x01(\x03R\x04keys\x126\n" +
+	"\fkey_blockers\x18\b \x03(\v2\x13.limpet.v1.DrainKeyR\vkeyBlockers\x12/\n" +
+	"\bkey_mode\x18\t \x01(\x0e2\x14.limpet.v1.DrainKeysR\akeyMode\"O\n" +
+	"\bDrainKey\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x19\n" +
+	"\bfree_run\x18\x03 \x01(\tR\afreeRun\"\xb5\x01\n" +
 	"\fDrainBlocker\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x1e\n" +
@@ -837,7 +945,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_member_proto_rawDescData
 }
 
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(*GetNodesRequest)(nil),     // 0: limpet.v1.GetNodesRequest
 	(*GetNodesResponse)(nil),    // 1: limpet.v1.GetNodesResponse
@@ -847,27 +955,32 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*DrainWorkerRequest)(nil),  // 5: limpet.v1.DrainWorkerRequest
 	(*DrainWorkerResponse)(nil), // 6: limpet.v1.DrainWorkerResponse
 	(*DrainInfo)(nil),           // 7: limpet.v1.DrainInfo
-	(*DrainBlocker)(nil),        // 8: limpet.v1.DrainBlocker
-	(*GetPlaceRequest)(nil),     // 9: limpet.v1.GetPlaceRequest
-	(*GetPlaceResponse)(nil),    // 10: limpet.v1.GetPlaceResponse
+	(*DrainKey)(nil),            // 8: limpet.v1.DrainKey
+	(*DrainBlocker)(nil),        // 9: limpet.v1.DrainBlocker
+	(*GetPlaceRequest)(nil),     // 10: limpet.v1.GetPlaceRequest
+	(*GetPlaceResponse)(nil),    // 11: limpet.v1.GetPlaceResponse
+	(DrainKeys)(0),              // 12: limpet.v1.DrainKeys
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	2,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	7,  // 1: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	8,  // 2: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
-	0,  // 3: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	3,  // 4: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	5,  // 5: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	9,  // 6: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	1,  // 7: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	4,  // 8: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	6,  // 9: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	10, // 10: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	7,  // [7:11] is the sub-list for method output_type
-	3,  // [3:7] is the sub-list for method input_type
-	3,  // [3:3] is the sub-list for extension type_name
-	3,  // [3:3] is the sub-list for extension extendee
-	0,  // [0:3] is the sub-list for field type_name
+	12, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	7,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	9,  // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
+	8,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
+	12, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	0,  // 6: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	3,  // 7: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	5,  // 8: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	10, // 9: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	1,  // 10: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	4,  // 11: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	6,  // 12: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	11, // 13: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	10, // [10:14] is the sub-list for method output_type
+	6,  // [6:10] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -875,13 +988,14 @@ func file_limpet_v1_member_proto_init() {
 	if File_limpet_v1_member_proto != nil {
 		return
 	}
+	file_limpet_v1_command_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2,7 +2,7 @@
 // source: limpet/v1/admin.proto
 
 /* eslint-disable */
-import type { TenantLimits, WorkerMode } from "./command";
+import type { DrainKeys, TenantLimits, WorkerMode } from "./command";
 import type {
   ExplainRequest,
   Explanation,
@@ -209,6 +209,10 @@ export interface WorkerInfo {
    * drained the worker, its program shut down, or it failed.
    */
   status: string;
+  /** Number of sticky keys that the worker holds. */
+  keys: string;
+  /** The same by space, ordered by name. It includes empty spaces for which the worker has a label. */
+  keySpaces: WorkerKeySpace[];
 }
 
 export interface GetWorkerRequest {
@@ -248,6 +252,8 @@ export interface SetModeRequest {
    */
   deadlineMs: string;
   reason: string;
+  /** For a drain: what happens to the sticky keys of the worker. */
+  keys: DrainKeys;
 }
 
 export interface SetModeResponse {
@@ -292,6 +298,22 @@ export interface WorkflowInfo {
   history: WorkflowVersion[];
   /** Name of the workflow that frees the state which workers have kept for ended runs of this workflow; empty for none. */
   cleanup: string;
+  /** How the runs of the workflow get their sticky key; unset if neither its code nor an operator has a setting. */
+  stickyKey?: WorkflowKey | undefined;
+}
+
+/** WorkflowKey contains the settings for sticky keys that apply to new runs of a workflow. */
+export interface WorkflowKey {
+  /** CEL expression for the key of a run. If it is empty, only its metadata gives a run a key. */
+  expression: string;
+  /** Space of the keys from the expression. */
+  space: string;
+  /** True if the code of the workflow declares the expression and the space. Then an operator can't change them. */
+  declared: boolean;
+  /** SOFT or HARD. */
+  strategy: string;
+  /** Time for which a worker keeps a key without unfinished runs, unless its label says otherwise. For example 15m0s. */
+  ttl: string;
 }
 
 /** WorkflowTask is a task in the definition of a workflow. */
@@ -370,7 +392,26 @@ export interface SetWorkflowPolicyRequest {
    * Name of the workflow that frees the state which workers have kept for ended runs: it runs on the worker of each run
    * that has ended or moved. Empty for none, unset to keep the current value.
    */
-  cleanup?: string | undefined;
+  cleanup?:
+    | string
+    | undefined;
+  /**
+   * Settings for sticky keys. Unset fields keep their value, and empty ones return to the default.
+   * CEL expression for the key of a run, for example input.chat.
+   */
+  key?:
+    | string
+    | undefined;
+  /** Space of these keys. The default is the name of the workflow. */
+  keySpace?:
+    | string
+    | undefined;
+  /** hard or soft. The default is soft for a SOFT workflow, and otherwise hard. */
+  keyStrategy?:
+    | string
+    | undefined;
+  /** Time for which a worker keeps a key without unfinished runs, for example 30m or 7d. The default is 15m. */
+  keyTtl?: string | undefined;
 }
 
 export interface SetWorkflowPolicyResponse {
@@ -410,6 +451,8 @@ export interface ListRunsRequest {
   parent: string;
   /** Value of next in an earlier response, to continue that list. */
   cursor: string;
+  /** Return only runs with this sticky key, written like chat/17, and the runs that have freed it. */
+  stickyKey: string;
 }
 
 export interface ListRunsResponse {
@@ -453,6 +496,10 @@ export interface RunInfo {
   restarts: number;
   /** Reason for the latest of these restarts. */
   restartReason: string;
+  /** Sticky key of the run, written like chat/17; empty if it has none. */
+  stickyKey: string;
+  /** True if the run doesn't use this key, but frees its state on the worker. */
+  freesKey: boolean;
 }
 
 export interface GetRunRequest {
@@ -522,6 +569,10 @@ export interface TaskRunInfo {
    * not count as a retry.
    */
   evictions: number;
+  /** What the latest attempt was told about the state of the sticky key: cold, warm or away. Empty without a key. */
+  keyState: string;
+  /** Fence that the latest attempt has received; 0 for none. */
+  fence: string;
 }
 
 /** TaskEventInfo is an event in the life of a task run. */
@@ -725,6 +776,130 @@ export interface MoveRunPinRequest {
 export interface MoveRunPinResponse {
   runId: string;
   workerId: string;
+}
+
+export interface ListStickyKeysRequest {
+  /** Return only keys of this space. */
+  space: string;
+  /** Return only keys of this worker: ID, unique prefix of an ID, or name. */
+  worker: string;
+  /** Maximum number of keys; 0 for 50. */
+  limit: number;
+  /** Value of next in an earlier response, to continue that list. */
+  cursor: string;
+}
+
+export interface ListStickyKeysResponse {
+  /** Keys, ordered by space and key. */
+  keys: StickyKeyInfo[];
+  /** True if there are more matching keys, or if the call has not checked all keys. */
+  more: boolean;
+  /**
+   * Cursor for the next page; empty if there is none. Each call checks a limited number of keys, so a page can be short
+   * or empty although there are more.
+   */
+  next: string;
+  /** Numbers of all matching keys by space, ordered by name. Only the first page has them. */
+  spaces: KeySpaceCount[];
+  /**
+   * The same by worker and space, ordered by the name of the worker; up to 1,000 entries. They include empty spaces for
+   * which a worker that is not lost has a label. Only the first page has them.
+   */
+  workers: WorkerKeySpace[];
+  /** True if workers is incomplete. */
+  moreWorkers: boolean;
+}
+
+/** StickyKeyInfo describes a sticky key. If no worker holds it, it only has its names, its state and its runs. */
+export interface StickyKeyInfo {
+  /** Space and key, written like chat/17. */
+  name: string;
+  space: string;
+  key: string;
+  /** idle: it has no unfinished run. busy: it has some. closing: it is leaving its worker. unbound: no worker holds it. */
+  state: string;
+  /** ID of the worker that holds the key. */
+  worker: string;
+  workerName: string;
+  /**
+   * Status of the worker: live, suspect, drained, stopped, lost or unknown. If the worker is paused or draining, its mode
+   * follows after a comma.
+   */
+  workerStatus: string;
+  /** True if a task of the key has completed on this worker, which has had the key ever since. */
+  warm: boolean;
+  /** Number that the latest task of the key has received. It grows whenever another process gets the key. */
+  fence: string;
+  /** Time at which the worker got the key. */
+  sinceMs: string;
+  /** Time since the end of the last run; 0 unless the key is idle. */
+  idleSeconds: number;
+  /** Time without an unfinished run, after which the key is freed. */
+  idleLimitSeconds: number;
+  /** Reason why the key is closing: idle, evicted, aged, drained, released or moved. Empty if it is not closing. */
+  closingReason: string;
+  /** ID of the unfinished run that frees the state of the key; empty if there is none. */
+  freeRun: string;
+  /** Numbers of the unfinished runs of the key that have started, and that have not. */
+  startedRuns: string;
+  waitingRuns: string;
+}
+
+export interface KeySpaceCount {
+  space: string;
+  /** Number of keys that workers hold. */
+  keys: string;
+}
+
+/** WorkerKeySpace describes the sticky keys of one space on one worker. */
+export interface WorkerKeySpace {
+  /** ID of the worker. */
+  worker: string;
+  workerName: string;
+  /** See StickyKeyInfo. */
+  workerStatus: string;
+  space: string;
+  /** Number of keys that the worker holds, and how many of them are idle and closing. */
+  keys: string;
+  idle: string;
+  closing: string;
+  /** Number of keys that the worker has room for; 0 for no limit. */
+  max: string;
+  /** Name of the workflow that saves and frees the state of a key; empty for none. */
+  freeWorkflow: string;
+}
+
+export interface GetStickyKeyRequest {
+  /** Space and key, written like chat/17. */
+  name: string;
+}
+
+export interface GetStickyKeyResponse {
+  key?:
+    | StickyKeyInfo
+    | undefined;
+  /** Up to 100 unfinished runs of the key: its free run, the started runs, and then the others, oldest first. */
+  runs: RunInfo[];
+  /** True if the key has more unfinished runs. */
+  moreRuns: boolean;
+  /** Name of the workflow with which the worker saves and frees the state of the key; empty for none. */
+  freeWorkflow: string;
+}
+
+export interface ReleaseStickyKeyRequest {
+  /** Space and key, written like chat/17. */
+  name: string;
+  /** Reason for the audit log; may be empty. */
+  reason: string;
+}
+
+export interface ReleaseStickyKeyResponse {
+  /** The key after the call. It is unbound if nothing had to end first. */
+  key?:
+    | StickyKeyInfo
+    | undefined;
+  /** True if the key was already closing. */
+  already: boolean;
 }
 
 export interface ListFiltersRequest {
@@ -1105,6 +1280,8 @@ export interface TenantInfo {
   operates: boolean;
   /** True if the tenant was deleted and its last runs are still in memory. */
   deleted: boolean;
+  /** Sticky keys that a worker holds, or that have unfinished runs. */
+  stickyKeys: string;
 }
 
 export interface CreateTenantRequest {
@@ -1239,6 +1416,12 @@ export interface Admin {
   ListPins(request: ListPinsRequest): Promise<ListPinsResponse>;
   ReleaseRunPin(request: ReleaseRunPinRequest): Promise<ReleaseRunPinResponse>;
   MoveRunPin(request: MoveRunPinRequest): Promise<MoveRunPinResponse>;
+  /** Returns the sticky keys that workers hold, and their numbers by space and by worker. */
+  ListStickyKeys(request: ListStickyKeysRequest): Promise<ListStickyKeysResponse>;
+  /** Returns a sticky key that a worker holds or that has unfinished runs, and these runs. */
+  GetStickyKey(request: GetStickyKeyRequest): Promise<GetStickyKeyResponse>;
+  /** Frees a sticky key after its started runs. Its next run can start on any worker. */
+  ReleaseStickyKey(request: ReleaseStickyKeyRequest): Promise<ReleaseStickyKeyResponse>;
   /** Explains the state of a task run, run, pin, worker or node, and suggests what to do about it. */
   Explain(request: ExplainRequest): Promise<Explanation>;
   /** Returns the waiting task runs, grouped by the reason why they wait. */

@@ -78,6 +78,8 @@ export interface Explanation {
   restarts: number;
   /** Reason for the latest of these restarts. */
   restartReason: string;
+  /** For task runs, runs and pins: the sticky key of the run, written like chat/17; empty if it has none. */
+  stickyKey: string;
   /**
    * Node that answered, number of commands that it has applied to its state, and whether this included all commands
    * that were committed at the time of the call. If not, the reasons explain why.
@@ -285,6 +287,24 @@ export interface PlanDrainResponse {
   outcomes: VerdictCount[];
   /** Tasks that no other live and active worker can execute. */
   onlyHere: OnlyHere[];
+  /** Sticky keys that the drain would take from the worker, by space. */
+  keys: PlannedKeys[];
+}
+
+/** PlannedKeys describes what a drain would do with the sticky keys of one space. */
+export interface PlannedKeys {
+  space: string;
+  /** Number of keys, and how many of them have unfinished runs. */
+  count: string;
+  busy: string;
+  /** Up to 100 of these keys, without their space, beginning with those that have unfinished runs. */
+  keys: string[];
+  /** True if a free run can save the state of each key before the key moves. */
+  saved: boolean;
+  /** Name of the workflow of these free runs, from the worker's label; empty for none. */
+  freeWorkflow: string;
+  /** Explanation of saved. */
+  why: string;
 }
 
 export interface PlannedRun {

@@ -2,6 +2,7 @@
 // source: limpet/v1/member.proto
 
 /* eslint-disable */
+import type { DrainKeys } from "./command";
 
 /**
  * The API for agents and for workers of the Go SDK. It contains calls that the protocol of the published SDKs doesn't
@@ -48,6 +49,8 @@ export interface DrainWorkerRequest {
   /** Time until the deadline, counted from the first call; 0 for no deadline. */
   deadlineMs: string;
   reason: string;
+  /** What happens to the sticky keys of the worker. */
+  keys: DrainKeys;
 }
 
 export interface DrainWorkerResponse {
@@ -74,6 +77,22 @@ export interface DrainInfo {
    * that this worker has for them.
    */
   softPins: string;
+  /** Number of sticky keys that the drain still waits for. */
+  keys: string;
+  /** The first of these keys. */
+  keyBlockers: DrainKey[];
+  /** What the drain does with sticky keys. */
+  keyMode: DrainKeys;
+}
+
+/** DrainKey is a sticky key that a drain waits for. */
+export interface DrainKey {
+  /** Space and key, written like chat/17. */
+  name: string;
+  /** idle, busy or closing. */
+  state: string;
+  /** ID of the unfinished run that frees the state of the key; empty if there is none. */
+  freeRun: string;
 }
 
 /** DrainBlocker is an unfinished task run or pinned run that a drain waits for. */
