@@ -106,6 +106,8 @@ type Evaluator struct {
 	payload  cachedJSON
 	metadata cachedJSON
 	filter   cachedJSON
+	// isStickyKey is true during [Evaluator.EvaluateStickyKey].
+	isStickyKey bool
 }
 
 // NewFor returns an evaluator for a scope.
@@ -259,6 +261,34 @@ func (e *Evaluator) Evaluate(text string, output []byte, event *Event, steps int
 	return v
 }
 
+// EvaluateStickyKey is like [Evaluator.Evaluate] for the scope [Keys], but also accepts a whole number from the event as
+// the result. The key is then its decimal digits.
+func (e *Evaluator) EvaluateStickyKey(text string, event *Event, steps int) Result {
+	e.isStickyKey = true
+	defer func() { e.isStickyKey = false }()
+	return e.Evaluate(text, nil, event, steps)
+}
+
+// toStickyKey returns a string unchanged, and the digits of a whole number. Other values are errors.
+func toStickyKey(v ref.Val) (ref.Val, error) {
+	switch x := v.(type) {
+	case types.String:
+		return x, nil
+	case types.Int, types.Uint:
+		return x.ConvertToType(types.StringType), nil
+	case largeInteger:
+		return types.String(x.digits), nil
+	case types.Double:
+		if whole := int64(x); x >= -maxExact && x <= maxExact && types.Double(whole) == x {
+			return toStickyKey(types.Int(whole))
+		}
+		return nil, fmt.Errorf("the result is %v, which is not exactly a whole number", float64(x))
+	case types.Null:
+		return nil, errors.New("the result is null")
+	}
+	return nil, errors.New("the result is " + withArticle(v.Type().TypeName()))
+}
+
 // EvaluateYielding is like [Evaluator.Evaluate], but calls yield as described for [Evaluator.YieldTo]. If yield returns an
 // error, the evaluation has no result, and EvaluateYielding returns this error. It says nothing about the expression or
 // its values.
@@ -305,6 +335,9 @@ func (e *Evaluator) run(p cel.Program, output, payload, meta, filter any, event 
 	got, _, err := p.Eval(vars)
 	if err != nil {
 		return nil, fmt.Errorf("evaluate: %w", err)
+	}
+	if e.isStickyKey {
+		return toStickyKey(got)
 	}
 	if name := got.Type().TypeName(); name != e.scope.resultType().TypeName() {
 		return nil, fmt.Errorf("the result is %s, but must be %s", withArticle(name), e.scope.resultText())

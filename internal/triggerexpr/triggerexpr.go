@@ -1,4 +1,4 @@
-// Package triggerexpr evaluates the expressions that decide whether a run starts: idempotency keys, the
+// Package triggerexpr evaluates the expressions that decide whether a run starts: idempotency keys, sticky keys, the
 // keys of concurrency limits, and filters on events.
 //
 // The state machine evaluates no expressions. The node that receives a call evaluates them, and
@@ -16,6 +16,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
@@ -121,6 +122,7 @@ func (ev *Evaluator) evaluateRuns(
 			if spec.Verdict != nil { // the answer must be stored: if the same command arrives again after the key is free, it must not start another run
 				cmd.Remember = true
 			}
+			spec.Verdict = ev.addStickyKey(b, v, w, spec.GetVerdict(), spec.GetRunId(), spec.GetInput(), spec.GetMetadata())
 			ev.evaluateLimitKeys(b, v, w, spec)
 		}
 	}
@@ -171,6 +173,7 @@ func (ev *Evaluator) evaluateEvents(ctx context.Context, v state.View, c *limpet
 				return true
 			}
 			out := ev.evaluateIdempotencyKey(b, v, w, e.GetPayload(), e.GetMetadata())
+			out = ev.addStickyKey(b, v, w, out, e.GetId(), e.GetPayload(), e.GetMetadata())
 			if filters := v.FiltersIn(w.ID, e.GetScope()); len(filters) > 0 {
 				if out == nil {
 					out = &limpetv1.Verdict{VersionId: string(x.ID)}
@@ -219,7 +222,7 @@ func (ev *Evaluator) matchFilters(b *evaluation, all []*state.Filter, e *limpetv
 	}
 }
 
-// evaluateSchedule evaluates the idempotency key for a command that starts a scheduled run, and adds it to the command.
+// evaluateSchedule evaluates the keys for a command that starts a scheduled run, and adds them to the command.
 func (ev *Evaluator) evaluateSchedule(ctx context.Context, v state.View, c *limpetv1.FireSchedule) error {
 	c.Verdict = nil
 	x, ok := v.Schedule(state.ScheduleID(c.GetScheduleId()))
@@ -237,6 +240,9 @@ func (ev *Evaluator) evaluateSchedule(ctx context.Context, v state.View, c *limp
 	b := ev.begin(ctx, string(x.Tenant))
 	defer ev.finish(b)
 	c.Verdict = ev.evaluateIdempotencyKey(b, v, w, in, c.GetMetadata())
+	if v.Has(feature.StickyKeys) { // until then, a schedule that an older build has stored starts its runs as before
+		c.Verdict = ev.addStickyKey(b, v, w, c.GetVerdict(), string(x.RunOf(c.GetTick())), in, c.GetMetadata())
+	}
 	return b.err
 }
 

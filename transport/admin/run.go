@@ -4,16 +4,20 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/label"
+	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/keymeta"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
@@ -382,12 +386,21 @@ func (s *Service) replayFromHistory(ctx context.Context, tenant state.TenantID, 
 	if !ok {
 		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "id", Got: string(old.ID), Want: "the workflow of the run no longer exists", Hint: "register it again, and use `limpet run trigger`"}
 	}
+	metadata := old.Metadata
+	if key := old.Sticky; key != nil {
+		if !old.UsesKey() {
+			return nil, refusal.New(fsm.CodeConflict, "id", string(old.ID), cause.Because(cause.FreeRunNotRepeated, key.ID.Name()))
+		}
+		if latest, ok := v.Version(w.Latest); ok && w.KeyRule(latest).Expression == "" { // the workflow may have lost its expression since
+			metadata = keymeta.Replace(metadata, map[string]string{limpetv1.MetadataKey: key.ID.Name(), limpetv1.MetadataRelease: strconv.FormatBool(key.Release)})
+		}
+	}
 	id, err := call.NewID()
 	if err != nil {
 		return nil, err
 	}
 	id, err = s.calls.Trigger(ctx, tenant, &limpetv1.RunSpec{
-		RunId: id, Workflow: w.Name, Input: old.Input, Metadata: old.Metadata, Priority: old.Priority,
+		RunId: id, Workflow: w.Name, Input: old.Input, Metadata: metadata, Priority: old.Priority,
 		Labels: label.Encode(old.Labels), OnLost: limpetv1.OnLost(old.OnLost), Repeats: string(old.ID),
 	})
 	if no, ok := apierror.RefusalOf(err); ok {

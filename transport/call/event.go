@@ -207,10 +207,10 @@ func isTakenByTask(view state.View, task state.TaskRunID, pushed *limpetv1.Event
 // filter or the field, the expression and the reason.
 func DescribeEventStart(view state.View, x *state.EventStart) string {
 	var v *state.Version
-	var unserved string
+	var unserved, keyExpression string
 	if w, ok := view.WorkflowByID(x.Workflow); ok {
 		if v, ok = view.Version(w.Latest); ok {
-			unserved = DescribeUnserved(view, v)
+			unserved, keyExpression = DescribeUnserved(view, v), w.KeyRule(v).Expression
 		}
 	}
 	text := say.EventStart(x.Cause, unserved)
@@ -222,6 +222,9 @@ func DescribeEventStart(view state.View, x *state.EventStart) string {
 	}
 	if x.Cause == cause.NoKey && v != nil && v.Idempotency != nil {
 		text += fmt.Sprintf(": %q", v.Idempotency.Expression)
+	}
+	if x.Cause == cause.NoStickyKey && keyExpression != "" {
+		text += fmt.Sprintf(": %q", keyExpression)
 	}
 	return text + ": " + x.Fault
 }

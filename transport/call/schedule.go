@@ -7,10 +7,12 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cronexpr"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/keymeta"
 )
 
 // CheckDeclaredCron checks a cron expression in the definition of a workflow. It accepts dates that don't exist, such
@@ -35,6 +37,11 @@ func (d *Cluster) PutSchedules(ctx context.Context, t state.TenantID, actor stri
 	for _, spec := range specs {
 		if word, ok := cronexpr.MissedPolicy(spec.GetMetadata()); !ok {
 			return nil, input.Invalid("metadata."+cronexpr.MissedKey, word, "must be last, skip or all", "")
+		}
+		if asked, _ := keymeta.Read("", spec.GetMetadata()); asked.Key != "" { // callers have checked the metadata
+			if err := d.Require(feature.StickyKeys); err != nil {
+				return nil, err
+			}
 		}
 		id, err := NewID()
 		if err != nil {

@@ -7,6 +7,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/keymeta"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -20,11 +21,12 @@ func (d *Cluster) warnAboutKeys(ctx context.Context, cmd fsm.Command) {
 	switch c := cmd.GetKind().(type) {
 	case *limpetv1.Command_PushEvents:
 		for _, e := range c.PushEvents.GetEvents() {
-			texts = append(texts, request.MetadataWarnings(e.GetMetadata(), request.MetadataUse{})...)
+			texts = append(texts, d.eventWarnings(state.TenantID(c.PushEvents.GetTenantId()), e)...)
 		}
 	case *limpetv1.Command_PutSchedules:
 		for _, x := range c.PutSchedules.GetSchedules() {
-			use := request.MetadataUse{IsCron: x.GetCron() != "", Version: d.latestVersion(c.PutSchedules.GetTenantId(), x.GetWorkflow())}
+			use := d.metadataUse(state.TenantID(c.PutSchedules.GetTenantId()), x.GetWorkflow())
+			use.IsCron = x.GetCron() != ""
 			texts = append(texts, request.MetadataWarnings(x.GetMetadata(), use)...)
 		}
 	case *limpetv1.Command_RegisterWorker:
@@ -41,8 +43,8 @@ func (d *Cluster) warnAboutKeys(ctx context.Context, cmd fsm.Command) {
 func (d *Cluster) runWarnings(tenant state.TenantID, specs []*limpetv1.RunSpec) (out []string) {
 	for _, spec := range specs {
 		var use request.MetadataUse
-		if spec.GetOnLost() != limpetv1.OnLost_ON_LOST_UNSET {
-			use.Version = d.latestVersion(string(tenant), spec.GetWorkflow())
+		if spec.GetOnLost() != limpetv1.OnLost_ON_LOST_UNSET || keymeta.MayHaveEntry(spec.GetMetadata()) {
+			use = d.metadataUse(tenant, spec.GetWorkflow())
 		}
 		out = append(out, request.MetadataWarnings(spec.GetMetadata(), use)...)
 		out = append(out, request.DesiredLabelWarnings(spec.GetLabels())...)
@@ -50,13 +52,26 @@ func (d *Cluster) runWarnings(tenant state.TenantID, specs []*limpetv1.RunSpec) 
 	return out
 }
 
-// latestVersion returns the latest version of a workflow, or nil if the workflow doesn't exist.
-func (d *Cluster) latestVersion(tenant, workflow string) *state.Version {
-	view := d.Backend.View()
-	w, ok := view.Workflow(state.TenantID(tenant), workflow)
-	if !ok {
-		return nil
+// eventWarnings returns the warnings for the metadata of an event. The effect of a sticky key depends on the workflows
+// that the event triggers.
+func (d *Cluster) eventWarnings(tenant state.TenantID, e *limpetv1.Event) []string {
+	out := request.MetadataWarnings(e.GetMetadata(), request.MetadataUse{})
+	if keymeta.MayHaveEntry(e.GetMetadata()) {
+		d.Backend.View().TriggeredBy(tenant, e.GetKey(), func(v *state.Version) bool {
+			out = append(out, request.MetadataWarnings(e.GetMetadata(), d.metadataUse(tenant, v.Name))...)
+			return len(out) < maxWorkflowsWithoutRun
+		})
 	}
-	v, _ := view.Version(w.Latest)
-	return v
+	return out
+}
+
+// metadataUse describes the latest version of a workflow. The result is zero if the workflow doesn't exist.
+func (d *Cluster) metadataUse(tenant state.TenantID, workflow string) request.MetadataUse {
+	view := d.Backend.View()
+	if w, ok := view.Workflow(tenant, workflow); ok {
+		if v, ok := view.Version(w.Latest); ok {
+			return request.MetadataUse{Version: v, KeyRule: w.KeyRule(v)}
+		}
+	}
+	return request.MetadataUse{}
 }

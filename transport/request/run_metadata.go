@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/keymeta"
 )
 
 // Metadata keys with the prefix ReservedPrefix are set by the cluster. SDKs read these keys and trust their values.
@@ -30,7 +31,7 @@ var eventSourceKeys = []string{ReservedPrefix + "source_workflow_run_id", Reserv
 
 // Metadata returns the metadata of a call without the reserved keys, which SDKs copy from the run that makes the call.
 // Only the keys in eventSourceKeys stay. The metadata must be empty or a JSON object. Metadata also returns the policy in
-// the key limpet.on_lost. Errors use field as the name of the metadata.
+// the key limpet.on_lost, and checks limpet.key and limpet.release. Errors use field as the name of the metadata.
 func Metadata(field string, metadata []byte) ([]byte, limpetv1.OnLost, error) {
 	m, ok := decodeMetadataWithReservedKeys(metadata)
 	if !ok {
@@ -38,8 +39,11 @@ func Metadata(field string, metadata []byte) ([]byte, limpetv1.OnLost, error) {
 	}
 	before := len(m)
 	maps.DeleteFunc(m, func(k string, _ json.RawMessage) bool {
-		return k == ResumedKey || strings.HasPrefix(k, ReservedPrefix) && !slices.Contains(eventSourceKeys, k)
+		return k == ResumedKey || strings.HasPrefix(k, keymeta.PinPrefix) || strings.HasPrefix(k, ReservedPrefix) && !slices.Contains(eventSourceKeys, k)
 	})
+	if _, err := keymeta.Parse(field, m); err != nil {
+		return nil, limpetv1.OnLost_ON_LOST_UNSET, err
+	}
 	onLost, err := readOnLostPolicy(field, m)
 	if err != nil || len(m) == before {
 		return metadata, onLost, err

@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cronexpr"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/keymeta"
 )
 
 // Keys of metadata and labels that begin with "limpet." are instructions for the cluster. The functions in this file
@@ -27,12 +28,22 @@ type MetadataUse struct {
 	IsCron bool
 	// Version is the version of the workflow whose runs get the metadata. It is nil if the workflow is not known.
 	Version *state.Version
+	// KeyRule is the workflow's rule for sticky keys. It is set together with Version.
+	KeyRule state.KeyRule
+}
+
+// strategy returns the sticky strategy of the runs. Version must be set.
+func (use MetadataUse) strategy(hasStickyKey bool) definition.Strategy {
+	if hasStickyKey {
+		return use.KeyRule.Strategy
+	}
+	return use.Version.Sticky
 }
 
 // MetadataWarnings returns a warning for each key of the metadata that is meant for the cluster but has no effect, for
 // up to ten keys.
 func MetadataWarnings(metadata []byte, use MetadataUse) (out []string) {
-	if !bytes.Contains(metadata, []byte("impet")) && !bytes.Contains(metadata, []byte("IMPET")) {
+	if !bytes.Contains(metadata, []byte("impet")) && !bytes.Contains(metadata, []byte("IMPET")) && !keymeta.MayHaveEntry(metadata) {
 		return nil
 	}
 	var m map[string]json.RawMessage
@@ -44,22 +55,31 @@ func MetadataWarnings(metadata []byte, use MetadataUse) (out []string) {
 		return strings.HasPrefix(key, ReservedPrefix) && key != eventIDMetadataKey && key != eventKeyMetadataKey
 	})
 	isFromEvent := m[eventIDMetadataKey] != nil
+	hasStickyKey := use.KeyRule.Expression != "" || m[limpetv1.MetadataKey] != nil
 	for _, key := range keys {
 		if len(out) == maxUnknownParts {
 			break
 		}
 		switch key {
 		case limpetv1.MetadataOnLost:
-			if !isCopied && !isFromEvent && use.Version != nil && use.Version.Sticky != definition.StrategyHard {
+			if !isCopied && !isFromEvent && use.Version != nil && use.strategy(hasStickyKey) != definition.StrategyHard {
 				out = append(out, fmt.Sprintf("the metadata key %q has no effect, because the sticky strategy of workflow %q is not HARD", key, use.Version.Name))
 			}
 		case cronexpr.MissedKey:
 			if !isCopied && !use.IsCron {
 				out = append(out, fmt.Sprintf("the metadata key %q has no effect, because it is only for crons", key))
 			}
+		case limpetv1.MetadataKey:
+			if use.KeyRule.Expression != "" {
+				out = append(out, fmt.Sprintf("the metadata key %q has no effect on workflow %q, which has its own sticky key", key, use.Version.Name))
+			}
+		case limpetv1.MetadataRelease:
+			if use.Version != nil && !hasStickyKey {
+				out = append(out, fmt.Sprintf("the metadata key %q has no effect on workflow %q, because the run has no sticky key", key, use.Version.Name))
+			}
 		case ResumedKey:
 		default:
-			out = appendUnknownKey(out, "metadata key", key, limpetv1.MetadataOnLost, cronexpr.MissedKey)
+			out = appendUnknownKey(out, "metadata key", key, limpetv1.MetadataOnLost, cronexpr.MissedKey, limpetv1.MetadataKey, limpetv1.MetadataRelease)
 		}
 	}
 	return out
@@ -68,8 +88,8 @@ func MetadataWarnings(metadata []byte, use MetadataUse) (out []string) {
 // WorkerLabelWarnings returns a warning for each label of a worker that looks like a label for the cluster, but is not.
 func WorkerLabelWarnings(labels []*limpetv1.Label) (out []string) {
 	for _, l := range labels {
-		if key := l.GetKey(); key != limpetv1.LabelIdentity && key != limpetv1.LabelGeneration {
-			out = appendUnknownKey(out, "worker label", key, limpetv1.LabelIdentity, limpetv1.LabelGeneration)
+		if key := l.GetKey(); key != limpetv1.LabelIdentity && key != limpetv1.LabelGeneration && !strings.HasPrefix(key, limpetv1.StickyKeyPrefix) {
+			out = appendUnknownKey(out, "worker label", key, limpetv1.LabelIdentity, limpetv1.LabelGeneration, limpetv1.StickyKeyPrefix+"SPACE")
 		}
 	}
 	return out
@@ -98,7 +118,7 @@ func appendUnknownKey(warnings []string, kind, key string, known ...string) []st
 	for i, k := range known {
 		ends[i] = strings.TrimPrefix(k, state.IdentityPrefix)
 	}
-	advice := "; the known ones are " + strings.Join(known, " and ")
+	advice := "; the known ones are " + strings.Join(known[:len(known)-1], ", ") + " and " + known[len(known)-1]
 	if near := input.Closest(rest, ends); near != "" {
 		advice = "; did you mean " + state.IdentityPrefix + near + "?"
 	} else if !strings.HasPrefix(rest, ".") {

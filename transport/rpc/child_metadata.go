@@ -9,12 +9,13 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/keymeta"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // inheritMetadata copies the metadata and the policy for lost workers from the parent run to a child run. The child's
-// own values take precedence. Two of the SDKs copy the metadata themselves, the others rely on the server.
-// inheritMetadata returns the number of bytes of metadata that it has read.
+// own values take precedence. Two of the SDKs copy the metadata themselves, the others rely on the server. A child never
+// inherits a sticky key. inheritMetadata returns the number of bytes of metadata that it has read.
 func (s *Services) inheritMetadata(ctx context.Context, t state.TenantID, spec *limpetv1.RunSpec) (read int) {
 	id := state.TaskRunID(spec.GetParentTaskRunId())
 	view := s.cfg.Backend.View()
@@ -34,7 +35,9 @@ func (s *Services) inheritMetadata(ctx context.Context, t state.TenantID, spec *
 	out := map[string]json.RawMessage{}
 	var own map[string]json.RawMessage
 	_ = json.Unmarshal(run.Metadata, &out) // valid: it was checked when the run was started
-	maps.DeleteFunc(out, func(k string, _ json.RawMessage) bool { return strings.HasPrefix(k, request.ReservedPrefix) })
+	maps.DeleteFunc(out, func(k string, _ json.RawMessage) bool {
+		return strings.HasPrefix(k, request.ReservedPrefix) || keymeta.IsEntry(k)
+	})
 	_ = json.Unmarshal(spec.GetMetadata(), &own)
 	maps.Copy(out, own)
 	out[request.ReservedPrefix+"parent_workflow_run_id"] = encodeString(string(run.ID))

@@ -78,6 +78,9 @@ func convertDefinition(ctx context.Context, r *compatv1.CreateWorkflowVersionReq
 	if d.Concurrency, err = convertLimits(ctx, "concurrency", concurrencyLimitsOf(r)); err != nil {
 		return nil, err
 	}
+	if err = declareStickyKey(ctx, d); err != nil {
+		return nil, err
+	}
 	for i, f := range r.GetDefaultFilters() {
 		x := &limpetv1.DefaultFilter{Expression: f.GetExpression(), Scope: f.GetScope()}
 		if x.Payload, err = call.CheckFilter(ctx, fmt.Sprintf("default_filters[%d].", i), x.GetScope(), x.GetExpression(), f.GetPayload()); err != nil {

@@ -22,7 +22,8 @@ import (
 // Published SDKs exit when a registration is refused, which stops the worker's other workflows too. So Limpet refuses a
 // registration only if Hatchet, the engine that the SDKs were written for, refuses it too. If Limpet can't run another
 // workflow, it stores an outline of the workflow, and refuses its runs with the reason. The exceptions are definitions
-// and expressions that would cost the nodes too much: Limpet refuses them although Hatchet accepts them.
+// and expressions that would cost the nodes too much: Limpet refuses them although Hatchet accepts them. It also refuses
+// a wrong declaration of a sticky key.
 
 const (
 	// maxReasonSize limits the length of the reason that is stored with a workflow that Limpet can't run, in bytes.
@@ -107,8 +108,8 @@ func mustRefuseRegistration(err error) bool {
 	field := indexPattern.ReplaceAllString(no.Field, "")
 	long := len(no.Got) >= refusal.MaxGot // the value was probably refused for its length, which Hatchet doesn't limit
 	switch last := field[strings.LastIndexByte(field, '.')+1:]; last {
-	case "name": // refuse only an invalid name of the workflow itself, because Limpet can't store the workflow without it
-		return field == "name" || field == "opts.name"
+	case "name": // Limpet can't store a workflow without its name, and code that declares a sticky key was written for Limpet
+		return field == "name" || field == "opts.name" || no.Code == fsm.CodeInvalid && strings.HasPrefix(no.Got, limpetv1.StickyKeyPrefix)
 	case "readable_id":
 		return strings.TrimSpace(no.Got) == "" || no.Why.Code == cause.TaskNameTaken
 	case "parents":

@@ -12,8 +12,10 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/keymeta"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
 )
@@ -33,7 +35,7 @@ func newStartMessage(view state.View, t *state.TaskRun, proof string) *compat.As
 	a.ActionType = compat.ActionType_START_STEP_RUN
 	setAttemptNumber(a, view, task, t, t.Attempt)
 	if l, ok := view.DurableLog(t.ID); ok && l.Steps > 0 {
-		a.AdditionalMetadata = new(addResumedFlag(run.Metadata, l.Worker == t.Worker))
+		a.AdditionalMetadata = new(addResumedFlag([]byte(a.GetAdditionalMetadata()), l.Worker == t.Worker))
 	}
 	a.ActionPayload = taskPayload(view, run, task, t)
 	return a
@@ -108,8 +110,8 @@ func newTaskMessage(run *state.Run, task *definition.Task, t *state.TaskRun) *co
 		TaskInsertedAt:    timestamppb.New(time.Unix(0, run.CreatedWall)),
 	}
 	// One SDK ignores the whole message unless this field is missing or an object with at least one entry.
-	if len(run.Metadata) > 0 && string(run.Metadata) != "{}" {
-		a.AdditionalMetadata = new(string(run.Metadata))
+	if metadata := taskMetadata(run, t); len(metadata) > 0 && string(metadata) != "{}" {
+		a.AdditionalMetadata = new(string(metadata))
 	}
 	if run.ParentRun != "" {
 		a.ParentWorkflowRunId = new(string(run.ParentRun))
@@ -123,6 +125,22 @@ func newTaskMessage(run *state.Run, task *definition.Task, t *state.TaskRun) *co
 		a.ChildWorkflowKey = childKey(run)
 	}
 	return a
+}
+
+// taskMetadata returns the metadata of the run, with the sticky key, its state and its fence. It leaves out limpet.key and
+// limpet.release, because some SDKs copy the metadata to the children of the task.
+func taskMetadata(run *state.Run, t *state.TaskRun) []byte {
+	var pin map[string]string
+	if run.UsesKey() && t.KeyState != 0 {
+		pin = map[string]string{limpetv1.MetadataPinKey: run.Sticky.ID.Key(), limpetv1.MetadataPinState: t.KeyState.String()}
+		if t.KeyState != state.KeyAway {
+			pin[limpetv1.MetadataPinFence] = strconv.FormatInt(t.Fence, 10)
+		}
+	}
+	if pin == nil && !keymeta.MayHaveEntry(run.Metadata) {
+		return run.Metadata
+	}
+	return keymeta.Replace(run.Metadata, pin)
 }
 
 // childKey returns the key that the parent gave to its child, or nil if it gave only an index or nothing.

@@ -1,0 +1,102 @@
+// Package keymeta reads and removes the entries in the metadata of a run that concern sticky keys.
+package keymeta
+
+import (
+	"bytes"
+	"encoding/json"
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/refusal"
+	"github.com/limpet-dev/limpet/internal/input"
+)
+
+// PinPrefix starts the names of the entries that the cluster adds for a task, such as [limpetv1.MetadataPinFence].
+const PinPrefix = "limpet.pin."
+
+// Request contains the wishes in the metadata of a trigger. Space and Key are empty if the metadata has no key.
+type Request struct {
+	Space, Key string
+	Release    bool
+}
+
+// IsEntry reports whether the entry with this name concerns the sticky key of one run, so that other runs must not get it.
+func IsEntry(name string) bool {
+	return name == limpetv1.MetadataKey || name == limpetv1.MetadataRelease || strings.HasPrefix(name, PinPrefix)
+}
+
+// MayHaveEntry returns false if the JSON object has no entry for which [IsEntry] is true. It doesn't allocate.
+func MayHaveEntry(metadata []byte) bool {
+	has := func(text string) bool { return bytes.Contains(metadata, []byte(text)) }
+	return has("limpet.") && (has(limpetv1.MetadataKey) || has(limpetv1.MetadataRelease) || has(PinPrefix)) ||
+		has(`\u00`) && (has(`\u006`) || has(`\u007`) || has(`\u002e`) || has(`\u002E`)) // an escaped letter or dot
+}
+
+// Read returns the wishes in metadata, which must be empty or a JSON object. Errors use field as the name of the metadata.
+func Read(field string, metadata []byte) (Request, error) {
+	if !MayHaveEntry(metadata) {
+		return Request{}, nil
+	}
+	var entries map[string]json.RawMessage
+	_ = json.Unmarshal(metadata, &entries) // other JSON values have no entries
+	return Parse(field, entries)
+}
+
+// Parse is like [Read], for decoded metadata.
+func Parse(field string, entries map[string]json.RawMessage) (Request, error) {
+	var r Request
+	switch raw := string(entries[limpetv1.MetadataRelease]); raw {
+	case `"true"`, "true":
+		r.Release = true
+	case `"false"`, "false", "":
+	default:
+		return Request{}, input.Invalid(field+"."+limpetv1.MetadataRelease, raw, `must be "true" or "false"`, "omit it to keep the sticky key after the run")
+	}
+	raw, ok := entries[limpetv1.MetadataKey]
+	if !ok {
+		return r, nil
+	}
+	field += "." + limpetv1.MetadataKey
+	var text string
+	if json.Unmarshal(raw, &text) != nil || text == "" {
+		text, ok = string(raw), false
+	} else {
+		r.Space, r.Key, ok = strings.Cut(text, "/")
+	}
+	if !ok {
+		return Request{}, input.Invalid(field, text, "must be a string with a space of keys, a slash and the key", `for example "chat/17"`)
+	}
+	why := definition.CheckKeySpace(r.Space)
+	if why == nil {
+		why = definition.CheckStickyKey(r.Key)
+	}
+	if why != nil {
+		return Request{}, refusal.New(refusal.Invalid, field, text, *why)
+	}
+	return r, nil
+}
+
+// Replace returns the metadata without the entries for which [IsEntry] is true, and with the given entries. The values of
+// other entries stay as they are, except for white space. The result is nil if no entry is left.
+func Replace(metadata []byte, with map[string]string) []byte {
+	var entries map[string]json.RawMessage
+	_ = json.Unmarshal(metadata, &entries) // empty metadata has no entries
+	out := make(map[string]any, len(entries)+len(with))
+	for name, value := range entries {
+		if !IsEntry(name) {
+			out[name] = value
+		}
+	}
+	for name, value := range with {
+		out[name] = value
+	}
+	if len(out) == 0 {
+		return nil
+	}
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	_ = e.Encode(out) // can't fail for strings and decoded JSON
+	return bytes.TrimSpace(b.Bytes())
+}

@@ -1,0 +1,63 @@
+package triggerexpr
+
+import (
+	"cmp"
+	"fmt"
+	"unicode/utf8"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/expression"
+	"github.com/limpet-dev/limpet/internal/keymeta"
+)
+
+// addStickyKey adds the sticky key of a new run to its verdict, which can be nil, and returns the verdict. The key comes
+// from the expression of the workflow, or else from the metadata. Without either, the verdict stays as it is.
+func (ev *Evaluator) addStickyKey(b *evaluation, v state.View, w *state.Workflow, out *limpetv1.Verdict, id string, input, metadata []byte) *limpetv1.Verdict {
+	latest, ok := v.Version(w.Latest)
+	if !ok {
+		return out
+	}
+	var key *limpetv1.StickyKeyVerdict
+	asked, err := keymeta.Read("metadata", metadata)
+	switch text := w.KeyRule(latest).Expression; {
+	case text != "" && !v.Has(feature.StickyKeys):
+		return out // the state machine refuses the runs of this workflow, while an event still starts other workflows
+	case text != "":
+		key = ev.evaluateStickyKey(b, text, &expression.Event{ID: id, Payload: input, Metadata: metadata})
+	case err != nil: // only an older build can have stored such metadata, in a schedule or a finished run
+		key = &limpetv1.StickyKeyVerdict{Fault: expression.Shorten(err.Error())}
+	case asked.Key != "":
+		key = &limpetv1.StickyKeyVerdict{Space: asked.Space, Key: asked.Key}
+	default:
+		return out
+	}
+	key.Release = asked.Release
+	out = cmp.Or(out, &limpetv1.Verdict{VersionId: string(latest.ID)})
+	out.StickyKey = key
+	return out
+}
+
+// evaluateStickyKey evaluates the expression for the sticky key of a run. The state machine checks the key, unless it is
+// unfit for the log.
+func (ev *Evaluator) evaluateStickyKey(b *evaluation, text string, run *expression.Event) *limpetv1.StickyKeyVerdict {
+	out := &limpetv1.StickyKeyVerdict{Expression: text}
+	eval, err := ev.takeEvaluator(b, expression.Keys)
+	if err != nil {
+		out.Fault = expression.Shorten(err.Error())
+		return out
+	}
+	got := eval.EvaluateStickyKey(text, run, max(1, min(maxSteps, b.stepsLeft)))
+	b.stepsLeft -= got.Steps - got.SetupSteps
+	switch {
+	case len(got.Key) > expression.MaxText:
+		out.Fault = fmt.Sprintf("the result has %d bytes, but the limit is %d bytes", len(got.Key), definition.MaxStickyKeyBytes)
+	case !utf8.ValidString(got.Key):
+		out.Fault = "the result is not valid UTF-8"
+	default:
+		out.Key, out.Fault = got.Key, got.Text
+	}
+	return out
+}
