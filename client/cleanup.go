@@ -3,6 +3,8 @@ package limpet
 import (
 	"context"
 	"encoding/json"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/limpet-dev/limpet/api/compat/v1"
@@ -29,37 +31,42 @@ type EndedRun struct {
 // In the cluster, each call is a run of another workflow, which has the name of this workflow with the suffix "-cleanup".
 func WithCleanup(free func(ctx context.Context, run EndedRun) error) WorkflowOption {
 	return workflowOption(func(w *workflow) {
-		c := newWorkflow(w.client, w.request.GetName()+"-cleanup")
-		c.request.Sticky = new(compatv1.StickyStrategy_HARD)
-		t := addTask(c, "cleanup", func(ctx Context, run EndedRun) (struct{}, error) {
-			if err := ctx.Worker().worker.awaitTasks(ctx, run.ID); err != nil {
-				return struct{}{}, err
-			}
-			return struct{}{}, free(ctx, run)
-		})
-		t.Retries = 3
-		t.Timeout = time.Hour.String() // long, because it includes the wait for tasks that were cancelled
-		c.request.Tasks = append(c.request.Tasks, t)
-		w.cleanup = c
+		w.cleanup = newCleanupWorkflow(w.client, w.request.GetName()+"-cleanup", "cleanup", EndedRun.isUsedBy, free)
+		w.cleanup.request.Sticky = new(compatv1.StickyStrategy_HARD)
 	})
 }
 
-// awaitTasks waits until the worker executes no task of the run. A task that was cancelled may need some time to return.
-func (w *Worker) awaitTasks(ctx context.Context, run string) error {
-	for {
-		var task *execution
-		w.mu.Lock()
-		for _, e := range w.running {
-			if e.run == run {
-				task = e
-			}
+// isUsedBy reports whether an attempt uses the state of the run.
+func (r EndedRun) isUsedBy(e *execution) bool { return e.run == r.ID }
+
+// newCleanupWorkflow returns a workflow with one task, which calls free when no attempt on its worker uses the state that
+// the input names.
+func newCleanupWorkflow[In any](c *Client, name, task string, isUsedBy func(In, *execution) bool, free func(context.Context, In) error) *workflow {
+	w := newWorkflow(c, name)
+	t := addTask(w, task, func(ctx Context, in In) (struct{}, error) {
+		if err := ctx.Worker().worker.awaitTasks(ctx, func(e *execution) bool { return isUsedBy(in, e) }); err != nil {
+			return struct{}{}, err
 		}
+		return struct{}{}, free(ctx, in)
+	})
+	t.Retries = 3
+	t.Timeout = time.Hour.String() // long, because it includes the wait for tasks that were cancelled
+	w.request.Tasks = append(w.request.Tasks, t)
+	return w
+}
+
+// awaitTasks waits until the worker executes no matching attempt. A task that was cancelled may need some time to return.
+func (w *Worker) awaitTasks(ctx context.Context, matches func(*execution) bool) error {
+	for {
+		w.mu.Lock()
+		running := slices.Collect(maps.Values(w.running))
 		w.mu.Unlock()
-		if task == nil {
+		i := slices.IndexFunc(running, matches)
+		if i < 0 {
 			return nil
 		}
 		select {
-		case <-task.done:
+		case <-running[i].done:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}

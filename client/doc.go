@@ -33,6 +33,12 @@
 // cluster when its process restarts, so runs that are pinned to it continue there. When the context
 // of [Worker.Run] ends, the worker finishes its tasks before it leaves the cluster.
 //
+// # Sticky keys
+//
+// State can outlive a run, like the history of a conversation. With [WithStickyKey], all runs with the same key go to the
+// worker that has its state. [StickyKeyOf] tells a task whether its copy of the state is current. [WithKeySpace] limits
+// the keys of a worker, and sets the function that saves a key before it moves, for example when the worker stops.
+//
 // # Durable tasks
 //
 // A durable task can wait for days, for example until a person has approved something. It doesn't use a slot of its worker in

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"sync"
 	"syscall"
 	"time"
 
@@ -94,4 +95,44 @@ func ExampleWithOnLost() {
 	_, err = chat.RunNoWait(ctx, prompt{"hello"}, limpet.WithOnLost(limpet.OnLostRepin))
 	fmt.Println(errors.Is(err, context.Canceled) || err != nil)
 	// Output: true
+}
+
+// All messages of a conversation go to the worker that has its history in memory. Before the conversation moves to
+// another worker, Free saves it.
+func ExampleWithStickyKey() {
+	c, err := limpet.New(limpet.WithToken(token), limpet.WithEndpoints("127.0.0.1:7077"))
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer func() { _ = c.Close() }()
+
+	type message struct{ Chat, Text string }
+	type conversation struct {
+		fence int64
+		lines []string
+	}
+	var chats sync.Map // of *conversation by key
+
+	say := limpet.NewStandaloneTask(c, "say", func(ctx limpet.Context, in message) (answer, error) {
+		key, _ := limpet.StickyKeyOf(ctx)
+		stored, _ := chats.Load(key.Key)
+		chat, ok := stored.(*conversation)
+		if !ok || chat.fence != key.Fence { // missing or stale
+			chat = &conversation{fence: key.Fence} // load it from your store here
+			chats.Store(key.Key, chat)
+		}
+		chat.lines = append(chat.lines, in.Text)
+		return answer{fmt.Sprint(len(chat.lines), " messages"), ctx.Worker().ID()}, nil
+	}, limpet.WithStickyKey("chat", "input.Chat"))
+
+	_, err = limpet.NewWorker(c, "chat-1", limpet.WithWorkflows(say), limpet.WithKeySpace("chat", limpet.KeySpace{
+		Max: 100, Idle: 30 * time.Minute,
+		Free: func(_ context.Context, key limpet.FreedKey) error {
+			chats.Delete(key.Key) // save it to your store first
+			return nil
+		},
+	}))
+	fmt.Println(say.Name(), err) // a program now calls Run of the worker
+	// Output: say <nil>
 }

@@ -3,6 +3,7 @@ package limpet
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 
@@ -41,6 +42,7 @@ type runOptions struct {
 	priority *int32
 	key      string
 	worker   string
+	problem  error // set by an option with an invalid value
 }
 
 // WithRunSticky starts a child run on the worker of its parent task. Starting the run fails if its
@@ -243,7 +245,7 @@ func (w *workflow) triggerRequest(ctx context.Context, in any, opts []RunOption)
 		o(t)
 	}
 	payload, err := encodeObject("input", in)
-	if err != nil {
+	if err := errors.Join(err, t.problem); err != nil {
 		return nil, fmt.Errorf("limpet: start workflow %q: %w", w.request.GetName(), err)
 	}
 	r := &compatv1.TriggerWorkflowRequest{Name: w.request.GetName(), Input: payload, Priority: t.priority}

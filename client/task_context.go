@@ -137,8 +137,13 @@ func (c *taskContext) ParentOutput(task string) (json.RawMessage, bool) {
 func (c *taskContext) Errors() map[string]string { return c.payload.Errors }
 
 func (c *taskContext) Metadata() map[string]json.RawMessage {
+	return decodeMetadata(c.action.GetAdditionalMetadata())
+}
+
+// decodeMetadata decodes the metadata of an assignment. It returns nil if there is none.
+func decodeMetadata(text string) map[string]json.RawMessage {
 	var m map[string]json.RawMessage
-	if err := json.Unmarshal([]byte(c.action.GetAdditionalMetadata()), &m); err != nil {
+	if err := json.Unmarshal([]byte(text), &m); err != nil {
 		return nil
 	}
 	return m

@@ -40,6 +40,7 @@ type execution struct {
 	attempt    int32
 	invocation int32 // 0 if the task is not durable
 	run        string
+	metadata   string // JSON
 	cancel     context.CancelCauseFunc
 	done       chan struct{} // closed when the attempt has returned
 }
@@ -58,7 +59,7 @@ func (w *Worker) start(a *compat.AssignedAction) {
 	if old := w.running[key.taskRun]; old != nil {
 		old.cancel(ErrSuperseded)
 	}
-	e := &execution{attempt: key.attempt, invocation: key.invocation, run: a.GetWorkflowRunId(), cancel: cancel, done: make(chan struct{})}
+	e := &execution{attempt: key.attempt, invocation: key.invocation, run: a.GetWorkflowRunId(), metadata: a.GetAdditionalMetadata(), cancel: cancel, done: make(chan struct{})}
 	w.running[key.taskRun] = e
 	w.backgroundWork.Go(func() {
 		defer cancel(nil)

@@ -43,6 +43,7 @@ type Worker struct {
 	slots            int32
 	durableSlots     int32
 	labels           map[string]any
+	keySpaces        map[string]KeySpace
 	gossip           GossipConfig
 	noGossip         bool
 	drainTimeout     time.Duration
@@ -126,8 +127,8 @@ func WithGossip(cfg GossipConfig) WorkerOption { return func(w *Worker) { w.goss
 // has died.
 func WithoutGossip() WorkerOption { return func(w *Worker) { w.noGossip = true } }
 
-// WithDrainTimeout sets how long a stopping worker can continue its tasks. With 0, it cancels them
-// at once. The default is [DefaultDrainTimeout].
+// WithDrainTimeout sets how long a stopping worker can continue its tasks and hand over its sticky
+// keys. With 0, it cancels the tasks at once, and frees no keys. The default is [DefaultDrainTimeout].
 //
 // Without [WithIdentity], or with [WithGeneration], the worker also waits for the HARD runs that are
 // pinned to it, because no later process may have their state.
@@ -140,6 +141,7 @@ func NewWorker(c *Client, name string, opts ...WorkerOption) (*Worker, error) {
 		client: c, name: name, log: c.cfg.log.With("worker", name), handlers: map[string]handler{}, workflowByAction: map[string]string{},
 		durableTasks: map[string]*durableTask{}, slots: DefaultSlots, durableSlots: DefaultDurableSlots, labels: map[string]any{}, drainTimeout: DefaultDrainTimeout, incarnation: uuid.NewString(),
 		running: map[string]*execution{}, seenAssignments: nodes.NewRecentKeys[assignmentKey](minRememberedAssignments), stopping: make(chan struct{}),
+		keySpaces: map[string]KeySpace{},
 	}
 	w.steps = newStepStream(w)
 	for _, o := range opts {
@@ -156,6 +158,9 @@ func NewWorker(c *Client, name string, opts ...WorkerOption) (*Worker, error) {
 		return nil, fmt.Errorf("limpet: worker %q: durable slots is %d: must be at least 1", name, w.durableSlots)
 	case w.drainTimeout < 0:
 		return nil, fmt.Errorf("limpet: worker %q: the drain timeout is %v: must not be negative", name, w.drainTimeout)
+	}
+	if err := w.addKeySpaces(); err != nil {
+		return nil, err
 	}
 	if _, err := encodeLabels(w.labels); err != nil {
 		return nil, err
@@ -188,8 +193,8 @@ func (w *Worker) ID() string {
 func (w *Worker) Stop() { w.stopOnce.Do(func() { close(w.stopping) }) }
 
 // Run registers the workflows and the worker, and executes tasks until ctx ends or [Worker.Stop] is
-// called. Then it drains the worker: the worker finishes its tasks within the drain timeout,
-// cancels the remaining ones, and leaves the cluster. Run returns nil after that.
+// called. Then it drains the worker: the worker finishes its tasks and frees its sticky keys within
+// the drain timeout, cancels the remaining tasks, and leaves the cluster. Run returns nil after that.
 //
 // Run returns an error if the cluster rejects a workflow or the worker, or [ErrFenced] if a newer
 // process with the same identity has replaced this one. A worker can run only once.

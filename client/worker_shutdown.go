@@ -44,9 +44,9 @@ func (w *Worker) drainUntil(ctx context.Context, ended <-chan error) (err error)
 	return err
 }
 
-// drain asks the cluster to drain the worker, and waits until the worker has no tasks left, but not longer than the
-// drain timeout. If no later process can continue the runs that are pinned to the worker, drain also waits for these
-// runs. With a timeout of 0, it returns at once.
+// drain asks the cluster to drain the worker, and waits until the worker has no tasks and no sticky keys left, but
+// not longer than the drain timeout. If no later process can continue the runs that are pinned to the worker, drain also
+// waits for these runs. With a timeout of 0, it returns at once.
 func (w *Worker) drain(ctx context.Context) {
 	w.log.Info("draining", "timeout", w.drainTimeout)
 	if w.drainTimeout == 0 {

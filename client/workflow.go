@@ -37,6 +37,8 @@ type workflow struct {
 	handlers map[string]handler // by action; the keys are in lower case
 	problems []error
 	cleanup  *workflow // frees the state of runs; nil without [WithCleanup]
+	// keyLimit is the entry of request that declares the sticky key, or nil.
+	keyLimit *compatv1.Concurrency
 	// durableTasks contains the settings of the durable tasks, by action.
 	durableTasks map[string]*durableTask
 }
@@ -125,6 +127,9 @@ func (w *workflow) check() error {
 	problems := slices.Clone(w.problems)
 	if w.cleanup != nil && w.request.GetSticky() != compatv1.StickyStrategy_HARD {
 		problems = append(problems, errors.New("WithCleanup needs WithSticky(Hard): otherwise, several workers can have state of one run"))
+	}
+	if w.keyLimit != nil && w.keyLimit.GetName() == "" {
+		problems = append(problems, errors.New("WithRunsPerKey needs WithStickyKey"))
 	}
 	if len(w.request.GetTasks()) == 0 {
 		problems = append(problems, errors.New("the workflow has no tasks: add one with NewTask"))
