@@ -81,6 +81,30 @@ func TestWorkerLeavesWhenDrainedOrAfterTimeout(t *testing.T) {
 	}
 }
 
+// Even a worker whose next process can continue its runs must stay for the free runs of its keys.
+func TestWorkerHandsOverKeysBeforeItLeaves(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const handOver = 3 * time.Second
+		w, began := newFakeCluster(t), time.Now()
+		w.answer = func(c fakeCall, reply any) error {
+			if r, ok := reply.(*limpetv1.DrainWorkerResponse); ok && time.Since(began) < handOver {
+				r.Drain = &limpetv1.DrainInfo{Keys: 1}
+			}
+			if r, ok := c.request.(*limpetv1.DrainWorkerRequest); ok && r.GetKeys() != limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER {
+				t.Errorf("the worker asked for a drain with %v", r.GetKeys())
+			}
+			return nil
+		}
+		_, stop := w.startWorker(t, withIdleTask(w), limpet.WithIdentity("gpu-1"))
+		if err := stop(); err != nil {
+			t.Error(err)
+		}
+		if took := w.takeCalls("Unsubscribe")[0].at.Sub(began); took != handOver {
+			t.Errorf("the worker left after %v, want %v", took, handOver)
+		}
+	})
+}
+
 // A worker that has left must not start tasks that still arrive. The cluster has already assigned
 // them to other workers.
 func TestLeavingWorkerStartsNoTasks(t *testing.T) {

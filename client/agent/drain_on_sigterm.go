@@ -88,7 +88,8 @@ func (a *Agent) drain(ctx context.Context, p *process) {
 // isDrained reports whether the program can stop, because no task runs on the worker. HARD runs that are pinned to the
 // worker but have no task there, for example because they wait for an event, continue when the program returns. But if
 // the state of the worker is in memory, it is lost when the program stops. In this case, isDrained returns true only
-// after these runs have ended.
+// after these runs have ended. The program must also keep running while the drain hands over sticky keys, because it
+// executes their free runs.
 func (a *Agent) isDrained(ctx context.Context, worker, incarnation string) bool {
 	ctx = metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderIncarnation, incarnation)
 	d, err := a.drainInfo(ctx, worker)
@@ -108,15 +109,19 @@ func (a *Agent) isDrained(ctx context.Context, worker, incarnation string) bool 
 		return ctx.Err() == nil && !isRetryable(err) // true if the worker no longer exists or the node does not support drains, because there is nothing to wait for then
 	}
 	if !d.GetDrained() {
-		a.log.Info("draining", "worker", worker, "blockers", len(d.GetBlockers()), "eta_seconds", d.GetEtaSeconds())
+		a.log.Info("draining", "worker", worker, "blockers", len(d.GetBlockers()), "keys", d.GetKeys(), "eta_seconds", d.GetEtaSeconds())
 	}
 	return d.GetDrained()
 }
 
 func (a *Agent) drainInfo(ctx context.Context, worker string) (d *limpetv1.DrainInfo, err error) {
+	keys := limpetv1.DrainKeys_DRAIN_KEYS_KEEP // the next start of the program finds their state on the disk
+	if a.cfg.State == StateMemory {
+		keys = limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER
+	}
 	err = a.callAnyNode(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		res, err := limpetv1.NewMemberClient(conn).DrainWorker(ctx, &limpetv1.DrainWorkerRequest{
-			WorkerId: worker, DeadlineMs: a.cfg.DrainTimeout.Milliseconds(), Reason: "its agent is stopping",
+			WorkerId: worker, DeadlineMs: a.cfg.DrainTimeout.Milliseconds(), Reason: "its agent is stopping", Keys: keys,
 		})
 		d = res.GetDrain()
 		return err

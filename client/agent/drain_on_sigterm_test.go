@@ -97,6 +97,32 @@ func TestRunsThatDelayDrain(t *testing.T) {
 	}
 }
 
+// The program executes the free runs of its keys, so it must not stop between two of them. With state on a disk, this
+// matters if an operator has begun the drain.
+func TestDrainWaitsForStickyKeys(t *testing.T) {
+	for state, want := range map[State]limpetv1.DrainKeys{StateDisk: limpetv1.DrainKeys_DRAIN_KEYS_KEEP, StateMemory: limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			progress := &limpetv1.DrainInfo{Keys: 1}
+			set := nodetest.AnsweringNodes(t, func(_ string, request, reply any) error {
+				if r, ok := request.(*limpetv1.DrainWorkerRequest); !ok || r.GetKeys() != want {
+					t.Errorf("state %s: got the request %v, want a drain with %v", state, request, want)
+					return nil
+				}
+				reply.(*limpetv1.DrainWorkerResponse).Drain = progress //nolint:forcetypeassert // the reply to this request has this type
+				return nil
+			}, "a:1")
+			defer set.Close()
+			a := &Agent{cfg: Config{State: state}, log: discardLogger(), nodes: set}
+			if a.isDrained(t.Context(), "w", "life-1") {
+				t.Errorf("state %s: the program can stop before it has handed over its last key", state)
+			}
+			if progress = (&limpetv1.DrainInfo{Drained: true}); !a.isDrained(t.Context(), "w", "life-1") {
+				t.Errorf("state %s: the program can't stop after its last key", state)
+			}
+		})
+	}
+}
+
 // If one report fails, the agent must still report the exit of the other workers.
 func TestExitOfEachWorkerIsReported(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {

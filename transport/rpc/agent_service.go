@@ -4,6 +4,7 @@ import (
 	"context"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -83,11 +84,16 @@ func (m *memberService) DrainWorker(ctx context.Context, r *limpetv1.DrainWorker
 		return nil, err
 	}
 	if w.Mode != state.ModeDraining {
+		// During an upgrade, there are no sticky keys yet. The cluster would refuse a drain that mentions them.
+		var keys limpetv1.DrainKeys
+		if m.cfg.Backend.View().Has(feature.StickyKeys) {
+			keys = r.GetKeys()
+		}
 		_, err := m.cluster.Propose(ctx, "drain worker "+id, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{
 			SetWorkerMode: &limpetv1.SetWorkerMode{
 				TenantId: string(t), WorkerId: id, Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING,
 				Deadline: deadline, Actor: "worker", Reason: request.CleanReason(r.GetReason()),
-				ByWorker: true, Token: by.Token, Incarnation: by.Incarnation,
+				ByWorker: true, Token: by.Token, Incarnation: by.Incarnation, Keys: keys,
 			},
 		}})
 		if err != nil {

@@ -210,6 +210,22 @@ func (i incarnationCredentials) GetRequestMetadata(context.Context, ...string) (
 // RequireTransportSecurity returns false, because the connections of the test are in memory.
 func (incarnationCredentials) RequireTransportSecurity() bool { return false }
 
+// Agents always say what happens to the sticky keys of their worker. That must not fail their drain during an upgrade.
+func TestDrainWorkerKeepsKeysIfTheClusterHasThem(t *testing.T) {
+	const keep = limpetv1.DrainKeys_DRAIN_KEYS_KEEP
+	for level, want := range map[int32]limpetv1.DrainKeys{6: 0, state.NewestLevel: keep} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			cluster := transporttest.New(t, transporttest.Config{Level: level})
+			client := cluster.Nodes[0].Client(t, grpc.WithPerRPCCredentials(incarnationCredentials("p1")))
+			id := client.Register(t, workerRequest("w:w"))
+			_, err := limpetv1.NewMemberClient(client.Conn).DrainWorker(transporttest.Context(t), &limpetv1.DrainWorkerRequest{WorkerId: string(id), Keys: keep})
+			if w, _ := cluster.View().Worker(id); err != nil || w.Mode != state.ModeDraining || w.DrainKeys != want {
+				t.Errorf("level %d: the worker is %v with %v, error %v; want a drain with %v", level, w.Mode, w.DrainKeys, err, want)
+			}
+		})
+	}
+}
+
 func TestDrainWorker(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		cluster := transporttest.New(t, transporttest.Config{})

@@ -231,9 +231,10 @@ func (m *Member) disableGossip(text string, err error) {
 	}
 }
 
-// IsIdle reports whether a draining worker has no task. Runs that are pinned to it can still be unfinished.
+// IsIdle reports whether a draining worker has no task, and no sticky key that it must still hand over. Runs that are
+// pinned to it can still be unfinished.
 func IsIdle(d *limpetv1.DrainInfo) bool {
-	return !slices.ContainsFunc(d.GetBlockers(), func(b *limpetv1.DrainBlocker) bool { return b.GetTaskRunId() != "" })
+	return d.GetKeys() == 0 && !slices.ContainsFunc(d.GetBlockers(), func(b *limpetv1.DrainBlocker) bool { return b.GetTaskRunId() != "" })
 }
 
 // HasRunningTask reports whether a draining worker has confirmed the start of a task that has not ended.
