@@ -114,7 +114,7 @@ type Config struct {
 	// Wall replaces the wall clock in simulations of wrong clocks. It is usually nil.
 	Wall func() time.Time
 	// OnNews receives data for metrics after each entry: how long the newly assigned tasks have waited, and the changes
-	// of leases and pins. See [group.Host].News. It may be nil.
+	// of leases, pins and sticky keys. See [group.Host].News. It may be nil.
 	OnNews func(at state.Stamp, waited []time.Duration, news []fsm.News)
 	// OnApplied is called after each applied entry, in order, by the goroutine that applies them. It is for simulations
 	// and may be nil.

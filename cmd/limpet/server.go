@@ -26,6 +26,7 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/secrets"
 	"github.com/limpet-dev/limpet/fsm"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/gcpace"
@@ -178,7 +179,10 @@ func newProgram(s *settings, labOptions *labFlags, tail *logs.Tail, log hclog.Lo
 	p.timeline = timeline.New(time.Now)
 	p.budget = newBudget()
 	cfg.Budget = p.budget
-	cfg.OnNews = p.timeline.RecordEntry
+	cfg.OnNews = func(at state.Stamp, waited []time.Duration, news []fsm.News) {
+		p.timeline.RecordEntry(at, waited, news)
+		p.metrics.CountKeyNews(at, news)
+	}
 	cfg.CommitTime, cfg.ApplyTime = p.metrics.CommitTime, p.metrics.ApplyTime
 	if err := labOptions.apply(&cfg); err != nil {
 		return nil, &exitError{code: exitUsage, err: err}

@@ -129,7 +129,7 @@ const settingNotes = `Settings with "(initial value)" apply when the cluster is 
   max-unauthenticated      If the limit is reached, the oldest are closed. 0 stands for 512, or a quarter of max-connections if that is less.
   memory-limit             The detected limit is the lowest of physical memory, cgroup limits and GOMEMLIMIT.
   memory-runs              If there are more, the oldest move to disk, but never within 15 seconds of their end.
-  metrics-names            Applies to workflow and slot type names, for callers who may not read the whole cluster. "founding" shows
+  metrics-names            Applies to workflows, slot types and spaces, for callers who may not read the whole cluster. "founding" shows
                            only the names of the founding tenant.
   name                     The name belongs to the data directory. A node with another name needs an empty data directory.
   oidc-client-id           Register the redirect URL /ui/oidc/callback below --server-url at the provider.

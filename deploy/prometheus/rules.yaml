@@ -156,3 +156,20 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} workers were lost in 10 minutes: {{ $labels.cause }}"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetleaseslost
+      - alert: LimpetKeysEvictedOften
+        # All nodes count the same events, so the share needs no max. The second part ignores spaces with few evictions.
+        expr: >-
+          sum by (job, space) (rate(limpet_sticky_key_ends_total{reason="evicted"}[10m]))
+          / sum by (job, space) (rate(limpet_sticky_key_starts_total[10m])) > 0.25
+          and max by (job, space) (increase(limpet_sticky_key_ends_total{reason="evicted"}[10m])) > 10
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the tasks in the space {{ $labels.space }} evict another sticky key"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetkeysevictedoften
+      - alert: LimpetFreeRunsFail
+        expr: max by (job, space) (increase(limpet_sticky_key_free_failures_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Free runs fail in the space {{ $labels.space }}, so the state of sticky keys may not be saved"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetfreerunsfail

@@ -49,10 +49,11 @@ type Metrics struct {
 	CommitTime, ApplyTime, DispatchTime clusterapi.Observer
 
 	refusals      [fsm.CodeDenied + 1]prometheus.Counter
-	eventStarts   [cause.FilterBroken + 1]prometheus.Counter
+	eventStarts   [cause.NoStickyKey + 1]prometheus.Counter
 	assignments   map[string]prometheus.Counter // by the scheduler's reason for the choice of the worker
 	webhooks      map[string]prometheus.Counter // requests to webhooks that were answered with an error, by reason
 	stateObserver *stateObserver
+	keys          *keyCounters
 
 	hasCaughtUp   atomic.Bool  // whether the node has applied the entries from before its start
 	failureSeries atomic.Int64 // number of series for failed calls so far: see maxFailureSeries
@@ -87,8 +88,10 @@ func New(version string) *Metrics {
 		m.refusals[code] = refusals.WithLabelValues(code.String())
 	}
 	starts := m.newCounterVec("limpet_event_starts_total", "Workflows triggered by events, by outcome: STARTED, or the reason why no run started.", "outcome")
-	for outcome := cause.Started; outcome <= cause.FilterBroken; outcome++ {
-		m.eventStarts[outcome] = starts.WithLabelValues(outcome.String())
+	for outcome := cause.Started; outcome <= cause.NoStickyKey; outcome++ {
+		if outcome != cause.Dropped { // only schedules have this outcome
+			m.eventStarts[outcome] = starts.WithLabelValues(outcome.String())
+		}
 	}
 
 	webhooks := m.newCounterVec("limpet_webhook_refusals_total", "Rejected calls of webhooks by reason.", "reason")
@@ -102,7 +105,7 @@ func New(version string) *Metrics {
 	for _, reason := range AssignmentReasons() {
 		m.assignments[reason] = assignments.WithLabelValues(reason)
 	}
-	m.stateObserver = m.newStateObserver()
+	m.stateObserver, m.keys = m.newStateObserver(), m.newKeyCounters()
 
 	m.CommitTime = m.newDurationHistogram("limpet_commit_duration_seconds", "Time until most nodes have stored a log entry and the leader has applied it, measured on the leader.",
 		.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10)

@@ -54,6 +54,7 @@ func (w *nodeCollector) Collect(to chan<- prometheus.Metric) {
 	census := w.workloadStats.get(view)
 	p.addQueue(census, view.WorkflowNames(maxNames), w.node.Wall())
 	p.addSlotsAndPins(census)
+	p.addKeys(census)
 	p.addLeader(w.node.Load().Leads, w.node.Standing().Term)
 	ready, _ := w.node.Ready()
 	p.addGauge("limpet_ready", "1 if this node can serve, otherwise 0.", boolValue(ready))

@@ -21,8 +21,8 @@ import (
 // callers need no token, and collecting the metrics takes about 20 ms of processor time.
 const pageAge = time.Second
 
-// VisibleNames selects the names of workflows and slot types that the page /metrics shows to callers who may not read all of
-// them.
+// VisibleNames selects the names of workflows, slot types and spaces of sticky keys that the page /metrics shows to
+// callers who may not read all of them.
 type VisibleNames string
 
 const (
@@ -35,9 +35,9 @@ const (
 	NamesAll VisibleNames = "all"
 )
 
-// nameFilter returns a function that reports whether the page shows a name. The kind is "workflow", or "type" for slot
-// types.
-func (n VisibleNames) nameFilter(v state.View) func(kind, name string) bool {
+// nameFilter returns a function that reports whether the page shows a name. The kind is "workflow", "space", or
+// "type" for slot types.
+func (n VisibleNames) nameFilter(v state.View, keys *keyCounters) func(kind, name string) bool {
 	tenants := v.Tenants()
 	if n == NamesAll || n == NamesFounding && len(tenants) <= 1 {
 		return func(string, string) bool { return true }
@@ -57,6 +57,9 @@ func (n VisibleNames) nameFilter(v state.View) func(kind, name string) bool {
 		if kind == "type" {
 			return types[name]
 		}
+		if kind == "space" {
+			return keys.hasSeries(tenantSpace{founder, name}) || v.CountKeysOf(founder, name) > 0
+		}
 		_, ok := v.Workflow(founder, name)
 		return ok
 	}
@@ -70,7 +73,7 @@ type pageCache struct {
 	mu          sync.Mutex
 	collectedAt time.Time
 	err         error
-	// full contains the names of all workflows and slot types. In anonymous, the names that the filter from
+	// full contains all names that users have chosen. In anonymous, the names that the filter from
 	// newNameFilter rejects are replaced by "other".
 	full, anonymous metricSnapshot
 	newNameFilter   func() func(kind, name string) bool
@@ -164,7 +167,7 @@ func (e *encodedText) selectFamilies(families []*dto.MetricFamily, names []strin
 }
 
 // Page returns the handler for /metrics. All callers share a page, which is collected at most once in pageAge. If
-// mayReadAll returns false for a request, the page contains only the names of workflows and slot types that the setting
+// mayReadAll returns false for a request, the page contains only the names of workflows, slot types and spaces that the setting
 // names allows, and "other" instead of all other names. Like the handler of the Prometheus library, it supports the
 // parameter name[]. Page must be called only once.
 func (m *Metrics) Page(names VisibleNames, mayReadAll func(*http.Request) bool) http.Handler {
@@ -172,7 +175,7 @@ func (m *Metrics) Page(names VisibleNames, mayReadAll func(*http.Request) bool) 
 		if m.node == nil {
 			return func(string, string) bool { return true } // before the node's metrics are added, there are no names to hide
 		}
-		return names.nameFilter(m.node.View())
+		return names.nameFilter(m.node.View(), m.keys)
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		only := r.URL.Query()["name[]"]
@@ -219,11 +222,16 @@ var labelsChosenByUsers = map[string]struct { //nolint:gochecknoglobals // a tab
 	"limpet_queue_oldest_wait_seconds": {"workflow", func(a, b float64) float64 { return max(a, b) }},
 	"limpet_slots":                     {"type", addValues},
 	"limpet_slots_used":                {"type", addValues},
+
+	"limpet_sticky_keys":                    {"space", addValues},
+	"limpet_sticky_key_starts_total":        {"space", addValues},
+	"limpet_sticky_key_ends_total":          {"space", addValues},
+	"limpet_sticky_key_free_failures_total": {"space", addValues},
 }
 
 func addValues(a, b float64) float64 { return a + b }
 
-// anonymize returns a copy of the metrics in which names of workflows and slot types are replaced by "other" if shown
+// anonymize returns a copy of the metrics in which names that users have chosen are replaced by "other" if shown
 // returns false for them. Series that have the same labels afterwards are merged.
 func anonymize(families []*dto.MetricFamily, shown func(kind, name string) bool) []*dto.MetricFamily {
 	out := slices.Clone(families)
@@ -238,7 +246,8 @@ func anonymize(families []*dto.MetricFamily, shown func(kind, name string) bool)
 			series = proto.CloneOf(series)
 			var labels strings.Builder
 			for _, l := range series.GetLabel() {
-				if l.GetName() == hide.label && l.GetValue() != defaultSlotType && !shown(hide.label, l.GetValue()) {
+				isFixed := hide.label == "type" && l.GetValue() == defaultSlotType
+				if l.GetName() == hide.label && !isFixed && !shown(hide.label, l.GetValue()) {
 					l.Value = new(otherLabel)
 				}
 				labels.WriteString(l.GetValue())
@@ -246,7 +255,11 @@ func anonymize(families []*dto.MetricFamily, shown func(kind, name string) bool)
 			}
 			key := labels.String()
 			if same := merged[key]; same != nil {
-				same.Gauge.Value = new(hide.merge(same.GetGauge().GetValue(), series.GetGauge().GetValue()))
+				if same.GetCounter() != nil {
+					same.Counter.Value = new(hide.merge(same.GetCounter().GetValue(), series.GetCounter().GetValue()))
+				} else {
+					same.Gauge.Value = new(hide.merge(same.GetGauge().GetValue(), series.GetGauge().GetValue()))
+				}
 				continue
 			}
 			merged[key] = series

@@ -66,6 +66,7 @@ type workloadStats struct {
 	queued     map[queueKey]*queuedTasks
 	slots      map[string]*slotCounts
 	pins       map[pinKey]int
+	keys       map[string]int // bound sticky keys by the label of their space
 	// idleSlots is the number of free slots on active workers. waitingForPin is the number of task runs that wait for a slot
 	// on the worker to which their run is pinned HARD.
 	idleSlots, waitingForPin int
@@ -91,6 +92,7 @@ func collectWorkloadStats(v state.View, tenant state.TenantID) *workloadStats {
 	c := &workloadStats{onlyTenant: tenant, countedAt: time.Now(), queued: map[queueKey]*queuedTasks{}, slots: map[string]*slotCounts{defaultSlotType: {}}, pins: map[pinKey]int{}}
 	c.countQueue(v)
 	c.countSlots(v)
+	c.countKeys(v)
 	few := max(minReadsPerLine, maxObjectReads/max(1, v.Counts().Workers))
 	for p := range v.PinsByWorker(few) {
 		at := "unknown"

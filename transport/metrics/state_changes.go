@@ -81,6 +81,7 @@ func (m *Metrics) CountStateChanges(ctx context.Context, node interface{ View() 
 	if catchUp(ctx) != nil {
 		return
 	}
+	m.keys.addBoundSpaces(node.View())
 	m.hasCaughtUp.Store(true)
 	tick := time.NewTicker(observeInterval)
 	defer tick.Stop()

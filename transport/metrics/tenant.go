@@ -12,7 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// Tenant returns the metrics of a tenant in the text format of Prometheus: its runs, workers, slots, pins, queue and limits.
+// Tenant returns the metrics of a tenant in the text format of Prometheus: its runs, workers, slots, pins, keys, queue and limits.
 // They have the same names as in /metrics. now is the time from which the age of queued task runs is computed.
 func Tenant(v state.View, t state.TenantID, now time.Time) (string, error) {
 	r := prometheus.NewRegistry()
@@ -64,4 +64,5 @@ func (t *tenantCollector) Collect(to chan<- prometheus.Metric) {
 	c := collectWorkloadStats(t.view, t.id)
 	p.addQueue(c, names, t.now)
 	p.addSlotsAndPins(c)
+	p.addKeys(c)
 }

@@ -105,6 +105,17 @@ func disk(free, size string) string {
 	return `limpet_disk_free_bytes{job="l",instance="a"} ` + free + "x20\n" + `limpet_disk_size_bytes{job="l",instance="a"} ` + size + "x20"
 }
 
+// keyTraffic returns the starts and evictions of a space of sticky keys, as two nodes report them.
+func keyTraffic(warm, evicted string) (series string) {
+	for _, instance := range []string{"a", "b"} {
+		labels := fmt.Sprintf(`{job="l",instance=%q,space="chat",`, instance)
+		series += "limpet_sticky_key_starts_total" + labels + `state="warm"} ` + warm + "\n"
+		series += "limpet_sticky_key_starts_total" + labels + `state="cold"} ` + evicted + "\n"
+		series += "limpet_sticky_key_ends_total" + labels + `reason="evicted"} ` + evicted + "\n"
+	}
+	return series
+}
+
 func TestAlertsFireWhenTheyShould(t *testing.T) {
 	const (
 		elections = `limpet_elections_total{job="l",instance="a"} `
@@ -112,6 +123,7 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 		leases    = `limpet_lease_changes_total{job="l",instance="a",`
 		losses    = `limpet_workers_lost_total{job="l",instance="a",`
 		refusals  = `limpet_refusals_total{job="l",instance="a",code="EXHAUSTED"} `
+		freeFails = `limpet_sticky_key_free_failures_total{job="l",instance="a",space="chat"} `
 	)
 	for name, c := range map[string]struct {
 		series string
@@ -136,6 +148,12 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 		"workers are lost":              {losses + `cause="PROCESS_EXITED"} 0x15 5x4`, []string{"LimpetLeasesLost"}},
 		"workers stop":                  {leases + `lease="lost",cause="PROCESS_EXITED"} 0x15 5x4`, nil},
 		"a node restarts":               {losses + `cause="SILENT"} 5x15 0x4`, nil},
+		"most starts are warm":          {keyTraffic("0+80x20", "0+20x20"), nil},
+		"keys are evicted often":        {keyTraffic("0+70x20", "0+30x20"), []string{"LimpetKeysEvictedOften"}},
+		"a quiet space evicts keys":     {keyTraffic("0x20", "0+0.8x20"), nil},
+		"a burst of keys is evicted":    {keyTraffic("0+70x20", "0x17 900x2"), nil},
+		"a free run fails":              {freeFails + "0x15 1x4", []string{"LimpetFreeRunsFail"}},
+		"a free run failed long ago":    {freeFails + "0 1x19", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := firingAlerts(t, c.series); !slices.Equal(got, c.want) {
