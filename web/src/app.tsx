@@ -13,6 +13,8 @@ import { Mark } from './ui/icons';
 import { JsonDialog } from './ui/json';
 import { Empty } from './ui/parts';
 import { Events } from './views/events';
+import { Key } from './views/key';
+import { Keys } from './views/keys';
 import { Lab } from './views/lab';
 import { Limits } from './views/limits';
 import { Login } from './views/login';
@@ -35,6 +37,7 @@ function Screen() {
     case '': case 'login': return <Overview />;
     case 'runs': return id ? <Run key={id} id={id} /> : <Runs />;
     case 'workers': return id ? <Worker key={id} id={id} /> : <Workers />;
+    case 'keys': return id ? <Key key={id} name={id} /> : <Keys />;
     case 'pins': return <Pins />;
     case 'queue': return <Queue />;
     case 'workflows': return id ? <Workflow key={id} name={id} /> : <Workflows />;

@@ -5,7 +5,7 @@ import { createRequire } from 'node:module';
 import { after, before, test } from 'node:test';
 import assert from 'node:assert/strict';
 import { chromium } from 'playwright-core';
-import { durableRun, lostRun, shownRun, workers } from './sample.mjs';
+import { durableRun, keyedRun, lostRun, oddKey, shownRun, workers } from './sample.mjs';
 import { serve } from './server.mjs';
 
 const out = process.env.UI_PICTURES ?? new URL('../../.cache/ui/', import.meta.url).pathname;
@@ -16,6 +16,7 @@ const screens = {
   overview: '#/', runs: '#/runs', 'runs-failed': '#/runs?status=FAILED', 'runs-waiting': '#/runs?status=WAITING', 'run-lost': `#/runs/${lostRun}`, 'run-durable': `#/runs/${durableRun}`, run: `#/runs/${shownRun}`, 'run-waits': `#/runs/${shownRun}?step=train`, 'run-events': `#/runs/${shownRun}?tab=events`,
   'run-logs': `#/runs/${shownRun}?tab=logs`, 'run-data': `#/runs/${shownRun}?tab=data`, 'run-pin': `#/runs/${shownRun}?tab=pin`, workers: '#/workers', worker: `#/workers/${workers[1].id}`,
   'worker-drains': `#/workers/${workers[4].id}`, pins: '#/pins', 'pins-list': '#/pins?view=list', queue: '#/queue?code=PIN_WORKER_FULL', workflows: '#/workflows', workflow: '#/workflows/train-model', triggers: '#/triggers', filters: '#/triggers?view=filters', webhooks: '#/triggers?view=webhooks', limits: '#/limits', events: '#/events', 'events-cluster': '#/events?view=cluster', audit: '#/events?view=audit',
+  keys: '#/keys', key: '#/keys/chat%2F17', 'key-long': `#/keys/chat%2F${'x'.repeat(256)}`, 'run-keyed': `#/runs/${keyedRun}`,
   lab: '#/lab', members: '#/settings', tokens: '#/settings?tab=tokens', about: '#/settings?tab=about',
 };
 
@@ -142,6 +143,49 @@ test('releasing a pin requires a reason and a confirmation', async (t) => {
   await page.getByRole('button', { name: 'Release', exact: true }).click();
   await page.getByText('Pin released.').waitFor();
   assert.equal(node.calls.find((c) => c.method === 'ReleaseRunPin').request.reason, 'its disk is gone');
+  assert.deepEqual(faults, []);
+});
+
+test('keys are paged and filtered, and a filter returns to the first page', async (t) => {
+  const { page, faults } = await open(t, { path: '#/keys' });
+  const list = page.getByRole('table', { name: 'Keys' });
+  await page.getByRole('button', { name: 'Next' }).click();
+  await list.getByText('model/sdxl').waitFor();
+  await page.getByText('14 keys').waitFor(); // the totals come only with the first page
+  await page.getByLabel('Worker', { exact: true }).fill('edge-7');
+  await page.keyboard.press('Enter');
+  await page.getByText('1 key on this page').waitFor();
+  await list.getByText('lost').waitFor();
+  assert.deepEqual(faults, []);
+});
+
+test('a key with special characters stays the same from its run to its release', async (t) => {
+  const { page, faults } = await open(t, { path: `#/runs/${keyedRun}?tab=pin` });
+  node.now.answers.ReleaseStickyKey = () => ({});
+  await page.getByText('Pinned for').waitFor();
+  assert.equal(await page.getByRole('button', { name: 'Move…' }).count(), 0, 'a run can be moved without its key');
+  await page.locator('a.key').click();
+  await page.getByText('Freed after').waitFor();
+  assert.equal(await page.locator('h1 bdi').textContent(), oddKey);
+  assert.equal(await page.locator('.command code').textContent(), `limpet key get '${oddKey.replace("'", "'\\''")}'`);
+  await page.getByRole('button', { name: 'Release…' }).click();
+  await page.getByLabel('Reason').fill('too large');
+  await page.getByRole('button', { name: 'Release', exact: true }).click();
+  await page.getByText('Key released.').waitFor();
+  assert.deepEqual(node.calls.find((c) => c.method === 'ReleaseStickyKey').request, { name: oddKey, reason: 'too large' });
+  assert.deepEqual(faults, []);
+});
+
+test('a drain can keep the keys of a worker until they are idle', async (t) => {
+  const { page, faults } = await open(t, { path: `#/workers/${workers[1].id}` });
+  node.now.answers.SetMode = () => ({});
+  await page.getByRole('button', { name: 'Drain' }).click();
+  await page.getByText('5 keys of chat').waitFor();
+  await page.locator('select[name=keys]').selectOption('Keep until idle');
+  await page.screenshot({ path: `${out}/drain-1440-light.png` });
+  await page.locator('dialog').getByRole('button', { name: 'Drain' }).click();
+  await page.locator('dialog').waitFor({ state: 'detached' });
+  assert.equal(node.calls.findLast((c) => c.method === 'SetMode').request.keys, 'DRAIN_KEYS_UNTIL_IDLE');
   assert.deepEqual(faults, []);
 });
 
@@ -298,12 +342,12 @@ test('all screens of an empty cluster show a hint', async (t) => {
   const own = await serve();
   t.after(() => own.close());
   const a = own.now.answers;
-  const none = { ListRuns: { runs: [] }, ListWorkers: { workers: [] }, ListPins: { pins: [] }, ListWaiting: { groups: [], tasks: [] }, ListWorkflows: { workflows: [] }, ListSchedules: { schedules: [] }, ListFilters: { filters: [] }, ListWebhooks: { webhooks: [] }, ListRateLimits: { rateLimits: [] }, ListEvents: { events: [] } };
+  const none = { ListRuns: { runs: [] }, ListWorkers: { workers: [] }, ListStickyKeys: { keys: [], spaces: [], workers: [] }, ListPins: { pins: [] }, ListWaiting: { groups: [], tasks: [] }, ListWorkflows: { workflows: [] }, ListSchedules: { schedules: [] }, ListFilters: { filters: [] }, ListWebhooks: { webhooks: [] }, ListRateLimits: { rateLimits: [] }, ListEvents: { events: [] } };
   for (const [k, v] of Object.entries(none)) a[k] = () => v;
   const full = a.GetOverview();
   a.GetOverview = () => ({ ...full, nodes: full.nodes.map((n) => ({ ...n, workers: [] })), pins: [], runs: [], series: [], waiting: [], slotsUsed: '0', slotsTotal: '0' });
   const { page, faults } = await open(t, { url: own.url });
-  for (const path of ['', 'runs', 'workers', 'pins', 'queue', 'workflows', 'triggers', 'triggers?view=filters', 'triggers?view=webhooks', 'limits', 'events']) {
+  for (const path of ['', 'runs', 'workers', 'keys', 'pins', 'queue', 'workflows', 'triggers', 'triggers?view=filters', 'triggers?view=webhooks', 'limits', 'events']) {
     await page.evaluate((p) => { location.hash = `#/${p}`; }, path);
     await shown(page);
     await page.locator('.empty').first().waitFor();

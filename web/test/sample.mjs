@@ -19,6 +19,35 @@ export const workers = [
 ];
 const at = (name) => workers.find((w) => w.name === name);
 
+/** A sticky key that needs escaping in addresses, pages and commands. */
+export const oddKey = `chat/a/../b?c#d%2F "it's" <img src=x> 🙂 `;
+const keys = ['chat/17', oddKey, `chat/${'x'.repeat(256)}`, ...Array.from({ length: 11 }, (_, n) => `chat/customer-${4100 + n * 37}`), 'model/llama-8b', 'model/whisper', 'model/sdxl'].map((name, n) => {
+  const w = workers[n === 5 ? 5 : n % 3];
+  const state = n === 3 ? 'closing' : n % 4 === 0 ? 'busy' : 'idle';
+  const [space] = name.split('/');
+  return {
+    name, space, key: name.slice(space.length + 1), state, worker: w.id, workerName: w.name, workerStatus: w.lease, warm: n !== 4, fence: String(1798361930000000 + n), sinceMs: String(now() - (n + 1) * 190_000),
+    idleSeconds: state === 'idle' ? n * 31 : 0, idleLimitSeconds: 1800, closingReason: n === 3 ? 'evicted' : '', freeRun: '', startedRuns: state === 'busy' ? '1' : '0', waitingRuns: state === 'busy' ? '2' : '0',
+  };
+});
+for (const w of workers) {
+  const own = keys.filter((k) => k.worker === w.id);
+  w.keys = String(own.length);
+  w.keySpaces = [...new Set(own.map((k) => k.space))].map((space) => {
+    const count = (state) => String(own.filter((k) => k.space === space && (!state || k.state === state)).length);
+    return { worker: w.id, workerName: w.name, workerStatus: w.lease, space, keys: count(), idle: count('idle'), closing: count('closing'), max: space === 'chat' ? '5' : '0', freeWorkflow: 'forget' };
+  });
+}
+
+function listKeys(q) {
+  const matches = (k) => (!q.space || k.space === q.space) && (!q.worker || k.worker === q.worker || k.workerName === q.worker);
+  const all = keys.filter(matches);
+  const from = Number(q.cursor ?? 0);
+  const more = from + 10 < all.length;
+  const spaces = [...new Set(all.map((k) => k.space))].map((space) => ({ space, keys: String(all.filter((k) => k.space === space).length) }));
+  return { keys: all.slice(from, from + 10), more, next: more ? String(from + 10) : '', spaces: from ? [] : spaces, workers: from ? [] : workers.flatMap((w) => w.keySpaces).filter(matches), moreWorkers: false };
+}
+
 const flows = [['train-model', 'HARD'], ['transcribe', 'SOFT'], ['render-scene', 'HARD'], ['nightly-report', 'NONE']];
 const states = ['RUNNING', 'RUNNING', 'COMPLETED', 'QUEUED', 'COMPLETED', 'RUNNING', 'FAILED', 'COMPLETED', 'CANCELLED', 'COMPLETED'];
 
@@ -43,6 +72,13 @@ const lostDetails = () => {
   const tasks = d.tasks.map((t, n) => (n < 3 ? t : { ...t, status: n === 3 ? 'QUEUED' : 'BLOCKED', worker: '', workerName: '', whyCode: n === 3 ? 'PIN_WORKER_LOST' : 'PARENTS_PENDING', events: [] }));
   tasks.push({ ...tasks[5], id: id(506), name: 'announce', parents: ['fetch'], whyCode: 'CONDITIONS_PENDING', whyDetail: 'event release:approved' });
   return { ...d, tasks, run: { ...d.run, id: lostRun, waitsFor: 'PIN_WORKER_LOST', waitsDetail: 'edge-7', pinnedTo: at('edge-7').id, pinnedName: 'edge-7' }, pin: { ...pin(1, 'edge-7', 'HARD', true), runId: lostRun, waitingTask: 'train' } };
+};
+
+/** A run with a sticky key. */
+export const keyedRun = id(6005);
+const keyedDetails = () => {
+  const d = details();
+  return { ...d, run: { ...d.run, id: keyedRun, stickyKey: oddKey }, tasks: d.tasks.map((t) => ({ ...t, keyState: 'warm', fence: keys[1].fence })) };
 };
 
 /** A run with an evicted durable task. */
@@ -219,15 +255,20 @@ export const answers = {
     const runs = Array.from({ length: 60 }, (_, n) => run(n + 1)).filter((r) => (!q.status || r.status === q.status || (q.status === 'WAITING' && r.waitsFor)) && (!q.workflow || r.workflow === q.workflow) && (!q.idPrefix || r.id.startsWith(q.idPrefix)));
     return { runs: runs.slice(0, q.limit || 50), more: true, next: 'c1' };
   },
-  GetRun: (q) => (q?.id === lostRun ? lostDetails() : q?.id === durableRun ? durableDetails() : details()),
+  GetRun: (q) => (q?.id === lostRun ? lostDetails() : q?.id === durableRun ? durableDetails() : q?.id === keyedRun ? keyedDetails() : details()),
   ListSteps: () => ({ steps: durableSteps(), next: '' }),
   ListWorkers: (q) => ({ workers: workers.filter((w) => !q.name || w.name.includes(q.name)), more: false, next: '' }),
   GetWorker: (q) => {
     const w = workers.find((x) => x.id === q.worker || x.name === q.worker) ?? workers[1];
     const blockers = [{ runId: id(3), workflow: 'train-model', taskRunId: id(503), task: 'train', status: 'RUNNING', endsInSeconds: 310 }, { runId: id(5), workflow: 'train-model', taskRunId: '', task: '', status: 'QUEUED', endsInSeconds: -1 }];
-    return { worker: w, drain: w.mode === 'draining' ? { drained: false, deadlineSeconds: 338, etaSeconds: 310, blockers } : null, pins: pins.filter((p) => p.worker === w.id).slice(0, 20), morePins: true };
+    return { worker: w, drain: w.mode === 'draining' ? { drained: false, deadlineSeconds: 338, etaSeconds: 310, blockers, keys: '1', keyBlockers: [{ name: 'chat/17', state: 'closing' }] } : null, pins: pins.filter((p) => p.worker === w.id).slice(0, 20), morePins: true };
   },
   ListPins: (q) => ({ pins: pins.filter((p) => !q.worker || p.workerName === q.worker).slice(0, q.limit || 50), more: false, next: '' }),
+  ListStickyKeys: listKeys,
+  GetStickyKey: (q) => {
+    const key = keys.find((k) => k.name === q.name);
+    return { key, runs: key?.state === 'busy' ? [run(1), run(3), run(13)] : [], moreRuns: false, freeWorkflow: 'forget' };
+  },
   ListWaiting: (q) => ({ groups, tasks: groups.filter((g) => !q.code || g.code === q.code).flatMap((g, k) => Array.from({ length: Number(g.count) }, (_, n) => waiting(g, k * 8 + n))).slice(0, q.limit || 50), more: false }),
   ListWorkflows: (q) => ({ workflows: flows.filter(([name]) => !q?.name || name === q.name).map(([name, sticky], n) => ({ ...(q?.name ? definition : {}), id: id(300 + n), name, sticky, versions: '2', tasks: 6 - n, onLost: 'wait', workers: n === 3 ? 0 : 5, notes: n === 3 ? ['its crons start no runs until all nodes are upgraded'] : [], cancelled: 'empty' })) }),
   ListSchedules: () => ({ schedules: [
@@ -247,7 +288,7 @@ export const answers = {
   ListLogs: () => ({ lines: lines() }),
   ListTokens: () => ({ tokens: [['deploy-bot', 'operate'], ['workers-north', 'worker'], ['', 'sdk']].map(([name, role], n) => ({ id: id(800 + n), name, role, tenant: 'default', madeMs: String(now() - 9e8), madeByName: 'mira', expiresMs: String(now() + 3e9), state: n === 2 ? 'revoked' : 'holds' })) }),
   Explain: explain,
-  PlanDrain: () => ({ outcomes: [{ code: 'finishes', count: '3' }, { code: 'moves', count: '12' }, { code: 'times_out', count: '1' }], onlyHere: [{ workflow: 'train-model', task: 'train', why: '' }] }),
+  PlanDrain: () => ({ outcomes: [{ code: 'finishes', count: '3' }, { code: 'moves', count: '12' }, { code: 'times_out', count: '1' }], keys: [{ space: 'chat', count: '5', saved: true, why: 'the free workflow forget saves each key before it moves' }], onlyHere: [{ workflow: 'train-model', task: 'train', why: '' }] }),
   CreateToken: () => ({ token: 'eyJhbGciOiJFUzI1NiJ9.sample', id: id(900) }),
   CreateWebhook: (q) => ({ webhook: { ...q, path: `/api/v1/stable/tenants/t/webhooks/${q.name}` } }),
   TriggerRun: () => ({ id: shownRun }),

@@ -10,6 +10,7 @@ export const places: Place[] = [
   { path: '', title: 'Overview', icon: 'overview', key: 'o' },
   { path: 'runs', title: 'Runs', icon: 'runs', key: 'r' },
   { path: 'workers', title: 'Workers', icon: 'workers', key: 'w' },
+  { path: 'keys', title: 'Keys', icon: 'key', key: 'k' },
   { path: 'pins', title: 'Pins', icon: 'pins', key: 'p' },
   { path: 'queue', title: 'Queue', icon: 'queue', key: 'q' },
   { path: 'workflows', title: 'Workflows', icon: 'workflows', key: 'f' },

@@ -111,10 +111,10 @@ export function Pending({ error }: { error?: string }) {
   return <div class="loading" role="status" aria-label="Loading"><i /><i /><i /></div>;
 }
 
-export function Slots({ used, total, wide }: { used: number; total: number; wide?: boolean }) {
+export function Slots({ used, total, wide, unit = 'slots' }: { used: number; total: number; wide?: boolean; unit?: string }) {
   const share = total > 0 ? Math.min(1, used / total) : 0;
   return (
-    <span class={`slots ${wide ? 'wide' : ''}`} title={`${used} of ${total} slots in use`}>
+    <span class={`slots ${wide ? 'wide' : ''}`} title={`${used} of ${total} ${unit} in use`}>
       <span class="track" aria-hidden="true"><i class={share >= 1 ? 'full' : ''} style={{ width: `${share * 100}%` }} /></span>
       <span class="figure">{used}<span class="muted">/{total}</span></span>
     </span>

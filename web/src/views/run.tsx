@@ -9,6 +9,7 @@ import { go, href, route, setQuery } from '../lib/route';
 import type { GetRunResponse, RunInfo, TaskRunInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
 import { Icon } from '../ui/icons';
+import { KeyName } from '../ui/key';
 import { Ago, Card, Copy, Empty, Facts, Head, Pending, Tabs } from '../ui/parts';
 import { Status, Sticky } from '../ui/status';
 import { Why } from '../ui/why';
@@ -59,6 +60,7 @@ function Sub({ run, tasks }: { run: RunInfo; tasks: TaskRunInfo[] }) {
       <span>created <Ago ms={num(run.createdMs)} /> ago</span>
       <span>{num(run.finishedMs) ? 'took' : num(run.startedMs) ? 'running for' : 'waiting for'} <Took r={run} /></span>
       <span>{plural(tasks.length, 'task')}</span>
+      {run.stickyKey && <span>{run.freesKey ? 'frees the key' : 'key'} <KeyName name={run.stickyKey} /></span>}
       {run.pinnedTo && <span class="nowrap"><Sticky value={run.sticky} /> pinned to <WorkerName id={run.pinnedTo} name={run.pinnedName} /></span>}
     </>
   );
@@ -74,6 +76,7 @@ function Lost({ data: { run, pin, tasks } }: { data: RunDetails }) {
   if (!failed && !lost) return null;
   const name = lost && (lost.workerName || shortId(lost.worker));
   const hard = lost?.strategy === 'HARD';
+  const mayMove = may('operate') && !run.stickyKey; // a run with a key stays with its key
   return (
     <section class={`notice alert ${failed || hard ? 'bad' : ''}`} aria-label="Lost worker">
       <Icon name="alert" />
@@ -86,7 +89,7 @@ function Lost({ data: { run, pin, tasks } }: { data: RunDetails }) {
           <ul>
             {worker?.status === 'drained' && worker.drained && <li><b>Resume</b> <a href={href(['workers', worker.id])}>the worker</a> if its process still runs. The run then continues there.</li>}
             {worker?.identity && <li><b>Restart</b> the worker if its state is on disk. The run then continues there.</li>}
-            {may('operate') ? (<>
+            {run.stickyKey ? <li><b>Release</b> the key <KeyName name={run.stickyKey} /> if its runs can work without the state.</li> : mayMove ? (<>
               <li><b>Move</b> the run if you have copied its state to another worker.</li>
               <li><b>Release</b> the run if its next tasks can work without the state.</li>
             </>) : <li>An operator can move the run to another worker, or release it.</li>}
@@ -94,8 +97,8 @@ function Lost({ data: { run, pin, tasks } }: { data: RunDetails }) {
           </ul>
         )}
         <div class="row">
-          {lost && may('operate') && <button type="button" onClick={() => movePin(lost)}>Move…</button>}
-          {lost && hard && may('operate') && <button type="button" onClick={() => releasePin(lost)}>Release…</button>}
+          {lost && mayMove && <button type="button" onClick={() => movePin(lost)}>Move…</button>}
+          {lost && hard && mayMove && <button type="button" onClick={() => releasePin(lost)}>Release…</button>}
           {may('client') && <button type="button" onClick={() => replay(run)}><Icon name="retry" size={14} /> Replay…</button>}
         </div>
       </div>
@@ -189,6 +192,7 @@ function StepPanel({ run, t, tasks }: { run: string; t: TaskRunInfo; tasks: Task
       {t.error && <pre class="error" tabIndex={0}>{errorText(t.error)}</pre>}
       <Facts rows={[
         ['Worker', t.worker && t.status !== 'QUEUED' && t.status !== 'EVICTED' && <WorkerName id={t.worker} name={t.workerName} />],
+        ['Key state', t.keyState], ['Fence', num(t.fence) > 0 && <code>{t.fence}</code>],
         ['Attempt', t.retries ? `${tries} of ${t.retries + 1}` : tries],
         ['Evicted', t.evictions ? plural(t.evictions, 'time') : ''],
         ['Queued for', num(t.assignedMs) && num(t.queuedMs) ? duration(num(t.assignedMs) - num(t.queuedMs)) : ''],
@@ -257,7 +261,7 @@ function PinTab({ data }: { data: RunDetails }) {
           ['Worker', <WorkerName id={pin.worker} name={pin.workerName} />], ['Worker state', pin.workerStatus || pin.lease], ['Reason', pin.cause],
           ['Pinned for', duration(pin.ageSeconds * 1000)], ['Moved', plural(pin.moves, 'time')], ['Ran elsewhere', plural(pin.overflows, 'task')],
         ]} />
-        {may('operate') && (
+        {may('operate') && !run.stickyKey && (
           <div class="row">
             <button type="button" onClick={() => movePin(pin)}>Move…</button>
             <button type="button" onClick={() => releasePin(pin)}>Release…</button>

@@ -18,8 +18,8 @@ import { startRun } from './start';
 
 const states = ['', 'RUNNING', 'WAITING', 'FAILED', 'COMPLETED', 'CANCELLED'];
 const titles: Record<string, string> = { '': 'All', RUNNING: 'Running', WAITING: 'Waiting', FAILED: 'Failed', COMPLETED: 'Completed', CANCELLED: 'Cancelled' };
-const filters = ['workflow', 'worker', 'metadata', 'id'] as const;
-const hints: Record<string, string> = { workflow: 'Workflow', worker: 'Worker', metadata: 'Metadata k=v', id: 'Run ID' };
+const filters = ['workflow', 'worker', 'key', 'metadata', 'id'] as const;
+const hints: Record<string, string> = { workflow: 'Workflow', worker: 'Worker', key: 'Sticky key', metadata: 'Metadata k=v', id: 'Run ID' };
 const ages: Record<string, number> = { '': 0, '15m': 900, '1h': 3600, '24h': 86400, '7d': 604800 };
 
 /** How long a run took. This is a separate component, so that the clock doesn't redraw the whole table. */
@@ -67,12 +67,12 @@ export function Runs() {
   }, [asked]);
   const age = ages[q.since ?? ''];
   const request = {
-    status: q.status, workflow: q.workflow, worker: q.worker, metadata: q.metadata, idPrefix: q.id,
+    status: q.status, workflow: q.workflow, worker: q.worker, stickyKey: q.key, metadata: q.metadata, idPrefix: q.id,
     sinceSeconds: age ? String(age) : undefined, limit: 100, cursor: cursors.at(-1),
   };
   const { data, error } = useLive('ListRuns', request);
   const filtered = Object.keys(q).length > 0;
-  const line = cli('run list', [], { status: q.status?.toLowerCase(), workflow: q.workflow, worker: q.worker, label: q.metadata, since: q.since === '7d' ? '168h' : q.since });
+  const line = cli('run list', [], { status: q.status?.toLowerCase(), workflow: q.workflow, worker: q.worker, key: q.key, label: q.metadata, since: q.since === '7d' ? '168h' : q.since });
   return (
     <>
       <Head title="Runs" cli={line} json={data}>
@@ -106,7 +106,7 @@ function Filters() {
       <div class="row">
         {filters.map((name) => (
           <input key={name} type="search" value={q[name] ?? ''} placeholder={hints[name]} aria-label={hints[name]} list={name === 'workflow' ? 'workflows' : undefined}
-            spellcheck={false} onChange={(e) => setQuery({ [name]: e.currentTarget.value.trim() })} />
+            spellcheck={false} onChange={(e) => setQuery({ [name]: name === 'key' ? e.currentTarget.value : e.currentTarget.value.trim() })} />
         ))}
         <datalist id="workflows">{workflows.map((w) => <option key={w.id} value={w.name} />)}</datalist>
         <select aria-label="Created within" value={q.since ?? ''} onChange={(e) => setQuery({ since: e.currentTarget.value })}>

@@ -7,6 +7,7 @@ import { href } from '../lib/route';
 import type { DrainInfo, PlanDrainResponse, SetModeRequest, WorkerInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
 import { Icon } from '../ui/icons';
+import { KeyName, KeyRoom } from '../ui/key';
 import { Card, Copy, Facts, Head, Lasting, Left, Pending, Slots } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Table } from '../ui/table';
@@ -46,6 +47,11 @@ export function Worker({ id }: { id: string }) {
         </Card>
         <Card title="Why tasks wait"><Why id={w.id} kind="worker" /></Card>
       </div>
+      {w.keySpaces?.length > 0 && (
+        <Card title="Sticky keys" note={<a href={href(['keys'], { worker: w.id })}>Show all</a>}>
+          {w.keySpaces.slice(0, 20).map((s) => <KeyRoom key={s.space} s={s}><span class="key">{s.space}</span></KeyRoom>)}
+        </Card>
+      )}
       {data.pins.length > 0 && (
         <Card class="flush" title="Pinned runs" note={data.morePins ? <a href={href(['pins'], { worker: w.name, view: 'list' })}>Show all</a> : count(data.pins.length)}>
           <Table label="Pinned runs" columns={pinColumns(false, at)} rows={data.pins} id={(p) => p.runId} href={(p) => href(['runs', p.runId], { tab: 'pin' })} />
@@ -59,6 +65,8 @@ export function Worker({ id }: { id: string }) {
     </>
   );
 }
+
+const untilIdle = 'Keep until idle';
 
 function Acts({ w }: { w: WorkerInfo }) {
   const set = async (mode: 'ACTIVE' | 'PAUSED' | 'DRAINING', more: Partial<SetModeRequest> = {}): Promise<void> => { await call('SetMode', { worker: w.id, mode: `WORKER_MODE_${mode}`, ...more }); };
@@ -74,8 +82,9 @@ function Acts({ w }: { w: WorkerInfo }) {
       })}><Icon name="pause" size={14} /> Pause</button>
       <button type="button" onClick={() => ask({
         title: `Drain ${w.name}?`, act: 'Drain', danger: true, text: <Plan worker={w.id} />,
-        fields: [{ name: 'minutes', label: 'Deadline in minutes', value: '10', hint: 'At the deadline, the worker leaves even if it still has runs. Leave empty for no deadline.' }, { name: 'reason', label: 'Reason' }],
-        run: (v) => set('DRAINING', { deadlineMs: String(Math.round(num(v.minutes) * 60_000)), reason: v.reason }),
+        fields: [{ name: 'minutes', label: 'Deadline in minutes', value: '10', hint: 'At the deadline, the worker leaves even if it still has runs. Leave empty for no deadline.' }, { name: 'reason', label: 'Reason' },
+          { name: 'keys', label: 'Sticky keys', options: ['Hand over now', untilIdle], when: () => num(w.keys) > 0 }],
+        run: (v) => set('DRAINING', { deadlineMs: String(Math.round(num(v.minutes) * 60_000)), reason: v.reason, keys: v.keys === untilIdle ? 'DRAIN_KEYS_UNTIL_IDLE' : undefined }),
       })}><Icon name="power" size={14} /> Drain</button>
     </>
   );
@@ -97,6 +106,7 @@ function Plan({ worker }: { worker: string }) {
       <p>The worker gets no new runs. It leaves when its running tasks and its HARD runs have finished.</p>
       {plan && plan.outcomes.length > 0 && <ul>{plan.outcomes.map((o) => <li key={o.code}><b>{plural(num(o.count), 'run')}</b> {outcomes[o.code]?.[num(o.count) === 1 ? 0 : 1] ?? words(o.code)}</li>)}</ul>}
       {plan && plan.outcomes.length === 0 && <p class="muted">No run uses this worker now.</p>}
+      {plan?.keys?.slice(0, 5).map((k) => <p class={k.saved ? '' : 'notice'} key={k.space}><span><b>{plural(num(k.count), 'key')}</b> of {k.space}: {k.why}</span></p>)}
       {plan?.onlyHere.slice(0, 5).map((o) => <p class="notice" key={o.workflow + o.task}><Icon name="alert" /> <span>Only this worker can run the task {o.task} of {o.workflow}.</span></p>)}
     </>
   );
@@ -118,7 +128,7 @@ function DrainPanel({ d, at }: { d: DrainInfo; at: number }) {
     <Card title="Drain" note={d.drained ? 'finished' : d.etaSeconds >= 0 ? `finishes within ${duration(d.etaSeconds * 1000)}` : ''}>
       {d.drained ? <Drained hard={num(d.hardPins)} soft={num(d.softPins)} /> : (
         <>
-          <p>Waiting for {plural(d.blockers.length, 'task or run', 'tasks and runs')}.{d.deadlineSeconds >= 0 && <> The worker leaves in <b><Left seconds={d.deadlineSeconds} at={at} /></b> at the latest.</>}</p>
+          <p>Waiting for {plural(d.blockers.length, 'task or run', 'tasks and runs')}{num(d.keys) > 0 && `, and ${plural(num(d.keys), 'key')}`}.{d.deadlineSeconds >= 0 && <> The worker leaves in <b><Left seconds={d.deadlineSeconds} at={at} /></b> at the latest.</>}</p>
           <ul class="plain">
             {d.blockers.slice(0, 20).map((b) => (
               <li key={b.runId + b.taskRunId}>
@@ -126,6 +136,7 @@ function DrainPanel({ d, at }: { d: DrainInfo; at: number }) {
                 <span class="muted"> {b.endsInSeconds >= 0 ? `ends in ${duration(b.endsInSeconds * 1000)} at the latest` : 'no timeout'}</span>
               </li>
             ))}
+            {d.keyBlockers?.slice(0, 20).map((k) => <li key={k.name}><Status value={k.state} bare /> <KeyName name={k.name} /></li>)}
           </ul>
         </>
       )}

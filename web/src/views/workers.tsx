@@ -31,6 +31,7 @@ const columns: Column<WorkerInfo>[] = [
   { title: 'State', cell: (w) => <span title={w.reason}><Status value={stateOf(w)} /></span> },
   { title: 'Slots', cell: (w) => <Slots {...ofSlots(w)} /> },
   { title: 'Pinned runs', from: 'medium', right: true, cell: (w) => count(w.pins) },
+  { title: 'Keys', from: 'medium', right: true, cell: (w) => count(w.keys) },
   { title: 'Connected to', from: 'medium', cell: (w) => nodeOf(w) || <span class="muted">none</span> },
   { title: 'Labels', from: 'wide', class: 'cut', cell: (w) => <span class="muted" title={w.labels.join(', ')}>{w.labels.join(', ') || '–'}</span> },
   { title: 'SDK', from: 'wide', class: 'cut', cell: (w) => <span class="muted">{w.sdk || '–'}</span> },

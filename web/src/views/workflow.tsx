@@ -47,6 +47,7 @@ export function Workflow({ name }: { name: string }) {
         <Card title="Settings">
           <Facts rows={[
             ['Lost worker', w.sticky !== 'NONE' && (w.sticky === 'HARD' ? onLostLabel(w) : 'run moves')], ['Latest version', versions[0] && stamp(num(versions[0].createdMs))],
+            ['Sticky key', w.stickyKey?.expression && <><code>{w.stickyKey.expression}</code> in <a href={href(['keys'], { space: w.stickyKey.space })}>{w.stickyKey.space}</a></>],
             ['Notes', w.notes.join('; ')],
           ]} />
         </Card>

@@ -1,0 +1,80 @@
+import { useState } from 'preact/hooks';
+import { cli } from '../lib/cli';
+import { count, num, plural } from '../lib/format';
+import { useLive } from '../lib/live';
+import { go, href, route, setQuery } from '../lib/route';
+import type { ListStickyKeysResponse, StickyKeyInfo } from '../lib/types';
+import { KeyName, KeyRoom } from '../ui/key';
+import { Ago, Card, Empty, Head, Pending } from '../ui/parts';
+import { Pages, Table, type Column } from '../ui/table';
+import { KeyHolder, KeyStatus } from './key';
+
+const columns: Column<StickyKeyInfo>[] = [
+  { title: 'Key', class: 'main', cell: (k) => <KeyName name={k.name} /> },
+  { title: 'State', cell: (k) => <KeyStatus k={k} /> },
+  { title: 'Worker', cell: (k) => <KeyHolder k={k} /> },
+  { title: 'Next start', from: 'wide', cell: (k) => (k.warm && !k.closingReason ? 'warm' : 'cold') },
+  { title: 'Unfinished runs', from: 'medium', right: true, cell: (k) => count(num(k.startedRuns) + num(k.waitingRuns)) },
+  { title: 'Held for', from: 'medium', right: true, cell: (k) => <Ago ms={num(k.sinceMs)} /> },
+];
+
+export function Keys() {
+  const { space, worker } = route.value.query;
+  const { data, error } = useLive('ListStickyKeys', { space, worker, limit: 100 });
+  return (
+    <>
+      <Head title="Keys" sub="Sticky keys, and the workers that hold their state." cli={cli('key list', [], { space, worker })} json={data} />
+      <div class="filters"><div class="row">
+        <input type="search" placeholder="Space" aria-label="Space" value={space ?? ''} onChange={(e) => setQuery({ space: e.currentTarget.value.trim() })} />
+        <input type="search" placeholder="Worker" aria-label="Worker" value={worker ?? ''} onChange={(e) => setQuery({ worker: e.currentTarget.value.trim() })} />
+        <input type="search" placeholder="Open space/key" aria-label="Open a key" onKeyDown={(e) => e.key === 'Enter' && go(['keys', e.currentTarget.value])} />
+      </div></div>
+      {error && <Pending error={error} />}
+      {!data ? !error && <Pending /> : (
+        <>
+          <Spaces data={data} rows={space ? 100 : 8} />
+          {data.keys.length > 0 || data.more ? <List key={`${space}/${worker}`} space={space} worker={worker} /> : space || worker
+            ? <Empty icon="search" title="No matching keys"><a href={href(['keys'])}>Show all keys</a></Empty>
+            : <Empty icon="key" title="No sticky keys" commands={['limpet workflow set WORKFLOW key=input.chat']}>All runs with the same key go to the worker that holds its state. To give the runs of a workflow a key:</Empty>}
+        </>
+      )}
+    </>
+  );
+}
+
+const shownSpaces = 12;
+
+/** A card for each of the largest spaces, with up to `rows` workers. The workers with the most keys come first. */
+function Spaces({ data, rows }: { data: ListStickyKeysResponse; rows: number }) {
+  const totals = new Map([...data.workers.map((w) => [w.space, 0] as const), ...data.spaces.map((s) => [s.space, num(s.keys)] as const)]);
+  if (!totals.size) return null;
+  return (
+    <>
+      <div class="grid two">
+        {[...totals].sort((a, b) => b[1] - a[1]).slice(0, shownSpaces).map(([space, total]) => {
+          const workers = data.workers.filter((w) => w.space === space).sort((a, b) => num(b.keys) - num(a.keys));
+          return (
+            <Card key={space} title={<a class="key" href={href(['keys'], { space })}>{space}</a>} note={plural(total, 'key')}>
+              {workers.slice(0, rows).map((w) => <KeyRoom key={w.worker} s={w}><KeyHolder k={w} /></KeyRoom>)}
+              {workers.length > rows && <p class="muted">and {plural(workers.length - rows, 'more worker')}</p>}
+            </Card>
+          );
+        })}
+      </div>
+      {(totals.size > shownSpaces || data.moreWorkers) && <p class="muted">Some spaces or workers are not shown. Use a filter to see them.</p>}
+    </>
+  );
+}
+
+/** The pages of the list. The first page shares its query with the screen. */
+function List({ space, worker }: { space?: string; worker?: string }) {
+  const [cursors, setCursors] = useState<string[]>([]);
+  const { data, error } = useLive('ListStickyKeys', { space, worker, limit: 100, cursor: cursors.at(-1) });
+  if (!data) return <Pending error={error} />;
+  return (
+    <Card class="flush">
+      <Table label="Keys" columns={columns} rows={data.keys} id={(k) => k.name} href={(k) => href(['keys', k.name])} />
+      <Pages cursors={cursors} next={data.next} onMove={setCursors} shown={`${plural(data.keys.length, 'key')} on this page`} />
+    </Card>
+  );
+}
