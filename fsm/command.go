@@ -166,6 +166,8 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newCommandInfo[*limpetv1.Command_ResumeRateLimit](Traits{Needs: feature.RateLimitResume, Remembered: true}, Command.GetResumeRateLimit, (*Machine).resumeRateLimit),
 	newCommandInfo[*limpetv1.Command_ReleaseKey](Traits{Needs: feature.KeyRelease, Remembered: true}, Command.GetReleaseKey, (*Machine).releaseKey),
 	newCommandInfo[*limpetv1.Command_KeepToken](Traits{Needs: feature.TokenRecords, Remembered: true}, Command.GetKeepToken, (*Machine).keepToken),
+	newCommandInfo[*limpetv1.Command_ReleaseStickyKey](Traits{Needs: feature.StickyKeys, Remembered: true}, Command.GetReleaseStickyKey, (*Machine).releaseStickyKey),
+	newCommandInfo[*limpetv1.Command_EvictStickyKey](Traits{Needs: feature.StickyKeys}, Command.GetEvictStickyKey, (*Machine).evictStickyKey),
 }
 
 // findCommandInfo returns the row of commandTable for a command, or nil if this build doesn't know its kind.
@@ -216,6 +218,9 @@ func RunSpecsOf(c Command) (state.TenantID, []*limpetv1.RunSpec) {
 // FeatureOf returns the feature that a command and the values of its fields need, or the zero Feature if all builds
 // support them. While the cluster lacks the feature, a node must not propose the command.
 func FeatureOf(c Command) feature.Feature {
+	if usesStickyKeys(c) {
+		return feature.StickyKeys
+	}
 	restarts := func(o limpetv1.OnLost) bool { return o == limpetv1.OnLost_ON_LOST_RESTART }
 	_, specs := RunSpecsOf(c)
 	if restarts(c.GetSetWorkflow().GetOnLost()) ||

@@ -22,6 +22,8 @@ func (m *Machine) setWorkerMode(c *limpetv1.SetWorkerMode) (Result, *Refusal) {
 		return Result{}, refuse(CodeInvalid, "mode", itoa(c.GetMode()), cause.ModeUnknown)
 	case c.GetDeadline() < 0:
 		return Result{}, refuse(CodeInvalid, "deadline", time.Duration(c.GetDeadline()).String(), cause.NegativeDeadline)
+	case m.st.Has(feature.StickyKeys) && (c.GetKeys() < 0 || c.GetKeys() > limpetv1.DrainKeys_DRAIN_KEYS_KEEP):
+		return Result{}, refuse(CodeInvalid, "keys", itoa(c.GetKeys()), cause.DrainKeysUnknown)
 	}
 	if refusal := CheckProcess(w, newCaller(c)); refusal != nil && (c.GetByWorker() || refusal.Code == CodeFenced) {
 		return Result{}, refusal
@@ -36,7 +38,12 @@ func (m *Machine) setWorkerMode(c *limpetv1.SetWorkerMode) (Result, *Refusal) {
 	next := *w
 	next.Mode = mode
 	if changesMode {
-		next.DrainBy, next.Drained = 0, false
+		next.DrainBy, next.Drained, next.DrainKeys = 0, false, 0
+	}
+	// A worker doesn't change what the drain of an operator does with its keys.
+	decidesKeys := changesMode || w.OwnMode || !c.GetByWorker()
+	if mode == state.ModeDraining && decidesKeys && !next.Drained && m.st.Has(feature.StickyKeys) {
+		next.DrainKeys = c.GetKeys()
 	}
 	// If an operator has paused or drained the worker, and the worker then asks for the same mode, the mode still
 	// counts as set by the operator. Such a mode doesn't end with the process.
@@ -65,7 +72,7 @@ func isPausedByOperator(w *state.Worker) bool {
 }
 
 // endLeaseIfDrained ends the lease of a draining worker that has no tasks left and needs no cleanup run. If the worker
-// hasn't unsubscribed, the lease also stays while unfinished runs are pinned HARD to it.
+// hasn't unsubscribed, the lease also stays while unfinished runs are pinned HARD to it, or it has sticky keys.
 func (m *Machine) endLeaseIfDrained(id state.WorkerID) {
 	w, ok := m.st.Worker(id)
 	isDraining := ok && w.Mode == state.ModeDraining && !w.Drained && w.Lease.State != state.LeaseLost
@@ -75,7 +82,7 @@ func (m *Machine) endLeaseIfDrained(id state.WorkerID) {
 	switch {
 	case w.HasUnsubscribed():
 		m.endLease(w, m.newLeaseEndReason(cause.Unsubscribed))
-	case !m.st.MustOutlastAny(id):
+	case !m.st.MustOutlastAny(id) && !waitsForKeys(m.st.View, w):
 		drained := *w
 		drained.Drained, drained.DrainBy = true, 0
 		m.endLease(&drained, m.newLeaseEndReason(cause.Drained))
@@ -98,6 +105,7 @@ func (m *Machine) handleWorkerTimer(w *state.Worker, at state.Instant) {
 	}
 	n.DrainBy, n.Drained = 0, true
 	if n.Lease.State == state.LeaseLost {
+		m.noteChangeOfWorker(&n)
 		m.st.SetWorker(&n)
 		return
 	}
@@ -121,6 +129,8 @@ type Drain struct {
 	// the drain can still take, or -1 if it may never end.
 	Deadline, ETA time.Duration
 	Blockers      []Blocker
+	// Keys is the number of sticky keys that must still leave the worker.
+	Keys int
 }
 
 // DrainOf returns the progress of a worker's drain. It lists up to limit runs and task runs that the worker
@@ -157,6 +167,12 @@ func DrainOf(v state.View, w *state.Worker, limit int) Drain {
 		if r, ok := v.Run(p.Run); ok && v.MustOutlast(p) && !busy[p.Run] {
 			add(Blocker{Run: r, EndsIn: -1})
 		}
+	}
+	if waitsForKeys(v, w) {
+		for _, space := range v.SpacesOn(w.ID) {
+			d.Keys += space.Keys
+		}
+		d.ETA = -1
 	}
 	if d.Deadline >= 0 && (d.ETA < 0 || d.ETA > d.Deadline) {
 		d.ETA = d.Deadline

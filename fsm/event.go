@@ -114,7 +114,9 @@ func (m *Machine) checkVerdicts(tenant state.TenantID, events []*limpetv1.Event)
 	for _, e := range events {
 		s.TriggeredBy(tenant, e.GetKey(), func(v *state.Version) bool {
 			given := m.findVerdict(v, e.GetVerdicts())
-			if s.EventResult(v) == cause.Started && (v.Idempotency != nil && given == nil || !m.hasCurrentFilters(v, e.GetScope(), given)) {
+			_, noKey := m.stickyKey(s.MustWorkflow(v.Workflow), v, given.GetStickyKey())
+			isOld := v.Idempotency != nil && given == nil || noKey != nil && noKey.Code == CodeBusy
+			if s.EventResult(v) == cause.Started && (isOld || !m.hasCurrentFilters(v, e.GetScope(), given)) {
 				refusal = refuse(CodeBusy, "name", v.Name, cause.VerdictOld)
 			}
 			return refusal == nil
@@ -137,6 +139,9 @@ func (m *Machine) planEventStarts(e *state.Event, verdicts []*limpetv1.Verdict, 
 		for _, x := range m.applyFilters(v, e.Scope, given) {
 			if noRoomForStarts && x.Cause == cause.Started {
 				x.Cause = cause.Withheld
+			}
+			if x.Cause == cause.Started {
+				x.Cause, x.Fault = m.checkStickyKeyOfEvent(v, given.GetStickyKey())
 			}
 			if v.Idempotency != nil && x.Cause == cause.Started {
 				key, refusal := m.idempotencyKey(v, given)
@@ -162,6 +167,19 @@ func (m *Machine) planEventStarts(e *state.Event, verdicts []*limpetv1.Verdict, 
 	return out
 }
 
+// checkStickyKeyOfEvent returns whether the sticky key allows an event to start a run of the version v. If the expression
+// of the key has failed, it also returns the error.
+func (m *Machine) checkStickyKeyOfEvent(v *state.Version, given *limpetv1.StickyKeyVerdict) (cause.Start, string) {
+	key, refusal := m.stickyKey(m.st.MustWorkflow(v.Workflow), v, given)
+	switch {
+	case refusal != nil:
+		return cause.NoStickyKey, truncate(given.GetFault(), maxTextBytes)
+	case key != nil && checkRoomForStickyKeys(m.st.View, v.Tenant, []runPlan{{stickyKey: key}}) != nil:
+		return cause.Withheld, ""
+	}
+	return cause.Started, ""
+}
+
 // startEventRuns starts the runs that planEventStarts has planned for an event.
 func (m *Machine) startEventRuns(e *state.Event, pushed *limpetv1.Event) {
 	s := m.st
@@ -173,10 +191,14 @@ func (m *Machine) startEventRuns(e *state.Event, pushed *limpetv1.Event) {
 		w, _ := s.WorkflowByID(x.Workflow)
 		v := s.MustVersion(w.Latest)
 		f, _ := s.Filter(x.Filter)
-		key, _ := m.idempotencyKey(v, m.findVerdict(v, pushed.GetVerdicts())) // this can't fail, because planEventStarts has checked the key
-		m.startRun(e.Tenant, &runPlan{version: v, event: e, filter: f, idempotencyKey: key, spec: &limpetv1.RunSpec{
+		// planEventStarts has checked both keys, so neither is refused.
+		given := m.findVerdict(v, pushed.GetVerdicts())
+		key, _ := m.idempotencyKey(v, given)
+		p := runPlan{version: v, event: e, filter: f, idempotencyKey: key, spec: &limpetv1.RunSpec{
 			RunId: string(id), Workflow: v.Name, Input: e.Payload, Metadata: e.Metadata, Priority: pushed.GetPriority(), OnLost: pushed.GetOnLost(),
-		}})
+		}}
+		_ = m.planStickyKey(&p, given.GetStickyKey())
+		m.startRun(e.Tenant, &p)
 	}
 }
 

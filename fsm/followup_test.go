@@ -161,7 +161,7 @@ func (c *stepCheck) checkDrainHasEnded(w *state.Worker) {
 	if w.Mode != state.ModeDraining || w.Drained || w.Lease.State == state.LeaseLost || c.after.HoldsAny(w.ID) {
 		return
 	}
-	if w.HasUnsubscribed() || !c.after.HasPins(w.ID, definition.StrategyHard) {
+	if w.HasUnsubscribed() || !c.after.HasPins(w.ID, definition.StrategyHard) && fsm.DrainOf(c.after, w, 0).Keys == 0 {
 		c.addProblem("worker %s still drains, although it waits for nothing", w.ID)
 	}
 }
@@ -213,7 +213,6 @@ func forgottenAssignments(v state.View) (problems []string) {
 		return nil
 	}
 	for r := range v.Runs(false) {
-		version, _ := v.Version(r.Version)
 		p, pinned := v.Pin(r.ID)
 		for _, id := range r.Tasks {
 			t, _ := v.TaskRun(id)
@@ -221,7 +220,10 @@ func forgottenAssignments(v state.View) (problems []string) {
 				continue
 			}
 			for w := range v.Workers() {
-				allowed := version.Sticky == definition.StrategyNone || pinned && p.Worker == w.ID
+				allowed := v.StrategyOf(r) == definition.StrategyNone || pinned && p.Worker == w.ID
+				if r.UsesKey() {
+					allowed = (allowed || !pinned && v.HasRoomForKey(w, r.Sticky.ID.Space())) && fsm.CanRunAll(v, w, t)
+				}
 				if allowed && w.Tenant == t.Tenant && fsm.RejectReason(v, w, t) == "" {
 					problems = append(problems, fmt.Sprintf("task %s of run %s waits, although worker %s can start it", v.Task(t).Name, r.ID, w.ID))
 				}

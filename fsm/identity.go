@@ -3,6 +3,7 @@ package fsm
 import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -38,6 +39,7 @@ func (m *Machine) replaceProcess(w, registered *state.Worker, sameProcess bool) 
 	next.RegisteredAt, next.RegisteredWall, next.LastAssigned = w.RegisteredAt, w.RegisteredWall, w.LastAssigned
 	next.LeaseLosses, next.LastLeaseLoss, next.QuietUntil = w.LeaseLosses, w.LastLeaseLoss, w.QuietUntil
 	next.DrainBy, next.Drained, next.OwnMode, next.Paused = w.DrainBy, w.Drained, w.OwnMode, w.Paused
+	next.DrainKeys, next.Process = w.DrainKeys, w.Process
 	// The registration ends a drain that was completed or during which the worker unsubscribed. It also ends a mode that
 	// the previous process has set.
 	if w.Drained || w.HasUnsubscribed() && w.Mode == state.ModeDraining || w.OwnMode && !sameProcess {
@@ -56,6 +58,9 @@ func (m *Machine) replaceProcess(w, registered *state.Worker, sameProcess bool) 
 		// The previous process has no task runs left, because its lease is lost or it never opened a stream. The new
 		// epoch makes the machine refuse assignments that were meant for the previous process.
 		next.Lease.Epoch++
+		if s.Has(feature.StickyKeys) {
+			next.Process++
+		}
 		next.Lease.Node, next.Lease.Session = "", ""
 		m.setLeaseState(&next.Lease, state.LeaseSuspect, m.newRegisteredAgainReason())
 	}

@@ -62,6 +62,9 @@ func (m *Machine) registerWorker(c *limpetv1.RegisterWorker) (Result, *Refusal) 
 	if _, ok := s.Worker(id); ok {
 		return Result{IDs: []string{string(id)}, Ignored: true}, nil
 	}
+	if refusal := checkKeyLabels(s.View, c.GetLabels()); refusal != nil {
+		return Result{}, refusal
+	}
 	slots := definition.SlotsFrom(c.GetSlots())
 	used := slices.Clone(slots)
 	for i := range slots {
@@ -208,6 +211,7 @@ func (m *Machine) setLeaseState(l *state.Lease, to state.LeaseState, why leaseEn
 
 // storeWorker stores a worker, and wakes its session.
 func (m *Machine) storeWorker(w *state.Worker) {
+	m.noteChangeOfWorker(w)
 	m.st.SetWorker(w)
 	m.addEffect(WorkerChanged, string(w.ID))
 }
@@ -277,6 +281,9 @@ func (m *Machine) putWorkerLabels(c *limpetv1.PutWorkerLabels) (Result, *Refusal
 	}
 	count := sizeLimit{"labels.length", len(c.GetLabels()), maxLabels}
 	if refusal := checkSizeLimits(cause.LabelsTooMany, count); refusal != nil {
+		return Result{}, refusal
+	}
+	if refusal := checkKeyLabels(m.st.View, c.GetLabels()); refusal != nil {
 		return Result{}, refusal
 	}
 	next := w.WithLabels(label.All(c.GetLabels()))

@@ -69,6 +69,10 @@ type Machine struct {
 	// tasksToRestore contains evicted task runs for which a step has ended. restoreTasks queues them at the end of the
 	// command.
 	tasksToRestore []state.TaskRunID
+	// keysToSettle and workersToSettle contain the sticky keys that the command has touched, and workers of such keys.
+	// settleKeys handles them at the end of the command.
+	keysToSettle    []state.KeyID
+	workersToSettle []state.WorkerID
 	// requestedEvaluations contains the expressions that the leader must evaluate because of the current entry.
 	requestedEvaluations []*state.Case
 }

@@ -32,10 +32,16 @@ func (m *Machine) markForOnLostPolicy(t *state.TaskRun) {
 		return
 	}
 	p := m.findPinToLostWorker(t)
+	if p != nil {
+		m.wakeEvictedParents(p)
+	}
+	if m.st.CountBindings() > 0 && m.st.MustRun(t.Run).UsesKey() {
+		m.noteKeyIfWorkerIsLost(m.st.MustRun(t.Run))
+		return
+	}
 	if p == nil {
 		return
 	}
-	m.wakeEvictedParents(p)
 	if m.st.OnLost(m.st.MustRun(t.Run)) != definition.OnLostWait {
 		m.tasksOfLostWorkers = append(m.tasksOfLostWorkers, t.ID)
 	}

@@ -37,6 +37,8 @@ import (
 //
 //  4. The pin outlasts the end of the run, so that a replay returns to the same worker. It is deleted with the run.
 //
+// A sticky key sets and removes the pins of its runs itself; see sticky_key.go.
+//
 // # Invariants
 //
 //   - A run has at most one pin, which applies to all its task runs.
@@ -53,20 +55,21 @@ import (
 // pin after the assignment, or nil if the pin doesn't change. If the task run overflows, the pin only counts that, and
 // keeps its worker. If mustMove is true, the assignment of a SOFT run is refused unless its pin moves.
 func pinAfterAssignment(s state.View, w *state.Worker, t *state.TaskRun, mustMove bool) (*state.Pin, *Refusal) {
-	v := s.MustVersion(t.Version)
-	if v.Sticky == definition.StrategyNone {
+	c := candidate{view: s, worker: w, run: s.MustRun(t.Run), taskRun: t}
+	if s.StrategyOf(c.run) == definition.StrategyNone {
 		return nil, nil
 	}
 	p, isPinned := s.Pin(t.Run)
-	if isPinned && p.Worker == w.ID {
-		return nil, nil
-	}
-	c := candidate{view: s, worker: w, run: s.MustRun(t.Run), taskRun: t}
-	if !isPinned {
-		if o := c.checkAllTasks(v); o.code != "" {
+	if !isPinned || p.Worker == w.ID {
+		switch o := c.checkOwnWorker(isPinned); {
+		case o.code != "":
 			return nil, refuseWithReason(CodeStale, "worker_id", string(w.ID), o.reason())
+		case isPinned:
+			return nil, nil
+		case c.run.UsesKey():
+			return newPin(s, c.run, w.ID, state.PinKey), nil
 		}
-		return newPin(s, c.run, v.Sticky, w.ID, state.PinFirst), nil
+		return newPin(s, c.run, w.ID, state.PinFirst), nil
 	}
 	isSoft := p.Strategy == definition.StrategySoft
 	canMove := isSoft && canMoveSoftPin(s, p)
@@ -85,9 +88,9 @@ func pinAfterAssignment(s state.View, w *state.Worker, t *state.TaskRun, mustMov
 }
 
 // newPin returns a pin for a run that has none. If the run had a pin before, the cause is PinAgain instead of why.
-func newPin(s state.View, r *state.Run, strategy definition.Strategy, to state.WorkerID, why state.PinCause) *state.Pin {
+func newPin(s state.View, r *state.Run, to state.WorkerID, why state.PinCause) *state.Pin {
 	p := &state.Pin{
-		Run: r.ID, Tenant: r.Tenant, Strategy: strategy, Worker: to, Cause: why,
+		Run: r.ID, Tenant: r.Tenant, Strategy: s.StrategyOf(r), Worker: to, Cause: why,
 		Seq: s.Seq(), Since: s.Now(), Wall: s.Wall(),
 	}
 	if r.Unpinned > 0 {
@@ -108,22 +111,31 @@ func movedPin(s state.View, p *state.Pin, to state.WorkerID, why state.PinCause)
 // checkPin returns an objection if the task run must wait for another worker, because its run is pinned to that worker.
 // If a HARD run has no pin yet, it returns an objection if the worker can't run all tasks of the run.
 func checkPin(c candidate) objection {
-	v := c.view.MustVersion(c.taskRun.Version)
-	if v.Sticky == definition.StrategyNone {
+	if c.view.StrategyOf(c.run) == definition.StrategyNone {
 		return objection{}
 	}
-	if p, ok := c.view.Pin(c.run.ID); ok {
+	p, isPinned := c.view.Pin(c.run.ID)
+	if isPinned && p.Worker != c.worker.ID {
 		return c.checkPinnedWorker(p)
 	}
-	return c.checkAllTasks(v)
+	return c.checkOwnWorker(isPinned)
 }
 
-// checkAllTasks returns an objection if the run is HARD and the worker can't run all of its unfinished tasks.
-func (c candidate) checkAllTasks(v *state.Version) objection {
-	if v.Sticky == definition.StrategyHard && len(runObjections(c.view, c.worker, v, c.run, 1)) > 0 {
+// checkOwnWorker returns an objection against the worker to which the run is pinned, or would be pinned by the assignment.
+// A HARD run starts only on a worker that can run all of its unfinished tasks. A sticky key pins its runs without this
+// check, so it follows here.
+func (c candidate) checkOwnWorker(isPinned bool) objection {
+	if isPinned && (c.run.Sticky == nil || c.run.Sticky.Stage != state.KeyReady) {
+		return objection{}
+	}
+	isHard := c.view.StrategyOf(c.run) == definition.StrategyHard
+	if isHard && len(runObjections(c.view, c.worker, c.view.MustVersion(c.run.Version), c.run, 1)) > 0 {
 		return objection{code: cause.WorkerNotForAll}
 	}
-	return objection{}
+	if isPinned {
+		return objection{}
+	}
+	return c.checkKey()
 }
 
 // checkPinnedWorker returns an objection if the worker is not the pinned one, and the task run must still wait for the
@@ -134,7 +146,7 @@ func (c candidate) checkPinnedWorker(p *state.Pin) objection {
 	case p.Strategy == definition.StrategyHard:
 		return objection{cause.PinnedElsewhere, string(p.Worker)}
 	case c.taskRun.Overflow || canMoveSoftPin(c.view, p):
-	case c.view.MustWorker(p.Worker).Mode == state.ModeActive:
+	case !isWorkerLost(c.view, p.Worker) && c.view.MustWorker(p.Worker).Mode == state.ModeActive:
 		return objection{code: cause.PatienceNotOver}
 	}
 	return objection{}
@@ -142,9 +154,10 @@ func (c candidate) checkPinnedWorker(p *state.Pin) objection {
 
 // canMoveSoftPin reports whether the pinned worker of a SOFT run will accept no more tasks of the run. If so, the next
 // assignment moves the pin to another worker.
+// The pin of a run with a sticky key moves only with the key, so its tasks overflow instead.
 func canMoveSoftPin(s state.View, p *state.Pin) bool {
 	w, known := s.Worker(p.Worker)
-	return !known || w.Lease.State == state.LeaseLost || w.Mode == state.ModeDraining
+	return (!known || w.Lease.State == state.LeaseLost || w.Mode == state.ModeDraining) && s.MustRun(p.Run).Sticky == nil
 }
 
 // restartWaitForPinnedWorker restarts the time for which the queued task runs of a SOFT run wait for the pinned worker.

@@ -14,6 +14,9 @@ func (m *Machine) releasePin(c *limpetv1.ReleasePin) (Result, *Refusal) {
 	if refusal != nil {
 		return Result{}, refusal
 	}
+	if r.Sticky != nil {
+		return Result{}, refuse(CodeConflict, "run_id", c.GetRunId(), cause.StickyKeyDecides, r.Sticky.ID.Name())
+	}
 	m.addAuditRecord(&state.Audit{
 		Tenant: r.Tenant, Actor: c.GetActor(), Action: "pin release", Target: string(r.ID),
 		From: string(p.Worker), Reason: c.GetReason(),
@@ -50,6 +53,8 @@ func (m *Machine) movePin(c *limpetv1.MovePin) (Result, *Refusal) {
 // checkMoveTarget refuses a worker if a run can't be moved to it.
 func checkMoveTarget(s state.View, r *state.Run, w *state.Worker) *Refusal {
 	switch {
+	case r.Sticky != nil:
+		return refuse(CodeConflict, "worker_id", string(w.ID), cause.StickyKeyDecides, r.Sticky.ID.Name())
 	case w.Lease.State != state.LeaseLive:
 		return refuse(CodeConflict, "worker_id", string(w.ID), cause.TargetLeaseNotLive, w.Lease.State.String())
 	case w.Mode != state.ModeActive:

@@ -63,6 +63,9 @@ func (m *Machine) checkRoomForRuns(tenant state.TenantID, plans []runPlan) *Refu
 	if refusal := checkRoomForIdempotencyKeys(s.View, tenant, plans); refusal != nil {
 		return refusal
 	}
+	if refusal := checkRoomForStickyKeys(s.View, tenant, plans); refusal != nil {
+		return refusal
+	}
 	return m.checkTenantLimits(tenant, requestedRunCounts{"runs", fresh, roots, tasks, size})
 }
 

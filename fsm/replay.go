@@ -47,11 +47,15 @@ func (m *Machine) replayTasks(c *limpetv1.ReplayTasks) (Result, *Refusal) {
 }
 
 // checkRoomForReplays refuses replays that would exceed the limits of the tenant. The replay of a finished run counts
-// as a new run.
+// as a new run. It also refuses to replay the free run of a sticky key.
 func (m *Machine) checkRoomForReplays(tenant state.TenantID, runs []state.RunID) *Refusal {
 	more := requestedRunCounts{field: "external_ids"}
 	for _, id := range runs {
-		if r := m.st.MustRun(id); r.Status.Final() {
+		r := m.st.MustRun(id)
+		if r.Sticky != nil && !r.UsesKey() {
+			return refuse(CodeConflict, more.field, string(id), cause.FreeRunNotRepeated, r.Sticky.ID.Name())
+		}
+		if r.Status.Final() {
 			more.runs, more.bytes = more.runs+1, more.bytes+len(r.Input)+len(r.Metadata)
 		}
 	}

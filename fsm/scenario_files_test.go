@@ -36,6 +36,7 @@ import (
 //	restore-backup   continue from a snapshot in a new era; verifyReplay fails afterwards, because this is no log entry
 //	no-scheduler | assign RUN.TASK WORKER [move|borrow] | suspect NODE KEEP | own-mode WORKER MODE | label WORKER KEY=VALUE
 //	? worker W | ? drain W | ? audit | ? lease W | ? slots W | ? labels W | ? woken
+//	trigger ... sticky=SPACE/KEY [release] | worker ... keys.SPACE=max=2,free=forget   see sticky_key_test.go
 //	? cleanups   the cleanup runs with their reasons and workers, oldest first
 //	? RUN.TASK | ? RUN | ? pin RUN | ? refusal | ? fenced | ? why RUN.TASK | ? error RUN.TASK
 
@@ -274,7 +275,7 @@ func (p *scenarioPlayer) playOther(verb string, args []string) {
 		}
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutWorkerLabels{PutWorkerLabels: c}})
 	default:
-		if !p.playDurable(verb, args) {
+		if !p.playDurable(verb, args) && !p.playStickyKey(verb, args) {
 			p.t.Fatalf("unknown verb %q", verb)
 		}
 	}
@@ -330,6 +331,9 @@ func (p *scenarioPlayer) playWorker(args []string, attach bool) {
 			reg.Incarnation = v
 			continue
 		}
+		if space, isKeys := strings.CutPrefix(k, "keys."); isKeys {
+			k, v = limpetv1.StickyKeyPrefix+space, strings.ReplaceAll(v, ",", " ")
+		}
 		if ok {
 			labels = append(labels, &limpetv1.Label{Key: k, Text: v})
 			continue
@@ -360,6 +364,8 @@ func (p *scenarioPlayer) playTrigger(args []string) {
 			spec.DesiredWorker = p.id(v)
 		case "key":
 			spec.ChildKey = v
+		case "sticky":
+			spec.Verdict = p.stickyKeyVerdict(args[1], v, slices.Contains(args, "release"))
 		case "on-lost":
 			o, _ := definition.ParseOnLost(v)
 			spec.OnLost = limpetv1.OnLost(o)
@@ -419,6 +425,8 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 			s = append(s, fmt.Sprintf("%s %s %s %s->%s %s", a.Actor, a.Action, a.Target, a.From, a.To, a.Reason+describeReason(a.Why)))
 		}
 		return p.namesForIDs(strings.Join(s, "; "))
+	case "key", "keys", "frees", "gets":
+		return p.namesForIDs(p.answerKeyQuery(args))
 	case "cleanups":
 		return p.describeCleanupRuns()
 	case "steps":

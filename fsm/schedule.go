@@ -272,6 +272,12 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 	case p.keyTaken:
 		return p.existingRun, cause.KeyTaken, nil
 	}
+	switch refusal := m.planStickyKey(&p, c.GetVerdict().GetStickyKey()); {
+	case refusal != nil && refusal.Code == CodeBusy:
+		return "", cause.Withheld, refusal
+	case refusal != nil:
+		return "", cause.NoStickyKey, nil //nolint:nilerr // as for NoKey
+	}
 	if refusal := m.checkRoomForRuns(x.Tenant, []runPlan{p}); refusal != nil {
 		return "", cause.Withheld, refusal
 	}

@@ -68,6 +68,9 @@ func (m *Machine) reportCompleted(c *limpetv1.ReportCompleted) (Result, *Refusal
 		return Result{IDs: []string{string(t.ID)}}, nil
 	}
 	m.markRunStarted(t.Run)
+	if t.Fence != 0 {
+		m.markKeyWarm(t)
+	}
 	withOutput := *t
 	withOutput.Output = c.GetOutput()
 	m.endTaskRun(&withOutput, state.Completed, endReason{})

@@ -72,13 +72,13 @@ func (m *Machine) extendScheduleTimeout(t *state.TaskRun) {
 // worker starts when all limits allow the task run to start.
 func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
 	s, deadline := m.st, t.ScheduleBy
-	if t.HeldByLimit {
+	if t.HeldByLimit || t.HeldByKey {
 		return deadline
 	}
 	if t.Batch != nil && t.Batch.WaitsUntil != 0 {
 		deadline = min(deadline, t.Batch.WaitsUntil)
 	}
-	if s.MustVersion(t.Version).Sticky == definition.StrategySoft && (t.Batch == nil || !t.Overflow) {
+	if s.StrategyOf(s.MustRun(t.Run)) == definition.StrategySoft && (t.Batch == nil || !t.Overflow) {
 		deadline = min(deadline, s.Now().Add(s.Settings().SoftPatience))
 	}
 	return deadline
@@ -135,7 +135,7 @@ func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 	pin, pinned := s.Pin(t.Run)
 	fewWorkers := workers <= maxExplainedWorkers && workers*len(v.Tasks) <= 10*maxExplainedWorkers
 	switch {
-	case fewWorkers || t.HeldByLimit:
+	case fewWorkers || t.HeldByLimit || t.HeldByKey:
 		why = WaitReasons(s.View, t)
 	case !pinned:
 	case s.Has(feature.ShortTimeoutReasons) && pin.Strategy == definition.StrategySoft &&

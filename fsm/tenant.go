@@ -96,6 +96,7 @@ func setTenantLimits(t *state.Tenant, l *limpetv1.TenantLimits) *Refusal {
 		{"live_runs", l.LiveRuns, &t.Limits.LiveRuns},
 		{"live_bytes", l.LiveBytes, &t.Limits.LiveBytes},
 		{"new_runs", l.NewRuns, &t.Limits.NewRuns},
+		{"sticky_keys", l.StickyKeys, &t.Limits.StickyKeys},
 	} {
 		switch {
 		case x.got == nil:
@@ -117,7 +118,7 @@ func formatTenant(t *state.Tenant) string {
 	for _, x := range []struct {
 		name string
 		is   int64
-	}{{"live-runs", t.Limits.LiveRuns}, {"live-bytes", t.Limits.LiveBytes}, {"new-runs", t.Limits.NewRuns}} {
+	}{{"live-runs", t.Limits.LiveRuns}, {"live-bytes", t.Limits.LiveBytes}, {"new-runs", t.Limits.NewRuns}, {"sticky-keys", t.Limits.StickyKeys}} {
 		if x.is != 0 {
 			out = append(out, x.name+"="+itoa(x.is))
 		}
@@ -200,6 +201,9 @@ func (m *Machine) endNextLeases(t *state.Tenant) bool {
 // is left.
 func (m *Machine) deleteNextObjects(t state.TenantID) bool {
 	s := m.st
+	if s.DeleteBindingsOf(t, maxObjectsPerDeletionStep) {
+		return true
+	}
 	if w, ok := s.AnyWorkflow(t); ok {
 		versions, _ := s.VersionsOf(w.ID)
 		for _, v := range versions {

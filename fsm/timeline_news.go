@@ -75,3 +75,9 @@ func (m *Machine) addPinNews(kind NewsKind, p *state.Pin, from state.WorkerID) {
 	}
 	m.news = append(m.news, n)
 }
+
+// addKeyNews adds news about the sticky key n.Key.
+func (m *Machine) addKeyNews(n News) {
+	n.Seq, n.Wall, n.Tenant = m.st.Seq(), m.st.Wall(), n.Key.Tenant()
+	m.news = append(m.news, n)
+}

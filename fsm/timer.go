@@ -26,6 +26,11 @@ func (m *Machine) fireTimer(t state.Timer) bool {
 			m.endStepSleeps(x)
 			return true
 		}
+	case state.BindingTimer:
+		if _, ok := m.st.Binding(state.KeyID(t.ID)); ok {
+			m.noteKey(state.KeyID(t.ID))
+			return true
+		}
 	case state.WorkflowTimer:
 		if w, ok := m.st.WorkflowEvenIfDeleted(state.WorkflowID(t.ID)); ok {
 			m.continueWorkflowPause(w)

@@ -37,14 +37,17 @@ import (
 //	any of these states ---> Completed, Failed, Cancelled or Skipped
 //
 // A task run that is being queued stays or becomes Blocked while the leader evaluates the keys of its limits. A queued
-// task run can also wait for a limit (HeldByLimit) or for the end of a pause (Paused).
+// task run can also wait for a limit (HeldByLimit), for its sticky key (HeldByKey) or for the end of a pause (Paused).
 //
 //	transition          follow-ups, in order
 //	-----------------   ----------------------------------------------------------------------------------------
 //	enqueue             request places; set the deadline; mark for on_lost
 //	pauseRun            leave the queue; mark for on_lost; give up places
+//	holdRun             leave the queue; give up places; dropKeyPin
+//	admitRun            pinRun if the key is bound; request places; mark for on_lost
 //	assignTaskRun       take places; fill the batch; a later attempt forgets its failed children; borrow the
-//	                    parent's slots; pinRun, or count an overflow in the pin; take slots
+//	                    parent's slots; bind the sticky key; pinRun, or count an overflow in the pin; pin the other
+//	                    runs of a new binding; take slots
 //	startAttempt        set the execution timeout; the run starts
 //	releaseSlotsEarly   releaseSlots, while the task run stays on its worker
 //	retryTaskRun        a durable task forgets its failed children and its last refusals; endAttempt
@@ -72,8 +75,9 @@ import (
 //
 //	createTaskRuns      enqueue the task runs without parents, or wait for the keys of the workflow's limits
 //	endRun              free the idempotency key; end the steps of a durable parent; give up places;
-//	                    schedule the cleanup run; check the drain of the pinned worker
-//	reopenRun           clearPin if the worker is lost, or else cancel the cleanup run there; request places again
+//	                    note the sticky key; schedule the cleanup run; check the drain of the pinned worker
+//	reopenRun           clearPin if the worker is lost, or else cancel the cleanup run there; follow the sticky
+//	                    key; request places again
 //
 // # A pin
 //
@@ -92,7 +96,8 @@ import (
 // # The end of a command
 //
 // Some follow-ups change other runs, or the run that the caller is still changing. Transitions only note them, and
-// finishCommand carries them out: restoring evicted tasks, on_lost policies, free places at limits, and cleanup runs.
+// finishCommand carries them out: restoring evicted tasks, on_lost policies, sticky keys, free places at limits, and
+// cleanup runs.
 //
 // The check of a drain waits for the end of the command only if a cleanup run is pending on the worker. Otherwise, later
 // steps depend on it. For example, a replay takes the last task from a draining worker, which ends its lease, and then
@@ -136,11 +141,11 @@ func (m *Machine) createTaskRuns(r *state.Run, v *state.Version, verdict *limpet
 // the creation of the runs. So old runs finish first, and a task run that is queued again gets its old position back.
 func (m *Machine) enqueue(t *state.TaskRun) {
 	s := m.st
-	def, pause := s.Task(t), s.PauseOf(t)
-	if def.Limited() && !m.limits.RequestPlaces(t, def, pause != nil) {
+	def, pause, r := s.Task(t), s.PauseOf(t), s.MustRun(t.Run)
+	t.HeldByKey = false
+	if def.Limited() && !m.limits.RequestPlaces(t, def, pause != nil || isHeldByKey(r)) {
 		return
 	}
-	r := s.MustRun(t.Run)
 	t.Status, t.Overflow, t.ExecuteBy, t.Timeout = state.Queued, false, 0, 0
 	t.Released, t.LentTo, t.Lender = false, "", ""
 	t.QueueSeq, t.QueuedAt, t.QueuedWall = r.Seq, s.Now(), s.Wall()
@@ -153,10 +158,57 @@ func (m *Machine) enqueue(t *state.TaskRun) {
 		timeout = max(timeout, minCleanupScheduleTimeout)
 	}
 	t.ScheduleBy = s.Now().Add(timeout)
-	m.limits.TaskQueued(t, def)
+	m.storeQueued(t, def, r)
+}
+
+// storeQueued stores a queued task run of the run r, after its requests for places. t must be a copy that the caller owns.
+func (m *Machine) storeQueued(t *state.TaskRun, def *definition.Task, r *state.Run) {
+	if t.HeldByKey = isHeldByKey(r); t.HeldByKey {
+		t.HeldByLimit, t.Overflow = false, false
+	} else {
+		m.limits.TaskQueued(t, def)
+	}
 	t.Deadline = m.nextDeadline(t)
 	m.storeTaskRun(t)
 	m.markForOnLostPolicy(t)
+}
+
+// holdRun makes a run that has not started wait for its sticky key. Its schedule timeouts continue.
+func (m *Machine) holdRun(id state.RunID) {
+	s := m.st
+	r := m.setKeyStage(id, state.KeyHeld)
+	for _, t := range taskRunsWhere(s.View, r, (*state.TaskRun).WantsWorker) {
+		m.storeQueued(new(*t), s.Task(t), r)
+		m.limits.TaskPaused(t)
+	}
+	m.limits.RunPaused(id)
+	m.dropKeyPin(id)
+}
+
+// admitRun ends the wait of a run for its sticky key. b is the binding of the key, or nil.
+func (m *Machine) admitRun(id state.RunID, b *state.Binding) {
+	s := m.st
+	r := m.setKeyStage(id, state.KeyReady)
+	if b != nil {
+		m.pinRun(newPin(s.View, r, b.Worker, state.PinKey))
+	}
+	for _, task := range r.Tasks {
+		// Read each task run just before its turn, because a limit can cancel it together with an earlier one.
+		if t := s.MustTaskRun(task); t.HeldByKey {
+			next, def := *t, s.Task(t)
+			if next.HeldByKey = false; !def.Limited() || m.limits.RequestPlaces(&next, def, false) {
+				m.storeQueued(&next, def, r)
+			}
+		}
+	}
+}
+
+// dropKeyPin removes the pin of a run with a sticky key that has left no state on the worker.
+func (m *Machine) dropKeyPin(id state.RunID) {
+	p := m.st.MustPin(id)
+	m.st.SetPin(id, nil)
+	m.addPinNews(PinReleased, p, p.Worker)
+	m.addEffect(RunChanged, string(id))
 }
 
 // blockForKeys makes a task run wait until the leader has evaluated the keys of its limits. t must be a copy that the
@@ -182,7 +234,7 @@ func (m *Machine) pauseRun(r *state.Run, p *state.Pause) {
 // pauseTask changes a queued task run so that it waits outside the queue until its workflow is unpaused. t must be a
 // copy that the caller owns.
 func (m *Machine) pauseTask(t *state.TaskRun, p *state.Pause) {
-	t.Paused, t.HeldByLimit, t.Overflow, t.Batch = true, false, false, nil
+	t.Paused, t.HeldByLimit, t.HeldByKey, t.Overflow, t.Batch = true, false, false, false, nil
 	t.Deadline = p.Until(t.QueuedAt)
 	t.ScheduleBy = t.Deadline
 	m.storeTaskRun(t)
@@ -268,6 +320,8 @@ func (m *Machine) storeAssigned(accepted acceptedTask, a *assignment, batch []ac
 	if t.Batch != nil {
 		next.Batch = limits.AssignedBatchMember(t, leader, len(batch))
 	}
+	r := s.MustRun(t.Run)
+	hasBoundKey := r.UsesKey() && m.useKey(r, &next, a.worker)
 	overflows := pin != nil && pin.Worker != next.Worker
 	switch {
 	case overflows:
@@ -282,6 +336,9 @@ func (m *Machine) storeAssigned(accepted acceptedTask, a *assignment, batch []ac
 		s.SetPin(t.Run, pin)
 	case pin != nil:
 		m.pinRun(pin)
+	}
+	if hasBoundKey {
+		m.pinReadyRuns(r.Sticky.ID, next.Worker)
 	}
 	m.queueTimes = append(m.queueTimes, s.Now().Sub(t.QueuedAt))
 }
@@ -431,7 +488,7 @@ func (m *Machine) endTaskRun(t *state.TaskRun, status state.Status, why endReaso
 		}
 		final := *end.task
 		final.Status, final.Cause, final.Error, final.Why = end.status, end.why.cause, end.why.text, end.why.detail
-		final.Deadline, final.FinishedWall, final.Paused = 0, s.Wall(), false
+		final.Deadline, final.FinishedWall, final.Paused, final.HeldByKey = 0, s.Wall(), false, false
 		if final.Status == state.Completed {
 			final.MarkStarted(s.Wall())
 		}
@@ -486,6 +543,9 @@ func (m *Machine) endRun(r *state.Run) {
 		m.limits.RunEnded(r.ID)
 	}
 	m.addEffect(RunFinished, string(r.ID))
+	if r.Sticky != nil {
+		m.leaveKey(r)
+	}
 	if p, isPinned := s.Pin(r.ID); isPinned {
 		m.scheduleCleanupAtEnd(r, p.Worker)
 		m.endLeaseIfDrained(p.Worker)
@@ -515,13 +575,23 @@ func (m *Machine) reopenRun(r *state.Run, v *state.Version) (needsKeys bool) {
 			next.Status, next.StartedWall = state.Running, r.StartedWall
 		}
 	}
+	var keyWorker state.WorkerID
+	rejoinsKey := r.UsesKey() && r.Status.Final()
+	if rejoinsKey {
+		keyWorker = m.joinKey(&next)
+	}
 	s.SetRun(&next)
-	if p, isPinned := s.Pin(r.ID); isPinned {
-		if replayRemovesPin(s.View, p) {
-			m.clearPin(&next, p)
-		} else {
-			m.cancelCleanup(r.ID, p.Worker)
-		}
+	p, isPinned := s.Pin(r.ID)
+	switch {
+	case !isPinned:
+	case rejoinsKey && p.Worker != keyWorker, !r.UsesKey() && replayRemovesPin(s.View, p):
+		m.clearPin(&next, p)
+		isPinned = false
+	default:
+		m.cancelCleanup(r.ID, p.Worker)
+	}
+	if keyWorker != "" && !isPinned {
+		m.pinRun(newPin(s.View, s.MustRun(r.ID), keyWorker, state.PinKey))
 	}
 	return m.limits.RunReplayed(r, v)
 }
@@ -663,13 +733,14 @@ func (m *Machine) finishCommand() {
 	m.startCleanups()
 }
 
-// handlePendingChanges restores evicted task runs, applies the policies for lost workers, and admits runs that wait at
-// limits. Each of these can cause the others, so it repeats them until no work is left.
+// handlePendingChanges restores evicted task runs, applies the policies for lost workers, settles sticky keys, and admits
+// runs that wait at limits. Each of these can cause the others, so it repeats them until no work is left.
 func (m *Machine) handlePendingChanges() {
 	for {
-		for len(m.tasksToRestore)+len(m.tasksOfLostWorkers) > 0 {
+		for len(m.tasksToRestore)+len(m.tasksOfLostWorkers)+len(m.keysToSettle)+len(m.workersToSettle) > 0 {
 			m.restoreTasks()
 			m.applyOnLostPolicies()
+			m.settleKeys()
 		}
 		if !m.limits.HandleNextChange() {
 			return

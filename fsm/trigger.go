@@ -26,6 +26,7 @@ type runPlan struct {
 	keyTaken        bool          // the existing run holds the idempotency key
 	event           *state.Event  // the event that starts the run, or nil
 	filter          *state.Filter // the filter that the event has passed, or nil
+	stickyKey       *state.RunKey // the sticky key, or nil
 	isCleanup       bool          // the run frees the state of its parent run
 }
 
@@ -144,6 +145,9 @@ func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPla
 		}
 	}
 	refusal := m.planIdempotencyKey(tenant, &p)
+	if refusal == nil && p.existingRun == "" {
+		refusal = m.planStickyKey(&p, spec.GetVerdict().GetStickyKey())
+	}
 	return p, refusal
 }
 
@@ -161,6 +165,9 @@ func dedupeKey(spec *limpetv1.RunSpec, w *state.Workflow) string {
 // a sticky child run prefers the worker of its parent.
 func (m *Machine) planPin(tenant state.TenantID, p *runPlan) *Refusal {
 	s := m.st
+	if p.stickyKey != nil {
+		return checkDesiredWorkerOfKey(s.View, p)
+	}
 	want := p.spec.GetDesiredWorker()
 	if want == "" {
 		parent := state.TaskRunID(p.spec.GetParentTaskRunId())
@@ -186,6 +193,7 @@ func (m *Machine) planPin(tenant state.TenantID, p *runPlan) *Refusal {
 	if p.version.Sticky == definition.StrategyHard {
 		r = &state.Run{Labels: label.Wishes(p.spec.GetLabels())}
 	}
+	p.version = versionForWorker(s.View, s.MustWorkflow(p.version.Workflow), w, r)
 	if gaps := runObjections(s.View, w, p.version, r, 1); len(gaps) > 0 {
 		why := cause.Because(cause.DesiredWorkerUnfit, w.Name, p.version.Name).From(gaps[0].reason())
 		return refuseWithReason(CodeInvalid, "desired_worker_id", want, why)
@@ -206,7 +214,7 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 		PreferredWorker: p.preferredWorker, OnLost: definition.OnLost(spec.GetOnLost()),
 		Open: int32(len(v.Tasks)), CreatedAt: s.Now(), CreatedWall: s.Wall(),
 	}
-	r.Key, r.Cleanup = p.idempotencyKey, p.isCleanup
+	r.Key, r.Cleanup, r.Sticky = p.idempotencyKey, p.isCleanup, p.stickyKey
 	if p.event != nil {
 		r.EventID, r.EventKey = p.event.ID, p.event.Key
 	}
@@ -216,13 +224,19 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 	for i := range v.Tasks {
 		r.Tasks = append(r.Tasks, ids.ForTask(r.ID, i, len(v.Tasks)))
 	}
+	var keyWorker state.WorkerID
+	if r.UsesKey() {
+		keyWorker = m.joinKey(r)
+	}
 	s.SetRun(r)
 	m.reserveIdempotencyKey(r, v)
 	if p.childKey != "" {
 		s.AddChildKey(p.childKey, r.ID)
 	}
 	if p.desiredWorker != nil {
-		m.pinRun(newPin(s.View, r, v.Sticky, p.desiredWorker.ID, state.PinDesired))
+		m.pinRun(newPin(s.View, r, p.desiredWorker.ID, state.PinDesired))
+	} else if keyWorker != "" {
+		m.pinRun(newPin(s.View, r, keyWorker, state.PinKey))
 	}
 	m.createTaskRuns(r, v, spec.GetVerdict())
 }

@@ -24,6 +24,9 @@ func WaitReasons(v state.View, t *state.TaskRun) []cause.Reason { return WaitRea
 // WaitReasonsAmong is like [WaitReasons], for callers that explain many task runs of one tenant. To save time, they
 // group the workers of the tenant once with [GroupWorkers], and pass the groups in workers.
 func WaitReasonsAmong(v state.View, t *state.TaskRun, workers []WorkerGroup) []cause.Reason {
+	if t.HeldByKey {
+		return []cause.Reason{heldByKeyReason(v, v.MustRun(t.Run).Sticky.ID)}
+	}
 	if why, ok := limits.WaitReason(v, t); ok {
 		return []cause.Reason{why}
 	}
@@ -270,6 +273,9 @@ func pinReasons(v state.View, t *state.TaskRun, p *state.Pin) (out []cause.Reaso
 			add(cause.PinLabelsUnmet).Causes = []cause.Reason{lacks.reason()}
 		}
 	}
+	if r.Sticky != nil && len(out) == 0 && (candidate{view: v, worker: w, run: r}).checkOwnWorker(true).code != "" {
+		add(cause.PinLabelsUnmet).Causes = []cause.Reason{runObjections(v, w, v.MustVersion(r.Version), r, 1)[0].reason()}
+	}
 	if w.Lease.State == state.LeaseSuspect {
 		add(cause.PinStreamDown, formatDuration(v.Now().Sub(w.Lease.Since))).Causes = []cause.Reason{leaseReason(v, w)}
 	}
@@ -402,6 +408,8 @@ type workerCounts struct {
 	withoutLabels, tooSmall int
 	// withoutSteps counts the workers that would be available if their streams of steps were open.
 	withoutSteps int
+	// atMax counts the workers that pass all checks before the free slots, but have no room for the sticky key.
+	atMax int
 	// missingLabel is a required label that an available worker lacks. missingLabelWorker is the ID of this worker.
 	missingLabel       string
 	missingLabelWorker state.WorkerID
@@ -446,7 +454,7 @@ func (s *workerCounts) countWorkers(c candidate, version *state.Version, alike [
 		return
 	}
 	s.largeEnough += count
-	if version.Sticky == definition.StrategyHard {
+	if c.view.StrategyOf(c.run) == definition.StrategyHard {
 		if gaps := runObjections(c.view, c.worker, version, c.run, maxNamedReasons); len(gaps) > 0 {
 			s.addIncapableWorkers(alike, gaps)
 			return
@@ -454,7 +462,9 @@ func (s *workerCounts) countWorkers(c candidate, version *state.Version, alike [
 		s.forAllTasks += count
 	}
 	for _, w := range alike {
-		if c.worker = w; checkFreeSlots(c).code == "" {
+		if c.worker = w; c.checkKey().code != "" {
+			s.atMax++
+		} else if checkFreeSlots(c).code == "" {
 			s.withFreeSlots++
 		}
 	}
@@ -501,7 +511,7 @@ func unpinnedReasons(v state.View, t *state.TaskRun, workers []WorkerGroup) (out
 	add(s.withAction > 0 && s.available+s.withoutSteps == 0, cause.NoWorkerAlive, itoa(s.withAction), action)
 	add(s.available > 0 && s.withLabels == 0, cause.LabelsUnmet, itoa(s.available), action, s.missingLabel)
 	add(s.withLabels > 0 && s.largeEnough == 0, cause.SlotCostTooBig, itoa(s.withLabels))
-	if s.largeEnough > 0 && version.Sticky == definition.StrategyHard {
+	if s.largeEnough > 0 && v.StrategyOf(r) == definition.StrategyHard {
 		if s.largeEnough = s.forAllTasks; s.forAllTasks == 0 {
 			return append(out, cause.Because(cause.NoWorkerForAllTasks).From(s.incapableReasons...))
 		}
@@ -518,10 +528,12 @@ func unpinnedReasons(v state.View, t *state.TaskRun, workers []WorkerGroup) (out
 // capacityReason returns the reason why a task run waits although some workers could run it: they are busy, they have
 // no room for the other waiting tasks of a SOFT run, or the task run is among the next to be assigned.
 func (s *workerCounts) capacityReason(v state.View, t *state.TaskRun) cause.Reason {
-	switch version := v.MustVersion(t.Version); {
+	switch r := v.MustRun(t.Run); {
+	case s.atMax == s.largeEnough:
+		return cause.Because(cause.WorkersAtMax, r.Sticky.ID.Space(), itoa(s.atMax))
 	case s.withFreeSlots == 0 || !v.Has(feature.FullWaitReasons):
-		return cause.Because(cause.SlotsFull, itoa(s.largeEnough))
-	case version.Sticky == definition.StrategySoft && !t.Overflow:
+		return cause.Because(cause.SlotsFull, itoa(s.largeEnough-s.atMax))
+	case v.StrategyOf(r) == definition.StrategySoft && r.Sticky == nil && !t.Overflow:
 		return cause.Because(cause.NoRoomForRun, itoa(s.withFreeSlots), formatDuration(t.Deadline.Sub(v.Now())))
 	}
 	return cause.Because(cause.NextInLine, itoa(s.withFreeSlots))

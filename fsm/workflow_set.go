@@ -26,6 +26,12 @@ func (m *Machine) setWorkflow(c *limpetv1.SetWorkflow) (Result, *Refusal) {
 		}
 		next.Cleanup = name
 		audit.Action, audit.From, audit.To = "workflow set cleanup", w.Cleanup, name
+	case c.StickyKey != nil && s.Has(feature.StickyKeys):
+		var refusal *Refusal
+		if next.Key, refusal = changeKeyRule(s.View, w, c.GetStickyKey()); refusal != nil {
+			return Result{}, refusal
+		}
+		audit.Action, audit.From, audit.To = "workflow set key", formatKeyRule(w.Key), formatKeyRule(next.Key)
 	case cancelled > limpetv1.Cancelled_CANCELLED_UNSET && cancelled <= limpetv1.Cancelled_CANCELLED_ERROR:
 		next.Cancelled = cancelled
 		audit.Action, audit.From, audit.To = "workflow set cancelled", w.Cancelled.String(), cancelled.String()

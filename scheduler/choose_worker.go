@@ -12,6 +12,11 @@ import (
 // assignUnpinned assigns a task run whose run has no pin yet. It reports whether the task run was assigned.
 func (d *decider) assignUnpinned(t *state.TaskRun) bool {
 	w, reason := d.chooseWorker(t)
+	if w == nil && d.view.CountBindings() > 0 {
+		if run := d.view.MustRun(t.Run); run.UsesKey() && d.makeRoomForKey(run, t) {
+			w, reason = d.chooseWorker(t)
+		}
+	}
 	return w != nil && d.assign(t, w, reason)
 }
 
@@ -23,6 +28,8 @@ func (d *decider) assignUnpinned(t *state.TaskRun) bool {
 //     its unfinished tasks. A HARD run requires the latter (see bestWorkerForRun).
 //  3. The highest label score.
 //  4. The lowest [loadRank].
+//
+// A run with a sticky key has rules of its own, in choose_worker_for_key.go.
 //
 // The search compares profiles, which are groups of workers with the same actions, labels and slots. So its cost
 // doesn't grow with the number of equal workers. A change of the rules must consider three consequences:
@@ -41,6 +48,9 @@ func (d *decider) chooseWorker(t *state.TaskRun) (*state.Worker, string) {
 	version, ok := d.view.Version(t.Version)
 	if !ok {
 		return nil, ""
+	}
+	if run.UsesKey() {
+		return d.chooseWorkerForKey(run, t)
 	}
 	isHard := version.Sticky == definition.StrategyHard
 	if preferred, ok := d.view.Worker(run.PreferredWorker); ok {

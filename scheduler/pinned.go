@@ -191,7 +191,7 @@ func (d *decider) assignParked(id state.WorkerID, hard bool, skip int) (failed i
 				// The assignment has changed the list, so start again. Leave out the task runs that could not be
 				// assigned before: workers only get fuller during a call of Decide, so the next attempt would fail too.
 				placed = true
-				if pin, ok := d.view.Pin(t.Run); ok && pin.Worker != id || d.view.Task(t).Limited() {
+				if pin, ok := d.view.Pin(t.Run); !ok || pin.Worker != id || d.view.Task(t).Limited() {
 					// The assignment may also have removed some of the left out task runs from the list: other task
 					// runs of the same run, or task runs that wait for the same limit. Then failed is wrong.
 					failed = 0
@@ -214,7 +214,7 @@ func (d *decider) assignParkedTask(t *state.TaskRun, id state.WorkerID, hard boo
 	d.spend(1)
 	w, reason := d.chooseWorkerForPinned(t, id, hard)
 	if w == nil || !d.assign(t, w, reason) {
-		return false
+		return hard && d.moveKey(t)
 	}
 	if reason == ReasonPinMoved {
 		// The scheduler may already have visited the new worker in this call of Decide, and won't return to it.
@@ -233,6 +233,9 @@ func (d *decider) chooseWorkerForPinned(t *state.TaskRun, id state.WorkerID, har
 	switch {
 	case hard:
 	case !ok, w.Lease.State == state.LeaseLost, w.Mode == state.ModeDraining:
+		if d.view.MustRun(t.Run).UsesKey() {
+			return d.chooseElsewhere(t, ReasonOverflow)
+		}
 		return d.chooseElsewhere(t, ReasonPinMoved)
 	case w.Mode == state.ModePaused, t.Overflow && w.Lease.State == state.LeaseLive:
 		return d.chooseElsewhere(t, ReasonOverflow)

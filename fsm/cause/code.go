@@ -364,6 +364,12 @@ const (
 	WorkerAtMax   Code = "NO_ROOM_FOR_KEY/WORKER"
 )
 
+// Reasons for cancelling the free run of a sticky key.
+const (
+	KeyStillUsed  Code = "STATE_STILL_USED/KEY"
+	KeyWorkerLost Code = "KEY_WORKER_LOST"
+)
+
 // Codes for calls that are refused because of a sticky key.
 const (
 	StickyKeyBroken       Code = "STICKY_KEY_FAILED"
@@ -379,6 +385,8 @@ const (
 	KeyOptionUnknown      Code = "KEY_OPTION_UNKNOWN"
 	KeyMaxOutOfRange      Code = "KEY_OPTION_OUT_OF_RANGE/MAX"
 	KeyTimeOutOfRange     Code = "KEY_OPTION_OUT_OF_RANGE/TIME"
+	FreeWorkflowNotRun    Code = "FREE_WORKFLOW_UNFIT/WORKER"
+	FreeWorkflowUnfit     Code = "FREE_WORKFLOW_UNFIT"
 	DrainKeysUnknown      Code = "DRAIN_KEYS_UNKNOWN"
 	FreeRunNotRepeated    Code = "FREE_RUN_NOT_REPEATED"
 	NoRoomForStickyKeys   Code = "NO_ROOM/STICKY_KEYS"

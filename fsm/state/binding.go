@@ -305,3 +305,13 @@ func (s *State) rebuildBindings() {
 		return true
 	})
 }
+
+// DeleteBindingsOf deletes up to limit bindings of a deleted tenant, and reports whether there were any.
+func (s *State) DeleteBindingsOf(t TenantID, limit int) bool {
+	var gone []KeyID
+	s.eachBinding(t, "", func(b *Binding) bool {
+		gone = append(gone, b.ID)
+		return len(gone) < limit
+	})
+	return deleteUpTo(gone, limit, s.DeleteBinding)
+}

@@ -40,6 +40,13 @@ func (s *State) changeRunCount(id VersionID, sign int) {
 	n, _ := tablesOf(s.View).runsOfVersions.Get(id)
 	if n += sign; n > 0 {
 		tablesOf(s.View).runsOfVersions.Set(id, n)
+		// A worker that lacks the latest version can get a run of an unused one.
+		if n > 1 {
+			return
+		}
+		if v, ok := s.Version(id); ok {
+			tablesOf(s.View).idleVersions.Delete(timedObjectKey{Instant(v.CreatedWall), string(id)})
+		}
 		return
 	}
 	tablesOf(s.View).runsOfVersions.Delete(id)

@@ -3,6 +3,7 @@ package state
 import (
 	"fmt"
 	"hash/fnv"
+	"iter"
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -106,4 +107,20 @@ func (s *State) leaveProfile(w *Worker) {
 		tablesOf(s.View).profilesByAction.Delete(profileActionKey{w.Tenant, a, w.profile})
 	}
 	s.markUnservedClasses(p)
+}
+
+// WorkersWithAction iterates over the connected and active workers of a tenant that have an action, even if they have no
+// free slot. It looks at all workers of the tenant. The state must not change during the iteration.
+func (v View) WorkersWithAction(t TenantID, action string) iter.Seq[*Worker] {
+	return func(yield func(*Worker) bool) { v.eachWorkerWithAction(t, action, yield) }
+}
+
+func (v View) eachWorkerWithAction(t TenantID, action string, yield func(*Worker) bool) {
+	tablesOf(v).workersOfTenants.Ascend(tenantWorkerKey{tenant: t}, func(k tenantWorkerKey) bool {
+		if k.tenant != t {
+			return false
+		}
+		w := v.MustWorker(k.worker)
+		return !w.isServing() || !w.HasAction(action) || yield(w)
+	})
 }

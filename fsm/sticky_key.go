@@ -1,0 +1,393 @@
+package fsm
+
+import (
+	"slices"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// All runs with the same sticky key go to the worker that has the state of the key. A binding ([state.Binding]) names
+// this worker. A run of a bound key has an ordinary pin, so queues, limits and slot loans need no rules for keys.
+//
+// This file has the life of a binding. sticky_key_trigger.go gives new runs their key, sticky_key_free.go frees keys,
+// and sticky_key_loss.go handles lost workers.
+//
+// # A binding
+//
+//	             first assignment
+//	no binding -------------------> Busy <------> Idle
+//	    ^                            |             |    idle, evicted, aged, drained, released or moved
+//	    |                            v             |
+//	    |                        Finishing         |    started runs continue; all others are held
+//	    |                            |             |
+//	    |                            v             |
+//	    |                           Due <----------+    the worker has as many free runs as slots
+//	    |                            |
+//	    |                            v
+//	    +------------------------ Freeing               the free run saves the state, if the worker has one
+//
+// A key that closes as idle or evicted becomes Busy again if a run arrives before the worker has got the free run. The
+// loss of the worker can delete a binding in any phase.
+//
+// # A run
+//
+//	Held <------> Ready ------> Started         see [state.KeyStage]
+//
+// A run is Held while its key is closing or its worker restarts. It is also Held behind maxReadyRuns older runs, so no
+// change of a binding has to pin or hold more runs than that.
+//
+// # Settling
+//
+// Transitions only note which keys and workers they have touched. At the end of the command, settleKey compares each of
+// these keys with its runs, its worker and the time, and takes all steps that are due. So no rule depends on the
+// order in which things have happened, and a second call changes nothing.
+//
+// # Invariants
+//
+//   - The Ready and Started runs of a bound key are pinned to its worker, and no other unfinished run of a key has a
+//     pin. The first assignment binds the key and pins its runs in one command.
+//   - A closing key has no Ready run, and its free run starts after its last Started run. So the state is saved before
+//     any task of the key starts on another worker.
+//   - Closing keys count towards the worker's max, so a worker never has more keys than that.
+//   - Each binding, each process of its worker and each era has a higher fence than the one before.
+
+const (
+	// maxReadyRuns limits the runs of one key that wait for a worker, and not for each other.
+	maxReadyRuns = 1000
+	// maxKeysPerStep limits how many keys a change of their worker settles at once. Timers continue with the others.
+	maxKeysPerStep = 128
+	// maxKeyAncestors limits how many ancestors of a run are checked for the same key.
+	maxKeyAncestors = 16
+)
+
+// noteKey makes the end of the command settle a key.
+func (m *Machine) noteKey(id state.KeyID) {
+	if n := len(m.keysToSettle); n == 0 || m.keysToSettle[n-1] != id {
+		m.keysToSettle = append(m.keysToSettle, id)
+	}
+}
+
+// noteWorkerOfKeys makes the end of the command free the keys that are due on a worker, and check its drain.
+func (m *Machine) noteWorkerOfKeys(id state.WorkerID) {
+	if !slices.Contains(m.workersToSettle, id) {
+		m.workersToSettle = append(m.workersToSettle, id)
+	}
+}
+
+// noteChangeOfWorker is called before w is stored. If the change concerns sticky keys, it notes the keys of the worker.
+// It leaves out idle ones, so its cost doesn't grow with their number.
+func (m *Machine) noteChangeOfWorker(w *state.Worker) {
+	s := m.st
+	if !s.HasBindings(w.ID) || keyHostOf(s.MustWorker(w.ID)) == keyHostOf(w) {
+		return
+	}
+	for i, b := range slices.Collect(s.BindingsOn(w.ID, state.BindingBusy)) {
+		if i < maxKeysPerStep {
+			m.noteKey(b.ID)
+		} else {
+			m.settleInNextEntry(b)
+		}
+	}
+	m.noteWorkerOfKeys(w.ID)
+}
+
+// settleInNextEntry sets the timer of a binding so that it fires in the next log entry, which has a later time.
+func (m *Machine) settleInNextEntry(b *state.Binding) {
+	later := *b
+	later.WakeAt = m.st.Now().Add(1)
+	m.st.SetBinding(&later)
+}
+
+// settleKeys settles the keys and workers that the command has noted.
+func (m *Machine) settleKeys() {
+	for len(m.keysToSettle) > 0 {
+		id := m.keysToSettle[0]
+		m.keysToSettle = m.keysToSettle[1:]
+		m.settleKey(id)
+	}
+	workers := m.workersToSettle
+	m.keysToSettle, m.workersToSettle = nil, nil
+	for _, id := range workers {
+		m.freeDueKeys(id)
+		m.endLeaseIfDrained(id)
+	}
+}
+
+// keyHost describes what a worker does with its sticky keys.
+type keyHost struct {
+	// isLost is true if the worker has no lease, or has drained. If isGone is true too, it won't return with its keys.
+	isLost, isGone bool
+	// handsOver is true if the worker drains and frees its keys. restarts is true if it drains and keeps them.
+	handsOver, restarts bool
+}
+
+// keyHostOf describes a worker, which is nil if it was deleted.
+func keyHostOf(w *state.Worker) (h keyHost) {
+	if w == nil {
+		return keyHost{isLost: true, isGone: true}
+	}
+	if w.Mode == state.ModeDraining {
+		h.restarts = w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_KEEP && w.Identity != ""
+		// A worker that has unsubscribed gets no more tasks, so it can't run free runs.
+		h.handsOver = !h.restarts && w.DrainKeys != limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE && !w.HasUnsubscribed()
+	}
+	h.isLost = w.Lease.State == state.LeaseLost || w.Drained
+	h.isGone = h.isLost && (w.IsSuperseded() || h.handsOver || w.Drained && !h.restarts || w.HasUnsubscribed() && w.Identity == "")
+	return h
+}
+
+// settleKey takes all steps that are due for a key.
+func (m *Machine) settleKey(id state.KeyID) {
+	s := m.st
+	stored, isBound := s.Binding(id)
+	if !isBound {
+		m.admitHeldRuns(id, nil)
+		return
+	}
+	b := *stored
+	w, _ := s.Worker(b.Worker)
+	host := keyHostOf(w)
+	if host.isLost || host.handsOver || host.restarts || b.End != 0 {
+		m.noteWorkerOfKeys(b.Worker)
+	}
+	if host.isLost && m.deleteBindingIfLost(&b, w, host) {
+		return
+	}
+	options := w.KeyOptions(id.Space())
+	m.openOrClose(&b, options, host)
+	if b.End != 0 || host.restarts {
+		m.holdReadyRuns(id)
+	} else {
+		m.admitHeldRuns(id, &b)
+	}
+	switch {
+	case b.End == 0:
+		m.updateOpenBinding(&b, w, options)
+	case host.isLost:
+		m.deleteLostBinding(&b)
+		return
+	case !m.continueClosing(&b, options):
+		return
+	}
+	// The steps above may have ended a run that releases the key. Then the key is noted again.
+	current, _ := s.Binding(id)
+	if current.End != stored.End {
+		b.End = current.End
+	}
+	if b != *current {
+		s.SetBinding(&b)
+	}
+}
+
+// openOrClose decides whether a binding, which the caller owns, is open or closing.
+func (m *Machine) openOrClose(b *state.Binding, options definition.KeyOptions, host keyHost) {
+	s := m.st
+	hasRuns := s.KeyHasRuns(b.ID)
+	if hasRuns && (b.End == state.KeyIdle || b.End == state.KeyEvicted) && !host.handsOver && m.withdrawFreeRun(b) {
+		b.End, b.FreeRun = 0, ""
+	}
+	switch {
+	case b.End != 0:
+	case host.handsOver:
+		b.End = state.KeyDrained
+	case options.Age > 0 && s.Now() >= b.Since.Add(options.Age):
+		b.End = state.KeyAged
+	case !hasRuns && b.Phase == state.BindingIdle && s.Now() >= b.IdleSince.Add(b.IdleTime(options)):
+		b.End = state.KeyIdle
+	}
+}
+
+// updateOpenBinding sets the phase and the timer of an open binding, which the caller owns.
+func (m *Machine) updateOpenBinding(b *state.Binding, w *state.Worker, options definition.KeyOptions) {
+	s := m.st
+	if s.KeyHasRuns(b.ID) {
+		b.Phase, b.IdleSince, b.WakeAt = state.BindingBusy, 0, 0
+	} else {
+		if b.Phase != state.BindingIdle {
+			b.Phase, b.IdleSince, b.LastUse = state.BindingIdle, s.Now(), s.Seq()
+		}
+		b.WakeAt = b.IdleSince.Add(b.IdleTime(options))
+	}
+	wakeBy := func(at state.Instant) {
+		if b.WakeAt == 0 || at < b.WakeAt {
+			b.WakeAt = at
+		}
+	}
+	if options.Age > 0 {
+		wakeBy(b.Since.Add(options.Age))
+	}
+	if keyHostOf(w).isLost {
+		wakeBy(w.Lease.Since.Add(b.IdleTime(options)))
+	}
+}
+
+// joinKey sets the stage of a new or replayed run, which the caller owns and must store. It returns the worker to which
+// the caller must then pin the run, or an empty ID.
+func (m *Machine) joinKey(r *state.Run) state.WorkerID {
+	s, id := m.st, r.Sticky.ID
+	m.noteKey(id)
+	mustWait := s.OldestKeyRun(id, state.KeyHeld) != nil || s.CountKeyRuns(id, state.KeyReady) >= maxReadyRuns
+	var worker state.WorkerID
+	if b, isBound := s.Binding(id); isBound {
+		w, _ := s.Worker(b.Worker)
+		host := keyHostOf(w)
+		worker, mustWait = b.Worker, mustWait || b.End != 0 || host.isGone || host.handsOver || host.restarts
+	}
+	stage := state.KeyReady
+	switch {
+	case !mustWait:
+	case hasStartedAncestor(s.View, r):
+		stage = state.KeyStarted
+	default:
+		stage, worker = state.KeyHeld, ""
+	}
+	r.Sticky = keyInStage(r, stage)
+	return worker
+}
+
+// keyInStage returns a copy of the key of a run, with another stage.
+func keyInStage(r *state.Run, stage state.KeyStage) *state.RunKey {
+	key := *r.Sticky
+	key.Stage = stage
+	return &key
+}
+
+// setKeyStage stores a run with another stage, and returns it.
+func (m *Machine) setKeyStage(id state.RunID, stage state.KeyStage) *state.Run {
+	next := *m.st.MustRun(id)
+	next.Sticky = keyInStage(&next, stage)
+	m.st.SetRun(&next)
+	return &next
+}
+
+// hasStartedAncestor reports whether a started run of the same key may wait for the run r. Then r must not wait for it.
+func hasStartedAncestor(s state.View, r *state.Run) bool {
+	id := r.Sticky.ID
+	for range maxKeyAncestors {
+		parent, ok := s.TaskRun(r.ParentTaskRun)
+		if !ok || parent.Status.Final() {
+			return false
+		}
+		if r = s.MustRun(parent.Run); r.Sticky != nil && r.Sticky.ID == id && r.Sticky.Stage == state.KeyStarted {
+			return true
+		}
+	}
+	return false
+}
+
+// isHeldByKey reports whether the task runs of a run must not get a worker because of its key.
+func isHeldByKey(r *state.Run) bool { return r.Sticky != nil && r.Sticky.Stage == state.KeyHeld }
+
+// holdReadyRuns holds the runs of a key that have not started.
+func (m *Machine) holdReadyRuns(id state.KeyID) {
+	for _, r := range slices.Collect(m.st.KeyRuns(id, state.KeyReady)) {
+		if hasStartedAncestor(m.st.View, r) {
+			m.setKeyStage(r.ID, state.KeyStarted)
+		} else {
+			m.holdRun(r.ID)
+		}
+	}
+}
+
+// admitHeldRuns lets the oldest held runs of a key look for a worker. b is the open binding of the key, or nil.
+func (m *Machine) admitHeldRuns(id state.KeyID, b *state.Binding) {
+	s := m.st
+	if s.OldestKeyRun(id, state.KeyHeld) == nil {
+		return
+	}
+	for range maxReadyRuns - s.CountKeyRuns(id, state.KeyReady) {
+		r := s.OldestKeyRun(id, state.KeyHeld)
+		if r == nil {
+			return
+		}
+		m.admitRun(r.ID, b)
+	}
+}
+
+// useKey is called when a task run of the run r is assigned. It binds the key unless it is bound, and gives t, which the
+// caller owns, the fence and the state. It returns true if the caller must pin the other runs of the key.
+func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBound bool) {
+	s, id := m.st, r.Sticky.ID
+	if r.Sticky.Stage != state.KeyStarted {
+		m.setKeyStage(r.ID, state.KeyStarted)
+		m.noteKey(id)
+	}
+	b := state.Binding{ID: id, Worker: w.ID, Phase: state.BindingBusy, Since: s.Now()}
+	stored, isBound := s.Binding(id)
+	if isBound {
+		b = *stored
+	}
+	t.KeyState, t.Fence = state.KeyAway, 0
+	if b.Worker == w.ID {
+		if b.Era != s.Era() || b.Process != w.Process {
+			b.Warm = s.IsWarm(&b)
+			b.Fence, b.Era, b.Process = s.NextFence(), s.Era(), w.Process
+		}
+		if t.KeyState, t.Fence, b.TTL = state.KeyCold, b.Fence, r.Sticky.TTL; b.Warm {
+			t.KeyState = state.KeyWarm
+		}
+		if !isBound || b != *stored {
+			s.SetBinding(&b)
+		}
+	}
+	m.addKeyNews(News{Kind: KeyTaskAssigned, Key: id, Worker: w.ID, KeyState: t.KeyState})
+	return !isBound
+}
+
+// pinReadyRuns pins the runs of a key that has just been bound, the oldest first.
+func (m *Machine) pinReadyRuns(id state.KeyID, worker state.WorkerID) {
+	for _, r := range slices.Collect(m.st.KeyRuns(id, state.KeyReady)) {
+		m.pinRun(newPin(m.st.View, r, worker, state.PinKey))
+	}
+}
+
+// markKeyWarm is called when a task run with a fence has completed.
+func (m *Machine) markKeyWarm(t *state.TaskRun) {
+	s := m.st
+	if b, isBound := s.Binding(s.MustRun(t.Run).Sticky.ID); isBound && b.Fence == t.Fence && !b.Warm {
+		warm := *b
+		warm.Warm = true
+		s.SetBinding(&warm)
+	}
+}
+
+// leaveKey is called when a run that uses or frees a key has ended.
+func (m *Machine) leaveKey(r *state.Run) {
+	if b, isBound := m.st.Binding(r.Sticky.ID); isBound && r.Sticky.Release {
+		m.closeBinding(b, state.KeyReleased)
+	}
+	m.noteKey(r.Sticky.ID)
+}
+
+// deleteBinding deletes the binding of a key that has no Ready or Started runs. Its held runs then start like first runs.
+func (m *Machine) deleteBinding(b *state.Binding, hasFreeFailed bool) {
+	m.st.DeleteBinding(b.ID)
+	m.addKeyNews(News{Kind: KeyFreed, Key: b.ID, Worker: b.Worker, KeyEnd: b.End, FreeFailed: hasFreeFailed})
+	m.addEffect(WorkerChanged, string(b.Worker))
+	m.noteKey(b.ID)
+}
+
+// checkKey returns an objection if the first assignment of a run would bind a key to a worker without room for it.
+func (c candidate) checkKey() objection {
+	if c.run.UsesKey() && !c.view.HasRoomForKey(c.worker, c.run.Sticky.ID.Space()) {
+		return objection{cause.WorkerAtMax, c.run.Sticky.ID.Space()}
+	}
+	return objection{}
+}
+
+// heldByKeyReason returns why the key of a run holds its task runs back.
+func heldByKeyReason(v state.View, id state.KeyID) cause.Reason {
+	if b, isBound := v.Binding(id); isBound {
+		w, known := v.Worker(b.Worker)
+		switch {
+		case known && b.End != 0:
+			return cause.Because(cause.KeyClosing, id.Name(), truncate(w.Name, maxQuotedValue), string(w.ID), b.End.String())
+		case keyHostOf(w).restarts:
+			return cause.Because(cause.KeyWorkerAway, id.Name(), truncate(w.Name, maxQuotedValue), string(w.ID))
+		}
+	}
+	return cause.Because(cause.KeyLineFull, id.Name(), itoa(maxReadyRuns))
+}

@@ -1,0 +1,269 @@
+package fsm
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/ids"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// This file closes bindings, and starts the free runs that save their state. sticky_key.go has the overview.
+
+// releaseStickyKey closes the binding of a key for an operator.
+func (m *Machine) releaseStickyKey(c *limpetv1.ReleaseStickyKey) (Result, *Refusal) {
+	if why := definition.CheckKeySpace(c.GetSpace()); why != nil {
+		return Result{}, refuseWithReason(CodeInvalid, "space", c.GetSpace(), *why)
+	}
+	id := state.NewKeyID(state.TenantID(c.GetTenantId()), c.GetSpace(), c.GetKey())
+	b, isBound := m.st.Binding(id)
+	if !isBound {
+		return Result{}, refuse(CodeNotFound, "key", id.Name(), cause.StickyKeyUnbound)
+	}
+	res := Result{IDs: []string{string(b.Worker)}, Ignored: !m.closeBinding(b, state.KeyReleased)}
+	if !res.Ignored {
+		m.addAuditRecord(&state.Audit{
+			Tenant: id.Tenant(), Actor: c.GetActor(), Action: "key release", Target: id.Name(), From: string(b.Worker), Reason: c.GetReason(),
+		})
+	}
+	return res, nil
+}
+
+// NewEviction returns the command that frees a key, so that the queued task run t can start.
+func NewEviction(t *state.TaskRun, key state.KeyID) Command {
+	return &limpetv1.Command{Kind: &limpetv1.Command_EvictStickyKey{EvictStickyKey: &limpetv1.EvictStickyKey{
+		TaskRunId: string(t.ID), Key: key.Key(),
+	}}}
+}
+
+// evictStickyKey closes an idle key because the key of a queued task run needs its room. It closes the key of the task
+// run itself if [MustMoveKey] is true. The scheduler chooses the key.
+func (m *Machine) evictStickyKey(c *limpetv1.EvictStickyKey) (Result, *Refusal) {
+	s := m.st
+	t, ok := s.TaskRun(state.TaskRunID(c.GetTaskRunId()))
+	if !ok || !t.WantsWorker() || !s.MustRun(t.Run).UsesKey() {
+		return Result{}, refuse(CodeStale, "task_run_id", c.GetTaskRunId(), cause.TaskRunNotQueued)
+	}
+	own := s.MustRun(t.Run).Sticky.ID
+	b, isBound := s.Binding(state.NewKeyID(t.Tenant, own.Space(), c.GetKey()))
+	_, hasWorker := s.Binding(own)
+	switch {
+	case !isBound:
+		return Result{}, refuse(CodeStale, "key", c.GetKey(), cause.StickyKeyUnbound)
+	case b.ID == own && MustMoveKey(s.View, t):
+		m.closeBinding(b, state.KeyMoved)
+	case !hasWorker && b.Phase == state.BindingIdle:
+		m.closeBinding(b, state.KeyEvicted)
+	default:
+		return Result{}, refuse(CodeStale, "key", c.GetKey(), cause.StickyKeyInUse)
+	}
+	return Result{IDs: []string{string(b.Worker)}}, nil
+}
+
+// MustMoveKey reports whether a task run belongs to the next HARD run of a key whose worker can't run it, and no started
+// run keeps the key there.
+func MustMoveKey(v state.View, t *state.TaskRun) bool {
+	r := v.MustRun(t.Run)
+	if r.Sticky == nil || r.Sticky.Stage != state.KeyReady || r.Sticky.Strategy != definition.StrategyHard {
+		return false
+	}
+	b, isBound := v.Binding(r.Sticky.ID)
+	if !isBound || v.OldestKeyRun(b.ID, state.KeyStarted) != nil || v.OldestKeyRun(b.ID, state.KeyReady).ID != r.ID {
+		return false
+	}
+	w, known := v.Worker(b.Worker)
+	return known && !CanRunAll(v, w, t)
+}
+
+// closeBinding starts to close a binding. It returns false if nothing has changed, because the binding was already
+// closing for a reason that no new run can undo.
+func (m *Machine) closeBinding(b *state.Binding, why state.KeyEnd) bool {
+	if b.End != 0 && b.End != state.KeyIdle && b.End != state.KeyEvicted {
+		return false
+	}
+	closing := *b
+	closing.End = why
+	m.st.SetBinding(&closing)
+	m.noteKey(b.ID)
+	return true
+}
+
+// continueClosing sets the phase of a closing binding, which the caller owns. It returns false if it has deleted the
+// binding.
+func (m *Machine) continueClosing(b *state.Binding, options definition.KeyOptions) bool {
+	s := m.st
+	m.noteWorkerOfKeys(b.Worker)
+	b.WakeAt = 0
+	switch {
+	case b.FreeRun != "":
+		free := s.MustRun(b.FreeRun)
+		if free.Status.Final() {
+			// Even after a failure, a part of the state may be gone, so the key can't stay warm.
+			m.deleteBinding(b, free.Status != state.Completed)
+			return false
+		}
+	case s.OldestKeyRun(b.ID, state.KeyStarted) != nil:
+		b.Phase = state.BindingFinishing
+	case options.Free == "":
+		m.deleteBinding(b, false)
+		return false
+	case s.KeyHasRuns(b.ID):
+		b.Phase = state.BindingDueWithRuns
+	default:
+		b.Phase = state.BindingDue
+	}
+	return true
+}
+
+// freeDueKeys frees the keys that wait for nothing but their turn on a worker.
+func (m *Machine) freeDueKeys(id state.WorkerID) {
+	w, _ := m.st.Worker(id)
+	host := keyHostOf(w)
+	for freed := 0; ; freed++ {
+		stored := m.nextDueKey(id, w, host)
+		if stored == nil {
+			return
+		}
+		if freed == maxKeysPerStep {
+			m.settleInNextEntry(stored)
+			return
+		}
+		b := *stored
+		if host.isGone {
+			m.deleteLostBinding(&b)
+			continue
+		}
+		if b.End == 0 {
+			b.End = state.KeyDrained
+		}
+		m.startFreeRun(&b, w)
+	}
+}
+
+// nextDueKey returns the binding that a worker must free next, or nil. Idle keys of a draining worker stay open until it
+// is their turn, so that they stay warm if the drain is called off.
+func (m *Machine) nextDueKey(id state.WorkerID, w *state.Worker, host keyHost) *state.Binding {
+	s := m.st
+	if host.isGone {
+		return s.OldestBinding(id, state.BindingIdle, "")
+	}
+	if host.isLost {
+		return nil
+	}
+	b := s.OldestBinding(id, state.BindingDueWithRuns, "")
+	if b == nil {
+		b = s.OldestBinding(id, state.BindingDue, "")
+	}
+	if b == nil && host.handsOver {
+		b = s.OldestBinding(id, state.BindingIdle, "")
+	}
+	if b == nil || s.CountInPhase(id, state.BindingFreeing, "") >= maxFreeRuns(w) {
+		return nil
+	}
+	return b
+}
+
+// maxFreeRuns returns how many unfinished free runs a worker may have.
+func maxFreeRuns(w *state.Worker) int {
+	if i := slices.IndexFunc(w.Slots, func(x definition.Slots) bool { return x.Type == definition.DefaultSlotType }); i >= 0 {
+		return max(1, int(w.Slots[i].Units))
+	}
+	return 1
+}
+
+// startFreeRun starts the free run of a closing binding, which the caller owns. If the worker has no free workflow that
+// it can run, it deletes the binding.
+func (m *Machine) startFreeRun(b *state.Binding, w *state.Worker) {
+	s := m.st
+	name := w.KeyOptions(b.ID.Space()).Free
+	v, refusal := freeVersion(s.View, w, name)
+	if _, lives := s.LiveTenant(w.Tenant); name == "" || refusal != nil || !lives {
+		m.deleteBinding(b, name != "" && lives)
+		return
+	}
+	// A key that stays warm can close again with the same fence, so the ID also depends on the time.
+	id := ids.DeriveAt(s.Wall(), "free/"+string(b.ID)+"/"+itoa(b.Fence)+"/"+itoa(s.NextRunSeq()))
+	b.Phase, b.FreeRun, b.WakeAt = state.BindingFreeing, state.RunID(id), 0
+	s.SetBinding(b)
+	m.startRun(w.Tenant, &runPlan{
+		version: v, desiredWorker: w, isCleanup: true,
+		stickyKey: &state.RunKey{ID: b.ID, Strategy: definition.StrategyHard, Stage: state.KeyFreeing},
+		spec:      &limpetv1.RunSpec{RunId: id, Input: freeRunInput(b), Priority: cleanupPriority, OnLost: limpetv1.OnLost_ON_LOST_FAIL},
+	})
+}
+
+// CheckFreeWorkflow returns a refusal if a worker can't free its sticky keys with the workflow called name.
+func CheckFreeWorkflow(v state.View, w *state.Worker, name string) *Refusal {
+	_, refusal := freeVersion(v, w, name)
+	return refusal
+}
+
+// freeVersion returns the newest version of a free workflow that a worker can run.
+func freeVersion(s state.View, w *state.Worker, name string) (*state.Version, *Refusal) {
+	flow, ok := s.Workflow(w.Tenant, name)
+	if !ok {
+		return nil, refuse(CodeNotFound, "free", name, cause.TriggerUnknown)
+	}
+	v := versionForWorker(s, flow, w, &state.Run{})
+	if gaps := runObjections(s, w, v, &state.Run{}, 1); len(gaps) > 0 {
+		return nil, refuseWithReason(CodeInvalid, "free", name, cause.Because(cause.FreeWorkflowNotRun).From(gaps[0].reason()))
+	}
+	if flow.KeyRule(v).Expression != "" || batchTaskOf(v) != "" || len(s.Unserved(v)) > 0 {
+		return nil, refuse(CodeInvalid, "free", name, cause.FreeWorkflowUnfit)
+	}
+	return v, nil
+}
+
+// freeRunInput returns the input of a free run as JSON. The fence is a string, as in the metadata of tasks.
+func freeRunInput(b *state.Binding) []byte {
+	return []byte(`{"space":` + jsonString(b.ID.Space()) + `,"key":` + jsonString(b.ID.Key()) +
+		`,"fence":"` + itoa(b.Fence) + `","reason":"` + b.End.String() + `"}`)
+}
+
+// jsonString returns valid UTF-8 as a JSON string. Package json isn't used, because all builds must create the same
+// bytes.
+func jsonString(text string) string {
+	var out strings.Builder
+	out.WriteByte('"')
+	for _, r := range text {
+		if r < ' ' || r == '"' || r == '\\' {
+			fmt.Fprintf(&out, `\u%04x`, r)
+		} else {
+			out.WriteRune(r)
+		}
+	}
+	out.WriteByte('"')
+	return out.String()
+}
+
+// withdrawFreeRun cancels the free run of a binding, unless the worker may have received it. It reports whether the state
+// of the key is untouched.
+func (m *Machine) withdrawFreeRun(b *state.Binding) bool {
+	if b.FreeRun == "" {
+		return true
+	}
+	s := m.st
+	if slices.ContainsFunc(s.MustRun(b.FreeRun).Tasks, func(id state.TaskRunID) bool { return s.MustTaskRun(id).Worker != "" }) {
+		return false
+	}
+	m.cancelFreeRun(b, cause.Because(cause.KeyStillUsed, b.ID.Name()))
+	return true
+}
+
+// cancelFreeRun cancels the free run of a binding, unless it has ended.
+func (m *Machine) cancelFreeRun(b *state.Binding, why cause.Reason) {
+	var tasks []*state.TaskRun
+	for _, id := range m.st.MustRun(b.FreeRun).Tasks {
+		tasks = append(tasks, m.st.MustTaskRun(id))
+	}
+	m.cancelTaskRuns(tasks, false, m.newStoredEndReason(cause.CancelRequested, why))
+}
+
+// waitsForKeys reports whether the drain of a worker must wait for its sticky keys.
+func waitsForKeys(v state.View, w *state.Worker) bool {
+	return v.HasBindings(w.ID) && !keyHostOf(w).restarts
+}

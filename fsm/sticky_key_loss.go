@@ -1,0 +1,116 @@
+package fsm
+
+import (
+	"slices"
+
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// This file decides what happens to a sticky key and its runs when its worker is lost. It takes the place of onlost.go
+// for these runs, because they can't leave the worker one by one. sticky_key.go has the overview.
+
+// noteKeyIfWorkerIsLost is called for a queued task run of the run r, which uses a key.
+func (m *Machine) noteKeyIfWorkerIsLost(r *state.Run) {
+	if p, isPinned := m.st.Pin(r.ID); isPinned {
+		if w, _ := m.st.Worker(p.Worker); keyHostOf(w).isLost {
+			m.noteKey(r.Sticky.ID)
+		}
+	}
+}
+
+// deleteBindingIfLost is called for a binding whose worker w is lost. A worker that returns still has its keys, so the
+// binding stays until a run can't wait for that. It returns true if it has deleted the binding, which the caller owns.
+func (m *Machine) deleteBindingIfLost(b *state.Binding, w *state.Worker, host keyHost) bool {
+	s := m.st
+	if host.isGone || b.End != 0 || s.Now() >= w.Lease.Since.Add(b.IdleTime(w.KeyOptions(b.ID.Space()))) {
+		m.deleteLostBinding(b)
+		return true
+	}
+	stages := []state.KeyStage{state.KeyStarted, state.KeyReady}
+	if host.restarts {
+		stages = stages[:1] // the others are held until the worker is back
+	}
+	var failing []*state.TaskRun
+	for _, stage := range stages {
+		for _, r := range slices.Collect(s.KeyRuns(b.ID, stage)) {
+			queued := taskRunsWhere(s.View, r, func(t *state.TaskRun) bool { return t.Status == state.Queued })
+			switch policy := s.OnLost(r); {
+			case len(queued) == 0:
+			case w.Identity == "", r.Sticky.Strategy == definition.StrategySoft, policy == definition.OnLostRepin, policy == definition.OnLostRestart:
+				m.deleteLostBinding(b)
+				return true
+			case policy == definition.OnLostFail:
+				failing = append(failing, queued...)
+			}
+		}
+	}
+	for _, t := range failing {
+		m.failForLostWorker(t.ID, pinReasons(s.View, t, s.MustPin(t.Run))[0])
+	}
+	return false
+}
+
+// deleteLostBinding deletes a binding, which the caller owns, without a free run.
+func (m *Machine) deleteLostBinding(b *state.Binding) {
+	s := m.st
+	b.End = state.KeyLost
+	m.deleteBinding(b, b.FreeRun != "" && s.MustRun(b.FreeRun).Status != state.Completed)
+	if b.FreeRun != "" {
+		m.cancelFreeRun(b, cause.Because(cause.KeyWorkerLost, b.ID.Name()))
+	}
+	started := slices.Collect(s.KeyRuns(b.ID, state.KeyStarted))
+	for _, r := range slices.Collect(s.KeyRuns(b.ID, state.KeyReady)) {
+		m.dropKeyPin(r.ID)
+	}
+	for _, r := range started {
+		// The end of a run can end its children.
+		if !s.MustRun(r.ID).Status.Final() {
+			m.leaveLostWorker(m.setKeyStage(r.ID, state.KeyReady))
+		}
+	}
+}
+
+// leaveLostWorker applies the on_lost policy to a started run whose key has lost its binding. The run can never return
+// to its worker, so even the policy "wait" lets it follow the key, or fail if that would lose finished work.
+func (m *Machine) leaveLostWorker(r *state.Run) {
+	s := m.st
+	p, v := s.MustPin(r.ID), s.MustVersion(r.Version)
+	// The other task runs wait for these ones, and end with them.
+	front := taskRunsWhere(s.View, r, func(t *state.TaskRun) bool { return !t.Status.Final() && t.Waiting == 0 && t.Index != v.OnFailure })
+	if len(front) == 0 || r.Sticky.Strategy == definition.StrategySoft {
+		m.clearPin(r, p)
+		return
+	}
+	why, policy := pinReasons(s.View, front[0], p)[0], s.OnLost(r)
+	hasWork := slices.ContainsFunc(r.Tasks, m.hasFinishedWork)
+	switch {
+	case policy == definition.OnLostRepin, policy != definition.OnLostFail && !hasWork:
+		m.clearPin(r, p)
+	case policy == definition.OnLostRestart && r.Restarts < maxRestarts:
+		m.restartRun(front[0], p, why)
+	default:
+		// Without the pin, the on-failure task follows the key.
+		m.clearPin(r, p)
+		for _, t := range front {
+			m.failForLostWorker(t.ID, why)
+		}
+	}
+}
+
+// failForLostWorker fails a task run, unless it has ended together with another one.
+func (m *Machine) failForLostWorker(id state.TaskRunID, why cause.Reason) {
+	t := m.st.MustTaskRun(id)
+	m.endTaskRun(t, state.Failed, m.newEndReasonWithDetail(cause.PinLost, why, m.st.Task(t).Name))
+}
+
+// taskRunsWhere returns the task runs of a run for which matches is true.
+func taskRunsWhere(s state.View, r *state.Run, matches func(*state.TaskRun) bool) (out []*state.TaskRun) {
+	for _, id := range r.Tasks {
+		if t := s.MustTaskRun(id); matches(t) {
+			out = append(out, t)
+		}
+	}
+	return out
+}

@@ -1,0 +1,506 @@
+package fsm_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// The wall time of these scenarios begins at 0, so the first fences are 1, 2 and so on.
+const chatWorkflows = `
+	workflow say NONE a:timeout=1h;schedule=1h
+	workflow turn NONE a:runlimit=1;retries=1;backoff=2;timeout=1h
+	workflow pair NONE a b<a
+	workflow forget NONE a:timeout=1h
+`
+
+// playChats plays scenarios after the registration of chatWorkflows.
+func playChats(t *testing.T, all []scenario) {
+	t.Helper()
+	for i := range all {
+		all[i].text = chatWorkflows + all[i].text
+	}
+	playScenarios(t, all)
+}
+
+func TestRunsOfKeyStayOnItsWorker(t *testing.T) {
+	playChats(t, []scenario{
+		{"the key is cold until a task completes", `
+			worker one 2 say
+			trigger r1 say sticky=c/1
+			worker two 2 say
+			trigger r2 say sticky=c/1
+			trigger r3 say sticky=c/1
+			trigger other say sticky=d/1
+			? gets r2.a => one cold 1
+			? gets other.a => two cold 2
+			? why r3.a => PIN_WORKER_FULL...
+			? pin r3 => HARD one (sticky key)...
+			fail r1.a
+			? gets r3.a => one cold 1
+			complete r2.a
+			complete r3.a
+			? key c/1 => one idle
+			trigger r4 say sticky=c/1
+			? gets r4.a => one warm 1`},
+		{"first runs that race get one binding, and keep their order at a limit", `
+			trigger r1 turn sticky=c/1
+			trigger r2 turn sticky=c/1
+			trigger r3 turn sticky=c/1
+			worker one 2 turn
+			worker two 2 turn
+			trigger r4 turn sticky=c/1
+			fail r1.a
+			? why r2.a => CONCURRENCY_LIMIT...
+			sleep 2s
+			complete r1.a
+			? gets r2.a => one warm 1
+			complete r2.a
+			? r3.a => ASSIGNED attempt=0 on one PINNED
+			? r4.a => QUEUED attempt=0`},
+		{"an assignment to another worker is refused", `
+			worker one 1 say
+			trigger r1 say sticky=c/1
+			worker two 1 say
+			trigger r2 say sticky=c/1
+			assign r2.a two
+			? refusal => ...PINNED_ELSEWHERE(one)
+			move r2 two
+			? refusal => ...STICKY_KEY_DECIDES(c/1)
+			release r2
+			? refusal => ...STICKY_KEY_DECIDES(c/1)
+			trigger r3 say sticky=c/1 desired=two
+			? refusal => ...STICKY_KEY_DECIDES(c/1)
+			trigger r3 say sticky=c/1 desired=one
+			? refusal => none`},
+		{"a SOFT task overflows without the key", `
+			set-key say strategy=SOFT
+			worker one 1 say
+			trigger r1 say sticky=c/1
+			worker two 1 say
+			trigger r2 say sticky=c/1
+			? r2.a => QUEUED attempt=0
+			sleep 20s
+			? gets r2.a => two away 0
+			complete r2.a
+			complete r1.a
+			trigger r3 say sticky=c/1
+			? gets r3.a => one warm 1`},
+		{"a child with the key borrows the slot, and one with another key goes elsewhere", `
+			worker one 1 say
+			trigger r say sticky=c/1
+			start r.a
+			worker two 1 say
+			trigger same say sticky=c/1 parent=r.a key=x
+			trigger other say sticky=c/2 parent=r.a key=y
+			? gets same.a => one cold 1
+			? gets other.a => two cold 2`},
+		{"a replay follows the present binding", `
+			worker one 1 say
+			trigger r1 say sticky=c/1
+			complete r1.a
+			replay r1
+			? gets r1.a => one warm 1
+			complete r1.a
+			release-key c/1
+			worker two 1 say
+			trigger r2 say sticky=c/1
+			replay r1
+			? pin r1 => HARD two...
+			complete r2.a
+			? gets r1.a => two warm 2`},
+		{"a paused workflow holds its runs, also through a hand-over", `
+			worker one 1 say
+			trigger r1 say sticky=c/1
+			trigger r2 say sticky=c/1
+			hold say
+			drain one
+			complete r1.a
+			worker two 1 say
+			? why r2.a => WORKFLOW_PAUSED(say)
+			let-go say
+			? gets r2.a => two cold 2`},
+	})
+}
+
+func TestKeyIsFreedBeforeItStartsElsewhere(t *testing.T) {
+	const warm = `
+		worker one 2 say forget keys.c=idle=1m,free=forget
+		trigger r1 say sticky=c/1
+		complete r1.a
+		worker two 2 say forget keys.c=free=forget
+	`
+	playChats(t, []scenario{
+		{"after the idle time", warm + `
+			sleep 1m
+			trigger r2 say sticky=c/1
+			? frees => c/1:1:idle:QUEUED
+			? why r2.a => KEY_CLOSING(c/1, one, one, idle)
+			free c/1
+			? gets r2.a => two cold 60000000
+			replay free
+			? refusal => ...FREE_RUN_NOT_REPEATED(c/1)`},
+		{"but a run keeps it warm if the worker hasn't got the free run", warm + `
+			pause one
+			sleep 1m
+			trigger r2 say sticky=c/1
+			resume one
+			? frees => c/1:1:idle:CANCELLED
+			? gets r2.a => one warm 1`},
+		{"even if the free run fails", warm + `
+			release-key c/1
+			trigger r2 say sticky=c/1
+			free c/1 failed
+			? gets r2.a => two cold 2
+			? audit => ops key release c/1 one-> test
+			release-key c/9
+			? refusal => ...STICKY_KEY_UNKNOWN`},
+		{"at the end of a run that releases it", warm + `
+			pause one
+			trigger r2 say sticky=c/1 release
+			trigger r3 pair sticky=c/1
+			resume one
+			complete r2.a
+			? frees => c/1:1:released:QUEUED
+			? pin r3 => none`},
+		{"in a drain, after started runs and their children", warm + `
+			trigger r2 say sticky=c/1
+			start r2.a
+			drain one
+			trigger r3 say sticky=c/1
+			trigger child say sticky=c/1 parent=r2.a
+			? key c/1 => one finishing drained
+			? why r3.a => KEY_CLOSING...
+			? gets child.a => one warm 1
+			complete child.a
+			? frees =>
+			complete r2.a
+			? frees => c/1:1:drained:QUEUED
+			? worker one => live epoch=1 draining
+			free c/1
+			? worker one => lost epoch=1 draining drained
+			? gets r3.a => two cold 2`},
+		{"in a drain, those with waiting runs first", `
+			worker one 1 say forget keys.c=free=forget
+			trigger r1 say sticky=c/1
+			complete r1.a
+			trigger r2 say sticky=c/2
+			complete r2.a
+			trigger r3 say sticky=c/3
+			complete r3.a
+			drain one
+			trigger r4 say sticky=c/3
+			? frees => c/1:1:drained:QUEUED
+			free c/1
+			? key c/3 => one freeing drained
+			resume one
+			free c/3
+			? key c/2 => one idle`},
+		{"in a drain until idle", warm + `
+			drain-keys one UNTIL_IDLE
+			trigger r2 say sticky=c/1
+			trigger new say sticky=c/2
+			? gets r2.a => one warm 1
+			? gets new.a => two cold 2
+			complete r2.a
+			? worker one => live epoch=1 draining
+			sleep 1m
+			free c/1
+			? worker one => lost epoch=1 draining drained`},
+		{"but not after the deadline of a drain", warm + `
+			drain one 10s
+			trigger r2 say sticky=c/1
+			sleep 10s
+			? frees => c/1:1:drained:CANCELLED
+			? gets r2.a => two cold ...`},
+		{"when it is old, although it is busy", `
+			worker one 1 turn forget keys.c=age=1m,free=forget
+			trigger r1 turn sticky=c/1
+			start r1.a
+			trigger r2 turn sticky=c/1
+			trigger r3 turn sticky=c/1
+			sleep 1m
+			complete r1.a
+			? frees => c/1:1:aged:QUEUED
+			free c/1
+			? gets r2.a => one cold 60000000
+			? r3.a => QUEUED attempt=0`},
+		{"and the timeout of a held run continues", `
+			workflow brief NONE a:schedule=10s
+			worker one 1 say brief
+			trigger r1 say sticky=c/1
+			trigger r2 brief sticky=c/1
+			sleep 5s
+			release-key c/1
+			sleep 5s
+			? error r2.a => SCHEDULE_TIMEOUT(a, 10s)[KEY_CLOSING(c/1, one, one, released)]`},
+		{"whatever its text is", `
+			worker one 1 say forget keys.c=free=forget
+			trigger r1 say sticky=c/"a\/<ü> release
+			complete r1.a
+			? frees => c/"a\/<ü>:1:released:QUEUED`},
+	})
+}
+
+func TestKeyTimers(t *testing.T) {
+	used := func(label string, more ...string) []string {
+		return append(append([]string{"workflow say NONE a:timeout=1h", "worker one 1 say keys.c=" + label}, more...), "trigger r say sticky=c/1", "start r.a", "sleep 5s")
+	}
+	const s = time.Second
+	checkDeadlines(t, []deadlineCase{
+		{"idle by default", arrangeWithCommands(900*s, append(used(""), "complete r.a")...), "key c/1", "one idle", "none"},
+		{"idle from the workflow", arrangeWithCommands(20*s, append(used("", "set-key say ttl=20s"), "complete r.a")...), "key c/1", "one idle", "none"},
+		{"idle from the label", arrangeWithCommands(30*s, append(used("idle=30s", "set-key say ttl=20s"), "complete r.a")...), "key c/1", "one idle", "none"},
+		{"age", arrangeWithCommands(55*s, used("age=1m")...), "key c/1", "one busy", "one finishing aged"},
+	})
+}
+
+func TestWorkerAtMaxEvictsLongestIdleKey(t *testing.T) {
+	const full = `
+		worker one 4 say forget keys.c=max=2,free=forget
+		trigger r1 say sticky=c/1
+		trigger r2 say sticky=c/2
+	`
+	playChats(t, []scenario{
+		{"never a key with runs", full + `
+			trigger r3 say sticky=c/3
+			trigger again say sticky=c/3
+			trigger other say sticky=d/1
+			? why r3.a => NO_ROOM_FOR_KEY(c, 1)
+			? other.a => ASSIGNED...
+			assign r3.a one
+			? refusal => ...NO_ROOM_FOR_KEY/WORKER(c)
+			complete r2.a
+			complete r1.a
+			? frees => c/2:2:evicted:QUEUED
+			? r3.a => QUEUED attempt=0
+			free c/2
+			? gets again.a => one cold 4
+			? key c/1 => one idle`},
+		{"across workers, and at once without a free workflow", `
+			worker one 4 say keys.c=max=1
+			trigger r1 say sticky=c/1
+			worker two 4 say keys.c=max=1
+			trigger r2 say sticky=c/2
+			complete r2.a
+			complete r1.a
+			trigger r3 say sticky=c/3
+			? keys one => 1
+			? keys two => 3`},
+		{"one key for each that waits", full + `
+			complete r1.a
+			complete r2.a
+			trigger r3 say sticky=c/3
+			trigger r4 say sticky=c/4
+			? frees => c/1:1:evicted:QUEUED c/2:2:evicted:QUEUED`},
+		{"not while another worker has room", full + `
+			complete r1.a
+			worker two 1 say
+			trigger r3 say sticky=c/3
+			trigger r4 say sticky=c/4
+			? frees =>
+			? why r4.a => SLOTS_FULL(1)`},
+	})
+}
+
+func TestKeyOfLostWorker(t *testing.T) {
+	given := func(first string) string {
+		return "worker one 2 say pair forget keys.c=idle=1m,free=forget " + first + `
+			trigger r1 say sticky=c/1
+			complete r1.a
+			worker two 2 say pair forget
+		`
+	}
+	anonymous, named := given(""), given("identity=i generation=g incarnation=p1")
+	const halfDone = "trigger r2 pair sticky=c/1 on-lost=%s\ncomplete r2.a\nlose one\n"
+	playChats(t, []scenario{
+		{"stays while it is idle", anonymous + `
+			lose one
+			attach one
+			trigger r2 say sticky=c/1
+			? gets r2.a => one warm 1`},
+		{"moves with its next run", anonymous + `
+			lose one
+			trigger r2 say sticky=c/1 on-lost=fail
+			? gets r2.a => two cold 2
+			? frees =>`},
+		{"takes a run without finished work along", anonymous + `
+			trigger r2 say sticky=c/1
+			start r2.a
+			lose one
+			? gets r2.a => two cold 2`},
+		{"fails a run that would wait for ever", anonymous + fmt.Sprintf(halfDone, "wait") + `
+			? error r2.b => PIN_LOST(b)[PIN_WORKER_LOST(...`},
+		{"repins a run", named + fmt.Sprintf(halfDone, "repin") + `
+			? gets r2.b => two cold 2`},
+		{"restarts a run", named + fmt.Sprintf(halfDone, "restart") + `
+			? gets r2.a => two cold 2`},
+		{"stays with an identity if runs fail", named + fmt.Sprintf(halfDone, "fail") + `
+			? r2 => FAILED
+			? key c/1 => one idle`},
+		{"is warm for a new process, with a new fence", named + fmt.Sprintf(halfDone, "wait") + `
+			worker one 2 say pair identity=i generation=g incarnation=p2
+			? gets r2.b => one warm 2`},
+		{"moves if the state is gone", named + `
+			lose one
+			trigger r2 say sticky=c/1
+			? why r2.a => PIN_WORKER_LOST...
+			register three 2 say identity=i generation=h incarnation=p2
+			? gets r2.a => two cold 2`},
+		{"moves after the idle time", named + `
+			lose one
+			sleep 30s
+			trigger r2 say sticky=c/1
+			sleep 30s
+			? gets r2.a => two cold ...`},
+		{"moves if it was closing", named + `
+			release-key c/1
+			trigger r2 say sticky=c/1
+			lose one
+			? frees => c/1:1:released:CANCELLED
+			? gets r2.a => two cold 2`},
+		{"waits for a restart that keeps the keys", named + `
+			drain-keys one KEEP
+			trigger r2 say sticky=c/1 on-lost=repin
+			? worker one => lost epoch=1 draining drained
+			? why r2.a => KEY_WORKER_AWAY(c/1, one, one)
+			worker one 2 say identity=i generation=g incarnation=p2
+			? gets r2.a => one warm 2`},
+	})
+}
+
+func TestKeyDuringDeploy(t *testing.T) {
+	const deployed = `
+		workflow chat NONE a
+		worker old 2 chat
+		trigger r1 chat sticky=c/1
+		complete r1.a
+		workflow chat NONE a b<a
+		worker new 2 chat:a chat:b
+	`
+	playChats(t, []scenario{
+		{"an old worker serves its keys with its version", deployed + `
+			trigger r2 chat sticky=c/1
+			trigger r3 chat sticky=c/2
+			complete r2.a
+			? r2 => COMPLETED
+			? gets r3.a => new cold 2
+			drain old
+			trigger r4 chat sticky=c/1
+			complete r4.a
+			? gets r4.b => new warm 3`},
+		{"a chosen worker gets its version too", `
+			workflow chat HARD a
+			worker old 2 chat
+			workflow chat HARD a b<a
+			trigger r chat desired=old
+			complete r.a
+			? r => COMPLETED`},
+		{"the key moves when only another worker can run its next run", deployed + `
+			trigger r2 pair sticky=c/1
+			? why r2.a => PIN_AFFINITY_CONFLICT(...)[ACTION_MISSING(pair:a)]
+			worker half 2 pair:a
+			? key c/1 => old busy
+			worker third 2 pair
+			? gets r2.a => third cold 2`},
+		{"a run doesn't start on a worker that can't finish it", `
+			worker half 2 say pair:a
+			trigger r1 say sticky=c/1
+			trigger r2 pair sticky=c/1
+			? why r2.a => PIN_AFFINITY_CONFLICT(...)[ACTION_MISSING(pair:b)]`},
+	})
+}
+
+func TestRestoreMakesKeysCold(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(chatWorkflows + `
+		worker one 1 say
+		trigger r1 say sticky=c/1
+		complete r1.a
+		restore-backup
+		attach one
+		sleep 1s
+		trigger r2 say sticky=c/1
+		? gets r2.a => one cold 1000000
+		complete r2.a
+		trigger r3 say sticky=c/1
+		? gets r3.a => one warm 1000000`)
+}
+
+func TestInvalidKeysAndSettingsAreRefused(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(chatWorkflows + "workflow many NONE a:batch=2/1s\nworkflow a/b NONE a\nmax-keys 1\ntrigger r say sticky=c/" + strings.Repeat("k", 256))
+	for _, c := range [][2]string{
+		{"trigger x say sticky=c/", "MUST_NOT_BE_EMPTY/STICKY_KEY"},
+		{"trigger x say sticky=c/" + strings.Repeat("k", 257), "TOO_LARGE/STICKY_KEY(256, 257)"},
+		{"trigger x say sticky=c/a\x00", "STICKY_KEY_NOT_TEXT"},
+		{"trigger x say sticky=/1", "KEY_SPACE_INVALID"},
+		{"trigger x many sticky=c/1", "STICKY_KEY_OF_BATCH(a)"},
+		{"trigger x say sticky=c/2", "TENANT_LIMIT/STICKY_KEYS(1, 1,"},
+		{"set-key many key=input.x", "STICKY_KEY_OF_BATCH(a)"},
+		{"set-key a/b key=input.x", "KEY_SPACE_INVALID"},
+		{"set-key say ttl=999ms", "KEY_OPTION_OUT_OF_RANGE/TIME"},
+		{"worker w 1 say keys.c=max=0", "KEY_OPTION_OUT_OF_RANGE/MAX"},
+		{"worker w 1 say keys.c=idle=8d", "KEY_OPTION_OUT_OF_RANGE/TIME"},
+		{"worker w 1 say keys.c=age=5", "KEY_OPTION_OUT_OF_RANGE/TIME"},
+		{"worker w 1 say keys.c=max=1,max=2", "KEY_OPTION_UNKNOWN(max=2)"},
+		{"worker w 1 say keys.c=free", "KEY_OPTION_UNKNOWN(free)"},
+		{"worker w 1 say keys.=max=1", "KEY_SPACE_INVALID"},
+	} {
+		if p.playLines(c[0]); !strings.Contains(describeRefusal(p.last.Refusal), c[1]) {
+			t.Errorf("%.40s: the refusal is %.200s, want %s", c[0], describeRefusal(p.last.Refusal), c[1])
+		}
+	}
+	p.playText("set-key say key=input.chat\ntrigger x say\n? refusal => ...VERDICT_OLD\ncancel r\ntrigger x say sticky=c/2\n? refusal => none")
+}
+
+// No command pins or holds more than 1,000 runs of a key, and the others follow in their order.
+func TestLongLineOfOneKey(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(chatWorkflows)
+	p.skipsInvariantChecks = true
+	for i := range 1003 {
+		p.playLines(fmt.Sprintf("trigger r%d say sticky=c/1", i))
+	}
+	p.skipsInvariantChecks = false
+	p.playText(`
+		worker one 1 say
+		? why r1000.a => PIN_WORKER_FULL...
+		? why r1001.a => BEHIND_IN_QUEUE/KEY(c/1, 1000)
+		cancel r5
+		? pin r1001 => HARD one...
+		? pin r1002 => none`)
+}
+
+// A drain or a loss handles only some keys in its own entry, and forgets none.
+func TestManyKeysLeaveInSteps(t *testing.T) {
+	const keys = 300
+	for _, c := range []struct {
+		name, last string
+		isIdle     bool
+	}{{"idle keys in a drain", "drain one", true}, {"busy keys at a loss", "lose one", false}} {
+		t.Run(c.name, func(t *testing.T) {
+			p := &scenarioPlayer{testCluster: newTestCluster(t)}
+			p.playText(chatWorkflows + "worker one 1 say")
+			p.skipsInvariantChecks = true
+			for i := range keys {
+				p.playLines(fmt.Sprintf("trigger r%d say sticky=c/%d", i, i), fmt.Sprintf("complete r%d.a", i))
+			}
+			for i := 0; i < keys && !c.isIdle; i++ {
+				p.playLines(fmt.Sprintf("trigger again%d say sticky=c/%d", i, i))
+			}
+			p.skipsInvariantChecks = false
+			p.playLines(c.last)
+			if left := p.m.Peek().CountBindings(); left == 0 || left == keys {
+				t.Errorf("%d of %d keys are left after the first entry", left, keys)
+			}
+			p.playLines("sleep 1ms")
+			if left := p.m.Peek().CountBindings(); left != 0 || p.worker("one").Lease.State != state.LeaseLost {
+				t.Errorf("%d keys are left, and the lease is %s", left, p.worker("one").Lease.State)
+			}
+		})
+	}
+}

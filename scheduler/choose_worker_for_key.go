@@ -1,0 +1,166 @@
+package scheduler
+
+import (
+	"slices"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// This file chooses the worker for a sticky key without a binding, and the keys that must make room for it. Workers of a
+// profile differ in their keys and in their max, so it examines single workers.
+
+// maxEvictionsAtOnce limits the keys that close at the same time for the task runs of one class.
+const maxEvictionsAtOnce = 256
+
+// chooseWorkerForKey returns the worker for a task run whose key has no binding, or nil. It follows the label score and the
+// load like chooseWorker, but only among workers with room for the key. Among equal scores, it skips workers with far
+// more keys than the others. Always choosing the fewest keys would send all new keys to a new worker.
+func (d *decider) chooseWorkerForKey(run *state.Run, t *state.TaskRun) (*state.Worker, string) {
+	space, among := run.Sticky.ID.Space(), d.candidatesForRun(run, t)
+	if len(among.profiles) == 0 && run.Sticky.Strategy == definition.StrategySoft {
+		among = d.candidatesForTask(t)
+	}
+	fairShare := d.fairShareOfKeys(t, space)
+	var best *state.Worker
+	var bestScore int64
+	bestIsCrowded := false
+	for _, p := range among.profiles {
+		score, ok := labelScore(d.view.Wishes(t), p.Labels)
+		if !ok || best != nil && score < bestScore {
+			continue
+		}
+		w, isCrowded := d.leastLoadedWorkerForKey(p, run, t, fairShare)
+		if w != nil && (best == nil || score > bestScore || bestIsCrowded && !isCrowded || bestIsCrowded == isCrowded && lessLoaded(w, best)) {
+			best, bestScore, bestIsCrowded = w, score, isCrowded
+		}
+	}
+	if bestScore > 0 {
+		return best, ReasonLabels
+	}
+	return best, ReasonLeastLoaded
+}
+
+// fairShareOfKeys returns 1.25 times the mean number of keys of a space on the workers for a task run, rounded up.
+func (d *decider) fairShareOfKeys(t *state.TaskRun, space string) int {
+	workers := 0
+	for p := range d.view.Profiles(t.Tenant, d.view.Task(t).Action) {
+		workers += p.Serving
+		d.spend(1)
+	}
+	workers = max(1, workers)
+	return (5*d.view.CountKeysOf(t.Tenant, space) + 4*workers - 1) / (4 * workers)
+}
+
+// leastLoadedWorkerForKey returns the least loaded worker of a profile that can take a task run and its key now, or nil.
+// isCrowded is true if each such worker has more keys than fairShare.
+func (d *decider) leastLoadedWorkerForKey(p *state.Profile, run *state.Run, t *state.TaskRun, fairShare int) (found *state.Worker, isCrowded bool) {
+	space := run.Sticky.ID.Space()
+	for _, quiet := range []bool{false, true} {
+		for w := range d.view.FreeWorkers(p, quiet) {
+			d.spend(1 + len(w.Labels))
+			if !d.view.HasRoomForKey(w, space) || fsm.RejectReason(d.view, w, t) != "" || !d.suitsRun(w, run, t) {
+				continue
+			}
+			if d.view.CountKeysOn(w.ID, space) <= fairShare {
+				return w, false
+			}
+			if found == nil {
+				found = w
+			}
+		}
+		if found != nil {
+			break
+		}
+	}
+	return found, true
+}
+
+// suitsRun reports whether a worker could take the key of a run if it were idle and had room.
+func (d *decider) suitsRun(w *state.Worker, run *state.Run, t *state.TaskRun) bool {
+	if run.Sticky.Strategy == definition.StrategyHard {
+		return fsm.CanRunAll(d.view, w, t)
+	}
+	return fsm.CanRun(d.view, w, t)
+}
+
+// makeRoomForKey is called when the first task run of a class has found no worker for its key. If all suitable workers
+// are at their max, it evicts the keys that have been idle longest, but no more than keys wait in the class. It returns
+// true if a key is gone at once, because its worker has no free workflow.
+func (d *decider) makeRoomForKey(run *state.Run, t *state.TaskRun) bool {
+	space := run.Sticky.ID.Space()
+	if d.view.CountKeysOf(t.Tenant, space) == 0 {
+		return false
+	}
+	var full []state.WorkerID
+	closing := 0
+	for w := range d.view.WorkersWithAction(t.Tenant, d.view.Task(t).Action) {
+		d.spend(1 + len(w.Labels))
+		if !d.suitsRun(w, run, t) {
+			continue
+		}
+		if d.view.HasRoomForKey(w, space) {
+			return false // the task run only waits for a slot
+		}
+		full = append(full, w.ID)
+		// If the max was lowered, the first keys that close make no room.
+		leaving := w.KeyOptions(space).Max - d.view.CountKeysOn(w.ID, space)
+		for phase := state.BindingDue; phase <= state.BindingFreeing; phase++ {
+			leaving += d.view.CountInPhase(w.ID, phase, space)
+		}
+		closing += max(0, leaving)
+	}
+	if closing >= maxEvictionsAtOnce || !d.hasMoreWaitingKeys(t, closing) {
+		return false
+	}
+	victim := d.longestIdleKey(full, space)
+	if victim == nil || !d.tryCommand(fsm.NewEviction(t, victim.ID)) {
+		return false
+	}
+	d.incomplete = true // more keys may wait, and the free run needs a visit to its worker
+	_, isStillBound := d.view.Binding(victim.ID)
+	return !isStillBound
+}
+
+// hasMoreWaitingKeys reports whether the task runs in the class of t have more than n different keys.
+func (d *decider) hasMoreWaitingKeys(t *state.TaskRun, n int) bool {
+	var keys []state.KeyID
+	looked := 0
+	for waiter := range d.view.Waiters(d.view.ClassOf(t)) {
+		d.spend(1)
+		if id := d.view.MustRun(waiter.Run).Sticky.ID; !slices.Contains(keys, id) {
+			keys = append(keys, id)
+		}
+		if looked++; len(keys) > n || looked == 4*maxEvictionsAtOnce {
+			break
+		}
+	}
+	return len(keys) > n
+}
+
+// longestIdleKey returns the binding of a space that has been idle longest on one of the workers, or nil.
+func (d *decider) longestIdleKey(workers []state.WorkerID, space string) (oldest *state.Binding) {
+	for _, id := range workers {
+		if b := d.view.OldestBinding(id, state.BindingIdle, space); b != nil && (oldest == nil || b.LastUse < oldest.LastUse) {
+			oldest = b
+		}
+	}
+	return oldest
+}
+
+// moveKey frees the key of a task run that its worker can't run, if another worker could. It reports whether it has.
+func (d *decider) moveKey(t *state.TaskRun) bool {
+	if d.view.CountBindings() == 0 || !fsm.MustMoveKey(d.view, t) {
+		return false
+	}
+	for w := range d.view.WorkersWithAction(t.Tenant, d.view.Task(t).Action) {
+		d.spend(1 + len(w.Labels))
+		if fsm.CanRunAll(d.view, w, t) {
+			hasMoved := d.tryCommand(fsm.NewEviction(t, d.view.MustRun(t.Run).Sticky.ID))
+			d.incomplete = d.incomplete || hasMoved
+			return hasMoved
+		}
+	}
+	return false
+}
