@@ -103,6 +103,10 @@ func (m *Machine) findVerdict(v *state.Version, verdicts []*limpetv1.Verdict) *l
 		if ok && old.Workflow == v.Workflow && (v.Idempotency == nil || m.hasCurrentIdempotencyKey(v, x)) {
 			return x
 		}
+		// The last verdict can have the sticky key from the metadata, for workflows that the node didn't know.
+		if x.GetVersionId() == "" && x.GetStickyKey() != nil && v.Idempotency == nil {
+			return x
+		}
 	}
 	return nil
 }

@@ -40,6 +40,16 @@ func (ev *Evaluator) addStickyKey(b *evaluation, v state.View, w *state.Workflow
 	return out
 }
 
+// verdictForUnknownWorkflow returns a verdict without a version that contains the sticky key from the metadata, or nil if
+// there is none. A node whose state is behind may not know a workflow yet, and its run must not start without this key.
+func verdictForUnknownWorkflow(metadata []byte) *limpetv1.Verdict {
+	asked, err := keymeta.Read("metadata", metadata)
+	if err != nil || asked.Key == "" {
+		return nil
+	}
+	return &limpetv1.Verdict{StickyKey: &limpetv1.StickyKeyVerdict{Space: asked.Space, Key: asked.Key, Release: asked.Release}}
+}
+
 // evaluateStickyKey evaluates the expression for the sticky key of a run. The state machine checks the key, unless it is
 // unfit for the log.
 func (ev *Evaluator) evaluateStickyKey(b *evaluation, text string, run *expression.Event) *limpetv1.StickyKeyVerdict {

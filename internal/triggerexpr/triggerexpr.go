@@ -124,6 +124,8 @@ func (ev *Evaluator) evaluateRuns(
 			}
 			spec.Verdict = ev.addStickyKey(b, v, w, spec.GetVerdict(), spec.GetRunId(), spec.GetInput(), spec.GetMetadata())
 			ev.evaluateLimitKeys(b, v, w, spec)
+		} else {
+			spec.Verdict = verdictForUnknownWorkflow(spec.GetMetadata())
 		}
 	}
 	return b.err
@@ -186,6 +188,9 @@ func (ev *Evaluator) evaluateEvents(ctx context.Context, v state.View, c *limpet
 			}
 			return b.err == nil
 		})
+		if out := verdictForUnknownWorkflow(e.GetMetadata()); out != nil {
+			e.Verdicts = append(e.Verdicts, out)
+		}
 		if b.err != nil {
 			break
 		}
