@@ -4,9 +4,9 @@
 """
 
 import sys
-import time
+import uuid
 
-from hatchet_sdk import Context, EmptyModel, Hatchet, StickyStrategy
+from hatchet_sdk import ConcurrencyExpression, ConcurrencyLimitStrategy, Context, Hatchet
 from pydantic import BaseModel
 
 
@@ -15,51 +15,56 @@ class Visit(BaseModel):
     page: str
 
 
+class FreedKey(BaseModel):
+    key: str
+
+
 class Browser:
     """A fake browser that is logged in."""
 
-    def __init__(self) -> None:
+    def __init__(self, fence: str) -> None:
+        self.fence = fence
         self.pages = ["/login"]
-        self.used = time.time()
 
 
 hatchet = Hatchet()
 browsers: dict[str, Browser] = {}  # in the memory of this worker, by session
 
+BY_SESSION = ConcurrencyExpression(
+    name="limpet.key.browser",  # the space of the keys is "browser"
+    is_tenant_scoped=True,
+    expression="input.session",  # the key
+    max_runs=1,
+    limit_strategy=ConcurrencyLimitStrategy.GROUP_ROUND_ROBIN,
+)
 
-@hatchet.task(name="login")
-def login(input: EmptyModel, ctx: Context) -> dict[str, str]:
-    for session, browser in list(browsers.items()):
-        if browser.used < time.time() - 3600:
-            del browsers[session]  # nobody has logged out
-    browsers[ctx.workflow_run_id] = Browser()
-    return {"session": ctx.workflow_run_id, "worker": ctx.worker_id}
 
-
-@hatchet.task(name="visit", sticky=StickyStrategy.HARD, input_validator=Visit)
+@hatchet.task(name="visit", concurrency=BY_SESSION, input_validator=Visit)
 def visit(input: Visit, ctx: Context) -> dict[str, list[str]]:
-    browser = browsers[input.session]
+    fence = ctx.additional_metadata["limpet.pin.fence"]
+    browser = browsers.get(input.session)
+    if browser is None or browser.fence != fence:  # missing or stale
+        browser = browsers[input.session] = Browser(fence)
     browser.pages.append(input.page)
-    browser.used = time.time()
-    if input.page == "/logout":
-        del browsers[input.session]
     return {"pages": browser.pages}
 
 
+@hatchet.task(name="browser-free", input_validator=FreedKey)
+def free(input: FreedKey, ctx: Context) -> dict[str, int]:
+    browsers.pop(input.key, None)
+    return {"browsers": len(browsers)}
+
+
 def main() -> None:
-    opened = login.run()
+    session = str(uuid.uuid4())
     for page in ["/orders", "/orders/17", "/logout"]:
-        result = visit.run(
-            Visit(session=opened["session"], page=page),
-            sticky=True,  # without this, the SDK ignores desired_worker_id
-            desired_worker_id=opened["worker"],
-            additional_metadata={"limpet.on_lost": "fail"},
-        )
-        print(*result["pages"])
+        metadata = {"limpet.release": "true"} if page == "/logout" else {}
+        print(*visit.run(Visit(session=session, page=page), additional_metadata=metadata)["pages"])
 
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["worker"]:
-        hatchet.worker(sys.argv[2], workflows=[login, visit]).start()
+        labels: dict[str, str | int] = {"limpet.key.browser": "max=20 idle=1h free=browser-free"}
+        hatchet.worker(sys.argv[2], workflows=[visit, free], labels=labels).start()
     else:
         main()

@@ -9,7 +9,7 @@ import (
 
 // runExampleScript is a shell script that starts two workers of an example and then its client. If the example is "agent", it
 // kills the worker that executes the agent's run. The client approves the refund, and waits for its result. If the
-// example is "model", it waits until the worker has freed the model.
+// example is "model" or "browser", it waits until the worker has freed its state.
 const runExampleScript = `
 export PATH=$PWD/bin:$PATH
 set -a; . ./.limpet-dev/env; set +a
@@ -42,6 +42,7 @@ if [ "$program" = agent ]; then
 fi
 wait $client || { cat $out/output; exit 1; }
 [ "$program" != model ] || wait_for "COMPLETED.*$language-" limpet run list --workflow free
+[ "$program" != browser ] || wait_for "COMPLETED.*$language-" limpet run list --workflow browser-free
 `
 
 // TestExamples runs the programs in examples. The last line of each output that a page shows must be part of the real
@@ -54,6 +55,7 @@ func TestExamples(t *testing.T) {
 	languages := []struct{ name, dir, command, sdk string }{
 		{"python", "examples/python", repository + "/.cache/venv/bin/python $program.py", ".cache/venv/bin/python"},
 		{"typescript", "examples/typescript", "node --import tsx src/$program.ts", "examples/typescript/node_modules/tsx"},
+		{"go", "examples/go-client", "go run ./$program", "client"},
 	}
 	for _, l := range languages {
 		if _, err := os.Stat(filepath.Join(root, l.sdk)); err != nil {
@@ -65,6 +67,9 @@ func TestExamples(t *testing.T) {
 	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
 	for _, e := range examples {
 		for _, l := range languages {
+			if l.name == "go" && e.excerpts["go"] == "" {
+				continue // the page has no program in Go
+			}
 			t.Run(e.program+"/"+l.name, func(t *testing.T) {
 				c.run(t, c.dir, "program="+e.program+" language="+l.name+" dir="+filepath.Join(repository, l.dir)+"\ncommand=\""+l.command+"\""+runExampleScript)
 				var got []byte

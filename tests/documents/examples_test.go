@@ -8,16 +8,22 @@ import (
 )
 
 // examples lists the pages that teach how to write workflows. Each page shows a program in examples/python and the same
-// program in examples/typescript, with its output.
-var examples = []struct{ page, program string }{
-	{"docs/workflow.md", "order"},
-	{"docs/worker-state.md", "browser"},
-	{"docs/free-state.md", "model"},
-	{"docs/ai-agent.md", "agent"},
+// program in examples/typescript, with its output. A page with excerpts shows only the Python program in full, and then
+// parts of the listed files.
+var examples = []struct {
+	page, program string
+	excerpts      map[string]string // files by language
+}{
+	{"docs/workflow.md", "order", nil},
+	{"docs/worker-state.md", "browser", map[string]string{
+		"python": "examples/python/chat.py", "typescript": "examples/typescript/src/browser.ts", "go": "examples/go-client/browser/main.go",
+	}},
+	{"docs/free-state.md", "model", nil},
+	{"docs/ai-agent.md", "agent", nil},
 }
 
 // programBlock matches the blocks of a document that contain a program or its output.
-var programBlock = regexp.MustCompile("(?ms)^```(python|typescript|text)\n(.*?)^```")
+var programBlock = regexp.MustCompile("(?ms)^```(python|typescript|go|text)\n(.*?)^```")
 
 // programBlocks returns the blocks of a document that have the given language.
 func programBlocks(document, language string) (out []string) {
@@ -35,9 +41,29 @@ func TestPagesShowTheExamples(t *testing.T) {
 		t.Errorf("docs/quickstart.md has another program than examples/python/translate.py: copy the file into the page\n%s", strings.Join(got, "\n"))
 	}
 	for _, e := range examples {
+		if e.excerpts != nil {
+			checkExcerpts(t, e.page, "examples/python/"+e.program+".py", e.excerpts)
+			continue
+		}
 		for language, file := range map[string]string{"python": "examples/python/" + e.program + ".py", "typescript": "examples/typescript/src/" + e.program + ".ts"} {
 			if got := programBlocks(readPage(t, e.page), language); !slices.Equal(got, []string{readPage(t, file)}) {
 				t.Errorf("%s has another %s program than %s: copy the file into the page\n%s", e.page, language, file, strings.Join(got, "\n"))
+			}
+		}
+	}
+}
+
+// checkExcerpts checks that a page shows the whole Python program, and that its other code is from the files.
+func checkExcerpts(t *testing.T, page, program string, files map[string]string) {
+	t.Helper()
+	text, whole := readPage(t, page), readPage(t, program)
+	if !slices.Contains(programBlocks(text, "python"), whole) {
+		t.Errorf("%s doesn't show %s: copy the file into the page", page, program)
+	}
+	for language, file := range files {
+		for _, block := range programBlocks(text, language) {
+			if block != whole && !strings.Contains(readPage(t, file), block) {
+				t.Errorf("%s has code that is not in %s:\n%s", page, file, block)
 			}
 		}
 	}

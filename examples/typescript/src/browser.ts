@@ -1,53 +1,54 @@
 // Browsers that stay logged in between runs.
 // "browser.ts worker NAME" starts a worker, and "browser.ts" uses a browser in several runs.
-import { HatchetClient, StickyStrategy, type RunOpts } from '@hatchet-dev/typescript-sdk';
+import { randomUUID } from 'node:crypto';
+import { ConcurrencyLimitStrategy, HatchetClient } from '@hatchet-dev/typescript-sdk';
 
 type Visit = { session: string; page: string };
 
 /** A fake browser that is logged in. */
-class Browser {
-  pages = ['/login'];
-  used = Date.now();
-}
+type Browser = { fence: string; pages: string[] };
 
 const hatchet = HatchetClient.init();
 const browsers = new Map<string, Browser>(); // in the memory of this worker, by session
 
-const login = hatchet.task({
-  name: 'login',
-  fn: async (_: {}, ctx) => {
-    for (const [session, browser] of browsers) {
-      if (browser.used < Date.now() - 3600_000) browsers.delete(session); // nobody has logged out
-    }
-    browsers.set(ctx.workflowRunId(), new Browser());
-    return { session: ctx.workflowRunId(), worker: ctx.worker.id() ?? '' };
-  },
-});
-
 const visit = hatchet.task({
   name: 'visit',
-  sticky: StickyStrategy.HARD,
-  fn: async ({ session, page }: Visit) => {
-    const browser = browsers.get(session);
-    if (!browser) throw new Error(`this worker has no session ${session}`);
+  concurrency: {
+    name: 'limpet.key.browser',
+    isTenantScoped: true,
+    expression: 'input.session',
+    maxRuns: 1,
+    limitStrategy: ConcurrencyLimitStrategy.GROUP_ROUND_ROBIN,
+  },
+  fn: async ({ session, page }: Visit, ctx) => {
+    const fence = ctx.additionalMetadata()['limpet.pin.fence'] ?? '';
+    let browser = browsers.get(session);
+    if (!browser || browser.fence !== fence) {
+      browser = { fence, pages: ['/login'] };
+      browsers.set(session, browser);
+    }
     browser.pages.push(page);
-    browser.used = Date.now();
-    if (page === '/logout') browsers.delete(session);
     return { pages: browser.pages };
   },
 });
 
+const free = hatchet.task({
+  name: 'browser-free',
+  fn: async ({ key }: { key: string }) => {
+    browsers.delete(key);
+    return { browsers: browsers.size };
+  },
+});
+
 if (process.argv[2] === 'worker') {
-  const worker = await hatchet.worker(process.argv[3] ?? 'browser', { workflows: [login, visit] });
+  const labels = { 'limpet.key.browser': 'max=20 idle=1h free=browser-free' };
+  const worker = await hatchet.worker(process.argv[3] ?? 'browser', { workflows: [visit, free], labels });
   await worker.start();
 } else {
-  const { session, worker } = await login.run({});
+  const session = randomUUID();
   for (const page of ['/orders', '/orders/17', '/logout']) {
-    const { pages } = await visit.run(
-      { session, page },
-      // The type RunOpts lacks desiredWorkerId, but the SDK sends it.
-      { desiredWorkerId: worker, additionalMetadata: { 'limpet.on_lost': 'fail' } } as RunOpts,
-    );
+    const additionalMetadata: Record<string, string> = page === '/logout' ? { 'limpet.release': 'true' } : {};
+    const { pages } = await visit.run({ session, page }, { additionalMetadata });
     console.log(...pages);
   }
   process.exit();

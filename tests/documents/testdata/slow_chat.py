@@ -1,0 +1,32 @@
+"""A worker of examples/python/chat.py that pauses before it saves a second line.
+
+It creates the file "paused", waits for the file "continue", saves, and then creates the file "saved" or "rejected".
+"""
+
+import time
+from pathlib import Path
+
+import chat
+from hatchet_sdk import NonRetryableException
+
+save = chat.save
+
+
+def save_after_pause(key: str, state: chat.Chat) -> None:
+    if len(state.lines) != 2:
+        save(key, state)
+        return
+    Path("paused").touch()
+    while not Path("continue").exists():
+        time.sleep(0.02)
+    try:
+        save(key, state)
+    except NonRetryableException:
+        Path("rejected").touch()
+        raise
+    Path("saved").touch()
+
+
+if __name__ == "__main__":
+    chat.save = save_after_pause
+    chat.start_worker("old")
