@@ -296,6 +296,17 @@ func stateFeatures() []stateFeature {
 	once.RequestId = []byte("once")
 	return []stateFeature{
 		{
+			"sticky keys",
+			script(chatWorkflows + `worker one 3 say forget keys.c=max=3,idle=1m,age=1h,free=forget
+				trigger idle say sticky=c/1
+				complete idle.a
+				trigger busy say sticky=c/2
+				trigger last say sticky=c/3 release
+				complete last.a
+				trigger held say sticky=c/3`),
+			script("trigger more say sticky=c/2"),
+		},
+		{
 			"a loop of messages",
 			script(durableFlow + threeMessages + "wait r.a earlier/m/s\nwait r.a earlier/m/s/input.n>3\nevict r.a"),
 			script(`push m scope=s {"n":4}`),

@@ -45,6 +45,9 @@ func unusedKey(key reflect.Type) reflect.Value {
 			for _, f := range v.Fields() {
 				fill(f)
 			}
+		case reflect.Pointer:
+			v.Set(reflect.New(v.Type().Elem()))
+			fill(v.Elem())
 		case reflect.String:
 			v.SetString("zz")
 		case reflect.Int64:
@@ -212,7 +215,7 @@ func damages() []damage {
 		{"missing usage of a tenant", "#tenants that have something", func(v state.View) {
 			*fsm.TableOf[table.Map[state.TenantID, state.Usage]](v, "usage") = table.New[state.TenantID, state.Usage]()
 		}},
-		{"wrong usage of a tenant", "and counts {Runs:7 Tasks:0 Live:0 Bytes:0 Workers:0 WorkerBytes:0 DefinitionBytes:0 Tokens:0 Revocations:0 Endless:0 Schedules:0 ScheduleBytes:0 Fired:0 Keys:0 KeyBytes:0 Filters:0 FilterBytes:0 Rates:0 Events:0 EventBytes:0}", func(v state.View) {
+		{"wrong usage of a tenant", "and counts {Runs:7 Tasks:0 Live:0 Bytes:0 Workers:0 WorkerBytes:0 DefinitionBytes:0 Tokens:0 Revocations:0 Endless:0 Schedules:0 ScheduleBytes:0 Fired:0 Keys:0 KeyBytes:0 Filters:0 FilterBytes:0 Rates:0 Events:0 EventBytes:0 StickyKeys:0}", func(v state.View) {
 			fsm.TableOf[table.Map[state.TenantID, state.Usage]](v, "usage").Set(testTenant, state.Usage{Runs: 7})
 		}},
 		{"a deletion that does not go on", "which was deleted, is not in", func(v state.View) {
@@ -290,6 +293,8 @@ func damages() []damage {
 		{"revocationsOfTenants", "revocations that lapse"},
 		{"workersOfTenants", "workers of tenants"},
 		{"pausedTasks", "paused task runs"},
+		{"bindingsOfWorkers", "bindings of workers"},
+		{"runsOfKeys", "runs with keys"},
 		{"stepEvents", "events of steps"},
 		{"unscopedEvents", "events without a scope"},
 		{"eventsOfGroups", "events in groups"},

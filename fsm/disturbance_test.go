@@ -28,6 +28,7 @@ func featuresInUse() []featureInUse {
 		two     = "\nworkers\ntrigger r w\ntrigger s w"
 		three   = two + "\ntrigger t w"
 		cleanup = "\nworkflow free HARD f\ncleanup w free"
+		keyed   = "\nworkflow forget NONE f\nworkers\ntrigger r w sticky=c/1\ntrigger s w sticky=c/1\ntrigger t w sticky=c/2"
 	)
 	return []featureInUse{
 		{"tasks without a pin", "workflow w NONE a b<a c<a" + three, 0},
@@ -62,6 +63,10 @@ func featuresInUse() []featureInUse {
 		{"conditions", "workflow w HARD a b<a:wait=event/go c<a:wait=sleep/3s d<a:skip=parent/a/true" + two + "\ncomplete r.a", 3 * time.Second},
 		{"cleanup runs", "workflow w HARD a b<a:wait=event/go" + cleanup + three + "\ncomplete r.a", 0},
 		{"cleanup runs after a restart", "workflow w HARD a:runlimit=2 b<a\non-lost w restart" + cleanup + three + "\ncomplete r.a", 0},
+		{"sticky keys at a limit", "workflow w NONE a:runlimit=1 b<a f:onfailure" + keyed + "\ncomplete r.a", 0},
+		{"SOFT sticky keys", "workflow w SOFT a b<a c<a d<a" + keyed + "\ncomplete r.a", 0},
+		{"a closing key with cleanup runs", "workflow w HARD a:limit=1 b<a\non-lost w restart" + cleanup + keyed + "\ncomplete r.a\nrelease-key c/1", 0},
+		{"an evicted task with a key", "workflow w NONE a:durable\non-lost w repin" + keyed + "\nwait r.a event/go\nevict r.a", 0},
 		{"a paused workflow", "workflow w HARD a b<a:limit=1" + three + "\nhold w\ncomplete r.a", 0},
 	}
 }
@@ -129,7 +134,7 @@ func startFeature(t *testing.T, f featureInUse) *scenarioPlayer {
 			continue
 		}
 		for _, w := range disturbedWorkers {
-			p.playText(fmt.Sprintf("worker %s 2 %s identity=%[1]s incarnation=first", w, p.allWorkflows()))
+			p.playText(fmt.Sprintf("worker %s 2 %s identity=%[1]s incarnation=first keys.c=max=1,free=forget", w, p.allWorkflows()))
 		}
 		p.playLines("pause two", "pause three")
 	}

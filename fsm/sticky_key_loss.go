@@ -11,7 +11,7 @@ import (
 // This file decides what happens to a sticky key and its runs when its worker is lost. It takes the place of onlost.go
 // for these runs, because they can't leave the worker one by one. sticky_key.go has the overview.
 
-// noteKeyIfWorkerIsLost is called for a queued task run of the run r, which uses a key.
+// noteKeyIfWorkerIsLost is called when a run that uses a key has got a pin or a queued task run.
 func (m *Machine) noteKeyIfWorkerIsLost(r *state.Run) {
 	if p, isPinned := m.st.Pin(r.ID); isPinned {
 		if w, _ := m.st.Worker(p.Worker); keyHostOf(w).isLost {

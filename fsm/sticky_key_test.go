@@ -61,6 +61,12 @@ func TestRunsOfKeyStayOnItsWorker(t *testing.T) {
 			complete r2.a
 			? r3.a => ASSIGNED attempt=0 on one PINNED
 			? r4.a => QUEUED attempt=0`},
+		{"runs with both strategies start together", `
+			workflow soft SOFT a
+			trigger r1 say sticky=c/1
+			trigger r2 soft sticky=c/1
+			worker one 2 say soft
+			? gets r2.a => one cold 1`},
 		{"an assignment to another worker is refused", `
 			worker one 1 say
 			trigger r1 say sticky=c/1
@@ -362,6 +368,12 @@ func TestKeyOfLostWorker(t *testing.T) {
 			lose one
 			? frees => c/1:1:released:CANCELLED
 			? gets r2.a => two cold 2`},
+		{"moves with a paused run if the restart is called off", named + `
+			drain-keys one KEEP
+			hold say
+			trigger r2 say sticky=c/1 on-lost=repin
+			resume one
+			? key c/1 => none`},
 		{"waits for a restart that keeps the keys", named + `
 			drain-keys one KEEP
 			trigger r2 say sticky=c/1 on-lost=repin

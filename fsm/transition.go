@@ -191,6 +191,7 @@ func (m *Machine) admitRun(id state.RunID, b *state.Binding) {
 	r := m.setKeyStage(id, state.KeyReady)
 	if b != nil {
 		m.pinRun(newPin(s.View, r, b.Worker, state.PinKey))
+		m.noteKeyIfWorkerIsLost(r)
 	}
 	for _, task := range r.Tasks {
 		// Read each task run just before its turn, because a limit can cancel it together with an earlier one.

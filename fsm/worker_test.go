@@ -145,7 +145,8 @@ func TestWorkerSurvivesRestore(t *testing.T) {
 		WorkerId: p.id("two"), Session: "steps", Steps: true,
 	}}})
 	requireAllFieldsSet(t, p.worker("two").Steps)
-	requireAllFieldsSet(t, *p.worker("one"), *p.worker("two"), *p.worker("three"))
+	p.playLines("register seven 1 w identity=j incarnation=1", "worker seven 1 w identity=j incarnation=2", "drain-keys seven KEEP")
+	requireAllFieldsSet(t, *p.worker("one"), *p.worker("two"), *p.worker("three"), *p.worker("seven"))
 	worded := &scenarioPlayer{testCluster: newTestClusterAt(t, state.FirstLevel)} // a cluster at the first level, because only there a lease contains a sentence
 	worded.advance(1e9)
 	worded.playLines("worker one 1 w")

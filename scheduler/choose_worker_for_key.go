@@ -95,7 +95,7 @@ func (d *decider) makeRoomForKey(run *state.Run, t *state.TaskRun) bool {
 	}
 	var full []state.WorkerID
 	closing := 0
-	for w := range d.view.WorkersWithAction(t.Tenant, d.view.Task(t).Action) {
+	for w := range d.view.ServingWorkers(t.Tenant) {
 		d.spend(1 + len(w.Labels))
 		if !d.suitsRun(w, run, t) {
 			continue
@@ -154,7 +154,7 @@ func (d *decider) moveKey(t *state.TaskRun) bool {
 	if d.view.CountBindings() == 0 || !fsm.MustMoveKey(d.view, t) {
 		return false
 	}
-	for w := range d.view.WorkersWithAction(t.Tenant, d.view.Task(t).Action) {
+	for w := range d.view.ServingWorkers(t.Tenant) {
 		d.spend(1 + len(w.Labels))
 		if fsm.CanRunAll(d.view, w, t) {
 			hasMoved := d.tryCommand(fsm.NewEviction(t, d.view.MustRun(t.Run).Sticky.ID))

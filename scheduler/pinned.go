@@ -162,6 +162,9 @@ func (d *decider) assignSiblings(t *state.TaskRun) {
 		if d.view.CountParked(p.Worker) > state.LongQueue && !d.isFull(p.Worker) {
 			d.incomplete = true // they may be behind the front of the queue, where only a visit finds them
 		}
+		if d.view.CountParked(p.Worker) > 0 && d.view.MustRun(t.Run).UsesKey() {
+			d.incomplete = true // a new binding also pins the runs of the key that have the other strategy
+		}
 	}
 }
 

@@ -73,7 +73,7 @@ func TestEndNumbers(t *testing.T) {
 }
 
 func TestStartNumbers(t *testing.T) {
-	for i, want := range []string{0: "NONE", Started: "STARTED", Unserved: "UNSERVED", Filtered: "FILTERED", Withheld: "WITHHELD", KeyTaken: "KEY_TAKEN", NoKey: "NO_KEY", NoScope: "NO_SCOPE", OtherScope: "OTHER_SCOPE", NoMatch: "NO_MATCH", FilterBroken: "FILTER_BROKEN", Dropped: "DROPPED", 12: "UNKNOWN"} {
+	for i, want := range []string{0: "NONE", Started: "STARTED", Unserved: "UNSERVED", Filtered: "FILTERED", Withheld: "WITHHELD", KeyTaken: "KEY_TAKEN", NoKey: "NO_KEY", NoScope: "NO_SCOPE", OtherScope: "OTHER_SCOPE", NoMatch: "NO_MATCH", FilterBroken: "FILTER_BROKEN", Dropped: "DROPPED", NoStickyKey: "NO_STICKY_KEY", 13: "UNKNOWN"} {
 		if got := Start(i).String(); got != want {
 			t.Errorf("Start(%d) is %s, want %s", i, got, want)
 		}

@@ -82,6 +82,6 @@ func Hash(s string) uint32 {
 // version 7, which begins with the time. wall is in Unix nanoseconds.
 func DeriveAt(wall int64, what string) string {
 	sum := sha256.Sum256([]byte(what))
-	text := fmt.Sprintf("%012x7%03x8%x", uint64(wall/1e6)&(1<<48-1), uint16(sum[0])<<4|uint16(sum[1]>>4), sum[2:10])
+	text := fmt.Sprintf("%012x7%03x8%x", uint64(wall/1_000_000)&(1<<48-1), uint16(sum[0])<<4|uint16(sum[1]>>4), sum[2:10])
 	return text[:8] + "-" + text[8:12] + "-" + text[12:16] + "-" + text[16:20] + "-" + text[20:32]
 }

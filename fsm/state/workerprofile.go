@@ -109,18 +109,18 @@ func (s *State) leaveProfile(w *Worker) {
 	s.markUnservedClasses(p)
 }
 
-// WorkersWithAction iterates over the connected and active workers of a tenant that have an action, even if they have no
-// free slot. It looks at all workers of the tenant. The state must not change during the iteration.
-func (v View) WorkersWithAction(t TenantID, action string) iter.Seq[*Worker] {
-	return func(yield func(*Worker) bool) { v.eachWorkerWithAction(t, action, yield) }
+// ServingWorkers iterates over the connected and active workers of a tenant, even if they have no free slot. The state
+// must not change during the iteration.
+func (v View) ServingWorkers(t TenantID) iter.Seq[*Worker] {
+	return func(yield func(*Worker) bool) { v.eachServingWorker(t, yield) }
 }
 
-func (v View) eachWorkerWithAction(t TenantID, action string, yield func(*Worker) bool) {
+func (v View) eachServingWorker(t TenantID, yield func(*Worker) bool) {
 	tablesOf(v).workersOfTenants.Ascend(tenantWorkerKey{tenant: t}, func(k tenantWorkerKey) bool {
 		if k.tenant != t {
 			return false
 		}
 		w := v.MustWorker(k.worker)
-		return !w.isServing() || !w.HasAction(action) || yield(w)
+		return !w.isServing() || yield(w)
 	})
 }

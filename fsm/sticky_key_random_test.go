@@ -1,0 +1,152 @@
+package fsm_test
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+var keySeeds = flag.Uint64("key-seeds", 30, "the number of random scenarios with sticky keys")
+
+// keyJudge follows what the workers receive, and checks the promises of sticky keys without reading any binding.
+type keyJudge struct {
+	*scenarioPlayer
+	seen map[string]bool // attempts that it has judged
+	// homes contains the process with the highest fence of each key. freed contains the fences whose free run a worker has
+	// received, and completed those under which a task has completed on a worker.
+	homes     map[state.KeyID]keyHome
+	freed     map[int64]bool
+	completed map[int64]bool
+}
+
+type keyHome struct {
+	worker      state.WorkerID
+	incarnation string
+	fence       int64
+	isWarm      bool
+}
+
+func (j *keyJudge) judgeAssignments() {
+	v := j.m.Peek()
+	for w := range v.Workers() {
+		if n := v.CountKeysOn(w.ID, "c"); n > 2 {
+			j.t.Fatalf("worker %s has %d keys", w.Name, n)
+		}
+		for t := range v.Assignments(w.ID) {
+			if attempt := fmt.Sprint(t.ID, t.Attempt); !j.seen[attempt] {
+				j.seen[attempt] = true
+				j.judge(v.MustRun(t.Run), t, w)
+			}
+		}
+	}
+}
+
+func (j *keyJudge) judge(r *state.Run, t *state.TaskRun, w *state.Worker) {
+	if r.Sticky == nil || t.KeyState == state.KeyAway && r.Sticky.Strategy == definition.StrategySoft {
+		return
+	}
+	home := j.homes[r.Sticky.ID]
+	if !r.UsesKey() {
+		var in struct {
+			Fence int64 `json:"fence,string"`
+		}
+		if err := json.Unmarshal(r.Input, &in); err != nil || in.Fence != home.fence || w.ID != home.worker {
+			j.t.Fatalf("%s frees %s, which is at %+v: %v", w.Name, r.Input, home, err)
+		}
+		j.freed[in.Fence] = true
+		return
+	}
+	isWarm := w.ID == home.worker && (home.isWarm || j.completed[home.fence]) && !j.freed[home.fence]
+	isSameProcess := w.ID == home.worker && w.Incarnation == home.incarnation
+	if t.Fence < home.fence || t.Fence == home.fence && !isSameProcess || j.freed[t.Fence] || t.KeyState == state.KeyWarm && !isWarm {
+		j.t.Fatalf("%s gets %s as %s with the fence %d, but it was at %+v", w.Name, r.Sticky.ID.Name(), t.KeyState, t.Fence, home)
+	}
+	j.homes[r.Sticky.ID] = keyHome{w.ID, w.Incarnation, t.Fence, t.KeyState == state.KeyWarm}
+}
+
+// randomLine returns a command of a scenario, or an empty string if it has reported about a task run itself.
+func (j *keyJudge) randomLine(random *rand.Rand, runs *[]string) string {
+	pick := func(words ...string) string { return words[random.IntN(len(words))] }
+	v, worker, key := j.m.Peek(), pick(disturbedWorkers...), "c/"+pick("1", "2", "3", "4", "5", "6", "7")
+	var held []*state.TaskRun
+	for w := range v.Workers() {
+		held = slices.AppendSeq(held, v.Assignments(w.ID))
+	}
+	switch n := random.IntN(20); {
+	case n < 6:
+		parent := j.task(pick(*runs...) + ".a")
+		*runs = append(*runs, fmt.Sprint("run", len(*runs)))
+		line := fmt.Sprintf("trigger %s %s sticky=%s on-lost=%s %s", (*runs)[len(*runs)-1], pick("say", "turn", "pair", "soft", "newest"), key,
+			pick("wait", "fail", "repin", "restart"), pick("", "", "", "", "release"))
+		if n < 2 && parent.Status.Held() {
+			line += fmt.Sprintf(" parent=%s.a key=%d", j.nameOf(string(parent.Run)), len(*runs))
+		}
+		return line
+	case n < 13 && len(held) > 0:
+		t, verb := held[random.IntN(len(held))], pick("completed", "completed", "completed", "started", "failed")
+		j.completed[t.Fence] = j.completed[t.Fence] || verb == "completed"
+		j.t.Log(verb, j.nameOf(string(t.Run)), v.Task(t).Name)
+		j.apply(reportCommand(verb, string(t.ID), t.Attempt, ""))
+		return ""
+	case n < 16:
+		return pick("attach "+worker, "resume "+worker, "let-go turn", "sleep "+pick("1s", "8s", "20s"))
+	}
+	return pick("lose "+worker, "detach "+worker, "pause "+worker, "drain "+worker, "drain "+worker+" 5s", "leave "+worker, "hold turn",
+		"drain-keys "+worker+" KEEP", "drain-keys "+worker+" UNTIL_IDLE", "release-key "+key, "cancel "+pick(*runs...), "replay "+pick(*runs...),
+		"lose "+worker+"\n"+j.workerLine(worker, pick("g", "g", "h")))
+}
+
+func (j *keyJudge) workerLine(name, generation string) string {
+	options := map[string]string{"one": "max=2,idle=15s,free=forget", "two": "max=2,idle=15s,age=30s,free=forget", "three": "max=2,idle=15s"}[name]
+	line := fmt.Sprintf("worker %s 2 %s keys.c=%s incarnation=%s", name, j.allWorkflows(), options, j.nextID())
+	if name != "two" {
+		line += " identity=" + name + " generation=" + generation
+	}
+	return line
+}
+
+// Random commands disturb the keys of three workers. Afterwards, all runs must end without a timeout, and all keys leave.
+func TestStickyKeysUnderRandomCommands(t *testing.T) {
+	for seed := range *keySeeds {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { playRandomKeyScenario(t, seed) })
+	}
+}
+
+func playRandomKeyScenario(t *testing.T, seed uint64) {
+	t.Helper()
+	j := &keyJudge{
+		scenarioPlayer: &scenarioPlayer{testCluster: newTestCluster(t)},
+		seen:           map[string]bool{}, homes: map[state.KeyID]keyHome{}, freed: map[int64]bool{}, completed: map[int64]bool{},
+	}
+	j.playText(chatWorkflows + "workflow w NONE a\nworkflow soft SOFT a b<a c<a f:onfailure\nworkflow newest NONE a:runlimit=2/keep-newest f:onfailure")
+	for _, name := range disturbedWorkers {
+		j.playText(j.workerLine(name, "g"))
+	}
+	j.playText("trigger run0 say sticky=c/1")
+	random, runs := rand.New(rand.NewPCG(seed, 0)), []string{"run0"}
+	for range 150 {
+		j.judgeAssignments()
+		for line := range strings.Lines(j.randomLine(random, &runs)) {
+			t.Log(line)
+			j.playText(line)
+			j.judgeAssignments()
+		}
+	}
+	j.playText("let-go turn")
+	j.finishRuns(15e9)
+	for range 5 {
+		j.playText("sleep 15s")
+		j.finishRuns(15e9)
+	}
+	if left := j.m.Peek().CountStickyKeys(); left > 0 {
+		t.Errorf("%d keys are left", left)
+	}
+	j.restore()
+}
