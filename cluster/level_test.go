@@ -34,6 +34,13 @@ func TestCommandThatOldNodeDoesNotSupportIsRefused(t *testing.T) {
 				t.Errorf("%s: got %v", n.Name(), no)
 			}
 		}
+		// Only the evaluation of this command shows that it needs a feature.
+		keyed := &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{
+			Runs: []*limpetv1.RunSpec{{Workflow: "w", Metadata: []byte(`{"limpet.key":"chat/17"}`)}},
+		}}}
+		if no := mustPropose(t, b.leader(), keyed).Refusal; no == nil || no.Why.Code != cause.NodesTooOld {
+			t.Errorf("a trigger with a sticky key: got %v", no)
+		}
 		s := b.status()
 		var levels []int
 		for _, n := range s.Nodes {

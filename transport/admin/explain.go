@@ -271,12 +271,12 @@ type planningBackend struct {
 
 // ProposeWithin plans the run that cmd starts, and stores the plan. It returns the result that the command would have.
 func (b *planningBackend) ProposeWithin(ctx context.Context, _ time.Duration, cmd fsm.Command) (res fsm.Result, err error) {
-	if no := b.CheckFeature(fsm.FeatureOf(cmd)); no != nil {
-		return fsm.Result{Refusal: no}, nil //nolint:nilerr // the refusal is part of the result
-	}
 	v := b.service.view()
 	if err := b.service.evaluator.FillWithin(ctx, func() state.View { return v }, cmd); err != nil {
 		return res, err
+	}
+	if no := b.CheckFeature(fsm.FeatureOf(cmd)); no != nil {
+		return fsm.Result{Refusal: no}, nil //nolint:nilerr // the refusal is part of the result
 	}
 	if err := cpubudget.Acquire(ctx); err != nil {
 		return res, err

@@ -46,6 +46,8 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			Name: "h", Source: "GENERIC", EventKey: `"e"`, AuthType: "BASIC", Username: "u", Secret: "a long secret",
 		}
 		otherCase := workflowWith("w", &compatv1.CreateTaskOpts{})
+		const keyed = `{"` + limpetv1.MetadataKey + `":"chat/17"}`
+		keyLimit := []*compatv1.Concurrency{{Name: new("limpet.key.chat"), IsTenantScoped: new(true), Expression: "input.chat"}}
 
 		for i, c := range []struct {
 			feature feature.Feature
@@ -64,8 +66,11 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.RestartOnLost, errorOf(a.SetWorkflowPolicy(ctx, &limpetv1.SetWorkflowPolicyRequest{Workflow: "W", OnLost: "restart"}))},
 			{feature.RestartOnLost, errorOf(a.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: "W", Metadata: restart}))},
 			{feature.RestartOnLost, errorOf(a.PlanRun(ctx, &limpetv1.PlanRunRequest{Workflow: "W", Metadata: restart}))},
+			{feature.StickyKeys, errorOf(a.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: "W", Metadata: keyed}))},
+			{feature.StickyKeys, errorOf(a.PlanRun(ctx, &limpetv1.PlanRunRequest{Workflow: "W", Metadata: keyed}))},
 
 			// The handler requires the feature.
+			{feature.StickyKeys, errorOf(a.CreateSchedule(ctx, &limpetv1.CreateScheduleRequest{Workflow: "W", Name: "s", Cron: "* * * * *", Metadata: keyed}))},
 			{feature.TokenRecords, errorOf(a.ListTokens(ctx, &limpetv1.ListTokensRequest{}))},
 			{feature.TokenRecords, errorOf(a.RevokeToken(ctx, &limpetv1.RevokeTokenRequest{Token: tokenID, WithMade: true}))},
 			{feature.TokenRoles, errorOf(a.CreateToken(ctx, &limpetv1.CreateTokenRequest{Role: string(auth.RoleRead)}))},
@@ -76,6 +81,7 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.DeleteWithRuns, errorOf(a.DeleteWorkflow(ctx, &limpetv1.DeleteWorkflowRequest{Workflow: "W"}))},
 			{feature.CaseSensitiveNames, errorOf(sdk.Admin.PutWorkflow(ctx, otherCase))},
 			{feature.ConcurrencyLimits, trigger(workflowWith("limited", &compatv1.CreateTaskOpts{Concurrency: limit()}))},
+			{feature.StickyKeys, trigger(workflowWith("keyed", &compatv1.CreateTaskOpts{Concurrency: keyLimit}))},
 			{feature.DurableTasks, trigger(workflowWith("both", &compatv1.CreateTaskOpts{Concurrency: limit(), IsDurable: true}))},
 		} {
 			t.Logf("row %d: %s", i, c.feature)
