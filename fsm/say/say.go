@@ -122,6 +122,8 @@ func EventStart(c cause.Start, unserved string) string {
 		return "started no run: another run has the same idempotency key"
 	case cause.NoKey:
 		return "started no run: the idempotency expression of the workflow has no value for this input"
+	case cause.NoStickyKey:
+		return "started no run: the event gives the run no valid sticky key"
 	case cause.NoScope:
 		return "started no run: the workflow has filters, and the event has no scope"
 	case cause.OtherScope:

@@ -61,7 +61,9 @@ var layers = []layer{
 	// The packages cluster and transport both import internal/clusterapi, which uses the types of the state.
 	{dir: "internal/clusterapi", allowedDirs: []string{"fsm"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	// Nodes and tests evaluate the expressions in the state with this package.
-	{dir: "internal/triggerexpr", allowedDirs: []string{"api", "fsm", "internal/cpubudget", "internal/expression"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "internal/triggerexpr", allowedDirs: []string{"api", "fsm", "internal/cpubudget", "internal/expression", "internal/keymeta"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	// This package checks sticky keys with the rules of the state machine.
+	{dir: "internal/keymeta", allowedDirs: []string{"api", "fsm", "internal/input"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	// These tests use only the ports of the program and the Go SDK, with the same invalid values as
 	// the tests of the APIs.
 	{dir: "tests", allowedDirs: []string{"api", "client", "internal/badinput"}, deniedLibs: []string{raftLib, memberlistLib}},

@@ -110,3 +110,25 @@ func TestReplayFromHistoryKeepsIdempotencyKey(t *testing.T) {
 		}
 	})
 }
+
+func TestReplayFromHistoryKeepsStickyKey(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		limit := &compatv1.Concurrency{Name: new("limpet.key.chat"), IsTenantScoped: new(true), Expression: "input.chat"}
+		client.PutWorkflow(t, workflowWith("say", &compatv1.CreateTaskOpts{Concurrency: []*compatv1.Concurrency{limit}}))
+		old := string(client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "say", Input: `{"chat":"a/1"}`}))
+		must(t)(b.admin.CancelRun(b.ctx, &limpetv1.CancelRunRequest{Id: old}))
+		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
+			Settings: &limpetv1.Settings{RetentionAge: 1, ExecutionTimeout: int64(time.Hour)},
+		}}})
+		b.cluster.Advance(16 * time.Second)
+		for _, when := range []string{"with the declaration", "without the declaration"} {
+			again, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: old})
+			if r, ok := b.cluster.View().Run(state.RunID(again.GetNewRun())); !ok || r.Sticky == nil || r.Sticky.ID.Name() != "chat/a/1" {
+				t.Errorf("%s: got the run %+v, error %v", when, r, err)
+			}
+			client.PutWorkflow(t, workflowWith("say", &compatv1.CreateTaskOpts{}))
+		}
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -171,6 +172,10 @@ func workflowInfo(v state.View, w *state.Workflow) *limpetv1.WorkflowInfo {
 		return out
 	}
 	out.Notes = say.Missing(call.DescribeUnserved(v, ver), len(ver.Crons) > 0 && !v.Has(feature.Schedules), len(ver.Filters) > 0 && !v.Has(feature.EventFilters))
+	declaresKey := func(l definition.Limit) bool { return strings.HasPrefix(l.Name, limpetv1.StickyKeyPrefix) }
+	if ver.KeyExpression == "" && slices.ContainsFunc(ver.Shared(), declaresKey) {
+		out.Notes = append(out.Notes, "its code declares a sticky key, but a node of an older release has stored it as a plain limit; restart its workers")
+	}
 	if w.Cleanup != "" {
 		if refusal := fsm.CheckCleanup(v, w, w.Cleanup); refusal != nil {
 			out.Notes = append(out.Notes, "no state is freed: "+refusal.Error())

@@ -7,12 +7,11 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cronexpr"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/keymeta"
+	"github.com/limpet-dev/limpet/internal/triggerexpr"
 )
 
 // CheckDeclaredCron checks a cron expression in the definition of a workflow. It accepts dates that don't exist, such
@@ -38,16 +37,17 @@ func (d *Cluster) PutSchedules(ctx context.Context, t state.TenantID, actor stri
 		if word, ok := cronexpr.MissedPolicy(spec.GetMetadata()); !ok {
 			return nil, input.Invalid("metadata."+cronexpr.MissedKey, word, "must be last, skip or all", "")
 		}
-		if asked, _ := keymeta.Read("", spec.GetMetadata()); asked.Key != "" { // callers have checked the metadata
-			if err := d.Require(feature.StickyKeys); err != nil {
-				return nil, err
-			}
-		}
 		id, err := NewID()
 		if err != nil {
 			return nil, err
 		}
 		spec.Id = id
+	}
+	var evaluator triggerexpr.Evaluator
+	for _, spec := range specs {
+		if err := d.checkStickyKeyOfSchedule(ctx, &evaluator, t, spec); err != nil {
+			return nil, err
+		}
 	}
 	res, err := d.Propose(ctx, "schedule workflow "+specs[0].GetWorkflow(), &limpetv1.Command{Kind: &limpetv1.Command_PutSchedules{
 		PutSchedules: &limpetv1.PutSchedules{TenantId: string(t), Schedules: specs, Actor: actor},
