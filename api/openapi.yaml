@@ -1555,6 +1555,7 @@ components:
         liveRuns: {type: integer, minimum: 0, description: Runs that have not ended}
         liveBytes: {type: integer, minimum: 0, description: "Bytes of inputs, outputs and metadata of the runs that have not ended"}
         newRunsPerSecond: {type: integer, minimum: 0}
+        stickyKeys: {type: integer, minimum: 0, description: Sticky keys that a worker holds or that have unfinished runs}
     PutTenant:
       type: object
       properties:
@@ -1569,6 +1570,7 @@ components:
         limits: {$ref: "#/components/schemas/Limits"}
         liveRuns: {type: integer, description: Runs that have not ended}
         liveBytes: {type: integer}
+        stickyKeys: {type: integer}
         workflows: {type: integer}
         workers: {type: integer}
         operatesCluster: {type: boolean, description: The cluster was founded with it}
@@ -1603,6 +1605,7 @@ components:
         deadlineSeconds: {type: number}
         etaSeconds: {type: number, description: Until the last blocker ends at the latest; left out if nobody can say.}
         blockers: {type: array, items: {$ref: "#/components/schemas/DrainBlocker"}}
+        stickyKeys: {type: integer, description: Number of sticky keys that the drain still waits for; left out if there are none.}
     DrainBlocker:
       type: object
       description: What a draining worker waits for. Without a task it is a run that is pinned HARD.

@@ -61,6 +61,7 @@ func (Explainer) Run(view state.View, r *state.Run) *limpetv1.Explanation {
 		e.Name, e.Workflow = version.Name, version.Name
 	}
 	e.Placement = pinPlacement(view, r)
+	e.StickyKey = stickyKeyName(r)
 	if e.Restarts = r.Restarts; r.RestartWhy != nil {
 		e.RestartReason = say.Reason(*r.RestartWhy)
 	}
@@ -212,6 +213,12 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 	if len(e.GetReasons()) > 0 {
 		e.Primary = e.GetReasons()[0].GetCode()
 	}
+	if r, ok := v.Run(t.Run); ok && r.Sticky != nil {
+		e.StickyKey = stickyKeyName(r)
+		for _, x := range e.GetReasons() {
+			adviseOnKey(v.View, r, x)
+		}
+	}
 	e.Placement = explainPlacement(v.View, t)
 	return e
 }
@@ -317,7 +324,12 @@ func placementSummary(v state.View, t *state.TaskRun, pin *state.Pin, p *limpetv
 
 // pinReason returns why the run is pinned to its worker.
 func pinReason(v state.View, p *state.Pin) string {
+	if r, ok := v.Run(p.Run); ok && r.Sticky != nil && !r.UsesKey() {
+		return fmt.Sprintf("it frees the state of the sticky key %q on this worker", stickyKeyName(r))
+	}
 	switch p.Cause {
+	case state.PinKey:
+		return "this worker holds its sticky key"
 	case state.PinFirst:
 		if first := pinningTask(v, p); first != "" {
 			return "its first task, " + first + ", was assigned to this worker"

@@ -18,6 +18,14 @@ import (
 // factsForReason returns a few facts which show that a reason for waiting applies to a task run, such as the unfinished
 // parents or the workers without a required label.
 func factsForReason(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []string {
+	if r, ok := v.Run(t.Run); ok && r.UsesKey() {
+		if t.HeldByKey {
+			return heldKeyFacts(v.View, r.Sticky.ID)
+		}
+		if why.Code == cause.WorkersAtMax {
+			return fullWorkerFacts(v, t, r.Sticky.ID.Space())
+		}
+	}
 	switch why.Code.Name() {
 	case cause.ParentsPending.Name():
 		return parentFacts(v.View, t, why.Code == cause.FailurePending)

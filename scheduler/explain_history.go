@@ -28,7 +28,7 @@ var unpinnedAssignmentReasons = map[string]bool{ReasonParent: true, ReasonLabels
 
 // waitHistory returns the reasons why the latest attempt of a task run had to wait for a worker, and for how long each
 // reason applied. Task runs don't store this, because too many of them may wait. The result is derived from the state
-// changes that each worker records.
+// changes that each worker records. So runs with a sticky key have no history: workers don't record which keys they had.
 func waitHistory(v *tenantWorkers, t *state.TaskRun, primary string) []*limpetv1.ReasonSpan {
 	from, to := t.QueuedWall, cmp.Or(t.AssignedWall, t.FinishedWall, v.Wall())
 	waits := t.Status == state.Queued
@@ -36,6 +36,9 @@ func waitHistory(v *tenantWorkers, t *state.TaskRun, primary string) []*limpetv1
 		to = v.Wall()
 	}
 	if from == 0 || t.Status == state.Backoff || to-from < minHistoryWait {
+		return nil
+	}
+	if r, ok := v.Run(t.Run); ok && r.UsesKey() {
 		return nil
 	}
 	var spans []waitSpan

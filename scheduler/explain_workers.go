@@ -113,7 +113,7 @@ func (x *verdict) comesBefore(o *verdict) bool {
 // task run to it. Of each group of equal workers, it usually checks only one with enough free slots and one without.
 func (c *tenantWorkers) compareWorkers(t *state.TaskRun) iter.Seq[verdict] {
 	need, wishes := c.Task(t).Slots, c.Wishes(t)
-	single := fsm.NeedsSpecificWorker(c.View, t)
+	single := fsm.NeedsSpecificWorker(c.View, t) || c.MustRun(t.Run).UsesKey() // equal workers can differ in their room for keys
 	lender, _ := c.SlotLender(t)
 	pin, pinned := c.Pin(t.Run)
 	of := func(w *state.Worker) (x verdict) {

@@ -30,7 +30,8 @@ const (
 	outcomeFinishes
 )
 
-// PlanDrain predicts what would happen to the runs of a worker if an operator drained it now. It changes nothing.
+// PlanDrain predicts what would happen to the runs and sticky keys of a worker if an operator drained it now. It
+// changes nothing.
 func (Explainer) PlanDrain(v state.View, w *state.Worker) *limpetv1.PlanDrainResponse {
 	type planned struct {
 		*limpetv1.PlannedRun
@@ -58,7 +59,7 @@ func (Explainer) PlanDrain(v state.View, w *state.Worker) *limpetv1.PlanDrainRes
 		}
 	}
 	slices.SortStableFunc(all, func(a, b planned) int { return cmp.Compare(a.rank, b.rank) })
-	out := &limpetv1.PlanDrainResponse{WorkerId: string(w.ID), WorkerName: w.Name, OnlyHere: tasksOnlyOnWorker(v, w)}
+	out := &limpetv1.PlanDrainResponse{WorkerId: string(w.ID), WorkerName: w.Name, OnlyHere: tasksOnlyOnWorker(v, w), Keys: planKeys(v, w)}
 	for i, x := range all {
 		if i < maxListedRuns {
 			out.Runs = append(out.Runs, x.PlannedRun)
@@ -76,11 +77,15 @@ type destination struct {
 
 func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out destination) {
 	var best verdict
+	r := v.MustRun(t.Run)
 	for x := range newTenantWorkers(v, t.Tenant).compareWorkers(t) {
 		if x.worker.ID == w.ID || x.worker.Lease.State != state.LeaseLive || x.worker.Mode != state.ModeActive || !fsm.CanRun(v, x.worker, t) {
 			continue
 		}
 		out.canRunLater = true
+		if r.UsesKey() && !v.HasRoomForKey(x.worker, r.Sticky.ID.Space()) {
+			continue
+		}
 		if x.worker.Fits(v.Task(t).Slots) && (best.worker == nil || x.score > best.score || x.score == best.score && lessLoaded(x.worker, best.worker)) {
 			best = x
 		}
@@ -93,12 +98,19 @@ func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out desti
 // drainOutcomes. known caches the destinations, because all tasks with the same requirements have the same one.
 func predictDrain(v state.View, w *state.Worker, r *state.Run, known map[string]destination) (out *limpetv1.PlannedRun, rank int) {
 	version := v.MustVersion(r.Version)
-	out = &limpetv1.PlannedRun{RunId: string(r.ID), Workflow: version.Name, Strategy: version.Sticky.String(), WithinMs: -1}
+	out = &limpetv1.PlannedRun{RunId: string(r.ID), Workflow: version.Name, Strategy: v.StrategyOf(r).String(), WithinMs: -1}
 	end := func(outcome int, why string) (*limpetv1.PlannedRun, int) {
 		out.Outcome, out.Why = drainOutcomes[outcome], why
 		return out, outcome
 	}
-	if p, ok := v.Pin(r.ID); ok && p.Strategy == definition.StrategyHard {
+	if r.Sticky != nil && !r.UsesKey() {
+		return end(outcomeFinishes, fmt.Sprintf("the run frees the sticky key %q on this worker", stickyKeyName(r)))
+	}
+	followsKey := r.UsesKey() && r.Sticky.Stage != state.KeyStarted
+	if b, ok := bindingOf(v, r); ok && b.Worker == w.ID && !followsKey {
+		return end(outcomeFinishes, fmt.Sprintf("the run has started, so its sticky key %q stays until the run has ended", stickyKeyName(r)))
+	}
+	if p, ok := v.Pin(r.ID); ok && p.Strategy == definition.StrategyHard && !followsKey {
 		return end(outcomeFinishes, "the run is pinned HARD, so all of its tasks run on this worker; if it is unfinished at the deadline of the drain, its on_lost setting applies: "+v.OnLost(r).String())
 	}
 	next := nextTask(v, r)
@@ -113,6 +125,9 @@ func predictDrain(v state.View, w *state.Worker, r *state.Run, known map[string]
 	}
 	name := v.Task(next).Name
 	switch {
+	case to.worker != nil && followsKey:
+		out.ToWorker, out.ToWorkerName = string(to.worker.ID), to.worker.Name
+		return end(outcomeMoves, fmt.Sprintf("the run has not started, so it follows its sticky key %q; %s has room now", stickyKeyName(r), to.worker.Name))
 	case to.worker != nil:
 		out.ToWorker, out.ToWorkerName = string(to.worker.ID), to.worker.Name
 		return end(outcomeMoves, fmt.Sprintf("the task %s can go to %s, which has room now", name, to.worker.Name))
@@ -208,7 +223,7 @@ func (Explainer) PlanRun(v state.View, trigger fsm.Command) (*limpetv1.PlanRunRe
 		})
 	})
 	after := newTenantWorkers(m.View(), run.Tenant)
-	out := &limpetv1.PlanRunResponse{Workflow: version.Name, Strategy: version.Sticky.String()}
+	out := &limpetv1.PlanRunResponse{Workflow: version.Name, Strategy: after.StrategyOf(run).String()}
 	for i, id := range run.Tasks {
 		t := after.MustTaskRun(id)
 		if t.Status == state.Blocked && (t.Waiting > 0 || i == version.OnFailure) {

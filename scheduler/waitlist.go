@@ -18,6 +18,8 @@ import (
 const (
 	maxExaminedParked = 5000
 	maxExaminedTasks  = 50_000
+	// maxExaminedKeys limits the sticky keys that are searched for held runs.
+	maxExaminedKeys = 20_000
 	// maxClasses limits how often waiting task runs are compared with all workers: once for each class, which contains
 	// the task runs with the same requirements. Further classes are counted under the reason that was found for another
 	// class with the same action.
@@ -170,6 +172,40 @@ func (l *waitlist) addTaskRunsOfPausedWorkflows() {
 	}
 }
 
+// addTaskRunsHeldByKeys adds the task runs that are in no queue because their sticky key holds them back, for example
+// while it is closing. Their groups are named after the space of the key.
+func (l *waitlist) addTaskRunsHeldByKeys(workers *tenantWorkers) {
+	firstGroup, looks, examined := len(l.groups), 0, 0
+	for id := range l.view.KeysWithRuns(l.tenant) {
+		if looks++; looks > maxExaminedKeys || examined > maxExaminedParked {
+			for _, g := range l.groups[firstGroup:] {
+				g.countIsMinimum = true
+			}
+			return
+		}
+		var g *waitGroup // the held task runs of one key wait for the same reason
+		left := l.view.CountKeyRuns(id, state.KeyHeld)
+		for r := range l.view.KeyRuns(id, state.KeyHeld) {
+			if examined++; examined > maxExaminedParked {
+				if g != nil {
+					g.taskRunCount, g.countIsMinimum = g.taskRunCount+left, true
+				}
+				break
+			}
+			left--
+			for _, task := range r.Tasks {
+				if t, ok := l.view.TaskRun(task); ok && t.HeldByKey {
+					if g == nil {
+						g = l.groupFor(waitGroupKey{cause.Code(workers.waitReasons(t)[0].Code.Name()), id.Space()})
+					}
+					g.taskRunCount++
+					l.addExample(g, t)
+				}
+			}
+		}
+	}
+}
+
 // addPinnedTaskRuns adds the task runs that wait for worker w because their runs are pinned to it. pinnedCount is their
 // number. If the list has already examined maxExaminedParked task runs, addPinnedTaskRuns only counts these, and
 // assumes the reason that it found for another worker with the same workerCondition.
@@ -275,6 +311,7 @@ func (Explainer) Waiting(v state.View, tenant state.TenantID, code string, limit
 	l.addUnpinnedTaskRuns(workers)
 	l.addWaitingForLimits()
 	l.addTaskRunsOfPausedWorkflows()
+	l.addTaskRunsHeldByKeys(workers)
 	workers.visitWorkersWithParked(func(id state.WorkerID, w *state.Worker, waiting int) {
 		if w != nil {
 			l.addPinnedTaskRuns(w, waiting)

@@ -41,6 +41,8 @@ func limitAdvice(u *limpetv1.LimitUse) string {
 		return "add workers, cancel runs, or raise it with `limpet settings set " + name + "=N`"
 	case "live-runs", "live-bytes", "new-runs":
 		return "to raise it, use `" + commandWithValue("limpet tenant set {} --"+name+" N", u.GetTenant()) + "`"
+	case "sticky-keys":
+		return "shorten the idle time of keys, or raise the limit of a tenant with `limpet tenant set TENANT --sticky-keys N`"
 	case "memory-bytes":
 		return "give the node more memory, or reduce the unfinished runs"
 	case "max-connections":

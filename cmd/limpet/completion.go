@@ -3,8 +3,10 @@ package main
 import (
 	"context"
 	"io"
+	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -24,7 +26,7 @@ import (
 func flagSuggestions() map[string]string {
 	words := func(names []string) string { return strings.ToLower(strings.Join(names, " ")) }
 	return map[string]string{
-		"worker": "WORKER", "to": "WORKER", "workflow": "WORKFLOW", "context": "CONTEXT",
+		"worker": "WORKER", "to": "WORKER", "workflow": "WORKFLOW", "context": "CONTEXT", "space": "SPACE",
 		"output":  words(output.Formats()),
 		"on-lost": words(definition.OnLostNames()),
 		"role":    words(choice.Names(auth.Roles())),
@@ -39,7 +41,7 @@ func flagSuggestions() map[string]string {
 func (c *client) addCompletions(cmd *cobra.Command) {
 	suggest := func(cmd *cobra.Command, word, begun string) ([]string, cobra.ShellCompDirective) {
 		var out []string
-		for _, x := range c.suggestions(cmd.Context(), word) {
+		for _, x := range c.suggestions(cmd.Context(), word, begun) {
 			if strings.HasPrefix(x, begun) {
 				out = append(out, x)
 			}
@@ -60,6 +62,9 @@ func (c *client) addCompletions(cmd *cobra.Command) {
 	words := flagSuggestions()
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		word, ok := words[f.Name]
+		if name, _ := pflag.UnquoteUsage(f); name == "SPACE/KEY" { // other commands have a flag --key for other keys
+			word, ok = name, true
+		}
 		if !ok || f.Value.Type() != "string" {
 			return
 		}
@@ -75,8 +80,8 @@ func (c *client) addCompletions(cmd *cobra.Command) {
 
 // suggestions returns the values that the shell can suggest for word. Names and IDs of objects in the cluster are
 // followed by a tab and a description. The user waits for the suggestions, so the function never asks for a token, and
-// returns nothing if the cluster does not answer quickly.
-func (c *client) suggestions(ctx context.Context, word string) (out []string) {
+// returns nothing if the cluster does not answer quickly. begun is the text that the user has typed so far.
+func (c *client) suggestions(ctx context.Context, word, begun string) (out []string) {
 	if strings.ToLower(word) == word { // a list of allowed values
 		return strings.Fields(word)
 	}
@@ -122,6 +127,8 @@ func (c *client) suggestions(ctx context.Context, word string) (out []string) {
 				add(w.GetName(), w.GetSticky())
 			}
 			return err
+		case "SPACE", "SPACE/KEY":
+			return suggestStickyKeys(ctx, a, word == "SPACE", begun, add)
 		case "NODE":
 			res, err := a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
 			for _, n := range res.GetNodes() {
@@ -138,4 +145,26 @@ func (c *client) suggestions(ctx context.Context, word string) (out []string) {
 		return nil
 	})
 	return out
+}
+
+// suggestStickyKeys calls add for the spaces of sticky keys, or for the first keys whose names follow begun.
+func suggestStickyKeys(ctx context.Context, a limpetv1.AdminClient, onlySpaces bool, begun string, add func(value string, about ...string)) error {
+	req := &limpetv1.ListStickyKeysRequest{Limit: 200}
+	if space, key, ok := strings.Cut(begun, "/"); ok && !onlySpaces {
+		req.Space = space
+		if _, size := utf8.DecodeLastRuneInString(key); len(key) > size {
+			req.Cursor = begun[:len(begun)-size] // the list begins after the cursor, and must include begun itself
+		}
+	}
+	res, err := a.ListStickyKeys(ctx, req)
+	if onlySpaces {
+		for _, s := range res.GetSpaces() {
+			add(s.GetSpace(), strconv.FormatInt(s.GetKeys(), 10), "key(s)")
+		}
+		return err
+	}
+	for _, k := range res.GetKeys() {
+		add(k.GetName(), k.GetState(), "on", k.GetWorkerName())
+	}
+	return err
 }

@@ -64,6 +64,9 @@ func (c *client) showExplanation(e *limpetv1.Explanation) {
 	if e.GetRestarts() > 0 {
 		c.printFact("restarted", "%s", output.Restarts(e.GetRestarts(), e.GetRestartReason()))
 	}
+	if e.GetStickyKey() != "" {
+		c.printFact("key", "%s", e.GetStickyKey())
+	}
 	if p := e.GetPlacement(); p != nil {
 		c.printFact("placed", "%s: %s", p.GetWorkerName(), p.GetSummary())
 		if p.GetWorkersNow() > 0 {

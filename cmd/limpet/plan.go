@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -13,7 +15,7 @@ func newPlan(c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "plan", Short: "Preview a drain or a run without changing anything"}
 	worker := &cobra.Command{Use: "worker", Short: "Preview a change to a worker"}
 	worker.AddCommand(&cobra.Command{
-		Use: "drain WORKER", Short: "Show which runs would move, wait or fail if a worker were drained", Args: cobra.ExactArgs(1),
+		Use: "drain WORKER", Short: "Show which runs and sticky keys would move, wait or fail if a worker were drained", Args: cobra.ExactArgs(1),
 		Annotations: map[string]string{"worker": "WORKER"},
 		RunE:        func(cmd *cobra.Command, args []string) error { return c.planDrain(cmd.Context(), args[0]) },
 	})
@@ -44,11 +46,14 @@ func (c *client) planDrain(ctx context.Context, id string) error {
 			return c.printValue(messageToMap(res))
 		}
 		c.printLine("if worker %s (%s) were drained now:", res.GetWorkerName(), res.GetWorkerId())
-		if len(res.GetOutcomes()) == 0 {
+		if len(res.GetOutcomes()) == 0 && len(res.GetKeys()) == 0 {
 			c.printLine("  no runs are affected")
 		}
 		for _, n := range res.GetOutcomes() {
 			c.printLine("  %s: %d run(s)", strings.ReplaceAll(n.GetCode(), "_", " "), n.GetCount())
+		}
+		for _, keys := range res.GetKeys() {
+			c.showPlannedKeys(keys)
 		}
 		var rows [][]string
 		for _, r := range res.GetRuns() {
@@ -71,6 +76,23 @@ func (c *client) planDrain(ctx context.Context, id string) error {
 	})
 }
 
+// showPlannedKeys prints what a drain would do with the sticky keys of one space.
+func (c *client) showPlannedKeys(k *limpetv1.PlannedKeys) {
+	c.printLine("  %d sticky key(s) of the space %q would leave the worker, %d of them with unfinished runs", k.GetCount(), k.GetSpace(), k.GetBusy())
+	c.printWrapped(6, "    %s", k.GetWhy())
+	if !k.GetSaved() {
+		c.printLine("    to serve them until they are idle, drain with --keep-keys-until-idle")
+	}
+	var names []string
+	for _, key := range k.GetKeys() {
+		names = append(names, strconv.Quote(key))
+	}
+	if more := k.GetCount() - int64(len(names)); more > 0 {
+		names = append(names, fmt.Sprintf("and %d more", more))
+	}
+	c.printWrapped(6, "    keys: %s", strings.Join(names, ", "))
+}
+
 func (c *client) planRun(ctx context.Context, req *limpetv1.PlanRunRequest) error {
 	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
 		res, err := a.PlanRun(ctx, req)
@@ -81,6 +103,9 @@ func (c *client) planRun(ctx context.Context, req *limpetv1.PlanRunRequest) erro
 			return c.printValue(messageToMap(res))
 		}
 		c.printLine("a new run of workflow %s (sticky %s):", res.GetWorkflow(), res.GetStrategy())
+		if tasks := res.GetTasks(); len(tasks) > 0 && tasks[0].GetStickyKey() != "" {
+			c.printLine("it would have the sticky key %q", tasks[0].GetStickyKey())
+		}
 		for _, t := range res.GetTasks() {
 			c.printLine("")
 			if p := t.GetPlacement(); p != nil {

@@ -27,6 +27,13 @@ func (c *client) printLine(format string, args ...any) {
 	_, _ = fmt.Fprintf(c.io.out, format+"\n", escapeArgs(args)...)
 }
 
+// printField prints a line with the name and the value of a field of an object, unless the value is empty.
+func (c *client) printField(name, value string) {
+	if value != "" {
+		c.printLine("%-11s %s", name, value)
+	}
+}
+
 // printResult prints the result of a command. People get the sentence in format and args. Programs get the facts, in
 // the format of --output.
 func (c *client) printResult(facts map[string]any, format string, args ...any) error {

@@ -198,6 +198,9 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 		c.printLine("pinned %s to %s (%s, lease %s); cause: %s; moves: %d; tasks on other workers: %d",
 			p.GetStrategy(), orDash(p.GetWorkerName()), p.GetWorker(), output.PinnedWorkerStatus(p), p.GetCause(), p.GetMoves(), p.GetOverflows())
 	}
+	if r.GetStickyKey() != "" {
+		c.printLine("%s", describeRunKey(res))
+	}
 	if r.GetRestarts() > 0 {
 		c.printLine("started again: %s", output.Restarts(r.GetRestarts(), r.GetRestartReason()))
 	}
@@ -241,6 +244,27 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 		}
 	}
 	return nil
+}
+
+// describeRunKey returns a line about the sticky key of a run, with the values that its latest assigned task has received.
+func describeRunKey(res *limpetv1.GetRunResponse) string {
+	if res.GetRun().GetFreesKey() {
+		return fmt.Sprintf("frees the sticky key %q", res.GetRun().GetStickyKey())
+	}
+	var latest *limpetv1.TaskRunInfo
+	for _, t := range res.GetTasks() {
+		if t.GetKeyState() != "" && t.GetAssignedMs() >= latest.GetAssignedMs() {
+			latest = t
+		}
+	}
+	text := fmt.Sprintf("sticky key %q", res.GetRun().GetStickyKey())
+	if latest != nil {
+		text += fmt.Sprintf("; task %s started %s", latest.GetName(), latest.GetKeyState())
+	}
+	if latest.GetFence() != 0 {
+		text += fmt.Sprint(", with the fence ", latest.GetFence())
+	}
+	return text
 }
 
 // attemptNumber returns the number of an attempt for people. They count from 1, as the dashboard does, and the API from

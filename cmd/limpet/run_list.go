@@ -2,8 +2,10 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,14 +18,14 @@ import (
 
 // runFilter contains the flags that select runs.
 type runFilter struct {
-	status, workflow, worker, metadata, parent string
-	since                                      time.Duration
-	limit                                      int32
+	status, workflow, worker, metadata, parent, key string
+	since                                           time.Duration
+	limit                                           int32
 }
 
 // runFilterFlags returns the names of the flags that [runFilter.bind] defines.
 func runFilterFlags() []string {
-	return []string{"status", "workflow", "worker", "label", "parent", "since"}
+	return []string{"status", "workflow", "worker", "label", "parent", "key", "since"}
 }
 
 func (f *runFilter) bind(cmd *cobra.Command) {
@@ -32,12 +34,14 @@ func (f *runFilter) bind(cmd *cobra.Command) {
 		cmd.Annotations = map[string]string{}
 	}
 	cmd.Annotations["metadata"], cmd.Annotations["since_seconds"] = "--label", "--since"
+	cmd.Annotations["sticky_key"] = "--key"
 	statuses := strings.Join(choice.Lower(choice.Names(runfilter.AllStatuses())), ", ")
 	flags.StringVar(&f.status, "status", "", "select runs by status: "+statuses+", waiting, or several")
 	flags.StringVar(&f.workflow, "workflow", "", "select runs of this workflow")
 	flags.StringVar(&f.worker, "worker", "", "select runs pinned to this worker: name, ID or the start of an ID")
 	flags.StringVar(&f.metadata, "label", "", "select runs with this `KEY=VALUE` in their metadata")
 	flags.StringVar(&f.parent, "parent", "", "select child runs and cleanup runs of this `RUN`")
+	flags.StringVar(&f.key, "key", "", "select runs with the sticky key `SPACE/KEY`, and its free runs")
 	flags.DurationVar(&f.since, "since", 0, "select runs that were started within this time, for example 24h")
 }
 
@@ -63,12 +67,16 @@ func newListRuns(c *client) *cobra.Command {
 // list returns up to f.limit runs that match the filter, newest first, and whether there are more. It may need several
 // calls, because a node searches a limited number of runs per call.
 func (f *runFilter) list(ctx context.Context, a limpetv1.AdminClient) (out []*limpetv1.RunInfo, more bool, err error) {
-	req := &limpetv1.ListRunsRequest{Status: f.status, Workflow: f.workflow, Worker: f.worker, Metadata: f.metadata, Parent: f.parent, SinceSeconds: int64(math.Ceil(f.since.Seconds()))}
+	req := &limpetv1.ListRunsRequest{Status: f.status, Workflow: f.workflow, Worker: f.worker, Metadata: f.metadata, Parent: f.parent, StickyKey: f.key, SinceSeconds: int64(math.Ceil(f.since.Seconds()))}
 	for {
 		req.Limit = f.limit - int32(len(out))
 		res, err := a.ListRuns(ctx, req)
 		if err != nil {
 			return nil, false, err
+		}
+		// An older node ignores the key. A command that changes runs must not take its answer for the runs of the key.
+		if f.key != "" && slices.ContainsFunc(res.GetRuns(), func(r *limpetv1.RunInfo) bool { return r.GetStickyKey() == "" }) {
+			return nil, false, errors.New("the node can't select runs by --key, because its version has no sticky keys; upgrade it")
 		}
 		out = append(out, res.GetRuns()...)
 		if len(out) >= int(f.limit) || res.GetNext() == "" || res.GetNext() == req.GetCursor() {
@@ -78,7 +86,7 @@ func (f *runFilter) list(ctx context.Context, a limpetv1.AdminClient) (out []*li
 	}
 }
 
-const runHeader = "RUN WORKFLOW STATUS STICKY PINNED-TO DONE AGE WAITING-FOR +DURATION +WORKER-ID +PARENT-TASK"
+const runHeader = "RUN WORKFLOW STATUS STICKY PINNED-TO DONE AGE WAITING-FOR +DURATION +WORKER-ID +PARENT-TASK +KEY"
 
 func runRow(r *limpetv1.RunInfo) []string {
 	took := "-"
@@ -88,5 +96,6 @@ func runRow(r *limpetv1.RunInfo) []string {
 	return []string{
 		r.GetId(), r.GetWorkflow(), r.GetStatus(), r.GetSticky(), orDash(r.GetPinnedName()),
 		fmt.Sprintf("%d/%d", r.GetTasks()-r.GetOpen(), r.GetTasks()), formatAge(r.GetCreatedMs()), orDash(r.GetWaitsFor()), took, orDash(r.GetPinnedTo()), orDash(r.GetParentTaskRun()),
+		orDash(r.GetStickyKey()),
 	}
 }

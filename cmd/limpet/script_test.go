@@ -97,6 +97,7 @@ func startTestWorkers(t *testing.T, d *devcluster.Cluster, node int) (tokenFile 
 	hold := limpet.NewStandaloneTask(c, "hold", endless, limpet.WithSticky(limpet.Hard))
 	stay := limpet.NewStandaloneTask(c, "stay", endless, limpet.WithSticky(limpet.Hard))
 	idle := limpet.NewStandaloneTask(c, "idle", func(limpet.Context, emptyObject) (emptyObject, error) { return emptyObject{}, nil })
+	chat := limpet.NewStandaloneTask(c, "chat", func(limpet.Context, emptyObject) (emptyObject, error) { return emptyObject{}, nil })
 	approve := limpet.NewStandaloneDurableTask(c, "approve", func(ctx limpet.DurableContext, _ emptyObject) (emptyObject, error) {
 		if _, err := limpet.Memo(ctx, "plan", func() (string, error) { return "ship it", nil }); err != nil {
 			return emptyObject{}, err
@@ -106,7 +107,7 @@ func startTestWorkers(t *testing.T, d *devcluster.Cluster, node int) (tokenFile 
 	}, limpet.WithEvictAfter(time.Millisecond))
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 2)
-	for name, list := range map[string][]limpet.Definition{"gpu-1": {greet, broken, hold, stay, approve}, "spare": {idle}} {
+	for name, list := range map[string][]limpet.Definition{"gpu-1": {greet, broken, hold, stay, approve, chat}, "spare": {idle}} {
 		w, err := limpet.NewWorker(c, name, limpet.WithWorkflows(list...), limpet.WithIdentity("place-of-"+name), limpet.WithSlots(10), limpet.WithoutGossip(), limpet.WithDrainTimeout(time.Millisecond))
 		if err != nil {
 			t.Fatal(err)

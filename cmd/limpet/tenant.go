@@ -17,12 +17,13 @@ func newTenant(c *client) *cobra.Command {
 }
 
 // tenantLimits contains the flags for limits. Requests include only limits whose flag is set.
-type tenantLimits struct{ runs, bytes, rate int64 }
+type tenantLimits struct{ runs, bytes, rate, keys int64 }
 
 func (l *tenantLimits) bind(f *pflag.FlagSet) {
 	f.Int64Var(&l.runs, "live-runs", 0, "maximum number of unfinished runs; 0 for no limit")
 	f.Int64Var(&l.bytes, "live-bytes", 0, "maximum size in bytes of the data of unfinished runs; 0 for no limit")
 	f.Int64Var(&l.rate, "new-runs", 0, "maximum number of new runs per second; 0 for no limit")
+	f.Int64Var(&l.keys, "sticky-keys", 0, "maximum number of sticky keys in use; 0 for no limit")
 }
 
 // changedLimits returns the limits whose flags the user has set.
@@ -30,6 +31,7 @@ func (l *tenantLimits) changedLimits(f *pflag.FlagSet) *limpetv1.TenantLimits {
 	out := &limpetv1.TenantLimits{}
 	for name, set := range map[string]func(){
 		"live-runs": func() { out.LiveRuns = &l.runs }, "live-bytes": func() { out.LiveBytes = &l.bytes }, "new-runs": func() { out.NewRuns = &l.rate },
+		"sticky-keys": func() { out.StickyKeys = &l.keys },
 	} {
 		if f.Changed(name) {
 			set()
@@ -42,6 +44,7 @@ func (l *tenantLimits) changedLimits(f *pflag.FlagSet) *limpetv1.TenantLimits {
 // field. The command replaces this name with the flag.
 func withLimitAnnotations(more map[string]string) map[string]string {
 	more["limits.live_runs"], more["limits.live_bytes"], more["limits.new_runs"] = "--live-runs", "--live-bytes", "--new-runs"
+	more["limits.sticky_keys"] = "--sticky-keys"
 	return more
 }
 
@@ -74,7 +77,8 @@ func newTenantSet(c *client) *cobra.Command {
 		Long: `Change the limits or the name of a tenant. Limits whose flag is not given stay the same.
 
 If a tenant exceeds a limit, new runs are refused. Existing runs continue. A tenant without a limit can use whatever leaves room
-for the other tenants. The size that --live-bytes limits is that of inputs, outputs and metadata.`,
+for the other tenants. The size that --live-bytes limits is that of inputs, outputs and metadata. --sticky-keys counts
+the keys that a worker holds or that have unfinished runs, and refuses only runs with new keys.`,
 		Annotations: withLimitAnnotations(map[string]string{"tenant": "TENANT", "name": "--name"}),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Tenant, req.Limits = args[0], limits.changedLimits(cmd.Flags())
@@ -84,7 +88,8 @@ for the other tenants. The size that --live-bytes limits is that of inputs, outp
 					return err
 				}
 				t, l := res.GetTenant(), res.GetTenant().GetLimits()
-				return c.printResult(messageToMap(t), "tenant %s: live-runs %s, live-bytes %s, new-runs %s", t.GetName(), formatLimit(l.GetLiveRuns()), formatLimit(l.GetLiveBytes()), formatLimit(l.GetNewRuns()))
+				return c.printResult(messageToMap(t), "tenant %s: live-runs %s, live-bytes %s, new-runs %s, sticky-keys %s", t.GetName(),
+					formatLimit(l.GetLiveRuns()), formatLimit(l.GetLiveBytes()), formatLimit(l.GetNewRuns()), formatLimit(l.GetStickyKeys()))
 			})
 		},
 	}
@@ -135,7 +140,7 @@ func newListTenants(c *client) *cobra.Command {
 			res, err := a.ListTenants(ctx, &limpetv1.ListTenantsRequest{})
 			return res.GetTenants(), "", err
 		},
-		header: "+ID NAME LIVE-RUNS LIVE-BYTES NEW-RUNS WORKFLOWS WORKERS NOTE",
+		header: "+ID NAME LIVE-RUNS LIVE-BYTES NEW-RUNS WORKFLOWS WORKERS STICKY-KEYS NOTE",
 		row: func(t *limpetv1.TenantInfo) []string {
 			note := "-"
 			switch {
@@ -147,7 +152,7 @@ func newListTenants(c *client) *cobra.Command {
 			l := t.GetLimits()
 			return []string{
 				t.GetId(), t.GetName(), fmt.Sprintf("%d/%s", t.GetLiveRuns(), formatLimit(l.GetLiveRuns())), fmt.Sprintf("%d/%s", t.GetLiveBytes(), formatLimit(l.GetLiveBytes())),
-				formatLimit(l.GetNewRuns()), fmt.Sprint(t.GetWorkflows()), fmt.Sprint(t.GetWorkers()), note,
+				formatLimit(l.GetNewRuns()), fmt.Sprint(t.GetWorkflows()), fmt.Sprint(t.GetWorkers()), fmt.Sprintf("%d/%s", t.GetStickyKeys(), formatLimit(l.GetStickyKeys())), note,
 			}
 		},
 	}

@@ -34,7 +34,7 @@ func newWorker(c *client) *cobra.Command {
 	cmd.AddCommand(
 		newListWorkers(c),
 		c.addWatchFlag(&cobra.Command{
-			Use: "get WORKER", Short: "Show a worker: its lease, slots, pins and drain progress", Args: cobra.ExactArgs(1),
+			Use: "get WORKER", Short: "Show a worker: its lease, slots, pins, sticky keys and drain progress", Args: cobra.ExactArgs(1),
 			Annotations: map[string]string{"worker": "WORKER"},
 			RunE:        func(cmd *cobra.Command, args []string) error { return c.getWorker(cmd.Context(), args[0]) },
 		}),
@@ -94,28 +94,24 @@ func (c *client) getWorker(ctx context.Context, id string) error {
 
 func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 	w := res.GetWorker()
-	say := func(name, value string) {
-		if value != "" {
-			c.printLine("%-11s %s", name, value)
-		}
-	}
-	say("worker", w.GetId()+"   "+w.GetName()+strings.TrimSuffix("   "+output.WorkerMode(w), "   -"))
+	c.printField("worker", w.GetId()+"   "+w.GetName()+strings.TrimSuffix("   "+output.WorkerMode(w), "   -"))
 	lease := fmt.Sprintf("%s for %s, epoch %d", output.WorkerStatus(w), formatSeconds(w.GetLeaseSeconds()), w.GetEpoch())
 	if w.GetReason() != "" {
 		lease += ": " + w.GetReason()
 	}
-	say("lease", lease)
-	say("session", strings.TrimSpace(w.GetNode()+" "+w.GetSession()))
-	say("identity", w.GetIdentity())
-	say("generation", w.GetGeneration())
-	say("gossip", w.GetMember())
+	c.printField("lease", lease)
+	c.printField("session", strings.TrimSpace(w.GetNode()+" "+w.GetSession()))
+	c.printField("identity", w.GetIdentity())
+	c.printField("generation", w.GetGeneration())
+	c.printField("gossip", w.GetMember())
 	if w.GetQuietSeconds() > 0 {
-		say("avoided", "for "+formatSeconds(w.GetQuietSeconds())+", because its lease was lost too often")
+		c.printField("avoided", "for "+formatSeconds(w.GetQuietSeconds())+", because its lease was lost too often")
 	}
-	say("slots", formatSlots(w))
-	say("actions", strings.Join(w.GetActions(), ", "))
-	say("labels", strings.Join(w.GetLabels(), ", "))
-	say("sdk", w.GetSdk())
+	c.printField("slots", formatSlots(w))
+	c.printField("keys", formatKeySpaces(w))
+	c.printField("actions", strings.Join(w.GetActions(), ", "))
+	c.printField("labels", strings.Join(w.GetLabels(), ", "))
+	c.printField("sdk", w.GetSdk())
 	// A worker also drains to shut down. After it has stopped, its mode is no longer draining, and it can't be resumed.
 	if res.GetDrain() != nil && w.GetMode() == state.ModeDraining.String() {
 		c.printLine("")
@@ -152,14 +148,14 @@ type workerFilter struct {
 func newListWorkers(c *client) *cobra.Command {
 	f := &workerFilter{limit: 1000}
 	l := list[*limpetv1.WorkerInfo]{
-		short: "List workers with their lease, node, slots and pins", limit: &f.limit, check: f.check,
-		long: `List workers with their lease, node, slots and pins.
+		short: "List workers with their lease, node, slots, pins and sticky keys", limit: &f.limit, check: f.check,
+		long: `List workers with their lease, node, slots, pins and sticky keys.
 
 The status of a worker with a lost lease is "stopped" if its program shut down, "drained" if an operator drained it, and
 otherwise "lost". The column LEASE shows the status. --lease lost selects all three, and --status selects one.
 
 A worker gets a new ID whenever it starts, and its earlier IDs stay in the list for an hour. Tables omit such a worker if it holds
-no runs and a newer worker has its name, unless you set --all, --lease or --status. Output for programs contains all workers.`,
+no runs or keys and a newer worker has its name, unless you set --all, --lease or --status. Output for programs contains all workers.`,
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.WorkerInfo, string, error) {
 			workers, note, err := f.list(ctx, a, f.all || f.lease != "" || f.status != "" || c.isForPrograms())
 			if err == nil && len(workers) == 0 && note == "" {
@@ -167,16 +163,16 @@ no runs and a newer worker has its name, unless you set --all, --lease or --stat
 			}
 			return workers, note, err
 		},
-		header: "ID NAME LEASE MODE NODE SLOTS RUNNING PINS +IDENTITY +ACTIONS +SDK +LABELS REASON",
+		header: "ID NAME LEASE MODE NODE SLOTS RUNNING PINS KEYS +IDENTITY +ACTIONS +SDK +LABELS REASON",
 		row: func(w *limpetv1.WorkerInfo) []string {
 			return []string{
 				w.GetId(), w.GetName(), output.WorkerStatus(w) + " " + formatSeconds(w.GetLeaseSeconds()), output.WorkerMode(w), orDash(w.GetNode()), orDash(formatSlots(w)), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()),
-				orDash(w.GetIdentity()), fmt.Sprint(len(w.GetActions())), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")), orDash(w.GetReason()),
+				fmt.Sprint(w.GetKeys()), orDash(w.GetIdentity()), fmt.Sprint(len(w.GetActions())), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")), orDash(w.GetReason()),
 			}
 		},
 	}
 	cmd := l.command(c)
-	cmd.Flags().BoolVar(&f.all, "all", false, "also list stopped and lost workers that hold no runs and have been replaced by a worker with the same name")
+	cmd.Flags().BoolVar(&f.all, "all", false, "also list stopped and lost workers that hold no runs or keys and have been replaced by a worker with the same name")
 	cmd.Flags().StringVar(&f.lease, "lease", "", "list only workers whose lease is "+choice.Or(choice.Names(state.LeaseStates()))+
 		"; lost includes stopped and drained workers")
 	cmd.Flags().StringVar(&f.status, "status", "", "list only workers that are "+choice.Or(workerStatusNames()))
@@ -229,7 +225,7 @@ func (f *workerFilter) matches(w *limpetv1.WorkerInfo) bool {
 		!slices.ContainsFunc(f.labels, func(l string) bool { return !slices.Contains(w.GetLabels(), l) })
 }
 
-// withoutReplaced removes lost workers that hold no runs and have the name of a newer worker. It returns the other
+// withoutReplaced removes lost workers that hold no runs or keys and have the name of a newer worker. It returns the other
 // workers, and the number of removed ones.
 func withoutReplaced(workers []*limpetv1.WorkerInfo) (rest []*limpetv1.WorkerInfo, removed int) {
 	isLost := func(w *limpetv1.WorkerInfo) bool { return strings.EqualFold(w.GetLease(), state.LeaseLost.String()) }
@@ -241,7 +237,7 @@ func withoutReplaced(workers []*limpetv1.WorkerInfo) (rest []*limpetv1.WorkerInf
 		}
 	}
 	for _, w := range workers {
-		if isLost(w) && w.GetRunning() == 0 && w.GetPins() == 0 && newest[w.GetName()] != w {
+		if isLost(w) && w.GetRunning() == 0 && w.GetPins() == 0 && w.GetKeys() == 0 && newest[w.GetName()] != w {
 			removed++
 			continue
 		}

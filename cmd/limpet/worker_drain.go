@@ -10,23 +10,28 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/input"
 )
 
 // drainPollInterval is the time between two requests while a command waits for a drain.
 const drainPollInterval = 500 * time.Millisecond
 
-// maxNamedBlockers limits the runs that a waiting command names after each change.
+// maxNamedBlockers limits the runs and the sticky keys that a waiting command names after each change.
 const maxNamedBlockers = 3
 
 func newDrain(c *client) *cobra.Command {
 	req := &limpetv1.SetModeRequest{Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING}
 	var deadline time.Duration
-	var wait bool
+	var wait, keepKeys bool
 	cmd := &cobra.Command{
 		Use: "drain WORKER", Short: "Drain a worker, so that it can be stopped", Args: cobra.ExactArgs(1),
 		Annotations: map[string]string{"worker": "WORKER", "worker_id": "WORKER"},
 		Long: `Drain a worker, so that it can be stopped. A draining worker accepts only tasks of runs that are pinned HARD to it. Runs
 that are pinned SOFT continue on other workers. The command lists the unfinished tasks and HARD runs that the drain waits for.
+
+The worker also hands over its sticky keys: the started runs of a key finish, a free run saves its state, and its other runs
+continue on another worker. For state that can't be saved, such as a browser, use --keep-keys-until-idle. A second
+call without this flag hands the remaining keys over.
 
 At the deadline, the worker counts as drained even if tasks are unfinished. SOFT tasks are queued for other workers. HARD runs
 wait, fail or move to another worker, as the on_lost setting of their workflow says. A second call can shorten the deadline,
@@ -37,11 +42,15 @@ but not extend it. To end a drain, use "limpet worker resume".`,
 				return &exitError{code: exitUsage, err: fmt.Errorf("--deadline is %s: must be positive, or 0 for no deadline", deadline)}
 			}
 			req.Worker, req.DeadlineMs = args[0], deadline.Milliseconds()
+			if keepKeys {
+				req.Keys = limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE
+			}
 			return c.drain(cmd.Context(), req, wait)
 		},
 	}
 	cmd.Flags().DurationVar(&deadline, "deadline", 0, "time after which the drain ends, even if tasks are unfinished; 0 for no deadline")
 	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to record in the audit log")
+	cmd.Flags().BoolVar(&keepKeys, "keep-keys-until-idle", false, "serve each sticky key of the worker until its idle time is over, instead of handing it over")
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the worker has drained; exit with 5 if it is resumed")
 	return cmd
 }
@@ -57,13 +66,10 @@ func (c *client) drain(ctx context.Context, req *limpetv1.SetModeRequest, wait b
 			return err
 		}
 		id, drain := res.GetWorkerId(), res.GetDrain()
-		for last := -1; wait && !drain.GetDrained(); {
-			if n := len(drain.GetBlockers()); n != last && !c.isForPrograms() {
-				_, _ = fmt.Fprintln(c.io.err, "waiting for "+describeDrain(drain))
-				for _, b := range drain.GetBlockers()[:min(n, maxNamedBlockers)] {
-					_, _ = fmt.Fprintln(c.io.err, "  "+describeBlocker(b))
-				}
-				last = n
+		for last := [2]int64{-1, -1}; wait && !drain.GetDrained(); {
+			if left := [2]int64{int64(len(drain.GetBlockers())), drain.GetKeys()}; left != last && !c.isForPrograms() {
+				c.reportDrainProgress(drain)
+				last = left
 			}
 			select {
 			case <-time.After(drainPollInterval):
@@ -91,8 +97,25 @@ func (c *client) drain(ctx context.Context, req *limpetv1.SetModeRequest, wait b
 	})
 }
 
+// reportDrainProgress prints to standard error what a drain waits for, and names the first runs and keys.
+func (c *client) reportDrainProgress(d *limpetv1.DrainInfo) {
+	_, _ = fmt.Fprintln(c.io.err, "waiting for "+describeDrain(d))
+	for _, b := range d.GetBlockers()[:min(len(d.GetBlockers()), maxNamedBlockers)] {
+		_, _ = fmt.Fprintln(c.io.err, "  "+describeBlocker(b))
+	}
+	for _, k := range d.GetKeyBlockers()[:min(len(d.GetKeyBlockers()), maxNamedBlockers)] {
+		_, _ = fmt.Fprintf(c.io.err, "  key %q is %s\n", k.GetName(), input.Line(k.GetState()))
+	}
+}
+
 func describeDrain(d *limpetv1.DrainInfo) string {
 	text := fmt.Sprintf("%d unfinished task(s) and HARD run(s)", len(d.GetBlockers()))
+	if d.GetKeys() > 0 {
+		text += fmt.Sprintf(", and %d sticky key(s)", d.GetKeys())
+		if d.GetKeyMode() == limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE {
+			text += " that the worker serves until they are idle"
+		}
+	}
 	if d.GetEtaSeconds() >= 0 {
 		text += ", which end within " + formatSeconds(d.GetEtaSeconds())
 	}
@@ -120,7 +143,7 @@ func pinsAfterDrain(d *limpetv1.DrainInfo) string {
 // explainPinsAfterDrain prints what happens to the unfinished runs that are still pinned to a drained worker.
 func (c *client) explainPinsAfterDrain(d *limpetv1.DrainInfo) {
 	if d.GetHardPins() > 0 {
-		c.printLine("HARD runs with on_lost=wait wait until the worker is resumed; to continue them without their state in this worker, use `limpet pin release`")
+		c.printLine("HARD runs with on_lost=wait wait until the worker is resumed; to continue them without their state in this worker, use `limpet pin release`, or `limpet key release` for runs with a sticky key")
 	}
 	if d.GetSoftPins() > 0 {
 		c.printLine("SOFT runs continue on other workers, without their state in this worker")
@@ -134,6 +157,20 @@ func (c *client) showDrain(d *limpetv1.DrainInfo) error {
 		return nil
 	}
 	c.printLine("waiting for %s", describeDrain(d))
+	if err := c.showDrainRuns(d); err != nil || len(d.GetKeyBlockers()) == 0 {
+		return err
+	}
+	c.printLine("")
+	err := c.printTable("KEY STATE FREE-RUN", rows(d.GetKeyBlockers(), func(k *limpetv1.DrainKey) []string {
+		return []string{k.GetName(), k.GetState(), orDash(k.GetFreeRun())}
+	}))
+	if more := d.GetKeys() - int64(len(d.GetKeyBlockers())); err == nil && more > 0 {
+		return c.printNote("... and %d more keys; to list them, use `limpet key list --worker WORKER`", more)
+	}
+	return err
+}
+
+func (c *client) showDrainRuns(d *limpetv1.DrainInfo) error {
 	if len(d.GetBlockers()) == 0 {
 		return nil
 	}

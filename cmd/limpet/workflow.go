@@ -9,12 +9,10 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/definition"
-	"github.com/limpet-dev/limpet/internal/choice"
 )
 
 func newWorkflow(c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "workflow", Short: "List, configure, pause and delete workflows"}
+	cmd := &cobra.Command{Use: "workflow", Short: "List, inspect, configure, pause and delete workflows"}
 	var force bool
 	remove := &cobra.Command{
 		Use: "delete WORKFLOW", Short: "Delete a workflow", Args: cobra.ExactArgs(1),
@@ -44,31 +42,7 @@ Stop the workers of the workflow first. A worker registers the workflow again on
 			},
 		},
 		newListWorkflows(c),
-		&cobra.Command{
-			Use: "set WORKFLOW on_lost=VALUE|cancelled=VALUE|cleanup=WORKFLOW", Short: "Set how a workflow handles lost workers, cancelled tasks and state in workers",
-			Args:        cobra.ExactArgs(2),
-			Annotations: map[string]string{"workflow": "WORKFLOW", "name": "WORKFLOW"},
-			Long: `Set how a workflow handles lost workers, cancelled tasks and state in workers.
-
-on_lost is the action when a run is pinned HARD and its worker is lost:
-  on_lost=wait     wait for the worker until the schedule timeout of the task (default)
-  on_lost=fail     fail the waiting tasks at once
-  on_lost=repin    remove the pin, so that another worker can continue the run
-  on_lost=restart  run all tasks again on another worker, so that they create the state again (up to 3 times)
-A new value also applies to runs that already wait. The metadata {"limpet.on_lost": "repin"} sets it for a single run.
-
-cancelled is the result that callers get for a task that was cancelled by a caller, by itself or by its cancel condition:
-  cancelled=empty   an empty error; the call returns the results of the other tasks (default)
-  cancelled=error   an error with the reason; the call fails
-
-cleanup is the workflow that frees the state of a run after the run has ended or moved to another worker:
-  cleanup=free   run the workflow free on the worker that the run was pinned to
-  cleanup=       start no cleanup runs (default)
-The cleanup workflow must have one task and the sticky strategy HARD. Its input has the run_id and the reason.`,
-			RunE: func(cmd *cobra.Command, args []string) error {
-				return c.changeWorkflowSetting(cmd.Context(), args[0], args[1])
-			},
-		},
+		newGetWorkflow(c), newSetWorkflow(c),
 	)
 	return cmd
 }
@@ -115,10 +89,11 @@ func newListWorkflows(c *client) *cobra.Command {
 			return res.GetWorkflows(), "", err
 		},
 		emptyText: "no workflows found; workers register their workflows when they start",
-		header:    "+ID NAME STICKY ON-LOST TASKS +VERSIONS WORKERS NOTE",
+		header:    "+ID NAME STICKY ON-LOST TASKS +VERSIONS WORKERS KEY NOTE",
 		row: func(w *limpetv1.WorkflowInfo) []string {
 			return []string{
-				w.GetId(), w.GetName(), w.GetSticky(), w.GetOnLost(), fmt.Sprint(w.GetTasks()), fmt.Sprint(w.GetVersions()), fmt.Sprint(w.GetWorkers()), orDash(strings.Join(workflowNotes(w), "; ")),
+				w.GetId(), w.GetName(), w.GetSticky(), w.GetOnLost(), fmt.Sprint(w.GetTasks()), fmt.Sprint(w.GetVersions()), fmt.Sprint(w.GetWorkers()),
+				orDash(w.GetStickyKey().GetExpression()), orDash(strings.Join(workflowNotes(w), "; ")),
 			}
 		},
 	}
@@ -140,37 +115,5 @@ func (c *client) deleteWorkflow(ctx context.Context, name string, force bool) er
 		}
 		w := res.GetWorkflow()
 		return c.printResult(messageToMap(w), "deleted workflow %s with %d version(s)", w.GetName(), w.GetVersions())
-	})
-}
-
-func (c *client) changeWorkflowSetting(ctx context.Context, name, setting string) error {
-	key, value, ok := strings.Cut(setting, "=")
-	req := &limpetv1.SetWorkflowPolicyRequest{Workflow: name}
-	switch {
-	case ok && value != "" && key == "on_lost":
-		req.OnLost = value
-	case ok && value != "" && key == "cancelled":
-		req.Cancelled = value
-	case ok && key == "cleanup":
-		req.Cleanup = &value
-	default:
-		var allowed []string
-		for _, policy := range definition.OnLostNames() {
-			allowed = append(allowed, "on_lost="+policy)
-		}
-		allowed = append(allowed, "cancelled=empty", "cancelled=error", "cleanup=WORKFLOW")
-		return &exitError{code: exitUsage, err: fmt.Errorf("invalid setting %q: must be %s", setting, choice.Or(allowed))}
-	}
-	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
-		res, err := a.SetWorkflowPolicy(ctx, req)
-		if err != nil {
-			return err
-		}
-		w := res.GetWorkflow()
-		line := fmt.Sprintf("on_lost=%s cancelled=%s", w.GetOnLost(), w.GetCancelled())
-		if w.GetCleanup() != "" {
-			line += " cleanup=" + w.GetCleanup()
-		}
-		return c.printResult(messageToMap(w), "workflow %s: %s", w.GetName(), line)
 	})
 }

@@ -155,6 +155,18 @@ func (v View) eachBindingOn(w WorkerID, from BindingPhase, yield func(*Binding) 
 	tablesOf(v).bindingsOfWorkers.Ascend(&Binding{Worker: w, Phase: from}, func(b *Binding) bool { return b.Worker == w && yield(b) })
 }
 
+// BindingsInPhase iterates over the bindings of a worker in one phase and space, the least recently used first. The
+// state must not change during the iteration.
+func (v View) BindingsInPhase(w WorkerID, phase BindingPhase, space string) iter.Seq[*Binding] {
+	return func(yield func(*Binding) bool) { v.eachBindingInPhase(w, phase, space, yield) }
+}
+
+func (v View) eachBindingInPhase(w WorkerID, phase BindingPhase, space string, yield func(*Binding) bool) {
+	tablesOf(v).bindingsOfWorkers.Ascend(&Binding{Worker: w, Phase: phase, ID: NewKeyID("", space, "")}, func(b *Binding) bool {
+		return b.Worker == w && b.Phase == phase && b.ID.Space() == space && yield(b)
+	})
+}
+
 // HasBindings reports whether any sticky key is bound to a worker.
 func (v View) HasBindings(w WorkerID) bool {
 	if v.CountBindings() == 0 {

@@ -49,6 +49,11 @@ func TestInvalidValuesAreRefusedAndChangeNothing(t *testing.T) {
 			{errorOf(s.ListPins(ctx, &limpetv1.ListPinsRequest{Strategy: "firm"})), "strategy"},
 			{errorOf(s.ListPins(ctx, &limpetv1.ListPinsRequest{Cursor: string(run) + ".x"})), "cursor"},
 			{errorOf(s.ListPins(ctx, &limpetv1.ListPinsRequest{Cursor: "x." + string(run)})), "cursor"},
+			{errorOf(s.ListStickyKeys(ctx, &limpetv1.ListStickyKeysRequest{Cursor: "x"})), "cursor"},
+			{errorOf(s.ListStickyKeys(ctx, &limpetv1.ListStickyKeysRequest{Space: "a/b"})), "space"},
+			{errorOf(s.GetStickyKey(ctx, &limpetv1.GetStickyKeyRequest{Name: "chat/"})), "name"},
+			{errorOf(s.ReleaseStickyKey(ctx, &limpetv1.ReleaseStickyKeyRequest{Name: "a b/1"})), "name"},
+			{errorOf(s.ListRuns(ctx, &limpetv1.ListRunsRequest{StickyKey: "17"})), "sticky_key"},
 			{errorOf(s.RemoveNode(ctx, &limpetv1.RemoveNodeRequest{})), "name"},
 		} {
 			if !transporttest.WantError(t, c.err, transporttest.Invalid(c.field)) {

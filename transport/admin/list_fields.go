@@ -34,6 +34,10 @@ func workerInfo(v state.View, w *state.Worker) *limpetv1.WorkerInfo {
 		}
 	}
 	out.Running, out.Pins = int64(v.CountHeld(w.ID)), int64(v.CountPinned(w.ID))
+	out.KeySpaces = keySpacesOn(v, w)
+	for _, x := range out.GetKeySpaces() {
+		out.Keys += x.GetKeys()
+	}
 	return out
 }
 
@@ -47,7 +51,10 @@ func runInfo(v state.View, r *state.Run) *limpetv1.RunInfo {
 		out.RestartReason = say.Reason(*r.RestartWhy)
 	}
 	if ver, ok := v.Version(r.Version); ok {
-		out.Workflow, out.Sticky = ver.Name, ver.Sticky.String()
+		out.Workflow, out.Sticky = ver.Name, v.StrategyOf(r).String()
+	}
+	if r.Sticky != nil {
+		out.StickyKey, out.FreesKey = r.Sticky.ID.Name(), !r.UsesKey()
 	}
 	if p, ok := v.Pin(r.ID); ok {
 		out.PinnedTo = string(p.Worker)
@@ -63,8 +70,7 @@ func runDetails(v state.View, r *state.Run) *limpetv1.GetRunResponse {
 	why := (&waitReasonCache{}).reasonFor(v, r)
 	out.Run.WaitsFor, out.Run.WaitsDetail = why.code, why.detail
 	out.IdempotencyKey = r.Key
-	version, _ := v.Version(r.Version)
-	out.Warnings = request.MetadataWarnings(r.Metadata, request.MetadataUse{Version: version})
+	out.Warnings = request.MetadataWarnings(r.Metadata, metadataUseOf(v, r))
 	if x, ok := v.KeyHold(r.Tenant, r.Key); ok && x.Run == r.ID {
 		out.KeyUntilMs = (v.Wall() + int64(x.Until.Sub(v.Now()))) / int64(time.Millisecond)
 	}
@@ -89,6 +95,19 @@ func runDetails(v state.View, r *state.Run) *limpetv1.GetRunResponse {
 	return out
 }
 
+// metadataUseOf returns the facts about a run that decide which entries of its metadata have an effect.
+func metadataUseOf(v state.View, r *state.Run) (use request.MetadataUse) {
+	use.Version, _ = v.Version(r.Version)
+	if !r.UsesKey() || use.Version == nil {
+		return use
+	}
+	if w, ok := v.WorkflowByID(r.Workflow); ok {
+		use.KeyRule = w.KeyRule(use.Version)
+	}
+	use.KeyRule.Strategy = r.Sticky.Strategy
+	return use
+}
+
 // maxChildren limits how many child runs GetRun lists for each task run.
 const maxChildren = 100
 
@@ -96,7 +115,7 @@ func taskInfo(v state.View, t *state.TaskRun) *limpetv1.TaskRunInfo {
 	out := &limpetv1.TaskRunInfo{
 		Id: string(t.ID), Name: v.Task(t).Name, Status: t.Status.String(), Attempt: t.Attempt, AssignedBecause: t.Reason,
 		Output: string(t.Output), Error: say.End(t.Cause, t.Error, t.Why), QueuedMs: nanosToMillis(t.QueuedWall), AssignedMs: nanosToMillis(t.AssignedWall),
-		StartedMs: nanosToMillis(t.StartedWall), FinishedMs: nanosToMillis(t.FinishedWall),
+		StartedMs: nanosToMillis(t.StartedWall), FinishedMs: nanosToMillis(t.FinishedWall), KeyState: t.KeyState.String(), Fence: t.Fence,
 	}
 	if l, ok := v.DurableLog(t.ID); ok {
 		out.Steps, out.Evictions = l.Steps, l.Evictions

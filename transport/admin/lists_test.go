@@ -234,7 +234,10 @@ func (s *sampleCluster) checkLimit(l *list, query string, want []string, limit i
 
 func TestEveryFieldOfAListIsTested(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		tested := map[string][]string{"ListWaiting": {"code", "limit"}} // see TestWaitingTasksByCodeAndLimit
+		tested := map[string][]string{
+			"ListWaiting":    {"code", "limit"},                                                  // see TestWaitingTasksByCodeAndLimit
+			"ListStickyKeys": {"space", "worker", "limit", "cursor"}, "ListRuns": {"sticky_key"}, // see TestStickyKeysByFilterAndPage
+		}
 		for _, l := range newSampleCluster(t).lists() {
 			queries := []string{"limit&cursor", l.options}
 			for _, f := range l.filters {
@@ -265,28 +268,34 @@ func TestFiltersAndTheirPairsWorkWithLimitsAndCursors(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		s := newSampleCluster(t)
 		for _, l := range s.lists() {
-			t.Log(l.method, l.options)
-			whole := l.rowsIn(s.call(l.method, l.options))
-			if keys := slices.Compact(slices.Sorted(slices.Values(transporttest.Column(whole, l.key)))); len(whole) != l.rows || len(keys) != l.rows {
-				t.Errorf("got %d rows, of which %d are different; want the %d rows of the tenant", len(whole), len(keys), l.rows)
-			}
-			for _, f := range l.filters {
-				if n := len(f.Select(whole)); n == 0 || n == len(whole) {
-					t.Errorf("%s must select %d of %d rows, so it proves nothing", f.Query, n, len(whole))
-				}
-			}
-
-			for _, f := range slices.Concat([]filter{{Matches: func(row) bool { return true }}}, l.filters, transporttest.Pairs(l.filters)) {
-				want := transporttest.Column(f.Select(whole), l.key)
-				if got := transporttest.Column(l.rowsIn(s.call(l.method, l.options, f.Query)), l.key); !slices.Equal(got, want) {
-					t.Fatalf("%s: got %q, want %q", f.Query, got, want)
-				}
-				for limit := 1; l.accepts("limit") && limit <= len(want)+1; limit++ {
-					s.checkLimit(&l, f.Query, want, limit)
-				}
-			}
+			s.checkList(&l)
 		}
 	})
+}
+
+// checkList reads a list with each filter, each pair of filters, and each limit.
+func (s *sampleCluster) checkList(l *list) {
+	s.t.Helper()
+	s.t.Log(l.method, l.options)
+	whole := l.rowsIn(s.call(l.method, l.options))
+	if keys := slices.Compact(slices.Sorted(slices.Values(transporttest.Column(whole, l.key)))); len(whole) != l.rows || len(keys) != l.rows {
+		s.t.Errorf("got %d rows, of which %d are different; want the %d rows of the tenant", len(whole), len(keys), l.rows)
+	}
+	for _, f := range l.filters {
+		if n := len(f.Select(whole)); n == 0 || n == len(whole) {
+			s.t.Errorf("%s must select %d of %d rows, so it proves nothing", f.Query, n, len(whole))
+		}
+	}
+
+	for _, f := range slices.Concat([]filter{{Matches: func(row) bool { return true }}}, l.filters, transporttest.Pairs(l.filters)) {
+		want := transporttest.Column(f.Select(whole), l.key)
+		if got := transporttest.Column(l.rowsIn(s.call(l.method, l.options, f.Query)), l.key); !slices.Equal(got, want) {
+			s.t.Fatalf("%s: got %q, want %q", f.Query, got, want)
+		}
+		for limit := 1; l.accepts("limit") && limit <= len(want)+1; limit++ {
+			s.checkLimit(l, f.Query, want, limit)
+		}
+	}
 }
 
 // The list of waiting task runs shares its limit among the reasons, so it doesn't return the first rows.

@@ -140,6 +140,9 @@ func (s *Service) MoveRunPin(ctx context.Context, r *limpetv1.MoveRunPinRequest)
 
 // suitableWorkersHint returns a hint for an error. It names the workers to which the run could be moved.
 func suitableWorkersHint(v state.View, run *state.Run) string {
+	if run.Sticky != nil {
+		return "the run has a sticky key, which decides its worker; `limpet key release` lets the key go to another worker"
+	}
 	var names []string
 	pin, _ := v.Pin(run.ID)
 	for w := range v.Workers() {

@@ -34,6 +34,12 @@ func (s *Service) runFilter(v state.View, tenant state.TenantID, r *limpetv1.Lis
 		}
 		f.PinnedTo = w.ID
 	}
+	if r.GetStickyKey() != "" {
+		var err error
+		if f.StickyKey, err = call.ParseKeyName("sticky_key", tenant, r.GetStickyKey()); err != nil {
+			return nil, err
+		}
+	}
 	if text := r.GetMetadata(); text != "" {
 		key, value, ok := strings.Cut(text, "=")
 		if !ok || key == "" {

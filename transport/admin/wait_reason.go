@@ -69,7 +69,7 @@ func (s *waitReasonCache) reasonFor(v state.View, r *state.Run) (why waitReason)
 	switch {
 	case first == nil:
 		return why
-	case first.Status != state.Queued || first.HeldByLimit || first.Paused:
+	case first.Status != state.Queued || first.HeldByLimit || first.HeldByKey || first.Paused:
 		return newWaitReason(fsm.WaitReason(v, first))
 	}
 	kind := workerNeeds{workerClass: v.ClassOf(first), overflow: first.Overflow, joinsBatch: first.Batch != nil && !first.Batch.Leads}
@@ -93,7 +93,7 @@ func (s *waitReasonCache) reasonFor(v state.View, r *state.Run) (why waitReason)
 
 func newWaitReason(why cause.Reason) waitReason { return waitReason{why.Code.Name(), waitDetail(why)} }
 
-// waitDetail returns the name of the event, limit, worker or action that a reason is about, or an empty string.
+// waitDetail returns the name of the event, limit, worker, action or sticky key that a reason is about, or an empty string.
 func waitDetail(why cause.Reason) string {
 	arg := func(i int) string {
 		if i < len(why.Args) {
@@ -117,6 +117,8 @@ func waitDetail(why cause.Reason) string {
 		return strings.Join(parts, ", ")
 	case strings.HasPrefix(name, "PIN_"):
 		return arg(1)
+	case why.Code == cause.KeyClosing, why.Code == cause.KeyWorkerAway, why.Code == cause.KeyLineFull, why.Code == cause.WorkersAtMax:
+		return arg(0)
 	case why.Code == cause.LimitFull, name == cause.RateLimited.Name(), why.Code == cause.NoWorkerRegistered:
 		return arg(0)
 	}

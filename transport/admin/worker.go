@@ -107,13 +107,16 @@ func (s *Service) SetMode(ctx context.Context, r *limpetv1.SetModeRequest) (*lim
 	if deadline > 0 && !draining {
 		return nil, input.Invalid("deadline", deadline.String(), "is only allowed when a worker is drained", "")
 	}
+	if r.GetKeys() != limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER && !draining {
+		return nil, input.Invalid("keys", r.GetKeys().String(), "is only allowed when a worker is drained", "")
+	}
 	w, err := s.findWorkerInUpToDateState(ctx, tenant, r.GetWorker())
 	if err != nil {
 		return nil, err
 	}
 	_, err = s.calls.Propose(ctx, "set the mode of the worker", &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
 		TenantId: string(tenant), WorkerId: string(w.ID), Mode: r.GetMode(), Actor: callerActor(ctx), Reason: request.CleanReason(r.GetReason()),
-		Deadline: int64(deadline),
+		Deadline: int64(deadline), Keys: r.GetKeys(),
 	}}})
 	if err != nil {
 		return nil, err

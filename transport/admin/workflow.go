@@ -48,7 +48,7 @@ func (s *Service) ListWorkflows(ctx context.Context, r *limpetv1.ListWorkflowsRe
 }
 
 // SetWorkflowPolicy changes one setting of a workflow: what happens to its HARD runs when they lose their worker, how its
-// cancelled tasks are reported, or which workflow frees the state of its runs.
+// cancelled tasks are reported, which workflow frees the state of its runs, or how its runs get sticky keys.
 func (s *Service) SetWorkflowPolicy(ctx context.Context, r *limpetv1.SetWorkflowPolicyRequest) (*limpetv1.SetWorkflowPolicyResponse, error) {
 	tenant, err := call.Tenant(ctx)
 	if err != nil {
@@ -56,6 +56,10 @@ func (s *Service) SetWorkflowPolicy(ctx context.Context, r *limpetv1.SetWorkflow
 	}
 	set := &limpetv1.SetWorkflow{TenantId: string(tenant), Workflow: r.GetWorkflow(), Actor: callerActor(ctx)}
 	switch {
+	case hasKeySettings(r) && (r.Cleanup != nil || r.GetCancelled() != "" || r.GetOnLost() != ""):
+		err = input.Invalid("key", r.GetKey(), "the settings for sticky keys can't be combined with cleanup, cancelled or on_lost", "use one call for each")
+	case hasKeySettings(r):
+		set.StickyKey, err = parseKeySettings(ctx, r)
 	case r.Cleanup != nil:
 		set.Cleanup = r.Cleanup
 		if err := s.calls.Require(feature.Cleanup); err != nil {
@@ -181,7 +185,7 @@ func workflowInfo(v state.View, w *state.Workflow) *limpetv1.WorkflowInfo {
 			out.Notes = append(out.Notes, "no state is freed: "+refusal.Error())
 		}
 	}
-	out.Sticky, out.Tasks = ver.Sticky.String(), int32(len(ver.Tasks))
+	out.Sticky, out.Tasks, out.StickyKey = ver.Sticky.String(), int32(len(ver.Tasks)), workflowKey(w, ver)
 	for x := range v.Workers() {
 		if x.Tenant == w.Tenant && x.Lease.State == state.LeaseLive && canRunAllTasks(x, ver) {
 			out.Workers++

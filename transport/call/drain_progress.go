@@ -10,7 +10,7 @@ import (
 )
 
 // DrainInfo returns the progress of a worker's drain. It lists up to limit of the runs and task runs that the drain
-// waits for.
+// waits for, and as many of the sticky keys.
 func DrainInfo(view state.View, w *state.Worker, limit int) *limpetv1.DrainInfo {
 	d := fsm.DrainOf(view, w, limit)
 	out := &limpetv1.DrainInfo{Drained: d.Drained, DeadlineSeconds: secondsOrMinusOne(d.Deadline), EtaSeconds: secondsOrMinusOne(d.ETA)}
@@ -30,6 +30,21 @@ func DrainInfo(view state.View, w *state.Worker, limit int) *limpetv1.DrainInfo 
 			x.TaskRunId, x.Task, x.Status = string(b.Task.ID), view.Task(b.Task).Name, b.Task.Status.String()
 		}
 		out.Blockers = append(out.Blockers, x)
+	}
+	out.Keys, out.KeyMode = int64(d.Keys), w.DrainKeys
+	out.KeyBlockers = drainKeys(view, w, min(limit, d.Keys))
+	return out
+}
+
+// drainKeys returns up to limit sticky keys of a draining worker. Idle keys come last.
+func drainKeys(view state.View, w *state.Worker, limit int) (out []*limpetv1.DrainKey) {
+	for _, from := range []state.BindingPhase{state.BindingBusy, state.BindingIdle} {
+		for b := range view.BindingsOn(w.ID, from) {
+			if len(out) == limit || from == state.BindingIdle && b.Phase != from {
+				break
+			}
+			out = append(out, &limpetv1.DrainKey{Name: b.ID.Name(), State: BindingState(b), FreeRun: string(b.FreeRun)})
+		}
 	}
 	return out
 }

@@ -22,6 +22,8 @@ type drainRequest struct {
 	// Deadline is a duration from now, such as "10m". Empty means no deadline.
 	Deadline string `json:"deadline"`
 	Reason   string `json:"reason"`
+	// KeepKeys lets the worker serve each of its sticky keys until the key is idle.
+	KeepKeys bool `json:"keepKeysUntilIdle"`
 }
 
 type drainAnswer struct {
@@ -32,6 +34,8 @@ type drainAnswer struct {
 	Deadline *float64           `json:"deadlineSeconds,omitempty"`
 	ETA      *float64           `json:"etaSeconds,omitempty"`
 	Blockers []drainBlockerItem `json:"blockers"`
+	// StickyKeys is the number of sticky keys that the drain still waits for.
+	StickyKeys int64 `json:"stickyKeys,omitempty"`
 }
 
 // drainBlockerItem describes a run or task run that a draining worker waits for. A run that is pinned HARD but has no task
@@ -100,9 +104,13 @@ func (s *server) drainWorker(r *http.Request, tenant state.TenantID) (any, error
 	if in.Deadline != "" && deadline == 0 {
 		return nil, input.Invalid("deadline", in.Deadline, "must be longer than 0", "omit it to set no deadline")
 	}
-	return s.setWorkerMode(r, tenant, &limpetv1.SetWorkerMode{
+	c := &limpetv1.SetWorkerMode{
 		Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, Deadline: int64(deadline), Reason: request.CleanReason(in.Reason), Actor: callerName(r),
-	})
+	}
+	if in.KeepKeys {
+		c.Keys = limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE
+	}
+	return s.setWorkerMode(r, tenant, c)
 }
 
 // resumeWorker makes a paused or draining worker active again.
@@ -141,6 +149,7 @@ func (s *server) getDrainState(r *http.Request, tenant state.TenantID) (any, err
 	}
 	d := call.DrainInfo(s.Backend.View(), w, maxBlockers)
 	out.Drained, out.Deadline, out.ETA = d.GetDrained(), optionalSeconds(d.GetDeadlineSeconds()), optionalSeconds(d.GetEtaSeconds())
+	out.StickyKeys = d.GetKeys()
 	for _, b := range d.GetBlockers() {
 		out.Blockers = append(out.Blockers, drainBlockerItem{
 			Run: b.GetRunId(), Workflow: b.GetWorkflow(), TaskRun: b.GetTaskRunId(), Task: b.GetTask(), Status: b.GetStatus(), EndsIn: optionalSeconds(b.GetEndsInSeconds()),

@@ -12,13 +12,14 @@ import (
 // tenant_get.go.
 
 type tenantLimitsRequest struct {
-	LiveRuns  *int64 `json:"liveRuns"`
-	LiveBytes *int64 `json:"liveBytes"`
-	NewRuns   *int64 `json:"newRunsPerSecond"`
+	LiveRuns   *int64 `json:"liveRuns"`
+	LiveBytes  *int64 `json:"liveBytes"`
+	NewRuns    *int64 `json:"newRunsPerSecond"`
+	StickyKeys *int64 `json:"stickyKeys"`
 }
 
 func (l *tenantLimitsRequest) limits() *limpetv1.TenantLimits {
-	return &limpetv1.TenantLimits{LiveRuns: l.LiveRuns, LiveBytes: l.LiveBytes, NewRuns: l.NewRuns}
+	return &limpetv1.TenantLimits{LiveRuns: l.LiveRuns, LiveBytes: l.LiveBytes, NewRuns: l.NewRuns, StickyKeys: l.StickyKeys}
 }
 
 type tenantRequest struct {
@@ -28,21 +29,23 @@ type tenantRequest struct {
 
 // tenantItem describes a tenant for operators of the cluster. A limit of 0 means no limit.
 type tenantItem struct {
-	Metadata  resourceMeta     `json:"metadata"`
-	Name      string           `json:"name"`
-	Limits    tenantLimitsItem `json:"limits"`
-	LiveRuns  int64            `json:"liveRuns"`
-	LiveBytes int64            `json:"liveBytes"`
-	Workflows int64            `json:"workflows"`
-	Workers   int64            `json:"workers"`
-	Operates  bool             `json:"operatesCluster"`
-	Deleted   bool             `json:"deleted"`
+	Metadata   resourceMeta     `json:"metadata"`
+	Name       string           `json:"name"`
+	Limits     tenantLimitsItem `json:"limits"`
+	LiveRuns   int64            `json:"liveRuns"`
+	LiveBytes  int64            `json:"liveBytes"`
+	StickyKeys int64            `json:"stickyKeys"`
+	Workflows  int64            `json:"workflows"`
+	Workers    int64            `json:"workers"`
+	Operates   bool             `json:"operatesCluster"`
+	Deleted    bool             `json:"deleted"`
 }
 
 type tenantLimitsItem struct {
-	LiveRuns  int64 `json:"liveRuns"`
-	LiveBytes int64 `json:"liveBytes"`
-	NewRuns   int64 `json:"newRunsPerSecond"`
+	LiveRuns   int64 `json:"liveRuns"`
+	LiveBytes  int64 `json:"liveBytes"`
+	NewRuns    int64 `json:"newRunsPerSecond"`
+	StickyKeys int64 `json:"stickyKeys"`
 }
 
 type tenantList struct {
@@ -53,8 +56,8 @@ func describeTenant(t *limpetv1.TenantInfo) tenantItem {
 	created := t.GetCreatedMs() * int64(time.Millisecond)
 	return tenantItem{
 		Metadata: newResourceMeta(t.GetId(), created, created), Name: t.GetName(),
-		Limits:   tenantLimitsItem{t.GetLimits().GetLiveRuns(), t.GetLimits().GetLiveBytes(), t.GetLimits().GetNewRuns()},
-		LiveRuns: t.GetLiveRuns(), LiveBytes: t.GetLiveBytes(), Workflows: t.GetWorkflows(), Workers: t.GetWorkers(),
+		Limits:   tenantLimitsItem{t.GetLimits().GetLiveRuns(), t.GetLimits().GetLiveBytes(), t.GetLimits().GetNewRuns(), t.GetLimits().GetStickyKeys()},
+		LiveRuns: t.GetLiveRuns(), LiveBytes: t.GetLiveBytes(), StickyKeys: t.GetStickyKeys(), Workflows: t.GetWorkflows(), Workers: t.GetWorkers(),
 		Operates: t.GetOperates(), Deleted: t.GetDeleted(),
 	}
 }

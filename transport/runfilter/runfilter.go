@@ -36,9 +36,10 @@ type Filter struct {
 	WorkflowName string
 	Worker       state.WorkerID // the worker that one of the run's task runs is assigned to, or was assigned to last
 	PinnedTo     state.WorkerID
-	Parent       string   // id of the run or task run that started the run as a child
-	Event        string   // id of the event that started the run
-	Keys         []string // any of these idempotency keys
+	Parent       string      // id of the run or task run that started the run as a child
+	Event        string      // id of the event that started the run
+	Keys         []string    // any of these idempotency keys
+	StickyKey    state.KeyID // also selects the free runs of the key
 	IDPrefix     string
 	Running      RunningFilter
 	Search       Search // conditions for the metadata
@@ -155,6 +156,9 @@ func (f *Filter) matchesExceptStatus(v state.View, r *state.Run) bool {
 		f.Parent != "" && f.Parent != string(r.ParentTaskRun) && f.Parent != string(r.ParentRun) ||
 		f.Event != "" && f.Event != r.EventID || len(f.Keys) > 0 && (r.Key == "" || !slices.Contains(f.Keys, r.Key)) ||
 		!strings.HasPrefix(string(r.ID), f.IDPrefix) {
+		return false
+	}
+	if f.StickyKey != "" && (r.Sticky == nil || r.Sticky.ID != f.StickyKey) {
 		return false
 	}
 	if f.WorkflowName != "" {

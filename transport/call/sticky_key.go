@@ -1,0 +1,35 @@
+package call
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/refusal"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
+)
+
+// ParseKeyName parses the name of a sticky key, such as "chat/17". The key itself can contain further slashes.
+func ParseKeyName(field string, tenant state.TenantID, name string) (state.KeyID, error) {
+	space, key, ok := strings.Cut(name, "/")
+	if !ok || space == "" || definition.CheckStickyKey(key) != nil {
+		return "", input.Invalid(field, name, "must be a space, a slash and a key of 1 to "+strconv.Itoa(definition.MaxStickyKeyBytes)+" bytes", "for example chat/17")
+	}
+	if why := definition.CheckKeySpace(space); why != nil {
+		return "", refusal.New(fsm.CodeInvalid, field, space, *why)
+	}
+	return state.NewKeyID(tenant, space, key), nil
+}
+
+// BindingState returns "idle", "busy" or "closing".
+func BindingState(b *state.Binding) string {
+	switch {
+	case b.End != 0:
+		return "closing"
+	case b.Phase == state.BindingIdle:
+		return "idle"
+	}
+	return "busy"
+}
