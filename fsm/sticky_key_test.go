@@ -26,6 +26,17 @@ func playChats(t *testing.T, all []scenario) {
 	playScenarios(t, all)
 }
 
+// The scheduler may have chosen a task run before its key began to close.
+func TestAssignmentOfHeldRunIsRefused(t *testing.T) {
+	playChats(t, []scenario{{"while a started run keeps the closing key", `
+		worker one 2 say
+		trigger r1 say sticky=c/1
+		release-key c/1
+		trigger r2 say sticky=c/1
+		assign r2.a one
+		? refusal => STALE task_run_id "...": KEY_CLOSING...`}})
+}
+
 func TestRunsOfKeyStayOnItsWorker(t *testing.T) {
 	playChats(t, []scenario{
 		{"the key is cold until a task completes", `
