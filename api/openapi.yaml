@@ -1594,6 +1594,7 @@ components:
       type: object
       properties:
         deadline: {type: string, description: "A time from now on, like 90s or 10m: then the worker leaves whatever it still holds."}
+        keepKeysUntilIdle: {type: boolean, description: "The worker serves each of its sticky keys until it is idle, instead of handing it over."}
         reason: {type: string}
     Drain:
       type: object

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/limits"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -97,6 +98,7 @@ func ClusterLimits(v state.View) []LimitUse {
 		{Name: "output-bytes", Used: v.OutputBytes(), Max: state.MaxAllLineBytes},
 		{Name: "worker-bytes", Used: counts.Registrations, Max: MaxRegistrations},
 		{Name: "open-conditions", Used: counts.Cases, Max: maxPendingEvaluations},
+		{Name: "sticky-keys", Used: v.CountStickyKeys(), Max: definition.MaxStickyKeys},
 		{Name: "tenants", Used: v.CountTenants(), Max: maxTenants},
 	}
 	for _, l := range sharedLimits(v) {
@@ -139,6 +141,11 @@ func TenantLimits(v state.View, wall int64, tenants ...*state.Tenant) (out []Lim
 				rates = newRunsPerSecond(v, wall)
 			}
 			add("new-runs", rates[t.ID], int(t.Limits.NewRuns))
+		}
+		if t.Limits.StickyKeys > 0 {
+			add("sticky-keys", used.StickyKeys, int(t.Limits.StickyKeys))
+		} else {
+			addShare("sticky-keys", used.StickyKeys, v.CountStickyKeys(), definition.MaxStickyKeys)
 		}
 		for _, l := range shared {
 			addShare(l.name, l.ofTenant(used), l.used, l.max)
@@ -191,6 +198,6 @@ func newRunsPerSecond(v state.View, wall int64) map[state.TenantID]int {
 // OwnLimits is like [TenantLimits] for the callers of one tenant. It returns only the limits that an operator has set for
 // the tenant, because its fair shares would reveal how much other tenants use.
 func OwnLimits(v state.View, wall int64, t *state.Tenant) []LimitUse {
-	own := map[string]int64{"live-runs": t.Limits.LiveRuns, "live-bytes": t.Limits.LiveBytes, "new-runs": t.Limits.NewRuns}
+	own := map[string]int64{"live-runs": t.Limits.LiveRuns, "live-bytes": t.Limits.LiveBytes, "new-runs": t.Limits.NewRuns, "sticky-keys": t.Limits.StickyKeys}
 	return slices.DeleteFunc(TenantLimits(v, wall, t), func(u LimitUse) bool { return own[u.Name] == 0 })
 }

@@ -329,7 +329,7 @@ func pinReason(v state.View, p *state.Pin) string {
 	}
 	switch p.Cause {
 	case state.PinKey:
-		return "this worker holds its sticky key"
+		return "it follows its sticky key"
 	case state.PinFirst:
 		if first := pinningTask(v, p); first != "" {
 			return "its first task, " + first + ", was assigned to this worker"

@@ -209,7 +209,7 @@ func TestLocalNodeIsFallbackForTokenAddresses(t *testing.T) {
 func TestTheFirstScreenFitsASmallTerminal(t *testing.T) {
 	for _, args := range [][]string{{"--help"}, {"help"}, {}} {
 		out := runSuccessfully(t, args...)
-		if n := strings.Count(out, "\n"); n > 24 || !strings.Contains(out, "explain filter pin plan") {
+		if n := strings.Count(out, "\n"); n > 24 || !strings.Contains(out, "explain filter key pin plan") {
 			t.Errorf("%q prints %d lines:\n%s, want at most 24, with all commands", args, n, out)
 		}
 	}

@@ -36,11 +36,12 @@ type listCase struct {
 var listCases = []listCase{
 	{"run list --workflow stay --label team=a --worker gpu-1 --since 1h", "id", 3},
 	{"pin list --worker gpu-1", "run_id", 6},
+	{"key list --space b --worker gpu-1", "name", 3},
 	{"worker list --mode paused", "id", 2},
 	{"schedule list --workflow greet --kind cron", "id", 3},
 	{"filter list --workflow greet --scope eu", "id", 3},
 	{"rate-limit list --search api", "key", 3},
-	{"workflow list", "name", 6},
+	{"workflow list", "name", 7},
 	{"webhook list", "name", 3},
 	{"tenant list", "name", 4},
 	{"token list --tenant team-0", "id", 3},
@@ -128,6 +129,8 @@ func createListedObjects(t *testing.T, run commandRunner) {
 	for i := range 3 {
 		for line := range strings.Lines(strings.ReplaceAll(`run trigger stay --metadata {"team":"a"}
 			run trigger `+[]string{`stay --metadata {"team":"b"}`, `hold --metadata {"team":"a"}`}[i%2]+`
+			run trigger chat --metadata {"limpet.key":"a/#"} --wait
+			run trigger chat --metadata {"limpet.key":"b/#"} --wait
 			schedule create greet --cron @yearly --name greet-#
 			schedule create greet --at 100#h
 			schedule create idle --cron @yearly --name idle-#
@@ -154,7 +157,7 @@ func changeListedObjects(t *testing.T, run commandRunner) {
 	for _, line := range []string{
 		"worker resume gpu-1", `run trigger stay --metadata {"team":"a"}`, "run cancel --workflow hold --yes", "schedule create greet --cron @yearly --name later",
 		"filter create greet --scope eu --expression true", "rate-limit delete 1-api --yes", "webhook delete hook-1 --yes", "tenant delete team-2 --yes",
-		"settings set memory-runs=1234",
+		"settings set memory-runs=1234", "key release b/1",
 	} {
 		run(t, line)
 	}

@@ -15,8 +15,11 @@ import (
 
 func newSetWorkflow(c *client) *cobra.Command {
 	return &cobra.Command{
-		Use: "set WORKFLOW SETTING=VALUE...", Short: "Set how a workflow handles lost workers, cancelled tasks and state in workers",
-		Args: cobra.MinimumNArgs(2),
+		Use:   "set WORKFLOW on_lost=VALUE|cancelled=VALUE|cleanup=WORKFLOW|key=EXPRESSION",
+		Short: "Set how a workflow handles lost workers, cancelled tasks and state in workers",
+		Args: func(cmd *cobra.Command, args []string) error {
+			return cobra.ExactArgs(2)(cmd, args[:min(len(args), 2)]) // more settings can follow
+		},
 		Annotations: map[string]string{
 			"workflow": "WORKFLOW", "name": "WORKFLOW", "key_space": "key-space", "key_strategy": "key-strategy", "key_ttl": "key-ttl",
 		},

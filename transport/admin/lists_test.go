@@ -385,10 +385,16 @@ func TestEveryAnswerIsTheSameAfterASnapshot(t *testing.T) {
 	const cacheAge = 2 * time.Second // of the overview
 	testkit.Within(t, cacheAge, func(t *testing.T) {
 		s := newSampleCluster(t)
+		keys := s.withKeysOf(s.cluster.Tenant)
+		_, worker := keys.addWorker("talker", "max=3 free=forget")
+		keys.warmUp(worker, "chat/1", "chat/2")
+		s.call("ReleaseStickyKey", "name=chat/2")
+		keys.say("chat/2")
 		parent := string(s.Parent)
 		queries := map[string][]string{
 			"GetClusterStatus": {""}, "GetOverview": {""}, "GetCaller": {""}, "ListWaiting": {""},
-			"GetWorker": {"worker=gpu-0", "worker=cpu-5"}, "PlanDrain": {"worker=gpu-0"},
+			"GetWorker": {"worker=gpu-0", "worker=cpu-5"}, "PlanDrain": {"worker=gpu-0", "worker=talker"},
+			"ListStickyKeys": {""}, "GetStickyKey": {"name=chat/1", "name=chat/2"},
 			"GetRun":  {"id=" + parent + "&events=true", "id=" + string(s.Runs[0]), "id=" + string(s.Runs[10]), "id=" + string(s.Durable.Run)},
 			"Explain": {"id=" + parent, "id=" + parent + "&kind=pin", "id=" + parent + "/a", "id=gpu-1", "id=" + string(s.Durable.Run)},
 			"PlanRun": {"workflow=hard&desired_worker=gpu-1", "workflow=soft", "workflow=mail"},

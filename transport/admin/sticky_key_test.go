@@ -244,3 +244,21 @@ func TestKeySettingsOfAWorkflow(t *testing.T) {
 		}
 	})
 }
+
+func TestLimitOfStickyKeysIsReported(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newKeyCluster(t)
+		must(t)(k.admin.SetTenant(k.ctx, &limpetv1.SetTenantRequest{Tenant: "default", Limits: &limpetv1.TenantLimits{StickyKeys: new(int64(1))}}))
+		k.say("chat/1")
+		k.say("chat/1")
+		_, err := k.admin.TriggerRun(k.ctx, &limpetv1.TriggerRunRequest{Workflow: "say", Metadata: `{"limpet.key":"chat/2"}`})
+		transporttest.WantError(t, err, refusalFor(codes.ResourceExhausted, "runs", cause.TenantStickyKeysLimit))
+		status, err := k.admin.GetClusterStatus(k.ctx, &limpetv1.GetClusterStatusRequest{})
+		must(t)(status, err)
+		if !slices.ContainsFunc(status.GetLimits(), func(u *limpetv1.LimitUse) bool {
+			return u.GetName() == "sticky-keys" && u.GetTenant() == "default" && u.GetUsed() == 1 && u.GetMax() == 1
+		}) {
+			t.Errorf("the limits are %v, want 1 of 1 sticky keys", status.GetLimits())
+		}
+	})
+}

@@ -82,6 +82,30 @@ func TestDrainListsBlockers(t *testing.T) {
 	})
 }
 
+func TestDrainCanKeepKeysUntilIdle(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		id, _, stream, task := startPinnedRun(t, b, "gpu-1")
+		stream.Completed(t, task, `{}`)
+		b.node.Client(t).Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w", AdditionalMetadata: new(`{"limpet.key":"chat/1"}`)})
+		stream.Completed(t, stream.Next(t), `{}`)
+		b.token = b.node.Token(t, auth.RoleAdmin)
+		for _, step := range []struct {
+			body string
+			keys int
+		}{{`{"keepKeysUntilIdle":true}`, 1}, {`{}`, 0}} {
+			var d struct {
+				Drained    bool
+				StickyKeys int
+			}
+			b.read(http.MethodPost, "/api/v1/workers/"+string(id)+"/drain", step.body, &d)
+			if d.StickyKeys != step.keys || d.Drained != (step.keys == 0) {
+				t.Errorf("%s: got %+v, want a drain that waits for %d keys", step.body, d, step.keys)
+			}
+		}
+	})
+}
+
 // isNear reports whether two numbers of seconds are almost equal. They can differ because each command advances the
 // cluster's clock.
 func isNear(got *float64, want float64) bool { return got != nil && math.Abs(*got-want) < 0.5 }
