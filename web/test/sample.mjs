@@ -32,6 +32,7 @@ const keys = ['chat/17', oddKey, `chat/${'x'.repeat(256)}`, ...Array.from({ leng
 });
 for (const w of workers) {
   const own = keys.filter((k) => k.worker === w.id);
+  if (own.length) w.labels.push('limpet.key.chat=max=5 idle=30m free=forget');
   w.keys = String(own.length);
   w.keySpaces = [...new Set(own.map((k) => k.space))].map((space) => {
     const count = (state) => String(own.filter((k) => k.space === space && (!state || k.state === state)).length);

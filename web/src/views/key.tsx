@@ -11,14 +11,10 @@ import { Table } from '../ui/table';
 import { WorkerName } from '../ui/worker';
 import { runColumns } from './runs';
 
-export function KeyStatus({ k }: { k: StickyKeyInfo }) {
-  return <Status value={k.state} label={k.closingReason ? `closing: ${k.closingReason}` : undefined} />;
-}
-
 /** The worker of a key, with its status unless it is live and active. */
 export function KeyHolder({ k }: { k: StickyKeyInfo | WorkerKeySpace }) {
   const status = k.workerStatus.replace(/^live(, ?)?/, '').split(',')[0];
-  return <><WorkerName id={k.worker} name={k.workerName} /> {status && <Status value={status} />}</>;
+  return <span class="holder"><WorkerName id={k.worker} name={k.workerName} /> {status && <Status value={status} />}</span>;
 }
 
 export function Key({ name }: { name: string }) {
@@ -26,7 +22,7 @@ export function Key({ name }: { name: string }) {
   const k = error ? undefined : data?.key; // the node reports an error when the key has been freed, and the old data is then wrong
   return (
     <>
-      <Head title={<><bdi class="key">{name}</bdi> {k && <KeyStatus k={k} />}</>} cli={cli('key get', [name])} json={k && data}
+      <Head title={<><bdi class="key">{name}</bdi> {k && <Status value={k.state} label={k.closingReason ? `closing: ${k.closingReason}` : undefined} />}</>} cli={cli('key get', [name])} json={k && data}
         sub={<a href={href(['runs'], { key: name })}>All runs of this key</a>}>
         {k?.worker && !k.closingReason && may('operate') && <button type="button" onClick={() => release(name, data?.freeWorkflow)}>Release…</button>}
       </Head>

@@ -6,14 +6,15 @@ import { go, href, route, setQuery } from '../lib/route';
 import type { ListStickyKeysResponse, StickyKeyInfo } from '../lib/types';
 import { KeyName, KeyRoom } from '../ui/key';
 import { Ago, Card, Empty, Head, Pending } from '../ui/parts';
+import { Status } from '../ui/status';
 import { Pages, Table, type Column } from '../ui/table';
-import { KeyHolder, KeyStatus } from './key';
+import { KeyHolder } from './key';
 
 const columns: Column<StickyKeyInfo>[] = [
   { title: 'Key', class: 'main', cell: (k) => <KeyName name={k.name} /> },
-  { title: 'State', cell: (k) => <KeyStatus k={k} /> },
+  { title: 'State', cell: (k) => <span class="state"><Status value={k.state} />{k.closingReason && <small class="muted">{k.closingReason}</small>}</span> },
   { title: 'Worker', cell: (k) => <KeyHolder k={k} /> },
-  { title: 'Next start', from: 'wide', cell: (k) => (k.warm && !k.closingReason ? 'warm' : 'cold') },
+  { title: 'Warm', from: 'wide', cell: (k) => (k.warm ? 'yes' : 'no') },
   { title: 'Unfinished runs', from: 'medium', right: true, cell: (k) => count(num(k.startedRuns) + num(k.waitingRuns)) },
   { title: 'Held for', from: 'medium', right: true, cell: (k) => <Ago ms={num(k.sinceMs)} /> },
 ];
@@ -27,7 +28,7 @@ export function Keys() {
       <div class="filters"><div class="row">
         <input type="search" placeholder="Space" aria-label="Space" value={space ?? ''} onChange={(e) => setQuery({ space: e.currentTarget.value.trim() })} />
         <input type="search" placeholder="Worker" aria-label="Worker" value={worker ?? ''} onChange={(e) => setQuery({ worker: e.currentTarget.value.trim() })} />
-        <input type="search" placeholder="Open space/key" aria-label="Open a key" onKeyDown={(e) => e.key === 'Enter' && go(['keys', e.currentTarget.value])} />
+        <input type="search" placeholder="Open a key" aria-label="Open a key" title="Type its space and name, such as chat/17, and press Enter" onKeyDown={(e) => e.key === 'Enter' && go(['keys', e.currentTarget.value])} />
       </div></div>
       {error && <Pending error={error} />}
       {!data ? !error && <Pending /> : (
