@@ -22,6 +22,7 @@ sdk_py=$top/tests/sdk/python
 own_ts=$top/tests/conformance/typescript
 own_py=$top/tests/conformance/python
 durable=$top/tests/conformance/durable/driver.py
+keys=$top/tests/conformance/keys/driver.py
 python=$cache/venv/bin/python
 step_seconds=360
 
@@ -120,6 +121,8 @@ main() {
 		step durable-typescript "$mode" env -C "$own_ts" "$durable" typescript "$mode" node --import tsx durableworker.ts
 		step python "$mode" "$python" "$own_py/driver.py"
 		step durable-python "$mode" "$durable" python "$mode" "$python" "$own_py/durable_worker.py"
+		step keys-typescript "$mode" env -C "$sdk_ts" "$python" "$keys" typescript "$mode" node --import tsx src/keyworker.ts
+		step keys-python "$mode" "$python" "$keys" python "$mode" "$python" "$own_py/key_worker.py"
 		for script in tests/conformance/run-*.sh; do
 			[ -x "$script" ] || continue
 			sdk=${script##*/run-}

@@ -401,6 +401,14 @@ suite_programs() {
 	collect
 }
 
+# The promises of sticky keys, without faults. `make conformance` also tests them while nodes are killed.
+suite_keys() {
+	local driver=(env -C "$storm_ts" LIMPET_BIN="$binary" "$python" "$root/tests/conformance/keys/driver.py")
+	launch keys/python "${driver[@]}" python calm "$python" "$root/tests/conformance/python/key_worker.py"
+	launch keys/typescript "${driver[@]}" typescript calm node --import tsx src/keyworker.ts
+	collect
+}
+
 suite_liveness() {
 	local mode
 	for mode in kill identity rolling mixed; do liveness "$mode" 2; done
@@ -458,7 +466,7 @@ summarize() {
 main() {
 	# The long suites have two lanes, because most of their steps wait for timeouts and restarting nodes. More lanes would
 	# need more than two cores.
-	local name=sdk short=(failover) long=("examples python programs" "typescript liveness") suites
+	local name=sdk short=(failover) long=("examples python programs keys" "typescript liveness") suites
 	case ${1:-} in
 	--short) name=sdk-short long=() ;;
 	--long) name=sdk-long short=() ;;
