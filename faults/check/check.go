@@ -33,7 +33,7 @@ type Checker struct {
 func All() []Checker {
 	return []Checker{
 		{"I1", "An acknowledged trigger, completion or event is never lost.", combineChecks(Acknowledged, Stopped)},
-		{"I2", "A HARD run's tasks never execute on two workers.", combineChecks(HardPins, ClearedPins, Restarts)},
+		{"I2", "A HARD run's tasks never execute on two workers.", combineChecks(HardPins, ClearedPins, KeyedPins, Restarts)},
 		{"I3", "A SOFT run's pin moves only after its worker's lease ended or drained; overflow is recorded as such.", SoftPins},
 		{"I4", "At most one live assignment per task run; no completion from a fenced attempt is accepted.", Fencing},
 		{"I5", "Only the leader of the current term assigns.", Leaders},
@@ -60,6 +60,11 @@ func All() []Checker {
 		{"I25", "All attempts of a durable task get the same answers, and the same results in the same order.", SameResults},
 		{"I26", "Each frame for which an SDK waits gets an answer that this SDK reads, while its stream lives.", Answers},
 		{"I27", "A task run that waits has something that can wake it, and its explanation names that.", Wakers},
+		{"I28", "A sticky key is bound to one worker at a time, and its HARD tasks are on this worker.", Bindings},
+		{"I29", "The fence of a sticky key never falls, and no two processes get the same one.", KeyFences},
+		{"I30", "No HARD task of a sticky key runs beside its free run, and the key moves only after that run.", FreeRuns},
+		{"I31", "A worker never gets more sticky keys than it has room for.", KeyRoom},
+		{"I32", "A sticky key is warm only if a task has completed under its present binding.", WarmKeys},
 		{"fit", "A task goes only to a worker that may take it.", Eligibility},
 		{"reads", "A run that somebody was told of is found by every later read, at any node.", Reads},
 	}

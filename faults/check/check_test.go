@@ -135,12 +135,14 @@ func batchJoinedEvent(task, batch, group, worker string) history.Event {
 	return history.Event{Kind: history.BatchJoined, TaskRun: task, Call: batch, Detail: group, Worker: worker, Limits: map[string]int{check.BatchSize: 2, check.BatchRuns: 1}}
 }
 
-// plantedHistories contains short histories. Some of them violate an invariant, and others nearly do. The text want is
-// a part of the expected violation. It is empty if the history violates nothing.
-var plantedHistories = []struct {
+type plantedHistory struct {
 	name, invariant, want string
 	h                     history.History
-}{
+}
+
+// plantedHistories contains short histories. Some of them violate an invariant, and others nearly do. The text want is
+// a part of the expected violation. It is empty if the history violates nothing.
+var plantedHistories = []plantedHistory{
 	{"a trigger that is kept", "I1", "", history.History{triggeredEvent, testEndedEvent, finalRunEvent}},
 	{"a lost trigger", "I1", "is not known at the end", history.History{triggeredEvent, testEndedEvent}},
 	{"a history cut short", "I1", "", history.History{triggeredEvent}},
@@ -583,7 +585,7 @@ func TestCheckersFindPlantedViolations(t *testing.T) {
 	for _, c := range check.All() {
 		checkers[c.Invariant] = c.Check
 	}
-	for _, c := range plantedHistories {
+	for _, c := range append(plantedKeyHistories(), plantedHistories...) {
 		t.Run(c.invariant+" "+c.name, func(t *testing.T) {
 			got := fmt.Sprint(checkers[c.invariant](c.h))
 			if c.want == "" && got != "[]" || !strings.Contains(got, c.want) {

@@ -7,7 +7,7 @@ const causeUnsubscribed = "UNSUBSCRIBED"
 
 // Eligibility checks that a worker only gets tasks that it may execute. The worker must have the labels that the task
 // requires, must not be paused, and must not have unsubscribed since it last opened a stream. A draining worker only
-// gets tasks of HARD runs that are pinned to it.
+// gets tasks of HARD runs that are pinned to it, and tasks of its own sticky keys.
 func Eligibility(h history.History) []Violation {
 	f := violationList{invariant: "fit"}
 	leases := map[string]history.Event{}
@@ -24,7 +24,7 @@ func Eligibility(h history.History) []Violation {
 			// The worker's mode may have changed in the same log entry, after the assignment. So only modes from
 			// earlier entries count.
 			l, known := leases[e.Worker]
-			if known && l.Index < e.Index && (l.Mode == history.ModePaused || l.Mode == history.ModeDraining && e.Strategy != history.Hard) {
+			if known && l.Index < e.Index && (l.Mode == history.ModePaused || l.Mode == history.ModeDraining && e.Strategy != history.Hard && e.Fence == 0) {
 				f.add(e, "task run %s went to worker %s, which is %s", e.TaskRun, e.Worker, l.Mode)
 			}
 		}

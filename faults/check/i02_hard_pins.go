@@ -13,9 +13,9 @@ const (
 )
 
 // HardPins checks invariant I2: a HARD run executes on one worker. It may continue on another worker only after a
-// client released, moved or replayed the run, or after on_lost=repin or on_lost=restart cleared its pin. The worker of
-// a pin must not change without one of these reasons. This worker must have registered all actions that the run still
-// needs.
+// client released, moved or replayed the run, or after on_lost=repin or on_lost=restart cleared its pin. A run may also
+// follow its sticky key; see [KeyedPins]. The worker of a pin must not change without one of these reasons. This worker
+// must have registered all actions that the run still needs.
 func HardPins(h history.History) []Violation {
 	f := violationList{invariant: "I2"}
 	type run struct {
@@ -44,7 +44,7 @@ func HardPins(h history.History) []Violation {
 			}
 			r.pin = e.Worker
 		case e.Kind == history.Unpinned:
-			if of(e.Run).pin = ""; e.Cause == history.OnLost {
+			if of(e.Run).pin = ""; e.Cause == history.OnLost || e.Cause == history.FollowsKey {
 				of(e.Run).allowed++
 			}
 		case e.Kind == history.TaskBegin && e.Strategy == history.Hard:

@@ -110,7 +110,8 @@ const (
 	// state. Detail is an action that Run still needs and that Worker has not registered, or empty.
 	Pinned Kind = "state.pinned"
 	// Unpinned records that the pin of Run to Worker was cleared. Cause is OnLost, OpRelease or OpReplay. Detail is an
-	// action, a label or a slot type that Run still needs and Worker doesn't have, or empty.
+	// action, a label or a slot type that Run still needs and Worker doesn't have, or empty. If Run has the sticky key
+	// Key, Cause is FollowsKey, and Mode is OnLost if its on_lost setting lets it move with finished work.
 	Unpinned Kind = "state.unpinned"
 	// Restarted records that all tasks of Run start again because its worker was lost and its on_lost setting is restart.
 	Restarted Kind = "state.restarted"
@@ -186,6 +187,13 @@ const (
 	// NotExplained records that the explanation Detail leaves out Cause, which lets the task run continue.
 	CannotWake   Kind = "state.cannot-wake"
 	NotExplained Kind = "state.not-explained"
+	// KeyBound records that the sticky key Key is bound to Worker. Slots is the number of keys that Worker has room for, or
+	// 0 for no limit. Task is the name of its free workflow, or empty. KeyUnbound records the end of this binding. In one
+	// log entry, all KeyUnbound events come first.
+	KeyBound   Kind = "state.key-bound"
+	KeyUnbound Kind = "state.key-unbound"
+	// FreeRunCreated records that Run is a new run that frees the state of Key.
+	FreeRunCreated Kind = "state.free-run-created"
 	// InFinalState records an object of the final state, at the end of the history: either Run with its Status and Output,
 	// or a pushed event with the id Detail.
 	InFinalState Kind = "state.kept"
@@ -233,6 +241,7 @@ const (
 	OpPauseRateLimit   = "pause-rate-limit"
 	OpResumeRateLimit  = "resume-rate-limit"
 	OpReleaseKey       = "release-key"
+	OpReleaseStickyKey = "release-sticky-key"
 	OpRestoreTask      = "restore-task"   // queue a durable task that has left its worker
 	OpApprove          = "approve"        // push the event that a durable task has asked for
 	OpPauseWorkflow    = "pause-workflow" // pause or unpause a workflow
@@ -270,6 +279,17 @@ const (
 
 // OnLost is the Cause of an Unpinned event if the on_lost setting of the run cleared the pin.
 const OnLost = "on-lost"
+
+// FollowsKey is the Cause of an Unpinned event if the sticky key of the run leaves its worker.
+const FollowsKey = "follows-key"
+
+// Values of Event.KeyState.
+const (
+	Cold    = "cold"
+	Warm    = "warm"
+	Away    = "away"
+	Freeing = "freeing" // the task belongs to a free run
+)
 
 // IgnoresCancellation is the Detail of a WorkerStart event if the worker's SDK can't cancel running tasks.
 const IgnoresCancellation = "ignores cancellation"
@@ -368,6 +388,12 @@ type Event struct {
 	Limits map[string]int `json:"limits,omitempty"`
 	// Parent is the run whose task triggers the new run.
 	Parent string `json:"parent,omitempty"`
+
+	// Key is a sticky key with its space, such as "chat/17". In Assigned and TaskBegin events, KeyState and Fence are the
+	// values that the task is told.
+	Key      string `json:"key,omitempty"`
+	KeyState string `json:"key_state,omitempty"`
+	Fence    int64  `json:"fence,omitempty"`
 
 	// Step is the number of a step of a durable task, from 1. In a replay, it is the first step to take again, or 0 if
 	// all steps keep their results. Order is n for the nth wait or child run of the task that has ended.

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -64,15 +65,26 @@ func (c *clients) movePin(ctx context.Context, host, run, worker string) {
 // drainDeadline is the time after which a drain cancels the remaining tasks. It is short, so that many drains reach it.
 const drainDeadline = time.Second
 
-// setMode drains, pauses or resumes a worker.
-func (c *clients) setMode(ctx context.Context, host, worker string, setMode limpetv1.WorkerMode) {
+// setModeForStep drains or pauses a worker for the time of a step. A drain can name what happens to the worker's sticky
+// keys in Targets[1], and its deadline in Amount.
+func (c *clients) setModeForStep(ctx context.Context, host, worker string, mode limpetv1.WorkerMode, s Step) {
+	set := &limpetv1.SetWorkerMode{WorkerId: worker, Mode: mode, Deadline: int64(cmp.Or(s.Amount, drainDeadline))}
+	if len(s.Targets) > 1 {
+		set.Keys = limpetv1.DrainKeys(limpetv1.DrainKeys_value[s.Targets[1]])
+	}
+	c.setMode(ctx, host, set)
+	_ = sleep(ctx, s.For)
+	c.setMode(ctx, host, &limpetv1.SetWorkerMode{WorkerId: worker, Mode: limpetv1.WorkerMode_WORKER_MODE_ACTIVE, Deadline: int64(drainDeadline)})
+}
+
+// setMode drains, pauses or resumes a worker. It adds the tenant, the actor and the reason to set.
+func (c *clients) setMode(ctx context.Context, host string, set *limpetv1.SetWorkerMode) {
 	op := history.OpDrain
-	if setMode == limpetv1.WorkerMode_WORKER_MODE_ACTIVE {
+	if set.GetMode() == limpetv1.WorkerMode_WORKER_MODE_ACTIVE {
 		op = history.OpResume
 	}
-	c.propose(ctx, host, history.Event{Op: op, Worker: worker}, func() *limpetv1.Command {
-		return &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
-			TenantId: tenant, WorkerId: worker, Mode: setMode, Deadline: int64(drainDeadline), Actor: "sim", Reason: "a drill",
-		}}}
+	set.TenantId, set.Actor, set.Reason = tenant, "sim", "a drill"
+	c.propose(ctx, host, history.Event{Op: op, Worker: set.GetWorkerId()}, func() *limpetv1.Command {
+		return &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: set}}
 	})
 }

@@ -213,6 +213,9 @@ func (w *world) runSpecs(workflow string) []*limpetv1.RunSpec {
 // is retried, the cluster returns the same child run.
 func (c *clients) triggerChild(ctx context.Context, b *execution, f workflow) {
 	spec := &limpetv1.RunSpec{Workflow: f.child, ParentRunId: b.run, ParentTaskRunId: b.key.task}
+	if f.declaresKey {
+		spec.Metadata = b.childMetadata()
+	}
 	if f.onParentWorker && (b.sdk == nil || b.sdk.sendsParentWorker) {
 		spec.DesiredWorker = b.worker
 	}

@@ -35,7 +35,7 @@ func (b *execution) execute() {
 	// start.
 	first := w.anyNode()
 	w.background.Go(func() { b.report(history.OpStarted, first) })
-	w.recorder.Add(b.event(history.TaskBegin))
+	w.recorder.Add(b.beginEvent())
 	took := b.drawDuration(s)
 	b.callWhileRunning(s, took)
 	err := sleep(b.ctx, took)

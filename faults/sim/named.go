@@ -83,6 +83,13 @@ func NamedPlans() []Named {
 			{At: 19500 * time.Millisecond, Operation: Trigger, Targets: []string{"hard"}},
 			{At: 20 * s, For: 14 * s, Operation: WorkerCrash, Targets: []string{"w2"}},
 		}},
+		{"keys-move-during-faults", []Step{
+			{At: s, For: 22 * s, Operation: UseStickyKeys},
+			{At: 5 * s, For: 5 * s, Operation: Drain, Targets: []string{"w1"}, Amount: 4 * s},
+			{At: 5200 * time.Millisecond, For: 2 * s, Operation: CrashLeader},
+			{At: 11 * s, For: 8 * s, Operation: WorkerReplaced, Targets: []string{"w2"}},
+			{At: 14 * s, For: 9 * s, Operation: WorkerFreeze, Targets: []string{"w3"}},
+		}},
 		{"half-a-minute-without-quorum", []Step{{At: 5 * s, For: 30 * s, Operation: Crash, Targets: []string{"n1", "n2"}}}},
 	}...)
 }

@@ -190,6 +190,7 @@ type lastSeen struct {
 	runs        map[state.RunID]*state.Run
 	tasks       map[state.TaskRunID]*state.TaskRun
 	pins        map[state.RunID]*state.Pin
+	bindings    map[state.KeyID]*state.Binding
 	schedules   map[state.ScheduleID]*state.Schedule
 	filterState filterState
 	events      map[string]bool // ids of the events that had to pass filters
@@ -203,6 +204,7 @@ func newLastSeen() lastSeen {
 		workers: map[state.WorkerID]*state.Worker{}, runs: map[state.RunID]*state.Run{},
 		tasks: map[state.TaskRunID]*state.TaskRun{}, pins: map[state.RunID]*state.Pin{}, schedules: map[state.ScheduleID]*state.Schedule{}, events: map[string]bool{},
 		rateUnitsAt: map[state.TaskRunID]state.Instant{}, durableLogs: map[state.TaskRunID]*state.DurableLog{}, steps: map[string]seenStep{},
+		bindings: map[state.KeyID]*state.Binding{},
 	}
 }
 
@@ -220,7 +222,7 @@ type entryDiff struct {
 
 	// Events about the changes of the entry. They are recorded in the order of these fields. Otherwise, the checkers
 	// might see, for example, a new assignment before the end of the assignment that released its slots.
-	losses, ends, pins, leases, assigns, finals, begins []history.Event
+	losses, ends, bindings, pins, leases, assigns, finals, begins []history.Event
 }
 
 func (d *entryDiff) recordChanges() {
@@ -248,6 +250,7 @@ func (d *entryDiff) recordChanges() {
 			if old == nil {
 				d.recordKey(r)
 				d.recordEventRun(r)
+				d.recordFreeRun(r)
 			} else if r.Restarts > old.Restarts {
 				d.pins = append(d.pins, history.Event{Kind: history.Restarted, Run: string(r.ID)})
 			}
@@ -260,6 +263,7 @@ func (d *entryDiff) recordChanges() {
 			d.previous.runs[r.ID] = r
 		}
 	}
+	d.recordBindings()
 	d.recordFilters()
 	for _, x := range d.view.Schedules("") {
 		if old := d.previous.schedules[x.ID]; old != x {
@@ -267,7 +271,7 @@ func (d *entryDiff) recordChanges() {
 			d.previous.schedules[x.ID] = x
 		}
 	}
-	for _, list := range [][]history.Event{d.losses, d.ends, d.pins, d.leases, d.assigns, d.finals, d.begins} {
+	for _, list := range [][]history.Event{d.losses, d.ends, d.bindings, d.pins, d.leases, d.assigns, d.finals, d.begins} {
 		for _, e := range list {
 			e.Term, e.Index, e.Seq, e.Node = d.term, d.index, uint64(d.view.Seq()), d.proposer
 			d.observer.rec.Add(e)
@@ -401,11 +405,11 @@ func (d *entryDiff) recordTask(old, t *state.TaskRun) {
 		d.ends = append(d.ends, history.Event{Kind: history.SlotsReleased, Run: string(t.Run), TaskRun: string(t.ID), Attempt: t.Attempt, Worker: string(t.Worker)})
 	}
 	if t.Status.Held() && (!wasHeld || t.Attempt != old.Attempt) {
-		d.assigns = append(d.assigns, history.Event{
+		d.assigns = append(d.assigns, d.withKey(history.Event{
 			Kind: history.Assigned, Tenant: string(t.Tenant), Run: string(t.Run), TaskRun: string(t.ID), Task: d.view.Task(t).Name, Attempt: t.Attempt, Worker: string(t.Worker),
 			Epoch: t.Epoch, Cause: t.Reason, Lender: string(t.Lender), Strategy: d.strategy(t),
 			Units: d.slotUnits(t), Limits: d.concurrencyLimits(t), Detail: d.unmetLabel(t), Since: d.at, Limit: requiredSoftWait(t),
-		})
+		}, t))
 		d.recordBatch(t)
 	}
 	if t.Status == state.Running && (old == nil || old.Status != state.Running || t.Attempt != old.Attempt) {
@@ -429,8 +433,8 @@ func (d *entryDiff) recordTask(old, t *state.TaskRun) {
 }
 
 // concurrencyLimits returns the concurrency limits of a task run by name, each with the number of runs or task runs
-// that it allows at a time. The key expressions of the simulated workflows are constant strings, so each limit has only
-// one key.
+// that it allows at a time. Except for sticky keys, the key expressions of the simulated workflows are constant strings, so
+// each limit has only one key.
 func (d *entryDiff) concurrencyLimits(t *state.TaskRun) map[string]int {
 	v, _ := d.view.Version(t.Version)
 	def := d.view.Task(t)
@@ -443,7 +447,13 @@ func (d *entryDiff) concurrencyLimits(t *state.TaskRun) map[string]int {
 		if l.MaxExpression != "" {
 			most = computedLimitMax
 		}
-		out["runs of "+v.Name+" with "+l.Expression] = most
+		name := "runs of " + v.Name + " with " + l.Expression
+		if l.Expression == stickyKeyExpression {
+			name = keyLimitName(d.view, d.view.MustRun(t.Run))
+		}
+		if name != "" {
+			out[name] = most
+		}
 	}
 	for _, l := range def.Limits {
 		if l.Rate != nil || l.Strategy == definition.BatchGroupKey {
@@ -459,24 +469,25 @@ func (d *entryDiff) concurrencyLimits(t *state.TaskRun) map[string]int {
 }
 
 func (d *entryDiff) strategy(t *state.TaskRun) string {
-	v, ok := d.view.Version(t.Version)
-	if !ok || v.Sticky == definition.StrategyNone {
-		return ""
+	if s := d.view.StrategyOf(d.view.MustRun(t.Run)); s != definition.StrategyNone {
+		return s.String()
 	}
-	return v.Sticky.String()
+	return ""
 }
 
 func (d *entryDiff) recordPin(old, p *state.Pin, run state.RunID) {
 	if old != nil && (p == nil || p.Worker != old.Worker && p.Cause != state.PinMoved && p.Cause != state.PinOperator) {
-		d.pins = append(d.pins, history.Event{Kind: history.Unpinned, Run: string(run), Worker: string(old.Worker), Cause: d.unpinCause(run), Detail: d.missingRequirement(old.Worker, run)})
+		d.pins = append(d.pins, d.withKeyOfPin(history.Event{
+			Kind: history.Unpinned, Run: string(run), Worker: string(old.Worker), Cause: d.unpinCause(run), Detail: d.missingRequirement(old.Worker, run),
+		}))
 	}
 	if p == nil || old != nil && old.Worker == p.Worker && old.Cause == p.Cause {
 		return
 	}
-	d.pins = append(d.pins, history.Event{
+	d.pins = append(d.pins, d.withKeyOfPin(history.Event{
 		Kind: history.Pinned, Run: string(run), Worker: string(p.Worker), From: string(p.From), Strategy: p.Strategy.String(), Cause: p.Cause.String(),
 		Detail: d.missingAction(p.Worker, run), Since: d.at,
-	})
+	}))
 }
 
 // missingAction returns an action that the run still needs and that the worker has not registered, or "".

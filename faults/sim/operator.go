@@ -44,6 +44,7 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 		UseRateLimits:   func(Step) { w.useRateLimits(host) },
 		UseDurableTasks: func(Step) { w.useDurableTasks(host) },
 		UseBranches:     func(Step) { w.useParallelBranches(host) },
+		UseStickyKeys:   func(s Step) { w.useStickyKeys(host, s.For) },
 		Backup:          func(Step) { w.saveAndCheckBackup(host) },
 		ReplaceWorkflow: func(Step) { w.replaceWorkflow(host) },
 		SecondTenant:    func(s Step) { w.runSecondTenant(host, s.For) },

@@ -68,6 +68,9 @@ func (w *world) recordOverdue() {
 // the timers of the state, so that it also finds deadlines for which there is no timer.
 func storedDeadlines(v state.View) iter.Seq2[string, state.Instant] {
 	return func(yield func(string, state.Instant) bool) {
+		if !eachKeyDeadline(v, yield) {
+			return
+		}
 		for w := range v.Workers() {
 			if w.Mode == state.ModeDraining && !w.Drained && w.DrainBy != 0 && !yield("the end of the drain of worker "+string(w.ID), w.DrainBy) {
 				return
@@ -138,20 +141,24 @@ func assignableTasks(v state.View) iter.Seq2[*state.TaskRun, state.WorkerID] {
 // slots for all of its queued tasks.
 func assignableWorker(v state.View, t *state.TaskRun, alone bool) state.WorkerID {
 	pin, pinned := v.Pin(t.Run)
-	version, _ := v.Version(t.Version)
+	r := v.MustRun(t.Run)
+	strategy := v.StrategyOf(r)
+	if r.UsesKey() && !pinned && (strategy == definition.StrategyHard || alone || t.Overflow) {
+		return workerForNewKey(v, t)
+	}
 	var home *state.Worker
 	if pinned {
 		home, _ = v.Worker(pin.Worker)
 	}
 	for w := range v.Workers() {
 		switch {
-		case w.Tenant != t.Tenant, fsm.RejectReason(v, w, t) != "":
+		case w.Tenant != t.Tenant, fsm.RejectReason(v, w, t) != "", r.UsesKey() && strategy == definition.StrategyHard && !fsm.CanRunAll(v, w, t):
 		case pinned && w.ID != pin.Worker:
 			// While the lease of a disconnected worker is suspect, the run waits for the worker.
 			if pin.Strategy == definition.StrategySoft && home != nil && home.Lease.State != state.LeaseSuspect {
 				return w.ID
 			}
-		case pinned, version.Sticky == definition.StrategyNone, version.Sticky == definition.StrategyHard && fsm.CanRunAll(v, w, t), version.Sticky == definition.StrategySoft && (alone || t.Overflow):
+		case pinned, strategy == definition.StrategyNone, strategy == definition.StrategyHard && fsm.CanRunAll(v, w, t), strategy == definition.StrategySoft && (alone || t.Overflow):
 			return w.ID
 		}
 	}

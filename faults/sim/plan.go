@@ -48,6 +48,8 @@ type WorkerPlan struct {
 	// Zone and Size are the labels of the worker.
 	Zone string
 	Size int64
+	// Keys is the text of the label with the options for sticky keys. If it is empty, the worker has no such label.
+	Keys string
 	// SDK is the name of the published SDK that the program uses. If it is empty, the program uses no SDK.
 	SDK string
 }
@@ -65,6 +67,9 @@ func (w WorkerPlan) String() string {
 		}
 	}
 	fmt.Fprintf(&b, "+%dchips@%s%d%s", w.Chips, w.Zone, w.Size, w.SDK)
+	if w.Keys != "" {
+		b.WriteString("(" + w.Keys + ")")
+	}
 	return b.String()
 }
 
@@ -112,6 +117,7 @@ const (
 	UseRateLimits   Operation = "use-rate-limits"   // start several runs that use the same rate limit
 	UseDurableTasks Operation = "use-durable-tasks" // start durable tasks, and restore or branch them
 	UseBranches     Operation = "use-branches"      // start durable tasks with parallel branches; needs workers with an SDK
+	UseStickyKeys   Operation = "use-sticky-keys"   // start runs with sticky keys and release keys for the time For
 	Backup          Operation = "backup"            // create a backup and read it
 )
 
@@ -214,9 +220,10 @@ func NewPlan(seed uint64) *Plan {
 	}
 	d.addCalls(p)
 	d.addFaults(p)
-	randomizer{rand.New(rand.NewPCG(seed, 3))}.addSDKs(p)     //nolint:gosec // repeatable on purpose
-	randomizer{rand.New(rand.NewPCG(seed, 5))}.addLostDisk(p) //nolint:gosec // repeatable on purpose
-	randomizer{rand.New(rand.NewPCG(seed, 4))}.addUpgrades(p) //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 3))}.addSDKs(p)       //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 5))}.addLostDisk(p)   //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 4))}.addUpgrades(p)   //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 6))}.addStickyKeys(p) //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
 }

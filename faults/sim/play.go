@@ -58,9 +58,7 @@ func (w *world) callFuncs() map[Operation]func(Step) {
 				if id == "" {
 					return
 				}
-				c.setMode(w.ctx, host, id, mode)
-				_ = sleep(w.ctx, s.For)
-				c.setMode(w.ctx, host, id, limpetv1.WorkerMode_WORKER_MODE_ACTIVE)
+				c.setModeForStep(w.ctx, host, id, mode, s)
 			}
 		}
 	}

@@ -182,6 +182,10 @@ func (c *eventCounts) count(out *sim.Outcome) {
 			c.counts["leases lost"]++
 		case e.Kind == history.Pinned:
 			c.counts["pin "+e.Cause]++
+		case e.Kind == history.KeyUnbound:
+			c.counts["key unbound "+e.Cause]++
+		case e.Kind == history.Assigned && e.Key != "":
+			c.counts["assignment with a key, "+e.KeyState]++
 		case e.Kind == history.Assigned && e.Strategy != "":
 			c.counts["assignment "+e.Cause]++
 		case e.Kind == history.DeadlineExpired:

@@ -256,7 +256,7 @@ func (in *workerProcess) register(node string) error {
 	defer cancel()
 	cmd := &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{
 		TenantId: in.tenant, WorkerId: in.world.uuid(), Name: in.host, Actions: actions(in.plan.HasOldProgram), Sdk: "GO",
-		Slots: slotsOf(int32(in.plan.Slots), int32(in.plan.Chips)), Labels: labels(in.plan.Zone, in.plan.Size),
+		Slots: slotsOf(int32(in.plan.Slots), int32(in.plan.Chips)), Labels: in.plan.labels(),
 		Identity: in.identity, Incarnation: in.name, Generation: in.generation,
 	}}}
 	newestWorkflow, err := in.world.newestWorkflow(in.tenant, in.plan.HasOldProgram)

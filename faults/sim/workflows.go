@@ -26,6 +26,7 @@ type workflow struct {
 	scheduleTimeout time.Duration
 	onFailure       bool
 	hasNoRuns       bool // clients start no runs of the workflow
+	declaresKey     bool // the definition gives each run a sticky key
 	idempotency     *limpetv1.Idempotency
 	limits          []*limpetv1.Concurrency
 	filters         []*limpetv1.DefaultFilter // for the events that start runs
@@ -115,6 +116,7 @@ func workflows() []workflow {
 		{name: durableHardFlow, sticky: hard, tasks: []task{{name: "only", retries: 2, failureRate: 0.1, durable: true}}},
 		{name: "idle", tasks: singleTask(0), hasNoRuns: true},
 		{name: cleanupFlow, sticky: hard, tasks: singleTask(0.2), hasNoRuns: true},
+		{name: forgetFlow, tasks: singleTask(0.2), hasNoRuns: true},
 	}
 }
 
@@ -154,7 +156,7 @@ func workflowsWithRuns() []workflow {
 
 // taskOf returns the workflow and the task for an action.
 func taskOf(action string) (workflow, task) {
-	for _, f := range append(workflows(), parallelWorkflows()...) {
+	for _, f := range slices.Concat(workflows(), parallelWorkflows(), keyedWorkflows()) {
 		for _, s := range f.tasks {
 			if f.name+":"+s.name == action {
 				return f, s
@@ -180,6 +182,9 @@ func (f workflow) strategy() string {
 
 func (f workflow) definition() *limpetv1.WorkflowDefinition {
 	d := &limpetv1.WorkflowDefinition{Name: f.name, Sticky: f.sticky, Idempotency: f.idempotency, Concurrency: f.limits, DefaultFilters: f.filters}
+	if f.declaresKey {
+		d.StickyKey = &limpetv1.StickyKeyDeclaration{Space: keySpace, Expression: stickyKeyExpression}
+	}
 	if f.event != "" {
 		d.EventTriggers = []string{f.event}
 	}
@@ -236,10 +241,10 @@ func (s task) conditions() []*limpetv1.Condition {
 const newestAction = "upgraded:c"
 
 // actions returns the actions that a worker registers. An old version of the worker program doesn't register
-// newestAction.
+// newestAction and newestKeyedAction.
 func actions(old bool) []string {
 	var out []string
-	for _, f := range workflows() {
+	for _, f := range append(workflows(), keyedWorkflows()...) {
 		for _, s := range f.tasks {
 			out = append(out, f.name+":"+s.name)
 		}
@@ -248,7 +253,7 @@ func actions(old bool) []string {
 		}
 	}
 	if old {
-		out = slices.DeleteFunc(out, func(a string) bool { return a == newestAction })
+		out = slices.DeleteFunc(out, func(a string) bool { return a == newestAction || a == newestKeyedAction })
 	}
 	slices.Sort(out)
 	return out

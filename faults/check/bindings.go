@@ -1,0 +1,60 @@
+package check
+
+import "github.com/limpet-dev/limpet/faults/history"
+
+// bindingTracker follows the sticky keys of a history.
+type bindingTracker struct {
+	bound map[string]history.Event // key -> its KeyBound event
+	held  map[string]history.Event // task run with a key -> its Assigned event, until the assignment ends
+}
+
+// followBindings reads a history. It calls onEvent before it records each event, and afterEntry after each log entry that
+// has changed a binding or assigned a task with a key. The order of the changes within an entry is unknown, so most rules
+// can only be checked there. Both functions may be nil.
+func followBindings(h history.History, onEvent, afterEntry func(*bindingTracker, history.Event)) {
+	k := &bindingTracker{bound: map[string]history.Event{}, held: map[string]history.Event{}}
+	var change *history.Event // the latest change of the current entry
+	endEntry := func() {
+		if change != nil && afterEntry != nil {
+			afterEntry(k, *change)
+		}
+		change = nil
+	}
+	for i := range h {
+		e := &h[i]
+		if change != nil && e.Index > change.Index && e.Seq != 0 {
+			endEntry()
+		}
+		if onEvent != nil {
+			onEvent(k, *e)
+		}
+		switch {
+		case e.Kind == history.KeyBound:
+			k.bound[e.Key], change = *e, e
+		case e.Kind == history.KeyUnbound:
+			delete(k.bound, e.Key)
+			change = e
+		case e.Kind == history.Assigned && e.Key != "":
+			k.held[e.TaskRun], change = *e, e
+		case e.Kind == history.Ended:
+			delete(k.held, e.TaskRun)
+		}
+	}
+	endEntry()
+}
+
+// lossTracker maps each worker to its latest Lease event, with the Index of the latest one that lost the lease.
+type lossTracker map[string]history.Event
+
+func (l lossTracker) record(e history.Event) {
+	if e.Status != history.LeaseLost {
+		e.Index = l[e.Worker].Index
+	}
+	l[e.Worker] = e
+}
+
+// isLost reports whether the worker of an event is lost, or was lost and has returned within the event's log entry.
+func (l lossTracker) isLost(e history.Event) bool {
+	lease := l[e.Worker]
+	return lease.Status == history.LeaseLost || lease.Index != 0 && lease.Index == e.Index
+}

@@ -1,0 +1,35 @@
+package check
+
+import "github.com/limpet-dev/limpet/faults/history"
+
+// Bindings checks invariant I28: a sticky key is bound to one worker at a time, and only this worker holds its tasks. The
+// exception is a task of a SOFT run that is told that it is away. Each task receives the key, the state and the fence of
+// its assignment.
+func Bindings(h history.History) []Violation {
+	f := violationList{invariant: "I28"}
+	assigned := map[attempt]history.Event{}
+	followBindings(h, func(k *bindingTracker, e history.Event) {
+		switch e.Kind {
+		case history.KeyBound:
+			if old, isBound := k.bound[e.Key]; isBound {
+				f.add(e, "key %s is bound to the workers %s and %s", e.Key, old.Worker, e.Worker)
+			}
+		case history.Assigned:
+			if e.Key != "" && e.KeyState != history.Freeing {
+				assigned[attemptOf(e)] = e
+			}
+		case history.TaskBegin:
+			if a, ok := assigned[attemptOf(e)]; ok && (a.Key != e.Key || a.KeyState != e.KeyState || a.Fence != e.Fence) {
+				f.add(e, "task run %s was assigned with key %s, %s, fence %d, and received %s, %s, %d", e.TaskRun, a.Key, a.KeyState, a.Fence, e.Key, e.KeyState, e.Fence)
+			}
+		}
+	}, func(k *bindingTracker, change history.Event) {
+		for id, t := range k.held {
+			if home := k.bound[t.Key].Worker; t.Worker != home && (t.Strategy == history.Hard || t.KeyState != history.Away) {
+				f.add(change, "worker %s holds task run %s, but its key %s is bound to %q", t.Worker, id, t.Key, home)
+				delete(k.held, id)
+			}
+		}
+	})
+	return f.list
+}

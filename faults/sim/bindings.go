@@ -1,0 +1,175 @@
+package sim
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// This file records what happens to sticky keys in the state, and finds their deadlines.
+
+// keyOptionsOf returns the options in a worker's label. It doesn't use the state machine's code, so that it can find errors
+// there.
+func keyOptionsOf(v state.View, id state.WorkerID) (o keyOptions) {
+	w, ok := v.Worker(id)
+	if !ok {
+		return o
+	}
+	for _, l := range w.Labels {
+		if l.Key != limpetv1.StickyKeyPrefix+keySpace {
+			continue
+		}
+		for word := range strings.FieldsSeq(l.Text) { // the simulation writes only valid labels
+			switch name, value, _ := strings.Cut(word, "="); name {
+			case "max":
+				o.max, _ = strconv.Atoi(value)
+			case "idle":
+				o.idle, _ = time.ParseDuration(value)
+			case "age":
+				o.age, _ = time.ParseDuration(value)
+			case "free":
+				o.free = value
+			}
+		}
+	}
+	return o
+}
+
+// recordBindings records the keys that the log entry has bound to workers or removed from them.
+func (d *entryDiff) recordBindings() {
+	for _, id := range slices.Sorted(maps.Keys(d.previous.bindings)) {
+		old := d.previous.bindings[id]
+		b, ok := d.view.Binding(id)
+		if ok && b.Worker == old.Worker && b.Since == old.Since {
+			d.recordKeyDeadline(old, b)
+			continue
+		}
+		d.bindings = append(d.bindings, history.Event{Kind: history.KeyUnbound, Key: id.Name(), Worker: string(old.Worker), Cause: old.End.String()})
+		delete(d.previous.bindings, id)
+	}
+	for b := range d.view.Bindings(tenant, "") {
+		if d.previous.bindings[b.ID] == nil {
+			o := keyOptionsOf(d.view, b.Worker)
+			d.bindings = append(d.bindings, history.Event{Kind: history.KeyBound, Key: b.ID.Name(), Worker: string(b.Worker), Slots: o.max, Task: o.free})
+		}
+		d.previous.bindings[b.ID] = b
+	}
+}
+
+// recordKeyDeadline records that a key begins to close because of its idle time or its age.
+func (d *entryDiff) recordKeyDeadline(old, b *state.Binding) {
+	o, since := keyOptionsOf(d.view, b.Worker), old.Since
+	e := history.Event{Kind: history.DeadlineExpired, Key: b.ID.Name(), Worker: string(b.Worker), Cause: "the age of a sticky key", Limit: o.age}
+	if b.End == state.KeyIdle {
+		e.Cause, e.Limit, since = "the idle time of a sticky key", cmp.Or(o.idle, keyTTL), old.IdleSince
+	}
+	var isKnown bool
+	if e.Since, isKnown = d.observer.timesByInstant[since]; isKnown && old.End == 0 && (b.End == state.KeyIdle || b.End == state.KeyAged) {
+		d.recordDeadline(e)
+	}
+}
+
+// recordFreeRun records a new run if it frees a sticky key.
+func (d *entryDiff) recordFreeRun(r *state.Run) {
+	if r.Sticky != nil && !r.UsesKey() {
+		d.ends = append(d.ends, history.Event{Kind: history.FreeRunCreated, Run: string(r.ID), Key: r.Sticky.ID.Name()})
+	}
+}
+
+// withKey adds the sticky key of a task run to the event of its assignment.
+func (d *entryDiff) withKey(e history.Event, t *state.TaskRun) history.Event {
+	if r := d.view.MustRun(t.Run); r.Sticky != nil {
+		e.Key, e.KeyState, e.Fence = r.Sticky.ID.Name(), t.KeyState.String(), t.Fence
+		if !r.UsesKey() {
+			e.KeyState = history.Freeing
+		}
+		if action := d.missingAction(t.Worker, r.ID); action != "" && e.Strategy == history.Hard {
+			d.observer.fail("HARD run %s has started on worker %s, which has not registered %s", r.ID, t.Worker, action)
+		}
+	}
+	return e
+}
+
+// withKeyOfPin adds the sticky key of a run to an event about its pin. A key pins runs even if its worker lacks one of their
+// actions, but they must not start there.
+func (d *entryDiff) withKeyOfPin(e history.Event) history.Event {
+	r := d.view.MustRun(state.RunID(e.Run))
+	if !r.UsesKey() {
+		return e
+	}
+	if e.Kind == history.Pinned {
+		e.Key, e.Detail = r.Sticky.ID.Name(), ""
+		return e
+	}
+	e.Key, e.Strategy = r.Sticky.ID.Name(), r.Sticky.Strategy.String()
+	if e.Cause = history.FollowsKey; d.view.OnLost(r) >= definition.OnLostRepin {
+		e.Mode = history.OnLost
+	}
+	return e
+}
+
+// keyLimitName returns the name of the concurrency limit of a run's sticky key. It returns "" for a child that has the key
+// of its parent, because such a child uses the parent's place.
+func keyLimitName(v state.View, r *state.Run) string {
+	if parent, ok := v.Run(r.ParentRun); !r.UsesKey() || ok && parent.UsesKey() && parent.Sticky.ID == r.Sticky.ID {
+		return ""
+	}
+	return "runs of the key " + r.Sticky.ID.Name()
+}
+
+// eachKeyDeadline calls yield with the times at which open bindings must close. It returns false if yield does.
+func eachKeyDeadline(v state.View, yield func(string, state.Instant) bool) bool {
+	for b := range v.Bindings(tenant, "") {
+		w, ok := v.Worker(b.Worker)
+		if b.End != 0 || !ok || w.Lease.State == state.LeaseLost {
+			continue
+		}
+		o := keyOptionsOf(v, b.Worker)
+		if idle := cmp.Or(o.idle, b.TTL); idle != 0 && !v.KeyHasRuns(b.ID) && !yield("the end of the idle time of key "+b.ID.Name(), b.IdleSince.Add(idle)) {
+			return false
+		}
+		if o.age != 0 && !yield("the end of the age of key "+b.ID.Name(), b.Since.Add(o.age)) {
+			return false
+		}
+	}
+	return true
+}
+
+// workerForNewKey returns a worker that could get the unbound key of a task run, at once or after the eviction of an idle
+// key. It returns "" if there is none. No eviction is due while a key is closing, or while a busy worker has room.
+func workerForNewKey(v state.View, t *state.TaskRun) state.WorkerID {
+	keys, idle, mayWait := map[state.WorkerID]int{}, map[state.WorkerID]bool{}, false
+	for b := range v.Bindings(tenant, "") {
+		keys[b.Worker]++
+		idle[b.Worker] = idle[b.Worker] || !v.KeyHasRuns(b.ID)
+		mayWait = mayWait || b.End != 0
+	}
+	var evicting state.WorkerID
+	for w := range v.Workers() {
+		if w.Tenant != t.Tenant || w.Lease.State != state.LeaseLive || w.Mode != state.ModeActive || w.Drained || !fsm.CanRunAll(v, w, t) {
+			continue
+		}
+		most, hasSlots := keyOptionsOf(v, w.ID).max, w.Fits(v.Task(t).Slots)
+		switch hasRoom := most == 0 || keys[w.ID] < most; {
+		case hasRoom && hasSlots:
+			return w.ID
+		case hasRoom:
+			mayWait = true
+		case hasSlots && idle[w.ID]:
+			evicting = w.ID
+		}
+	}
+	if mayWait {
+		return ""
+	}
+	return evicting
+}

@@ -1,0 +1,234 @@
+package sim
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/fsm/definition"
+)
+
+// This file contains what simulated users do with sticky keys. bindings.go observes the results.
+
+const (
+	// keySpace is the space of all sticky keys. keyCount is the number of its keys, which is more than most clusters have
+	// room for.
+	keySpace = "chat"
+	keyCount = 7
+	// stickyKeyExpression returns the sticky key of a run.
+	stickyKeyExpression = "additional_metadata.chat"
+	// keyTTL is the idle time that the operator sets for the keys of operatorKeyFlow.
+	keyTTL = 2 * time.Second
+	// shareOfPlansWithKeys is the share of scenarios that use sticky keys.
+	shareOfPlansWithKeys = 0.3
+)
+
+// Names of workflows for sticky keys.
+const (
+	oneAtATimeFlow  = "key-one"
+	operatorKeyFlow = "key-by-operator"
+	forgetFlow      = "forget"
+	// newestKeyedAction is an action that old versions of the worker program can't execute, so its key must move.
+	newestKeyedAction = "key-newest:only"
+)
+
+// keyedWorkflows returns the workflows whose runs always have a sticky key. They are registered by the operation
+// UseStickyKeys, because older builds refuse their runs.
+func keyedWorkflows() []workflow {
+	line := []task{{name: "a"}, {name: "b", parents: []string{"a"}, retries: 1, failureRate: 0.2}}
+	limit := func(n int32) []*limpetv1.Concurrency {
+		l := newLimit(n, definition.GroupRoundRobin)
+		l.Name, l.TenantScoped, l.Expression = limpetv1.StickyKeyPrefix+keySpace, true, stickyKeyExpression
+		return []*limpetv1.Concurrency{l}
+	}
+	return []workflow{
+		{name: oneAtATimeFlow, declaresKey: true, limits: limit(1), tasks: singleTask(0.2)},
+		{name: "key-line", declaresKey: true, limits: limit(1), sticky: hard, tasks: line},
+		{name: "key-parent", declaresKey: true, limits: limit(1), tasks: line, child: oneAtATimeFlow},
+		{name: "key-soft", declaresKey: true, sticky: soft, tasks: line},
+		{name: "key-unlimited", declaresKey: true, tasks: singleTask(0.1)},
+		{name: "key-newest", declaresKey: true, tasks: singleTask(0), scheduleTimeout: 6 * time.Second},
+		{name: operatorKeyFlow, tasks: singleTask(0.1)},
+	}
+}
+
+// keyOptions contains a worker's options for the keys of keySpace. Zero values are left out of its label.
+type keyOptions struct {
+	max       int
+	idle, age time.Duration
+	free      string
+}
+
+// String returns the text of the label.
+func (o keyOptions) String() (text string) {
+	add := func(isSet bool, name string, value any) {
+		if isSet {
+			text += fmt.Sprintf(" %s=%v", name, value)
+		}
+	}
+	add(o.max != 0, "max", o.max)
+	add(o.idle != 0, "idle", o.idle)
+	add(o.age != 0, "age", o.age)
+	add(o.free != "", "free", o.free)
+	return text[min(1, len(text)):]
+}
+
+// labels returns all labels with which the worker registers, sorted by key.
+func (w WorkerPlan) labels() []*limpetv1.Label {
+	list := labels(w.Zone, w.Size)
+	if w.Keys == "" {
+		return list
+	}
+	return slices.Insert(list, 0, &limpetv1.Label{Key: limpetv1.StickyKeyPrefix + keySpace, Text: w.Keys})
+}
+
+// addStickyKeys gives the workers options for sticky keys, and makes a part of the scenarios use such keys. It uses
+// separate random numbers, so that the rest of the plan doesn't depend on it.
+func (d randomizer) addStickyKeys(p *Plan) {
+	hasLittleRoom := d.chance(0.7)
+	for i := range p.Workers {
+		o := keyOptions{free: []string{"", cleanupFlow, forgetFlow, forgetFlow}[d.IntN(4)]}
+		if hasLittleRoom || d.chance(0.5) {
+			o.max = 1 + d.IntN(3)/2
+		}
+		if d.chance(0.5) {
+			o.idle = d.randomDuration(time.Second, 6*time.Second)
+		}
+		if d.chance(0.25) {
+			o.age = d.randomDuration(2*time.Second, 8*time.Second)
+		}
+		p.Workers[i].Keys = o.String()
+	}
+	if !d.chance(shareOfPlansWithKeys) {
+		return
+	}
+	at := d.randomDuration(0, p.Length/4)
+	p.Steps = append(p.Steps, Step{At: at, For: p.Length - at - time.Second, Operation: UseStickyKeys})
+	if d.chance(0.5) { // a quick restart, after which a worker with an identity still has its keys
+		p.Steps = append(p.Steps, Step{
+			At: d.randomDuration(p.Length/2, p.Length-2*time.Second), For: d.randomDuration(0, time.Second), Operation: WorkerCrash, Targets: []string{d.randomWorker(p)},
+		})
+	}
+	for range d.IntN(3) {
+		kind := limpetv1.DrainKeys(d.IntN(len(limpetv1.DrainKeys_name)))
+		s := Step{At: d.randomDuration(at, p.Length-2*time.Second), Operation: Drain, Targets: []string{d.randomWorker(p), kind.String()}}
+		s.For, s.Amount = d.randomDuration(time.Second, 7*time.Second), d.randomDuration(time.Second, 6*time.Second)
+		p.Steps = append(p.Steps, s)
+	}
+}
+
+// randomStickyKey returns a key of keySpace. Some keys are much more popular than others. All of them need escaping in
+// JSON.
+func (w *world) randomStickyKey() string {
+	return fmt.Sprintf(`"%d"/x`, w.randomIndex(1+w.randomIndex(keyCount+2))%keyCount)
+}
+
+// useStickyKeys triggers runs with sticky keys for the given time, and releases some keys.
+func (w *world) useStickyKeys(host string, length time.Duration) {
+	end := time.Now().Add(length)
+	for !w.registerKeyedWorkflows(host) {
+		if time.Now().After(end) || sleep(w.ctx, 2*time.Second) != nil {
+			return
+		}
+	}
+	for time.Now().Before(end) {
+		key := w.randomStickyKey()
+		if w.chance(0.12) {
+			w.background.Go(func() { w.releaseStickyKey(host, key) })
+		} else {
+			for range 1 + w.randomIndex(6)/4 { // some runs race for the first binding
+				w.background.Go(func() { w.triggerWithKey(host, key) })
+			}
+		}
+		if sleep(w.ctx, w.drawDurationBetween(0, 1800*time.Millisecond)) != nil {
+			return
+		}
+	}
+}
+
+// registerKeyedWorkflows registers keyedWorkflows, and reports whether all calls have succeeded.
+func (w *world) registerKeyedWorkflows(host string) bool {
+	for _, f := range keyedWorkflows() {
+		put, err := w.putWorkflow(f)
+		if err != nil {
+			w.fail("%v", err)
+			return false
+		}
+		if _, ok := w.proposeForOperator(host, history.OpRegisterWorkflow, put); !ok {
+			return false
+		}
+	}
+	_, ok := w.proposeForOperator(host, history.OpSetWorkflow, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{
+		TenantId: tenant, Workflow: operatorKeyFlow, Actor: "sim",
+		StickyKey: &limpetv1.StickyKeySettings{Expression: new(stickyKeyExpression), Space: new(keySpace), Ttl: new(int64(keyTTL))},
+	}}})
+	return ok
+}
+
+func (w *world) releaseStickyKey(host, key string) {
+	w.proposeForOperator(host, history.OpReleaseStickyKey, &limpetv1.Command{Kind: &limpetv1.Command_ReleaseStickyKey{ReleaseStickyKey: &limpetv1.ReleaseStickyKey{
+		TenantId: tenant, Space: keySpace, Key: key, Reason: "a drill", Actor: "sim",
+	}}})
+}
+
+// triggerWithKey triggers a run with a sticky key. Most runs get it from their workflow, and the others from metadata.
+func (w *world) triggerWithKey(host, key string) {
+	list, metadata := keyedWorkflows(), map[string]string{keySpace: key}
+	spec := &limpetv1.RunSpec{Workflow: list[w.randomIndex(len(list))].name}
+	if w.chance(0.15) {
+		others := []string{"plain", "soft-wide", "hard-wide", "upgraded"}
+		spec.Workflow, metadata[limpetv1.MetadataKey] = others[w.randomIndex(len(others))], keySpace+"/"+key
+	}
+	if w.chance(0.08) {
+		metadata[limpetv1.MetadataRelease] = "true"
+	}
+	if w.chance(0.4) {
+		spec.OnLost = limpetv1.OnLost(1 + w.randomIndex(len(definition.OnLostNames())))
+	}
+	spec.Metadata = w.encodeMetadata(metadata)
+	if run, ok := w.clients.trigger(w.ctx, host, spec); ok && w.chance(0.3) {
+		w.clients.subscribe(host, run)
+	}
+}
+
+func (w *world) encodeMetadata(metadata map[string]string) []byte {
+	encoded, err := json.Marshal(metadata)
+	if err != nil {
+		w.fail("%v", err)
+	}
+	return encoded
+}
+
+// metadata returns the strings in the metadata of the assignment.
+func (b *execution) metadata() (values map[string]string) {
+	_ = json.Unmarshal([]byte(b.assignment.GetAdditionalMetadata()), &values) // other values are skipped
+	return values
+}
+
+// childMetadata returns the metadata for a child of a run with a sticky key. Most children get the key of their parent.
+func (b *execution) childMetadata() []byte {
+	key := b.metadata()[keySpace]
+	if b.world.chance(0.3) {
+		key = b.world.randomStickyKey()
+	}
+	return b.world.encodeMetadata(map[string]string{keySpace: key})
+}
+
+// beginEvent returns the event for the start of the task's function, with what the task was told about its sticky key.
+func (b *execution) beginEvent() history.Event {
+	e, told := b.event(history.TaskBegin), b.metadata()
+	key := told[limpetv1.MetadataPinKey]
+	if wanted := told[keySpace]; key != wanted {
+		b.world.fail("task run %s was triggered with the sticky key %q, and received %q", b.key.task, wanted, key)
+	}
+	if key != "" {
+		e.Key, e.KeyState, e.Strategy = keySpace+"/"+key, told[limpetv1.MetadataPinState], cmp.Or(e.Strategy, history.Hard)
+		e.Fence, _ = strconv.ParseInt(told[limpetv1.MetadataPinFence], 10, 64) // 0 without a fence
+	}
+	return e
+}
