@@ -60,7 +60,7 @@ run: build ## start a cluster of three nodes on this machine
 	bin/limpet dev --nodes 3
 
 .PHONY: demo
-demo: build ## kill the leader and a worker while sample runs use them, and check that no state was lost (half a minute)
+demo: build ## kill the leader and a worker while sample runs and conversations go on, and check that no state was lost (half a minute)
 	bin/limpet dev --nodes 3 --demo --check
 
 # The shell function `part ARGUMENT...` calls make, and goes on if that fails. `results` prints how each part has ended

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,7 +26,11 @@ func newDemoWorker() *cobra.Command {
 
 // startDemo starts the sample workers, and then the runs.
 func (d *devCommand) startDemo(ctx context.Context) (*demo.Load, error) {
-	if err := d.cluster.StartWorkers(demo.Workers()...); err != nil {
+	workers := demo.Workers()
+	if d.checkRuns {
+		workers = append(workers, demo.ChatWorkers()...)
+	}
+	if err := d.cluster.StartWorkers(workers...); err != nil {
 		return nil, err
 	}
 	if err := d.cluster.AwaitWorkers(ctx); err != nil {
@@ -34,12 +39,17 @@ func (d *devCommand) startDemo(ctx context.Context) (*demo.Load, error) {
 	return demo.StartLoad(ctx, &d.cluster, d.demoOptions)
 }
 
-// killAndCheckRuns kills the leader and a worker, waits for the runs to end, and prints the results. It returns an error if data
-// was lost.
+// killAndCheckRuns kills the leader and a worker, replaces a worker of the conversations, waits for the runs to end, and
+// prints the results. It returns an error if data was lost.
 func (d *devCommand) killAndCheckRuns(ctx context.Context, load *demo.Load) error {
 	const patience = 2 * time.Minute
 	_, _ = fmt.Fprintln(d.io.out, "\nKilling the leader and a worker:")
-	err := demo.Play(ctx, &d.cluster, d.io.out)
+	chats, err := demo.StartConversations(ctx, &d.cluster, d.demoOptions.Step/2)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = chats.Close() }()
+	err = demo.Play(ctx, &d.cluster, chats, d.io.out)
 	if err == nil {
 		ending, cancel := context.WithTimeout(ctx, patience)
 		defer cancel()
@@ -50,6 +60,10 @@ func (d *devCommand) killAndCheckRuns(ctx context.Context, load *demo.Load) erro
 		return errors.Join(err, unread)
 	}
 	_, _ = fmt.Fprintln(d.io.out)
+	summary, problem := chats.Summary()
+	if err = cmp.Or(err, problem); err == nil {
+		_, _ = fmt.Fprintln(d.io.out, summary)
+	}
 	r.Print(d.io.out)
 	if err == nil && !r.OK() {
 		err = errors.New("the demo lost data")

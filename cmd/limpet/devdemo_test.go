@@ -25,6 +25,7 @@ func TestDemoLosesNoData(t *testing.T) {
 	for _, want := range []string{
 		`killed the leader, node-\d; node-\d became leader`, `started node-\d again; killed the worker gpu-\d`, `SOFT runs of gpu-\d moved`,
 		`0 failed, 0 still running`, `steps completed +[1-9]\d+\n`, `steps duplicated +0\n`, `steps lost +0\n`, `pins moved, HARD +0\n`, `pins moved, SOFT +[1-9]`, `no step was lost or duplicated, and no HARD run moved`,
+		`all conversations stayed warm`, `replaced the worker chat-\d`, `12 conversations with \d+ messages: [1-9]\d* moved with their history`,
 		`stopped; deleted \S+/limpet-demo-\d+ `,
 	} {
 		if !regexp.MustCompile(want).MatchString(out) {

@@ -9,12 +9,15 @@ import (
 	"github.com/limpet-dev/limpet/internal/devcluster"
 )
 
-// Play kills and restarts the leader, and then kills and restarts a worker. Before each fault, it waits until the runs
-// have continued after the previous fault.
-func Play(ctx context.Context, d *devcluster.Cluster, log io.Writer) error {
+// Play kills and restarts the leader, kills and restarts a worker of the runs, and replaces a worker of the
+// conversations. Before each fault, it waits until the runs have continued after the previous fault.
+func Play(ctx context.Context, d *devcluster.Cluster, chats *Conversations, log io.Writer) error {
 	say := func(format string, args ...any) { _, _ = fmt.Fprintf(log, "  "+format+"\n", args...) }
 	await := func(what string, condition func(*Report) bool) error { return waitUntil(ctx, d, what, condition) }
 	if err := await("every run to have a worker", func(r *Report) bool { return r.Runs > 0 && r.Steps >= 2*r.Runs }); err != nil {
+		return err
+	}
+	if err := chats.awaitReplies(ctx); err != nil {
 		return err
 	}
 	old, err := d.Kill(ctx, devcluster.Leader)
@@ -45,6 +48,14 @@ func Play(ctx context.Context, d *devcluster.Cluster, log io.Writer) error {
 		return err
 	}
 	say("SOFT runs of %s moved to other workers, and HARD runs wait for it; started it again", victim)
+	if err := chats.awaitReplies(ctx); err != nil {
+		return err
+	}
+	say("all conversations stayed warm on their workers")
+	if victim, err = chats.replaceWorker(ctx, d); err != nil {
+		return err
+	}
+	say("replaced the worker %s; it saved its conversations, and they continue", victim)
 	return nil
 }
 
@@ -103,24 +114,25 @@ func workerWithMostSoftRuns(d *devcluster.Cluster) (string, error) {
 	return best, nil
 }
 
-// waitUntil waits until condition returns true, or until the report contains an error. After a minute, it returns an
-// error with the text what, which names the condition.
+// waitUntil waits like poll until condition returns true, or until the report contains an error, which the caller prints.
 func waitUntil(ctx context.Context, d *devcluster.Cluster, what string, condition func(*Report) bool) error {
-	const poll, patience = 50 * time.Millisecond, time.Minute
+	return poll(ctx, what, func() (bool, error) {
+		r, err := Read(d)
+		return err == nil && (!r.OK() || condition(r)), err
+	})
+}
+
+// poll waits until isDone returns true or an error. After a minute, it returns an error with the text what, which names
+// the condition.
+func poll(ctx context.Context, what string, isDone func() (bool, error)) error {
+	const interval, patience = 50 * time.Millisecond, time.Minute
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	tick := time.NewTicker(poll)
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
-		r, err := Read(d)
-		if err != nil {
+		if done, err := isDone(); done || err != nil {
 			return err
-		}
-		if !r.OK() {
-			return nil // the caller prints the report
-		}
-		if condition(r) {
-			return nil
 		}
 		select {
 		case <-ctx.Done():

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"time"
 
 	limpet "github.com/limpet-dev/limpet/client"
@@ -119,14 +120,22 @@ func WorkerMain(ctx context.Context, dir, name string) error {
 		return err
 	}
 	defer func() { _ = c.Close() }()
-	p, err := openCounters(d.Path(name, countersFile), name)
-	if err != nil {
-		return err
+	newWorker := newCountingWorker
+	if slices.Contains(ChatWorkers(), name) {
+		newWorker = newChatWorker
 	}
-	w, err := limpet.NewWorker(c, name, limpet.WithWorkflows(declareWorkflow(c, Hard, p), declareWorkflow(c, Soft, p)), limpet.WithSlots(slots),
-		limpet.WithIdentity(name), limpet.WithLabels(map[string]any{"demo": "true"}))
+	w, err := newWorker(c, d, name)
 	if err != nil {
 		return err
 	}
 	return w.Run(ctx)
+}
+
+func newCountingWorker(c *limpet.Client, d *devcluster.Cluster, name string) (*limpet.Worker, error) {
+	p, err := openCounters(d.Path(name, countersFile), name)
+	if err != nil {
+		return nil, err
+	}
+	return limpet.NewWorker(c, name, limpet.WithWorkflows(declareWorkflow(c, Hard, p), declareWorkflow(c, Soft, p)), limpet.WithSlots(slots),
+		limpet.WithIdentity(name), limpet.WithLabels(map[string]any{"demo": "true"}))
 }
