@@ -57,7 +57,7 @@ func checkKeySpace(space string) error {
 	return nil
 }
 
-// WithRunStickyKey gives the run a sticky key, unless its workflow has its own; see [WithStickyKey]. The key has up to
+// WithRunStickyKey sets the sticky key of the run, unless its workflow has its own; see [WithStickyKey]. The key has up to
 // 256 bytes. It only selects the worker, so several runs of the key can execute at the same time.
 func WithRunStickyKey(space, key string) RunOption {
 	return func(t *runOptions) {
@@ -75,7 +75,7 @@ func WithRunRelease() RunOption {
 	return func(t *runOptions) { t.metadata[limpetv1.MetadataRelease] = "true" }
 }
 
-// KeyState says whether the worker of a task has the state of its sticky key.
+// KeyState reports whether the worker of a task has the state of its sticky key.
 type KeyState string
 
 // Values of [KeyState].

@@ -140,7 +140,7 @@ func (c *taskContext) Metadata() map[string]json.RawMessage {
 	return decodeMetadata(c.action.GetAdditionalMetadata())
 }
 
-// decodeMetadata decodes the metadata of an assignment. It returns nil if there is none.
+// decodeMetadata decodes the metadata of an assignment. It returns nil for empty or invalid JSON.
 func decodeMetadata(text string) map[string]json.RawMessage {
 	var m map[string]json.RawMessage
 	if err := json.Unmarshal([]byte(text), &m); err != nil {
