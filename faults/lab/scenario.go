@@ -66,6 +66,7 @@ func Scenarios() []Scenario {
 		{Name: "worker-and-leader", Times: 30, measure: loseWorkerAndLeader, About: "Kills a worker and the leader together, and measures how fast another worker starts the task."},
 		{Name: "elections", Times: 50, Workers: 200, measure: killLeaders, About: "Kills the leader while a worker connects and another one drains. No live worker loses its lease."},
 		{Name: "rolling", Times: 5, measure: restartAll, About: "Restarts all nodes and then all agents under load. No run fails or changes its worker."},
+		{Name: "keys", Times: 100, measure: countWhileWorkersAreReplaced, About: "Counts runs by sticky key in the memory of workers, which are replaced while leaders die. No count is lost."},
 		{Name: "outage", Times: 2, measure: killAllNodesForLong, About: "Kills all nodes for 30 s. The program under an agent continues, and so do its HARD runs."},
 		{Name: "restore", Times: 2, measure: loseAndRestoreCluster, About: "Saves a backup under load, deletes all disks, and restores the backup. All saved runs end."},
 		{Name: "mixed", Times: 1, measure: runOnMixedSDKs, About: "Kills the leader while Go, TypeScript and Python workers serve one workflow. Needs the repository."},
