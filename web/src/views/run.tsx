@@ -61,7 +61,7 @@ function Sub({ run, tasks }: { run: RunInfo; tasks: TaskRunInfo[] }) {
       <span>{num(run.finishedMs) ? 'took' : num(run.startedMs) ? 'running for' : 'waiting for'} <Took r={run} /></span>
       <span>{plural(tasks.length, 'task')}</span>
       {run.stickyKey && <span>{run.freesKey ? 'frees the key' : 'key'} <KeyName name={run.stickyKey} /></span>}
-      {run.pinnedTo && <span class="nowrap"><Sticky value={run.sticky} /> pinned to <WorkerName id={run.pinnedTo} name={run.pinnedName} /></span>}
+      {run.pinnedTo && <span><Sticky value={run.sticky} /> pinned to <WorkerName id={run.pinnedTo} name={run.pinnedName} /></span>}
     </>
   );
 }
