@@ -25,7 +25,7 @@ func contains(m protoreflect.MessageDescriptor, wanted proto.Message, seen map[p
 	return m.FullName() == proto.MessageName(wanted)
 }
 
-// A new command that starts runs fails this test, until it has a row and gets its idempotency keys. All other ways to
+// A new command that starts runs fails this test, until it has a row and gets its keys. All other ways to
 // start a run use one of these commands: child runs of ordinary tasks and replays from the history are triggers, and
 // webhooks push events. The exception are cleanup runs, which take no key.
 func TestEveryCommandThatStartsRunsGetsItsKeys(t *testing.T) {
@@ -34,6 +34,7 @@ func TestEveryCommandThatStartsRunsGetsItsKeys(t *testing.T) {
 	putWorkflow(t, m, id(1), id(2), &limpetv1.WorkflowDefinition{
 		Name: "w", EventTriggers: []string{"e"}, Tasks: []*limpetv1.TaskDefinition{{Name: "a", Action: "w:a"}},
 		Idempotency: &limpetv1.Idempotency{Expression: "input.order", Ttl: 1000},
+		StickyKey:   &limpetv1.StickyKeyDeclaration{Space: "orders", Expression: "input.order"},
 	})
 	apply(t, m, &limpetv1.Command{Kind: &limpetv1.Command_PutSchedules{PutSchedules: &limpetv1.PutSchedules{
 		TenantId: tenant, Schedules: []*limpetv1.ScheduleSpec{{Id: id(3), Workflow: "w", Due: 5, Input: input}},
@@ -68,7 +69,7 @@ func TestEveryCommandThatStartsRunsGetsItsKeys(t *testing.T) {
 		}
 		cmd.ProtoReflect().Set(kind, protoreflect.ValueOfMessage(row.arguments.ProtoReflect()))
 		new(triggerexpr.Evaluator).Fill(m.View, cmd)
-		if got := row.verdict(); got.GetKey() != "a" || got.GetVersionId() != id(2) {
+		if got := row.verdict(); got.GetKey() != "a" || got.GetStickyKey().GetKey() != "a" || got.GetVersionId() != id(2) {
 			t.Errorf("the command %s gets the verdict %v, want the key of the input", kind.Name(), got)
 		}
 		_, specs := fsm.RunSpecsOf(cmd)

@@ -15,18 +15,18 @@ import (
 
 // addStickyKey adds the sticky key of a new run to its verdict, which can be nil, and returns the verdict. The key comes
 // from the expression of the workflow, or else from the metadata. Without either, the verdict stays as it is.
-func (ev *Evaluator) addStickyKey(b *evaluation, v state.View, w *state.Workflow, out *limpetv1.Verdict, id string, input, metadata []byte) *limpetv1.Verdict {
+func (ev *Evaluator) addStickyKey(b *evaluation, v state.View, w *state.Workflow, out *limpetv1.Verdict, run expression.Event) *limpetv1.Verdict {
 	latest, ok := v.Version(w.Latest)
 	if !ok {
 		return out
 	}
 	var key *limpetv1.StickyKeyVerdict
-	asked, err := keymeta.Read("metadata", metadata)
+	asked, err := keymeta.Read("metadata", run.Metadata)
 	switch text := w.KeyRule(latest).Expression; {
 	case text != "" && !v.Has(feature.StickyKeys):
 		return out // the state machine refuses the runs of this workflow, while an event still starts other workflows
 	case text != "":
-		key = ev.evaluateStickyKey(b, text, &expression.Event{ID: id, Payload: input, Metadata: metadata})
+		key = ev.evaluateStickyKey(b, text, new(run)) // a copy, so that runs without a key allocate nothing
 	case err != nil: // only an older build can have stored such metadata, in a schedule or a finished run
 		key = &limpetv1.StickyKeyVerdict{Fault: expression.Shorten(err.Error())}
 	case asked.Key != "":

@@ -122,7 +122,7 @@ func (ev *Evaluator) evaluateRuns(
 			if spec.Verdict != nil { // the answer must be stored: if the same command arrives again after the key is free, it must not start another run
 				cmd.Remember = true
 			}
-			spec.Verdict = ev.addStickyKey(b, v, w, spec.GetVerdict(), spec.GetRunId(), spec.GetInput(), spec.GetMetadata())
+			spec.Verdict = ev.addStickyKey(b, v, w, spec.GetVerdict(), expression.Event{ID: spec.GetRunId(), Payload: spec.GetInput(), Metadata: spec.GetMetadata()})
 			ev.evaluateLimitKeys(b, v, w, spec)
 		} else {
 			spec.Verdict = verdictForUnknownWorkflow(spec.GetMetadata())
@@ -175,7 +175,7 @@ func (ev *Evaluator) evaluateEvents(ctx context.Context, v state.View, c *limpet
 				return true
 			}
 			out := ev.evaluateIdempotencyKey(b, v, w, e.GetPayload(), e.GetMetadata())
-			out = ev.addStickyKey(b, v, w, out, e.GetId(), e.GetPayload(), e.GetMetadata())
+			out = ev.addStickyKey(b, v, w, out, expression.Event{ID: e.GetId(), Payload: e.GetPayload(), Metadata: e.GetMetadata()})
 			if filters := v.FiltersIn(w.ID, e.GetScope()); len(filters) > 0 {
 				if out == nil {
 					out = &limpetv1.Verdict{VersionId: string(x.ID)}
@@ -246,7 +246,7 @@ func (ev *Evaluator) evaluateSchedule(ctx context.Context, v state.View, c *limp
 	defer ev.finish(b)
 	c.Verdict = ev.evaluateIdempotencyKey(b, v, w, in, c.GetMetadata())
 	if v.Has(feature.StickyKeys) { // until then, a schedule that an older build has stored starts its runs as before
-		c.Verdict = ev.addStickyKey(b, v, w, c.GetVerdict(), string(x.RunOf(c.GetTick())), in, c.GetMetadata())
+		c.Verdict = ev.addStickyKey(b, v, w, c.GetVerdict(), expression.Event{ID: string(x.RunOf(c.GetTick())), Payload: in, Metadata: c.GetMetadata()})
 	}
 	return b.err
 }

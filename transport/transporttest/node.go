@@ -244,7 +244,9 @@ func (n *Node) Ports() clusterapi.Ports { return clusterapi.Ports{} }
 // ProposeWithin implements [clusterapi.Backend].
 func (n *Node) ProposeWithin(ctx context.Context, timeout time.Duration, cmd fsm.Command) (fsm.Result, error) {
 	if n.cluster.View().Level() < state.NewestLevel { // the results of the expressions may need a feature
-		n.cluster.evaluator.Fill(n.cluster.View, cmd)
+		if err := n.cluster.evaluator.FillWithin(ctx, n.cluster.View, cmd); err != nil {
+			return fsm.Result{}, err
+		}
 	}
 	if no := n.CheckFeature(fsm.FeatureOf(cmd)); no != nil {
 		return fsm.Result{Refusal: no}, nil
