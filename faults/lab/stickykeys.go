@@ -126,7 +126,7 @@ func startCountingWorker(ctx context.Context, l *Lab, name string, store *countS
 
 // drain lets the worker hand over its keys, and stops it. If killsLeader is true, the leader dies during the hand-over.
 func (w *countingWorker) drain(ctx context.Context, l *Lab, killsLeader bool) error {
-	if err := l.setMode(ctx, w.ID(), limpetv1.WorkerMode_WORKER_MODE_DRAINING, 0); err != nil {
+	if err := l.setMode(ctx, w.ID(), limpetv1.WorkerMode_WORKER_MODE_DRAINING, resultTimeout); err != nil {
 		return err
 	}
 	if killsLeader {
