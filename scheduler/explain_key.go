@@ -2,11 +2,11 @@ package scheduler
 
 import (
 	"fmt"
-	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/shell"
 )
 
 // stickyKeyName returns the name of the key that a run uses or frees, or "" if it has none.
@@ -25,22 +25,11 @@ func bindingOf(v state.View, r *state.Run) (*state.Binding, bool) {
 	return v.Binding(r.Sticky.ID)
 }
 
-// adviseOnKey adapts the advice for a pinned run to a run with a sticky key. Such a run can't leave its worker alone, so
-// the commands for pins are refused: the whole key must move.
+// adviseOnKey adapts the advice for a pinned run to a run with a sticky key.
 func adviseOnKey(v state.View, r *state.Run, x *limpetv1.ExplainedReason) {
-	const releasesKey = "releases the key"
-	x.ClearsWhen = strings.NewReplacer(
-		"releases the run from its worker", releasesKey, "releases the run from it", releasesKey, "moves the run to another worker", releasesKey,
-	).Replace(x.GetClearsWhen())
-	if !strings.HasPrefix(x.GetAction(), "limpet pin ") {
-		return
-	}
-	name := func(string) string { return r.Sticky.ID.Name() }
-	if !releaseLetsRunGo(v, r) {
-		x.Action, x.ActionSolves, x.Caution = shell.Fill("limpet key get {}", name), false, ""
-		return
-	}
-	x.Action, x.Caution = shell.Fill("limpet key release {}", name), "all runs of the key continue on another worker, without the state that was not saved"
+	g := say.Guide{Clears: x.GetClearsWhen(), Do: x.GetAction(), Solves: x.GetActionSolves(), Caution: x.GetCaution()}
+	g = g.ForStickyKey(stickyKeyName(r), releaseLetsRunGo(v, r))
+	x.ClearsWhen, x.Action, x.ActionSolves, x.Caution = g.Clears, g.Do, g.Solves, g.Caution
 }
 
 // releaseLetsRunGo reports whether a run stops waiting for its worker if its key is released. A released key stays with a
@@ -79,7 +68,7 @@ func heldKeyFacts(v state.View, id state.KeyID) (out []string) {
 func fullWorkerFacts(v *tenantWorkers, t *state.TaskRun, space string) []string {
 	return firstFacts(func(yield func(string) bool) {
 		for _, w := range v.workers() {
-			if w.Lease.State != state.LeaseLive || !w.HasAction(v.Task(t).Action) || v.HasRoomForKey(w, space) {
+			if w.Lease.State != state.LeaseLive || v.HasRoomForKey(w, space) || !fsm.CanRunTask(v.View, w, v.Task(t)) {
 				continue
 			}
 			keys, busy := v.CountKeysOn(w.ID, space), v.CountInPhase(w.ID, state.BindingBusy, space)

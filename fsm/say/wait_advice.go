@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/shell"
@@ -337,6 +338,24 @@ func GuideTo(r cause.Reason, run, worker string) Guide {
 		Class: g.class, Summary: fillPlaceholders(g.summary, r), Clears: fillPlaceholders(g.clears, r),
 		Do: shell.Fill(line, value), Solves: do.solvesProblem, Caution: fillPlaceholders(do.caution, r),
 	}
+}
+
+// ForStickyKey adapts a guide to a run with a sticky key. The commands for pins refuse such a run, because only its whole
+// key can move. releaseHelps says whether the run stops waiting if the key is released.
+func (g Guide) ForStickyKey(key string, releaseHelps bool) Guide {
+	const releasesKey = "releases the key"
+	g.Clears = strings.NewReplacer(
+		"releases the run from its worker", releasesKey, "releases the run from it", releasesKey, "moves the run to another worker", releasesKey,
+	).Replace(g.Clears)
+	name := func(string) string { return key }
+	switch {
+	case !strings.HasPrefix(g.Do, "limpet pin "):
+	case releaseHelps:
+		g.Do, g.Caution = shell.Fill("limpet key release {}", name), "all runs of the key continue on another worker, without the state that was not saved"
+	default:
+		g.Do, g.Solves, g.Caution = shell.Fill("limpet key get {}", name), false, ""
+	}
+	return g
 }
 
 // ClassOf returns the class of the reason with the code c.

@@ -96,3 +96,18 @@ func TestGuidesProposeTheCommandThatSolvesTheProblem(t *testing.T) {
 		}
 	}
 }
+
+// The commands for pins refuse runs with a sticky key, so no guide may suggest them for such a run.
+func TestGuidesForStickyKeysSuggestNoPinCommand(t *testing.T) {
+	for code := range say.AllGuides() {
+		plain := say.GuideTo(cause.Because(code), "r", "w")
+		for releaseHelps, want := range map[bool]string{true: "limpet key release 'chat/a b'", false: "limpet key get 'chat/a b'"} {
+			if !strings.Contains(plain.Do, "limpet pin") {
+				want = plain.Do
+			}
+			if g := plain.ForStickyKey("chat/a b", releaseHelps); g.Do != want || strings.Contains(g.Clears, "moves the run") || strings.Contains(g.Clears, "releases the run") {
+				t.Errorf("%s: got %+v, want the command %q and no advice to move the run", code, g, want)
+			}
+		}
+	}
+}

@@ -186,7 +186,11 @@ func TestAdviceForRunsWithKeys(t *testing.T) {
 }
 
 func TestDrainAndItsPlanNameKeys(t *testing.T) {
-	for options, saved := range map[string]bool{"free=forget": true, "free=nothing": false, "max=9": false} {
+	for _, c := range []struct {
+		options         string
+		isWorkflowThere bool
+	}{{"free=forget", true}, {"free=forget", false}, {"max=9", true}} {
+		options, saved := c.options, c.options == "free=forget" && c.isWorkflowThere
 		testkit.AtOnce(t, func(t *testing.T) {
 			k := newKeyCluster(t)
 			_, worker := k.addWorker("a", options)
@@ -196,6 +200,9 @@ func TestDrainAndItsPlanNameKeys(t *testing.T) {
 			k.call("SetMode", "worker=a&mode=WORKER_MODE_PAUSED")
 			queued := k.say("chat/busy")
 			k.addWorker("b", options)
+			if !c.isWorkflowThere {
+				k.call("DeleteWorkflow", "workflow=forget&force=true")
+			}
 
 			plan, err := k.admin.PlanDrain(k.ctx, &limpetv1.PlanDrainRequest{Worker: "a"})
 			must(t)(plan, err)

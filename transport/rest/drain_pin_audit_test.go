@@ -85,7 +85,7 @@ func TestDrainListsBlockers(t *testing.T) {
 func TestDrainCanKeepKeysUntilIdle(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestCluster(t)
-		id, _, stream, task := startPinnedRun(t, b, "gpu-1")
+		id, _, stream, task := startPinnedRun(t, b, "browser")
 		stream.Completed(t, task, `{}`)
 		b.node.Client(t).Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w", AdditionalMetadata: new(`{"limpet.key":"chat/1"}`)})
 		stream.Completed(t, stream.Next(t), `{}`)
