@@ -82,7 +82,10 @@ func (m *Machine) endLeaseIfDrained(id state.WorkerID) {
 	switch {
 	case w.HasUnsubscribed():
 		m.endLease(w, m.newLeaseEndReason(cause.Unsubscribed))
-	case !m.st.MustOutlastAny(id) && !waitsForKeys(m.st.View, w):
+	case m.st.MustOutlastAny(id) || waitsForKeys(m.st.View, w):
+	case len(m.keysToSettle) > 0 && m.st.HasBindings(id):
+		m.noteWorkerOfKeys(id) // one of these keys may be about to close
+	default:
 		drained := *w
 		drained.Drained, drained.DrainBy = true, 0
 		m.endLease(&drained, m.newLeaseEndReason(cause.Drained))
@@ -171,6 +174,9 @@ func DrainOf(v state.View, w *state.Worker, limit int) Drain {
 	if waitsForKeys(v, w) {
 		for _, space := range v.SpacesOn(w.ID) {
 			d.Keys += space.Keys
+		}
+		if keyHostOf(w).restarts {
+			d.Keys = countClosingKeys(v, w.ID)
 		}
 		d.ETA = -1
 	}

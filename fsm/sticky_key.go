@@ -191,6 +191,7 @@ func (m *Machine) openOrClose(b *state.Binding, options definition.KeyOptions, h
 	}
 	switch {
 	case b.End != 0:
+	case host.isLost: // the worker may return, and can then run the free run
 	case host.handsOver:
 		b.End = state.KeyDrained
 	case options.Age > 0 && s.Now() >= b.Since.Add(options.Age):
@@ -211,16 +212,11 @@ func (m *Machine) updateOpenBinding(b *state.Binding, w *state.Worker, options d
 		}
 		b.WakeAt = b.IdleSince.Add(b.IdleTime(options))
 	}
-	wakeBy := func(at state.Instant) {
-		if b.WakeAt == 0 || at < b.WakeAt {
-			b.WakeAt = at
-		}
-	}
-	if options.Age > 0 {
-		wakeBy(b.Since.Add(options.Age))
-	}
-	if keyHostOf(w).isLost {
-		wakeBy(w.Lease.Since.Add(b.IdleTime(options)))
+	switch tooOldAt := b.Since.Add(options.Age); {
+	case keyHostOf(w).isLost:
+		b.WakeAt = w.Lease.Since.Add(b.IdleTime(options))
+	case options.Age > 0 && (b.WakeAt == 0 || tooOldAt < b.WakeAt):
+		b.WakeAt = tooOldAt
 	}
 }
 

@@ -263,7 +263,19 @@ func (m *Machine) cancelFreeRun(b *state.Binding, why cause.Reason) {
 	m.cancelTaskRuns(tasks, false, m.newStoredEndReason(cause.CancelRequested, why))
 }
 
-// waitsForKeys reports whether the drain of a worker must wait for its sticky keys.
+// waitsForKeys reports whether the drain of a worker must wait for its sticky keys. A restart that keeps the keys waits
+// only for closing ones, because the end of the lease would delete them without a free run.
 func waitsForKeys(v state.View, w *state.Worker) bool {
-	return v.HasBindings(w.ID) && !keyHostOf(w).restarts
+	if !keyHostOf(w).restarts {
+		return v.HasBindings(w.ID)
+	}
+	return countClosingKeys(v, w.ID) > 0
+}
+
+// countClosingKeys returns how many keys of a worker are closing.
+func countClosingKeys(v state.View, id state.WorkerID) (n int) {
+	for phase := state.BindingFinishing; phase <= state.BindingFreeing; phase++ {
+		n += v.CountInPhase(id, phase, "")
+	}
+	return n
 }

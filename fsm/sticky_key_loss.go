@@ -61,7 +61,8 @@ func (m *Machine) deleteLostBinding(b *state.Binding) {
 		m.cancelFreeRun(b, cause.Because(cause.KeyWorkerLost, b.ID.Name()))
 	}
 	started := slices.Collect(s.KeyRuns(b.ID, state.KeyStarted))
-	for _, r := range slices.Collect(s.KeyRuns(b.ID, state.KeyReady)) {
+	// The limiter handles the latest change of a pin first, and the oldest run must get the first free place.
+	for _, r := range slices.Backward(slices.Collect(s.KeyRuns(b.ID, state.KeyReady))) {
 		m.dropKeyPin(r.ID)
 	}
 	for _, r := range started {

@@ -24,6 +24,7 @@ type keyJudge struct {
 	homes     map[state.KeyID]keyHome
 	freed     map[int64]bool
 	completed map[int64]bool
+	replayed  map[state.RunID]bool
 }
 
 type keyHome struct {
@@ -52,6 +53,7 @@ func (j *keyJudge) judge(r *state.Run, t *state.TaskRun, w *state.Worker) {
 	if r.Sticky == nil || t.KeyState == state.KeyAway && r.Sticky.Strategy == definition.StrategySoft {
 		return
 	}
+	j.judgeOrder(r, t)
 	home := j.homes[r.Sticky.ID]
 	if !r.UsesKey() {
 		var in struct {
@@ -69,6 +71,21 @@ func (j *keyJudge) judge(r *state.Run, t *state.TaskRun, w *state.Worker) {
 		j.t.Fatalf("%s gets %s as %s with the fence %d, but it was at %+v", w.Name, r.Sticky.ID.Name(), t.KeyState, t.Fence, home)
 	}
 	j.homes[r.Sticky.ID] = keyHome{w.ID, w.Incarnation, t.Fence, t.KeyState == state.KeyWarm}
+}
+
+// judgeOrder checks that a run with a limit of 1 doesn't overtake an older run of its key. Children and replays may.
+func (j *keyJudge) judgeOrder(r *state.Run, t *state.TaskRun) {
+	v := j.m.Peek()
+	if v.MustVersion(r.Version).Name != "turn" || t.Attempt > 0 || r.ParentTaskRun != "" || j.replayed[r.ID] {
+		return
+	}
+	for _, stage := range []state.KeyStage{state.KeyHeld, state.KeyReady, state.KeyStarted} {
+		for older := range v.KeyRuns(r.Sticky.ID, stage) {
+			if older.Version == r.Version && older.Seq < r.Seq && !j.replayed[older.ID] {
+				j.t.Fatalf("%s overtakes %s", j.nameOf(string(r.ID)), j.nameOf(string(older.ID)))
+			}
+		}
+	}
 }
 
 // randomLine returns a command of a scenario, or an empty string if it has reported about a task run itself.
@@ -124,6 +141,7 @@ func playRandomKeyScenario(t *testing.T, seed uint64) {
 	j := &keyJudge{
 		scenarioPlayer: &scenarioPlayer{testCluster: newTestCluster(t)},
 		seen:           map[string]bool{}, homes: map[state.KeyID]keyHome{}, freed: map[int64]bool{}, completed: map[int64]bool{},
+		replayed: map[state.RunID]bool{},
 	}
 	j.playText(chatWorkflows + "workflow w NONE a\nworkflow soft SOFT a b<a c<a f:onfailure\nworkflow newest NONE a:runlimit=2/keep-newest f:onfailure")
 	for _, name := range disturbedWorkers {
@@ -135,6 +153,9 @@ func playRandomKeyScenario(t *testing.T, seed uint64) {
 		j.judgeAssignments()
 		for line := range strings.Lines(j.randomLine(random, &runs)) {
 			t.Log(line)
+			if name, ok := strings.CutPrefix(line, "replay "); ok {
+				j.replayed[state.RunID(j.id(name))] = true
+			}
 			j.playText(line)
 			j.judgeAssignments()
 		}

@@ -349,6 +349,19 @@ func TestKeyOfLostWorker(t *testing.T) {
 			start r2.a
 			lose one
 			? gets r2.a => two cold 2`},
+		{"keeps the order of its runs at a limit", `
+			worker one 2 turn
+			trigger r1 turn sticky=c/1
+			complete r1.a
+			detach one
+			trigger r2 turn sticky=c/1
+			trigger r3 turn sticky=c/1
+			trigger r4 turn sticky=c/1
+			worker two 2 turn
+			lose one
+			? gets r2.a => two cold 2
+			complete r2.a
+			? gets r3.a => two warm 2`},
 		{"fails a run that would wait for ever", anonymous + fmt.Sprintf(halfDone, "wait") + `
 			? error r2.b => PIN_LOST(b)[PIN_WORKER_LOST(...`},
 		{"repins a run", named + fmt.Sprintf(halfDone, "repin") + `
@@ -415,6 +428,13 @@ func TestKeyDuringDeploy(t *testing.T) {
 			trigger r4 chat sticky=c/1
 			complete r4.a
 			? gets r4.b => new warm 3`},
+		{"a child of a started run gets the version of the draining worker", deployed + `
+			trigger r2 chat sticky=c/1
+			start r2.a
+			drain old
+			trigger child chat sticky=c/1 parent=r2.a
+			complete child.a
+			? child => COMPLETED`},
 		{"a chosen worker gets its version too", `
 			workflow chat HARD a
 			worker old 2 chat
@@ -526,4 +546,54 @@ func TestManyKeysLeaveInSteps(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A restart that keeps the keys, or a short loss, must not cost a key its free run.
+func TestKeyIsFreedDespiteRestart(t *testing.T) {
+	used := func(label string) string {
+		return "worker one 1 say pair forget keys.c=free=forget," + label + ` identity=i generation=g incarnation=p1
+			trigger r1 say sticky=c/1
+			complete r1.a
+		`
+	}
+	playChats(t, []scenario{
+		{"if it was closing", used("idle=1m") + `
+			trigger r2 say sticky=c/1
+			release-key c/1
+			drain-keys one KEEP
+			complete r2.a
+			? frees => c/1:1:released:QUEUED
+			free c/1
+			? worker one => lost epoch=1 draining drained`},
+		{"if the last run releases it", used("idle=1m") + `
+			trigger r2 say sticky=c/1 release
+			drain-keys one KEEP
+			complete r2.a
+			? frees => c/1:1:released:QUEUED`},
+		{"if it waits for its turn", used("idle=1m") + `
+			trigger r2 say sticky=c/2
+			complete r2.a
+			release-key c/1
+			release-key c/2
+			drain-keys one KEEP
+			free c/1
+			? key c/2 => one freeing released`},
+		{"if its idle time ends meanwhile", used("idle=1m") + `
+			sleep 55s
+			drain-keys one KEEP
+			sleep 10s
+			worker one 1 say forget keys.c=free=forget,idle=1m identity=i generation=g incarnation=p2
+			sleep 50s
+			? frees => c/1:1:idle:QUEUED`},
+		{"if it becomes too old meanwhile", used("age=1m") + `
+			sleep 55s
+			trigger r2 pair sticky=c/1
+			complete r2.a
+			lose one
+			sleep 10s
+			attach one
+			complete r2.b
+			? r2 => COMPLETED
+			? frees => c/1:1:aged:QUEUED`},
+	})
 }

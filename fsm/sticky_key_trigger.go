@@ -29,8 +29,9 @@ func (m *Machine) planStickyKey(p *runPlan, given *limpetv1.StickyKeyVerdict) *R
 	if b, isBound := s.Binding(p.stickyKey.ID); isBound {
 		w, _ := s.Worker(b.Worker)
 		isServed := b.End == 0 || b.End == state.KeyIdle || b.End == state.KeyEvicted
-		if host := keyHostOf(w); isServed && !host.isLost && !host.handsOver && !host.restarts {
-			p.version = versionForWorker(s.View, flow, w, &state.Run{Labels: label.Wishes(p.spec.GetLabels())})
+		r := &state.Run{Labels: label.Wishes(p.spec.GetLabels()), Sticky: p.stickyKey, ParentTaskRun: state.TaskRunID(p.spec.GetParentTaskRunId())}
+		if host := keyHostOf(w); !host.isLost && (isServed && !host.handsOver && !host.restarts || hasStartedAncestor(s.View, r)) {
+			p.version = versionForWorker(s.View, flow, w, r)
 		}
 	}
 	return nil
