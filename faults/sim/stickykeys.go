@@ -136,14 +136,13 @@ func (w *world) useStickyKeys(host string, length time.Duration) {
 			return
 		}
 	}
-	for time.Now().Before(end) {
+	for n := 1; time.Now().Before(end); n++ {
 		key := w.randomStickyKey()
-		if w.chance(0.12) {
-			w.background.Go(func() { w.releaseStickyKey(host, key) })
-		} else {
-			for range 1 + w.randomIndex(6)/4 { // some runs race for the first binding
-				w.background.Go(func() { w.triggerWithKey(host, key) })
-			}
+		for range 1 + w.randomIndex(6)/4 { // some runs race for the first binding
+			w.background.Go(func() { w.triggerWithKey(host, key) })
+		}
+		if n%6 == 0 {
+			w.background.Go(func() { w.releaseStickyKey(host) })
 		}
 		if sleep(w.ctx, w.drawDurationBetween(0, 1800*time.Millisecond)) != nil {
 			return
@@ -170,7 +169,12 @@ func (w *world) registerKeyedWorkflows(host string) bool {
 	return ok
 }
 
-func (w *world) releaseStickyKey(host, key string) {
+// releaseStickyKey releases a random key. In most cases, a worker has it.
+func (w *world) releaseStickyKey(host string) {
+	key := w.randomStickyKey()
+	if bound := slices.Collect(w.observer.latest().view.Bindings(tenant, "")); len(bound) > 0 && w.chance(0.8) {
+		key = bound[w.randomIndex(len(bound))].ID.Key()
+	}
 	w.proposeForOperator(host, history.OpReleaseStickyKey, &limpetv1.Command{Kind: &limpetv1.Command_ReleaseStickyKey{ReleaseStickyKey: &limpetv1.ReleaseStickyKey{
 		TenantId: tenant, Space: keySpace, Key: key, Reason: "a drill", Actor: "sim",
 	}}})
