@@ -38,7 +38,7 @@ func (m *Machine) setWorkerMode(c *limpetv1.SetWorkerMode) (Result, *Refusal) {
 	next := *w
 	next.Mode = mode
 	if changesMode {
-		next.DrainBy, next.Drained, next.DrainKeys = 0, false, 0
+		next.DrainBy, next.Drained, next.DrainKeys, next.UnsavedKeys = 0, false, 0, 0
 	}
 	// A worker doesn't change what the drain of an operator does with its keys.
 	decidesKeys := changesMode || w.OwnMode || !c.GetByWorker()
@@ -134,12 +134,14 @@ type Drain struct {
 	Blockers      []Blocker
 	// Keys is the number of sticky keys that must still leave the worker.
 	Keys int
+	// UnsavedKeys is the number of keys that have left it without the free run that it has asked for.
+	UnsavedKeys int
 }
 
 // DrainOf returns the progress of a worker's drain. It lists up to limit runs and task runs that the worker
 // still waits for.
 func DrainOf(v state.View, w *state.Worker, limit int) Drain {
-	d := Drain{Deadline: -1}
+	d := Drain{Deadline: -1, UnsavedKeys: countUnsavedKeys(v, w)}
 	if w.DrainBy != 0 {
 		d.Deadline = max(0, w.DrainBy.Sub(v.Now()))
 	}

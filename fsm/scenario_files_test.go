@@ -412,6 +412,9 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 		d := fsm.DrainOf(v, p.worker(args[1]), 10)
 		var s strings.Builder
 		fmt.Fprintf(&s, "drained=%t deadline=%s eta=%s", d.Drained, d.Deadline, d.ETA)
+		if d.UnsavedKeys > 0 {
+			fmt.Fprintf(&s, " unsaved=%d", d.UnsavedKeys)
+		}
 		for _, b := range d.Blockers {
 			s.WriteString(" run:" + p.nameOf(string(b.Run.ID)))
 			if b.Task != nil {

@@ -361,6 +361,11 @@ func (m *Machine) leaveKey(r *state.Run) {
 // deleteBinding deletes the binding of a key that has no Ready or Started runs. Its held runs then start like first runs.
 func (m *Machine) deleteBinding(b *state.Binding, hasFreeFailed bool) {
 	m.st.DeleteBinding(b.ID)
+	if w, ok := m.st.Worker(b.Worker); ok && hasFreeFailed && w.Mode == state.ModeDraining {
+		counted := *w
+		counted.UnsavedKeys++
+		m.st.SetWorker(&counted)
+	}
 	m.addKeyNews(News{Kind: KeyFreed, Key: b.ID, Worker: b.Worker, KeyEnd: b.End, FreeFailed: hasFreeFailed})
 	m.addEffect(WorkerChanged, string(b.Worker))
 	m.noteKey(b.ID)

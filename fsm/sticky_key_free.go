@@ -212,7 +212,8 @@ func freeVersion(s state.View, w *state.Worker, name string) (*state.Version, *R
 	if gaps := runObjections(s, w, v, &state.Run{}, 1); len(gaps) > 0 {
 		return nil, refuseWithReason(CodeInvalid, "free", name, cause.Because(cause.FreeWorkflowNotRun).From(gaps[0].reason()))
 	}
-	if flow.KeyRule(v).Expression != "" || batchTaskOf(v) != "" || len(s.Unserved(v)) > 0 {
+	// A key in the code is also a limit, at which the free run would wait. A key from an operator just doesn't apply to it.
+	if v.KeyExpression != "" || batchTaskOf(v) != "" || len(s.Unserved(v)) > 0 {
 		return nil, refuse(CodeInvalid, "free", name, cause.FreeWorkflowUnfit)
 	}
 	return v, nil

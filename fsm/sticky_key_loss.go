@@ -56,7 +56,7 @@ func (m *Machine) deleteBindingIfLost(b *state.Binding, w *state.Worker, host ke
 func (m *Machine) deleteLostBinding(b *state.Binding) {
 	s := m.st
 	b.End = state.KeyLost
-	m.deleteBinding(b, b.FreeRun != "" && s.MustRun(b.FreeRun).Status != state.Completed)
+	m.deleteBinding(b, lacksFreeRun(s.View, b))
 	if b.FreeRun != "" {
 		m.cancelFreeRun(b, cause.Because(cause.KeyWorkerLost, b.ID.Name()))
 	}
@@ -71,6 +71,28 @@ func (m *Machine) deleteLostBinding(b *state.Binding) {
 			m.leaveLostWorker(m.setKeyStage(r.ID, state.KeyReady))
 		}
 	}
+}
+
+// lacksFreeRun reports whether a key that leaves its lost worker should have been saved: its free run has not completed,
+// or a drain has ended before it could start.
+func lacksFreeRun(v state.View, b *state.Binding) bool {
+	if b.FreeRun != "" {
+		return v.MustRun(b.FreeRun).Status != state.Completed
+	}
+	w, known := v.Worker(b.Worker)
+	return known && (w.Drained || keyHostOf(w).handsOver) && w.KeyOptions(b.ID.Space()).Free != ""
+}
+
+// countUnsavedKeys returns how many keys have left a worker during its drain without a completed free run. It includes
+// those that the next log entries will delete.
+func countUnsavedKeys(v state.View, w *state.Worker) int {
+	n := int(w.UnsavedKeys)
+	for _, space := range v.SpacesOn(w.ID) {
+		if keyHostOf(w).isGone && w.KeyOptions(space.Space).Free != "" {
+			n += space.Keys
+		}
+	}
+	return n
 }
 
 // leaveLostWorker applies the on_lost policy to a started run whose key has lost its binding. The run can never return

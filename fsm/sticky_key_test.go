@@ -233,6 +233,21 @@ func TestKeyIsFreedBeforeItStartsElsewhere(t *testing.T) {
 			sleep 10s
 			? frees => c/1:1:drained:CANCELLED
 			? gets r2.a => two cold ...`},
+		{"or the drain counts it as unsaved", warm + `
+			pause two
+			trigger r2 say sticky=c/2
+			drain one 10s
+			free c/1 failed
+			? drain one => drained=false ... unsaved=1 ...
+			sleep 10s
+			? drain one => drained=true ... unsaved=2
+			resume one
+			drain one
+			? drain one => drained=true deadline=-1ns eta=0s`},
+		{"even if an operator has given the free workflow a key", warm + `
+			set-key forget key=input.key
+			release-key c/1
+			? frees => c/1:1:released:QUEUED`},
 		{"when it is old, although it is busy", `
 			worker one 1 turn forget keys.c=age=1m,free=forget
 			trigger r1 turn sticky=c/1

@@ -259,7 +259,7 @@ func describeRunKey(res *limpetv1.GetRunResponse) string {
 	}
 	text := fmt.Sprintf("sticky key %q", res.GetRun().GetStickyKey())
 	if latest != nil {
-		text += fmt.Sprintf("; task %s started %s", latest.GetName(), latest.GetKeyState())
+		text += fmt.Sprintf("; its latest task, %s, started %s", latest.GetName(), latest.GetKeyState())
 	}
 	if latest.GetFence() != 0 {
 		text += fmt.Sprint(", with the fence ", latest.GetFence())

@@ -34,8 +34,9 @@ continue on another worker. For state that can't be saved, such as a browser, us
 call without this flag hands the remaining keys over.
 
 At the deadline, the worker counts as drained even if tasks are unfinished. SOFT tasks are queued for other workers. HARD runs
-wait, fail or move to another worker, as the on_lost setting of their workflow says. A second call can shorten the deadline,
-but not extend it. To end a drain, use "limpet worker resume".`,
+wait, fail or move to another worker, as the on_lost setting of their workflow says. Sticky keys that are left move
+without a free run, and the command prints their number. A second call can shorten the deadline, but not extend it.
+To end a drain, use "limpet worker resume".`,
 		Example: "  limpet worker drain gpu-2 --deadline 10m --reason 'kernel update' --wait",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if deadline < 0 || deadline > 0 && deadline < time.Millisecond {
@@ -89,7 +90,7 @@ func (c *client) drain(ctx context.Context, req *limpetv1.SetModeRequest, wait b
 		}
 		if drain.GetDrained() {
 			c.printLine("worker %s has drained%s", id, pinsAfterDrain(drain))
-			c.explainPinsAfterDrain(drain)
+			c.explainEndOfDrain(drain)
 			return nil
 		}
 		c.printLine("worker %s is draining", id)
@@ -140,8 +141,12 @@ func pinsAfterDrain(d *limpetv1.DrainInfo) string {
 	return fmt.Sprintf(", but unfinished runs are still pinned to it: %d HARD, %d SOFT", d.GetHardPins(), d.GetSoftPins())
 }
 
-// explainPinsAfterDrain prints what happens to the unfinished runs that are still pinned to a drained worker.
-func (c *client) explainPinsAfterDrain(d *limpetv1.DrainInfo) {
+// explainEndOfDrain prints what happens to the unfinished runs that are still pinned to a drained worker, and how many
+// of its sticky keys were not saved.
+func (c *client) explainEndOfDrain(d *limpetv1.DrainInfo) {
+	if d.GetUnsavedKeys() > 0 {
+		c.printLine("%d sticky key(s) were NOT saved: their free runs failed, or the deadline came first; `limpet run list --status failed` shows failed free runs", d.GetUnsavedKeys())
+	}
 	if d.GetHardPins() > 0 {
 		c.printLine("HARD runs with on_lost=wait wait until the worker is resumed; to continue them without their state in this worker, use `limpet pin release`, or `limpet key release` for runs with a sticky key")
 	}
@@ -153,7 +158,7 @@ func (c *client) explainPinsAfterDrain(d *limpetv1.DrainInfo) {
 func (c *client) showDrain(d *limpetv1.DrainInfo) error {
 	if d.GetDrained() {
 		c.printLine("drained%s", cmp.Or(pinsAfterDrain(d), "; you can stop the worker"))
-		c.explainPinsAfterDrain(d)
+		c.explainEndOfDrain(d)
 		return nil
 	}
 	c.printLine("waiting for %s", describeDrain(d))

@@ -52,7 +52,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.KeyWorkerLost: {text: "the worker was lost before it had freed the key {1q}"},
 
 	cause.FreeWorkflowNotRun:    {"can't free the keys of this worker, which {*}", "register the workflow in the same worker"},
-	cause.FreeWorkflowUnfit:     {"can't free keys", "a free workflow has no sticky key, no batch task, and no option that the cluster lacks"},
+	cause.FreeWorkflowUnfit:     {"can't free keys", "the code of a free workflow must not declare a sticky key, a batch task, or an option that the cluster lacks"},
 	cause.StickyKeyBroken:       {"gives the run no sticky key: {1}", "a key is a text or a whole number"},
 	cause.StickyKeyEmpty:        {"gives the run an empty sticky key", "a key has 1 to {1} bytes"},
 	cause.StickyKeyTooLong:      {"gives the run a sticky key of {2} bytes, but the limit is {1}", "use a checksum of the text as the key"},

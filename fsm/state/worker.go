@@ -94,6 +94,8 @@ type Worker struct {
 	Drained bool
 	// DrainKeys is what the drain does with the sticky keys of the worker.
 	DrainKeys limpetv1.DrainKeys
+	// UnsavedKeys counts the keys that have left the worker during its drain without a completed free run.
+	UnsavedKeys int32
 	// Process counts how often a new process has continued as this worker. It stays 0 below level 7.
 	Process int32
 	// OwnMode is true if the worker's process set the mode itself. Such a mode ends with the process.
@@ -169,6 +171,7 @@ func (w *Worker) Fields(c *codec.Codec) {
 	codec.Num(c, 34, &w.Steps.EvictAt)
 	codec.Num(c, 35, &w.DrainKeys)
 	codec.Num(c, 36, &w.Process)
+	codec.Num(c, 37, &w.UnsavedKeys)
 }
 
 // EndOwnMode ends a mode that the worker's process has set itself, or a drain that is over. If an operator had paused

@@ -31,7 +31,7 @@ func DrainInfo(view state.View, w *state.Worker, limit int) *limpetv1.DrainInfo 
 		}
 		out.Blockers = append(out.Blockers, x)
 	}
-	out.Keys, out.KeyMode = int64(d.Keys), w.DrainKeys
+	out.Keys, out.KeyMode, out.UnsavedKeys = int64(d.Keys), w.DrainKeys, int64(d.UnsavedKeys)
 	out.KeyBlockers = drainKeys(view, w, min(limit, d.Keys))
 	return out
 }

@@ -458,7 +458,9 @@ type DrainInfo struct {
 	// The first of these keys.
 	KeyBlockers []*DrainKey `protobuf:"bytes,8,rep,name=key_blockers,json=keyBlockers,proto3" json:"key_blockers,omitempty"`
 	// What the drain does with sticky keys.
-	KeyMode       DrainKeys `protobuf:"varint,9,opt,name=key_mode,json=keyMode,proto3,enum=limpet.v1.DrainKeys" json:"key_mode,omitempty"`
+	KeyMode DrainKeys `protobuf:"varint,9,opt,name=key_mode,json=keyMode,proto3,enum=limpet.v1.DrainKeys" json:"key_mode,omitempty"`
+	// Number of keys that have left the worker without a completed free run, because it failed or the deadline passed.
+	UnsavedKeys   int64 `protobuf:"varint,10,opt,name=unsaved_keys,json=unsavedKeys,proto3" json:"unsaved_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -554,6 +556,13 @@ func (x *DrainInfo) GetKeyMode() DrainKeys {
 		return x.KeyMode
 	}
 	return DrainKeys_DRAIN_KEYS_HAND_OVER
+}
+
+func (x *DrainInfo) GetUnsavedKeys() int64 {
+	if x != nil {
+		return x.UnsavedKeys
+	}
+	return 0
 }
 
 // DrainKey is a sticky key that a drain waits for.
@@ -891,7 +900,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12(\n" +
 	"\x04keys\x18\x04 \x01(\x0e2\x14.limpet.v1.DrainKeysR\x04keys\"A\n" +
 	"\x13DrainWorkerResponse\x12*\n" +
-	"\x05drain\x18\x01 \x01(\v2\x14.limpet.v1.DrainInfoR\x05drain\"\xdd\x02\n" +
+	"\x05drain\x18\x01 \x01(\v2\x14.limpet.v1.DrainInfoR\x05drain\"\x80\x03\n" +
 	"\tDrainInfo\x12\x18\n" +
 	"\adrained\x18\x01 \x01(\bR\adrained\x12)\n" +
 	"\x10deadline_seconds\x18\x02 \x01(\x01R\x0fdeadlineSeconds\x12\x1f\n" +
@@ -902,7 +911,9 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\tsoft_pins\x18\x06 \x01(\x03R\bsoftPins\x12\x12\n" +
 	"\x04keys\x18\a \x01(\x03R\x04keys\x126\n" +
 	"\fkey_blockers\x18\b \x03(\v2\x13.limpet.v1.DrainKeyR\vkeyBlockers\x12/\n" +
-	"\bkey_mode\x18\t \x01(\x0e2\x14.limpet.v1.DrainKeysR\akeyMode\"O\n" +
+	"\bkey_mode\x18\t \x01(\x0e2\x14.limpet.v1.DrainKeysR\akeyMode\x12!\n" +
+	"\funsaved_keys\x18\n" +
+	" \x01(\x03R\vunsavedKeys\"O\n" +
 	"\bDrainKey\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x19\n" +

@@ -83,6 +83,8 @@ export interface DrainInfo {
   keyBlockers: DrainKey[];
   /** What the drain does with sticky keys. */
   keyMode: DrainKeys;
+  /** Number of keys that have left the worker without a completed free run, because it failed or the deadline passed. */
+  unsavedKeys: string;
 }
 
 /** DrainKey is a sticky key that a drain waits for. */
