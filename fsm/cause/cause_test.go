@@ -80,7 +80,7 @@ func TestStartNumbers(t *testing.T) {
 		if got, want := Start(i).Intended(), strings.Contains("STARTED OTHER_SCOPE NO_MATCH DROPPED", want); got != want {
 			t.Errorf("%s.Intended() = %t", Start(i), got)
 		}
-		if got := ParseStart(want); got != Start(i%12) {
+		if got := ParseStart(want); got != Start(i%13) {
 			t.Errorf("ParseStart(%s) = %s", want, got)
 		}
 	}
