@@ -62,10 +62,13 @@ func TestEveryMethodRefusesInvalidTokens(t *testing.T) {
 	c := sharedCluster(t)
 	for name, token := range badTokens(c.token(t)) {
 		t.Run(name, func(t *testing.T) {
-			conn := c.conn(t, 1) // each token needs a new connection, because a node closes a connection after 100 refused calls
-			for _, method := range grpcMethods() {
-				if err := invoke(t, conn, method, token); status.Code(err) != codes.Unauthenticated {
-					t.Errorf("%s returned %v, want Unauthenticated", method, err)
+			// A node closes a connection after 100 refused calls, and there are more methods than that.
+			for methods := range slices.Chunk(grpcMethods(), 50) {
+				conn := c.conn(t, 1)
+				for _, method := range methods {
+					if err := invoke(t, conn, method, token); status.Code(err) != codes.Unauthenticated {
+						t.Errorf("%s returned %v, want Unauthenticated", method, err)
+					}
 				}
 			}
 		})
@@ -76,8 +79,8 @@ func TestEveryMethodRefusesInvalidTokens(t *testing.T) {
 // replay runs, release their keys, pause workflows, and change schedules, filters, rate limits and webhooks. They may
 // read the shared settings, which contain their limits. All other methods are for operators.
 var sdkMethods = []string{
-	"CancelRun", "CreateFilter", "CreateSchedule", "DeleteFilter", "DeleteRateLimit", "DeleteSchedule", "Explain", "GetCaller", "GetClusterStatus", "GetOverview", "GetRun", "GetWorker",
-	"ListEvents", "ListFilters", "ListLogs", "ListPins", "ListRateLimits", "ListWebhooks", "CreateWebhook", "DeleteWebhook", "ListRuns", "ListSchedules", "ListSettings", "ListSteps", "ListWaiting", "ListWorkers", "ListWorkflows", "PauseRateLimit", "PauseWorkflow", "PlanDrain", "PlanRun", "PutRateLimit",
+	"CancelRun", "CreateFilter", "CreateSchedule", "DeleteFilter", "DeleteRateLimit", "DeleteSchedule", "Explain", "GetCaller", "GetClusterStatus", "GetOverview", "GetRun", "GetStickyKey", "GetWorker",
+	"ListEvents", "ListFilters", "ListLogs", "ListPins", "ListRateLimits", "ListWebhooks", "CreateWebhook", "DeleteWebhook", "ListRuns", "ListSchedules", "ListSettings", "ListSteps", "ListStickyKeys", "ListWaiting", "ListWorkers", "ListWorkflows", "PauseRateLimit", "PauseWorkflow", "PlanDrain", "PlanRun", "PutRateLimit",
 	"ReleaseKey", "ReplayRun", "RestoreRun", "SetSchedule", "TriggerRun", "UnpauseWorkflow", "WaitRun",
 }
 
