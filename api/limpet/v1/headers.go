@@ -57,7 +57,7 @@ const MetadataOnLost = "limpet.on_lost"
 // Otherwise, it is "cold".
 const MetadataResumed = "limpet.resumed"
 
-// StickyKeyPrefix, followed by a space of keys such as "chat", is the name of the shared concurrency limit whose expression
+// StickyKeyPrefix and a space of keys, such as "chat", form the name of the shared concurrency limit whose expression
 // gives runs their sticky key. It is also the name of the label with a worker's options for this space.
 const StickyKeyPrefix = "limpet.key."
 
