@@ -67,6 +67,7 @@ func Scenarios() []Scenario {
 		{Name: "elections", Times: 50, Workers: 200, measure: killLeaders, About: "Kills the leader while a worker connects and another one drains. No live worker loses its lease."},
 		{Name: "rolling", Times: 5, measure: restartAll, About: "Restarts all nodes and then all agents under load. No run fails or changes its worker."},
 		{Name: "keys", Times: 100, measure: countWhileWorkersAreReplaced, About: "Counts runs by sticky key in the memory of workers, which are replaced while leaders die. No count is lost."},
+		{Name: "idle-keys", Times: 100, measure: killLeadersWithIdleKeys, About: "Measures how fast a new leader serves a warm key, while a million sticky keys are idle."},
 		{Name: "outage", Times: 2, measure: killAllNodesForLong, About: "Kills all nodes for 30 s. The program under an agent continues, and so do its HARD runs."},
 		{Name: "restore", Times: 2, measure: loseAndRestoreCluster, About: "Saves a backup under load, deletes all disks, and restores the backup. All saved runs end."},
 		{Name: "mixed", Times: 1, measure: runOnMixedSDKs, About: "Kills the leader while Go, TypeScript and Python workers serve one workflow. Needs the repository."},

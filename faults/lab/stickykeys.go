@@ -115,7 +115,7 @@ func startCountingWorker(ctx context.Context, l *Lab, name string, store *countS
 		return nil
 	}
 	worker, err := limpet.NewWorker(c.sdk, name, limpet.WithWorkflows(newCountTask(c.sdk, name, store, memory)),
-		limpet.WithSlots(countingSlots), limpet.WithKeySpace(countingSpace, limpet.KeySpace{Free: free}))
+		limpet.WithSlots(countingSlots), limpet.WithKeySpace(countingSpace, limpet.KeySpace{Idle: time.Hour, Free: free}))
 	if err != nil {
 		return nil, err
 	}
@@ -152,8 +152,8 @@ func (w *countingWorker) drain(ctx context.Context, l *Lab, killsLeader bool) er
 	return errors.Join(err, <-w.ended)
 }
 
-// countRuns starts the runs of all keys, one turn of each key after the other, and waits for their results.
-func countRuns(ctx context.Context, c *client, keys int, started *atomic.Int64) error {
+// countRuns starts some runs for each key, one turn of each key after the other, and waits for their results.
+func countRuns(ctx context.Context, c *client, keys, turns int, started *atomic.Int64) error {
 	task := newCountTask(c.sdk, "", nil, nil)
 	errs := make([]error, countingCallers)
 	var callers sync.WaitGroup
@@ -161,7 +161,7 @@ func countRuns(ctx context.Context, c *client, keys int, started *atomic.Int64) 
 		callers.Go(func() {
 			for errs[i] == nil {
 				n := int(started.Add(1)) - 1
-				if n >= keys*runsPerKey {
+				if n >= keys*turns {
 					return
 				}
 				in := countInput{Key: strconv.Itoa(n % keys), Turn: n / keys}
@@ -189,7 +189,7 @@ func countWhileWorkersAreReplaced(ctx context.Context, l *Lab, c *client) (strin
 	for i := range countingWorkers + replacements {
 		replaced := i - countingWorkers
 		if replaced == 0 {
-			go func() { counted <- countRuns(ctx, c, keys, &started) }()
+			go func() { counted <- countRuns(ctx, c, keys, runsPerKey, &started) }()
 		}
 		isDue := func() bool {
 			return int(started.Load()) >= (replaced+1)*keys*runsPerKey/(replacements+1) || len(counted) > 0
@@ -212,4 +212,41 @@ func countWhileWorkersAreReplaced(ctx context.Context, l *Lab, c *client) (strin
 	err = errors.Join(err, store.check(keys))
 	return fmt.Sprintf("%d runs over %d keys in %s, with %d loads; %d workers replaced and as many leaders killed",
 		keys*runsPerKey, keys, time.Since(began).Round(time.Second), store.loads, replacements), err
+}
+
+// killLeadersWithIdleKeys binds many keys, and measures how long a run of one of them takes after the leader has died,
+// and how long the killed node needs to answer again. No key may be loaded twice.
+func killLeadersWithIdleKeys(ctx context.Context, l *Lab, c *client) (string, error) {
+	const idleKeysPerTime, kills = 10_000, 5
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	keys := idleKeysPerTime * l.cfg.Times
+	store := &countStore{saved: map[string]keyCount{}, loadedBy: map[string]string{}}
+	for i := range countingWorkers {
+		if _, err := startCountingWorker(ctx, l, "counter-"+strconv.Itoa(i), store); err != nil {
+			return "", err
+		}
+	}
+	if err := countRuns(ctx, c, keys, 1, new(atomic.Int64)); err != nil {
+		return "", err
+	}
+	var answered, restarted delaySamples
+	for range kills {
+		leader, err := l.leader(ctx)
+		if err != nil {
+			return "", err
+		}
+		killed := time.Now()
+		leader.signal(syscall.SIGKILL)
+		if err := countRuns(ctx, c, 1, 1, new(atomic.Int64)); err != nil {
+			return "", err
+		}
+		answered.add(time.Since(killed))
+		began := time.Now()
+		if err := l.restartNode(ctx, leader); err != nil {
+			return "", err
+		}
+		restarted.add(time.Since(began))
+	}
+	return fmt.Sprintf("%d idle keys: result of a run after the leader's death %s; restart of the node %s", keys, &answered, &restarted), store.check(0)
 }
