@@ -77,14 +77,7 @@ func batchTaskOf(v *state.Version) string {
 // for it if these checks apply to it too.
 func versionForWorker(s state.View, flow *state.Workflow, w *state.Worker, r *state.Run) *state.Version {
 	latest := s.MustVersion(flow.Latest)
-	fits := func(v *state.Version) bool {
-		for i := range v.Tasks {
-			if permanentObjection(s, w, &v.Tasks[i], r).code != "" {
-				return false
-			}
-		}
-		return true
-	}
+	fits := func(v *state.Version) bool { return len(runObjections(s, w, v, r, 1)) == 0 }
 	if !s.Has(feature.WorkerVersions) || fits(latest) {
 		return latest
 	}
@@ -99,7 +92,7 @@ func versionForWorker(s state.View, flow *state.Workflow, w *state.Worker, r *st
 	return latest
 }
 
-// checkDesiredWorkerOfKey refuses a run with a key whose trigger asks for another worker than that of the key.
+// checkDesiredWorkerOfKey refuses a trigger if its desired worker doesn't have the sticky key of the run.
 func checkDesiredWorkerOfKey(s state.View, p *runPlan) *Refusal {
 	want := p.spec.GetDesiredWorker()
 	if b, isBound := s.Binding(p.stickyKey.ID); want == "" || isBound && string(b.Worker) == want {

@@ -114,7 +114,7 @@ func (e KeyEnd) String() string {
 	return [...]string{"", "idle", "evicted", "aged", "drained", "released", "moved", "lost"}[e&7]
 }
 
-// lessOnWorker orders bindings by their worker, phase and space, and then the one that was used least recently first.
+// lessOnWorker orders bindings by worker, phase, space and last use.
 func lessOnWorker(a, b *Binding) bool {
 	if a.Worker != b.Worker {
 		return a.Worker < b.Worker
