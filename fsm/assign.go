@@ -15,8 +15,8 @@ func NewAssign(t *state.TaskRun, w *state.Worker, reason string, move bool) Comm
 	}}}
 }
 
-// NewBorrow returns the command that assigns a task run to the worker of its parent task run. The task run takes over
-// the slots of its parent.
+// NewBorrow returns the command that assigns a task run to a worker with the slots of a task run that waits there; see
+// slotloan.go.
 func NewBorrow(t *state.TaskRun, w *state.Worker, reason string) Command {
 	c := NewAssign(t, w, reason, false)
 	c.GetAssign().Borrow = true

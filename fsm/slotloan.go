@@ -10,15 +10,29 @@ import (
 // So the parent lends its slots to the child. While a worker holds the child, the child occupies the slots instead of
 // the parent. The command that ends the child returns the slots, so no other task run can take them before. The slots
 // of a worker are never exceeded.
+//
+// A child with a sticky key may first need a free run: of its own key, or of a key that makes room for it. So a free run
+// can borrow from any task run on its worker that has a queued child.
 
 // rubySDK is the name of the Ruby SDK. Its workers have a lock for each slot, and a task run without a free lock would
 // block the whole worker. So their task runs lend no slots.
 const rubySDK = "RUBY"
 
-// findSlotLender returns the parent task run that can lend its slots at worker w to task run t, or nil.
+// findSlotLender returns the task run that can lend its slots at worker w to task run t, or nil.
 func findSlotLender(s state.View, t *state.TaskRun, w *state.Worker) *state.TaskRun {
+	if strings.EqualFold(w.SDK, rubySDK) {
+		return nil
+	}
+	if r := s.MustRun(t.Run); r.Sticky != nil && !r.UsesKey() {
+		for p := range s.Lenders(w.ID, "") {
+			if p.TakesSlots() && w.WithSlots(s.Task(p).Slots, -1).Fits(s.Task(t).Slots) {
+				return p
+			}
+		}
+		return nil
+	}
 	at, parent := s.SlotLender(t)
-	if at != w.ID || strings.EqualFold(w.SDK, rubySDK) {
+	if at != w.ID {
 		return nil
 	}
 	p, ok := s.TaskRun(parent)
@@ -26,6 +40,24 @@ func findSlotLender(s state.View, t *state.TaskRun, w *state.Worker) *state.Task
 		return nil
 	}
 	return p
+}
+
+// FindBorrowingFreeRun returns a queued task run of a free run for which a worker has no free slots, and the task run that
+// can lend it some. Both are nil if the first such task run has no lender.
+func FindBorrowingFreeRun(v state.View, id state.WorkerID) (borrower, lender *state.TaskRun) {
+	for b := range v.BindingsOn(id, state.BindingFreeing) {
+		w := v.MustWorker(id)
+		for _, t := range taskRunsWhere(v, v.MustRun(b.FreeRun), (*state.TaskRun).WantsWorker) {
+			if !t.IsAssignable() || w.Fits(v.Task(t).Slots) {
+				continue
+			}
+			if lender = findSlotLender(v, t, w); lender == nil {
+				return nil, nil
+			}
+			return t, lender
+		}
+	}
+	return nil, nil
 }
 
 // maxExaminedBorrowers limits how many groups of queued children one call of FindBorrower checks.

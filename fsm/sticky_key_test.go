@@ -612,3 +612,45 @@ func TestKeyIsFreedDespiteRestart(t *testing.T) {
 			? frees => c/1:1:aged:QUEUED`},
 	})
 }
+
+// All slots of the worker belong to a parent, and its child has another key.
+func TestParentLendsItsSlotForKeyOfChild(t *testing.T) {
+	given := func(label string) string {
+		return "worker one 1 say turn forget keys.c=free=forget," + label + `
+			trigger r1 say sticky=c/1
+			complete r1.a
+			trigger r say
+			start r.a
+		`
+	}
+	playChats(t, []scenario{
+		{"if the key is closing", given("idle=1m") + `
+			sleep 1m
+			release-key c/1
+			trigger child turn sticky=c/1 parent=r.a
+			free c/1
+			? gets child.a => one cold ...
+			complete child.a
+			trigger other say
+			? other.a => QUEUED attempt=0`},
+		{"if another key must make room", given("max=1") + `
+			trigger child say sticky=c/2 parent=r.a
+			free c/1
+			? gets child.a => one cold 2`},
+		{"but not for a space without room", given("max=1") + `
+			trigger busy say sticky=c/1
+			trigger first say sticky=c/2 parent=r.a key=x
+			? first.a => QUEUED attempt=0
+			trigger second say sticky=d/2 parent=r.a key=y
+			? gets second.a => one cold 2`},
+		{"if an older run takes the last slot of another worker", given("max=2") + `
+			worker two 1 say
+			pause two
+			trigger older say
+			pause one
+			trigger child say sticky=c/2 parent=r.a
+			resume two
+			resume one
+			? gets child.a => one cold 2`},
+	})
+}

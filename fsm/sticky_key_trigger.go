@@ -95,7 +95,7 @@ func versionForWorker(s state.View, flow *state.Workflow, w *state.Worker, r *st
 // checkDesiredWorkerOfKey refuses a trigger if its desired worker doesn't have the sticky key of the run.
 func checkDesiredWorkerOfKey(s state.View, p *runPlan) *Refusal {
 	want := p.spec.GetDesiredWorker()
-	if b, isBound := s.Binding(p.stickyKey.ID); want == "" || isBound && string(b.Worker) == want {
+	if b, isBound := s.Binding(p.stickyKey.ID); isBound && string(b.Worker) == want {
 		return nil
 	}
 	return refuse(CodeInvalid, "desired_worker_id", want, cause.StickyKeyDecides, p.stickyKey.ID.Name())

@@ -162,16 +162,16 @@ func dedupeKey(spec *limpetv1.RunSpec, w *state.Workflow) string {
 }
 
 // planPin checks the worker that a trigger asks for, and plans the pin of the new run. If the trigger names no worker,
-// a sticky child run prefers the worker of its parent.
+// a sticky child run prefers the worker of its parent. A child with a sticky key only borrows slots there.
 func (m *Machine) planPin(tenant state.TenantID, p *runPlan) *Refusal {
 	s := m.st
-	if p.stickyKey != nil {
+	want := p.spec.GetDesiredWorker()
+	if p.stickyKey != nil && want != "" {
 		return checkDesiredWorkerOfKey(s.View, p)
 	}
-	want := p.spec.GetDesiredWorker()
 	if want == "" {
 		parent := state.TaskRunID(p.spec.GetParentTaskRunId())
-		if parent == "" || p.version.Sticky == definition.StrategyNone {
+		if parent == "" || p.version.Sticky == definition.StrategyNone && p.stickyKey == nil {
 			return nil
 		}
 		if t, ok := s.TaskRun(parent); ok && t.Tenant == tenant && t.Status.Held() {

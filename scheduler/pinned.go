@@ -119,6 +119,9 @@ func (d *decider) isFull(id state.WorkerID) bool {
 func (d *decider) lendSlots(id state.WorkerID, at state.VisitPosition) (next state.VisitPosition, all bool) {
 	hasSearched := false // each call searches at least once, so that the position advances
 	for parent := range d.view.Lenders(id, at.Lender) {
+		if !hasSearched {
+			d.lendSlotsToFreeRuns(id)
+		}
 		if parent.ID != at.Lender {
 			at.Lender, at.After = parent.ID, state.Requirements{}
 		}
@@ -127,7 +130,7 @@ func (d *decider) lendSlots(id state.WorkerID, at state.VisitPosition) (next sta
 				return at, false
 			}
 			var child *state.TaskRun
-			if child, at.After = fsm.FindBorrower(d.view, parent, at.After); child != nil {
+			if child, at.After = fsm.FindBorrower(d.view, d.view.MustTaskRun(parent.ID), at.After); child != nil {
 				d.borrowSlots(child, parent)
 			}
 			d.spend(taskRunCost)
@@ -137,19 +140,38 @@ func (d *decider) lendSlots(id state.WorkerID, at state.VisitPosition) (next sta
 	return at, true
 }
 
-func (d *decider) borrowSlots(child, parent *state.TaskRun) {
-	w := d.view.MustWorker(parent.Worker)
+// lendSlotsToFreeRuns assigns the free runs of a full worker, because the children of its task runs may wait for them.
+func (d *decider) lendSlotsToFreeRuns(id state.WorkerID) {
+	for !d.reachedMaxAssignments() {
+		t, lender := fsm.FindBorrowingFreeRun(d.view, id)
+		if t == nil || !d.borrowSlots(t, lender) {
+			return
+		}
+		d.spend(taskRunCost)
+	}
+}
+
+// borrowSlots assigns a task run to the worker of parent, with the slots of parent. It reports whether it has.
+func (d *decider) borrowSlots(child, parent *state.TaskRun) bool {
+	w, run := d.view.MustWorker(parent.Worker), d.view.MustRun(child.Run)
 	reason := ReasonParent
-	if _, pinned := d.view.Pin(child.Run); pinned {
+	if _, pinned := d.view.Pin(run.ID); pinned {
 		reason = ReasonPinned
+	} else if run.UsesKey() {
+		// A key outlasts the run, so it goes to a full worker only if no other one can take it.
+		if other, _ := d.chooseWorkerForKey(run, child); other != nil {
+			d.incomplete = true // an older task run may get this worker instead
+			return false
+		}
 	}
 	if !d.tryCommand(fsm.NewBorrow(child, w, reason)) {
-		return
+		return false
 	}
 	if !slices.Equal(d.view.Task(child).Slots, d.view.Task(parent).Slots) {
 		d.incomplete = true // other task runs can use the slots that the child leaves free
 	}
 	d.assignSiblings(child)
+	return true
 }
 
 // assignSiblings is called after the first assignment of a run has pinned the run. It assigns the other queued task

@@ -52,6 +52,9 @@ func (c *checker) checkTaskRuns() {
 			c.timers++
 			checkTaskIndexed(c, t, "timers", tablesOf(s).timers, Timer{TaskTimer, t.Deadline, string(t.ID)})
 		}
+		if _, ok := s.slotBorrowerKeyOf(t); ok && t.Status == Queued {
+			borrowing++
+		}
 		switch {
 		case t.Status.Held():
 			held++
@@ -85,9 +88,6 @@ func (c *checker) checkTaskRuns() {
 			} else {
 				waiting++
 				checkTaskIndexed(c, t, "waiting", tablesOf(s).waiting, s.classQueueKeyOf(t))
-			}
-			if _, ok := s.slotBorrowerKeyOf(t); ok {
-				borrowing++
 			}
 			if t.Deadline == 0 {
 				c.addProblem("I7: queued task run %s has no deadline", t.ID)

@@ -14,6 +14,9 @@ import (
 // slotBorrowerKeyOf returns the index entry of a queued task run that may use the slots of its parent task run. The
 // worker in the entry is the pinned worker of the run, or the worker that it prefers for its first assignment. It
 // returns false if the run has no parent task run or no such worker.
+//
+// The entry of a task run that its sticky key holds has no requirements, so [View.NextBorrower] skips it. It only shows
+// that the parent waits, and can lend its slots to a free run.
 func (v View) slotBorrowerKeyOf(t *TaskRun) (slotBorrowerKey, bool) {
 	r, ok := v.Run(t.Run)
 	if !ok || r.ParentTaskRun == "" {
@@ -27,7 +30,14 @@ func (v View) slotBorrowerKeyOf(t *TaskRun) (slotBorrowerKey, bool) {
 	if at == "" {
 		return slotBorrowerKey{}, false
 	}
-	return slotBorrowerKey{at, r.ParentTaskRun, v.requirementsOf(t, isPinned), t.QueueSeq, t.ID}, true
+	var needs Requirements
+	if !t.HeldByKey {
+		needs = v.requirementsOf(t, isPinned)
+	}
+	if !t.HeldByKey && !isPinned && r.UsesKey() {
+		needs.labels += "/" + r.Sticky.ID.Space() // the worker may have room for the keys of only some spaces
+	}
+	return slotBorrowerKey{at, r.ParentTaskRun, needs, t.QueueSeq, t.ID}, t.IsAssignable() || t.HeldByKey
 }
 
 // indexTask sets the timer of a task run, and adds the task run to the indexes for its status.
@@ -54,15 +64,15 @@ func (s *State) enterQueue(t *TaskRun) {
 	if t.Paused {
 		tablesOf(s.View).pausedTasks.Set(s.pausedKeyOf(t))
 	}
+	if k, ok := s.slotBorrowerKeyOf(t); ok {
+		tablesOf(s.View).slotBorrowers.Set(k)
+		s.updateSchedulerAttentionOf(k.worker)
+	}
 	if !t.IsAssignable() {
 		if k, ok := s.parkedTaskKeyOf(t); ok && s.isAffectedByWorkerLoss(k, t) { // if the pinned worker is lost, the run fails or moves
 			tablesOf(s.View).affectedByLoss.Set(k)
 		}
 		return
-	}
-	if k, ok := s.slotBorrowerKeyOf(t); ok {
-		tablesOf(s.View).slotBorrowers.Set(k)
-		s.updateSchedulerAttentionOf(k.worker)
 	}
 	if k, ok := s.parkedTaskKeyOf(t); ok {
 		tablesOf(s.View).parked.Set(k)
@@ -82,15 +92,15 @@ func (s *State) leaveQueue(t *TaskRun) {
 	if t.Paused {
 		tablesOf(s.View).pausedTasks.Delete(s.pausedKeyOf(t))
 	}
+	if k, ok := s.slotBorrowerKeyOf(t); ok {
+		tablesOf(s.View).slotBorrowers.Delete(k)
+		s.updateSchedulerAttentionOf(k.worker)
+	}
 	if !t.IsAssignable() {
 		if k, ok := s.parkedTaskKeyOf(t); ok && s.isAffectedByWorkerLoss(k, t) {
 			tablesOf(s.View).affectedByLoss.Delete(k)
 		}
 		return
-	}
-	if k, ok := s.slotBorrowerKeyOf(t); ok {
-		tablesOf(s.View).slotBorrowers.Delete(k)
-		s.updateSchedulerAttentionOf(k.worker)
 	}
 	if k, ok := s.parkedTaskKeyOf(t); ok {
 		if _, was := tablesOf(s.View).parked.Delete(k); was {

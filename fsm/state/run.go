@@ -80,7 +80,7 @@ type Run struct {
 	ChildKey      string      // dedupe key within the parent, or empty
 	Labels        []LabelWish // from the trigger; replace the labels of tasks
 	// PreferredWorker is the worker that the scheduler tries first for the first assignment of the run. The run
-	// doesn't wait for this worker.
+	// doesn't wait for this worker. A run with a sticky key uses this worker only to borrow its parent's slots.
 	PreferredWorker WorkerID
 
 	// EventID and EventKey belong to the event that started the run. They are empty if no event did.
