@@ -42,6 +42,10 @@ func (m *Machine) setWorkerMode(c *limpetv1.SetWorkerMode) (Result, *Refusal) {
 	}
 	// A worker doesn't change what the drain of an operator does with its keys.
 	decidesKeys := changesMode || w.OwnMode || !c.GetByWorker()
+	// A second drain often only adds a deadline, or waits for the end. It must not free state that can't be saved.
+	if next.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE && c.GetKeys() == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER {
+		decidesKeys = false
+	}
 	if mode == state.ModeDraining && decidesKeys && !next.Drained && m.st.Has(feature.StickyKeys) {
 		next.DrainKeys = c.GetKeys()
 	}

@@ -12,8 +12,8 @@ import (
 // All runs with the same sticky key go to the worker that has the state of the key. A binding ([state.Binding]) names
 // this worker. A run of a bound key has an ordinary pin, so queues, limits and slot loans need no rules for keys.
 //
-// This file has the life of a binding. sticky_key_trigger.go gives new runs their key, sticky_key_free.go frees keys,
-// and sticky_key_loss.go handles lost workers.
+// This file has the life of a binding. sticky_key_trigger.go gives new runs their key, sticky_key_hold.go holds and
+// admits runs, sticky_key_free.go frees keys, and sticky_key_loss.go handles lost workers.
 //
 // # A binding
 //
@@ -59,8 +59,6 @@ const (
 	maxReadyRuns = 1000
 	// maxKeysPerStep limits how many keys a change of their worker settles at once. Timers continue with the others.
 	maxKeysPerStep = 128
-	// maxKeyAncestors limits how many ancestors of a run are checked for the same key.
-	maxKeyAncestors = 16
 )
 
 // noteKey makes the end of the command settle a key.
@@ -109,7 +107,7 @@ func (m *Machine) settleKeys() {
 		m.settleKey(id)
 	}
 	workers := m.workersToSettle
-	m.keysToSettle, m.workersToSettle = nil, nil
+	m.keysToSettle, m.keysWithAwaitedRuns, m.workersToSettle = nil, nil, nil
 	for _, id := range workers {
 		m.freeDueKeys(id)
 		m.endLeaseIfDrained(id)
@@ -139,6 +137,15 @@ func keyHostOf(w *state.Worker) (h keyHost) {
 	return h
 }
 
+// hostOfBinding describes the worker of a binding.
+func hostOfBinding(s state.View, b *state.Binding) keyHost {
+	w, _ := s.Worker(b.Worker)
+	return keyHostOf(w)
+}
+
+// admitsRuns reports whether new runs of an open key are pinned to the worker, and not held.
+func (h keyHost) admitsRuns() bool { return !h.isGone && !h.handsOver && !h.restarts }
+
 // settleKey takes all steps that are due for a key.
 func (m *Machine) settleKey(id state.KeyID) {
 	s := m.st
@@ -159,7 +166,7 @@ func (m *Machine) settleKey(id state.KeyID) {
 	options := w.KeyOptions(id.Space())
 	m.openOrClose(&b, options, host)
 	if b.End != 0 || host.restarts {
-		m.holdReadyRuns(id)
+		m.holdReadyRuns(&b, w)
 	} else {
 		m.admitHeldRuns(id, &b)
 	}
@@ -217,89 +224,6 @@ func (m *Machine) updateOpenBinding(b *state.Binding, w *state.Worker, options d
 		b.WakeAt = w.Lease.Since.Add(b.IdleTime(options))
 	case options.Age > 0 && (b.WakeAt == 0 || tooOldAt < b.WakeAt):
 		b.WakeAt = tooOldAt
-	}
-}
-
-// joinKey sets the stage of a new or replayed run, which the caller owns and must store. It returns the worker to which
-// the caller must then pin the run, or an empty ID.
-func (m *Machine) joinKey(r *state.Run) state.WorkerID {
-	s, id := m.st, r.Sticky.ID
-	m.noteKey(id)
-	mustWait := s.OldestKeyRun(id, state.KeyHeld) != nil || s.CountKeyRuns(id, state.KeyReady) >= maxReadyRuns
-	var worker state.WorkerID
-	if b, isBound := s.Binding(id); isBound {
-		w, _ := s.Worker(b.Worker)
-		host := keyHostOf(w)
-		worker, mustWait = b.Worker, mustWait || b.End != 0 || host.isGone || host.handsOver || host.restarts
-	}
-	stage := state.KeyReady
-	switch {
-	case !mustWait:
-	case hasStartedAncestor(s.View, r):
-		stage = state.KeyStarted
-	default:
-		stage, worker = state.KeyHeld, ""
-	}
-	r.Sticky = keyInStage(r, stage)
-	return worker
-}
-
-// keyInStage returns a copy of the key of a run, with another stage.
-func keyInStage(r *state.Run, stage state.KeyStage) *state.RunKey {
-	key := *r.Sticky
-	key.Stage = stage
-	return &key
-}
-
-// setKeyStage stores a run with another stage, and returns it.
-func (m *Machine) setKeyStage(id state.RunID, stage state.KeyStage) *state.Run {
-	next := *m.st.MustRun(id)
-	next.Sticky = keyInStage(&next, stage)
-	m.st.SetRun(&next)
-	return &next
-}
-
-// hasStartedAncestor reports whether a started run of the same key may wait for the run r. Then r must not wait for it.
-func hasStartedAncestor(s state.View, r *state.Run) bool {
-	id := r.Sticky.ID
-	for range maxKeyAncestors {
-		parent, ok := s.TaskRun(r.ParentTaskRun)
-		if !ok || parent.Status.Final() {
-			return false
-		}
-		if r = s.MustRun(parent.Run); r.Sticky != nil && r.Sticky.ID == id && r.Sticky.Stage == state.KeyStarted {
-			return true
-		}
-	}
-	return false
-}
-
-// isHeldByKey reports whether the task runs of a run must not get a worker because of its key.
-func isHeldByKey(r *state.Run) bool { return r.Sticky != nil && r.Sticky.Stage == state.KeyHeld }
-
-// holdReadyRuns holds the runs of a key that have not started.
-func (m *Machine) holdReadyRuns(id state.KeyID) {
-	for _, r := range slices.Collect(m.st.KeyRuns(id, state.KeyReady)) {
-		if hasStartedAncestor(m.st.View, r) {
-			m.setKeyStage(r.ID, state.KeyStarted)
-		} else {
-			m.holdRun(r.ID)
-		}
-	}
-}
-
-// admitHeldRuns lets the oldest held runs of a key look for a worker. b is the open binding of the key, or nil.
-func (m *Machine) admitHeldRuns(id state.KeyID, b *state.Binding) {
-	s := m.st
-	if s.OldestKeyRun(id, state.KeyHeld) == nil {
-		return
-	}
-	for range maxReadyRuns - s.CountKeyRuns(id, state.KeyReady) {
-		r := s.OldestKeyRun(id, state.KeyHeld)
-		if r == nil {
-			return
-		}
-		m.admitRun(r.ID, b)
 	}
 }
 

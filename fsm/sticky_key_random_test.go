@@ -171,3 +171,71 @@ func playRandomKeyScenario(t *testing.T, seed uint64) {
 	}
 	j.restore()
 }
+
+// Tasks call children with any key, and end only after them. Keys close and workers restart meanwhile, but time stands
+// still, so no timeout can end a cycle of waits.
+func TestParentsAndChildrenWithKeysDontDeadlock(t *testing.T) {
+	for seed := range *keySeeds {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { playCallsBetweenKeys(t, seed) })
+	}
+}
+
+func playCallsBetweenKeys(t *testing.T, seed uint64) {
+	t.Helper()
+	p, random := &scenarioPlayer{testCluster: newTestCluster(t)}, rand.New(rand.NewPCG(seed, 0))
+	pick := func(words ...string) string { return words[random.IntN(len(words))] }
+	play := func(line string) {
+		t.Log(line)
+		p.playText(line)
+	}
+	restartDrainedWorkers := func() {
+		for _, name := range disturbedWorkers {
+			if p.names[name] == "" || p.worker(name).Drained {
+				play(fmt.Sprintf("worker %s 100 say forget keys.c=free=forget identity=%[1]s generation=g incarnation=%s", name, p.nextID()))
+				play("resume " + name)
+			}
+		}
+	}
+	// taskRunsThatCanEnd returns the task runs on workers that have no unfinished child.
+	taskRunsThatCanEnd := func() (out []*state.TaskRun) {
+		v, waits := p.m.Peek(), map[state.TaskRunID]bool{}
+		for r := range v.Runs(false) {
+			waits[r.ParentTaskRun] = waits[r.ParentTaskRun] || !r.Status.Final()
+		}
+		for w := range v.Workers() {
+			out = slices.AppendSeq(out, v.Assignments(w.ID))
+		}
+		return slices.DeleteFunc(out, func(t *state.TaskRun) bool { return waits[t.ID] })
+	}
+	p.playText(chatWorkflows)
+	restartDrainedWorkers()
+	for i := range 80 {
+		key, free := "c/"+pick("1", "2", "3", "4", "5"), taskRunsThatCanEnd()
+		switch n := random.IntN(12); {
+		case n < 2 || len(free) == 0:
+			play(fmt.Sprintf("trigger run%d say %s", i, pick("sticky="+key, "sticky="+key, "")))
+		case n < 6:
+			if r := p.m.Peek().MustRun(free[random.IntN(len(free))].Run); !r.Cleanup {
+				play(fmt.Sprintf("trigger run%d say sticky=%s parent=%s.a key=%[1]d", i, key, p.nameOf(string(r.ID))))
+			}
+		case n < 9:
+			task := free[random.IntN(len(free))]
+			t.Log("complete", p.nameOf(string(task.Run)))
+			p.apply(reportCommand("completed", string(task.ID), task.Attempt, ""))
+		default:
+			// The third worker always takes new keys.
+			play(pick("release-key "+key, "release-key "+key, "drain "+pick(disturbedWorkers[:2]...), "drain-keys "+pick(disturbedWorkers[:2]...)+" KEEP"))
+		}
+		if random.IntN(5) == 0 {
+			restartDrainedWorkers()
+		}
+	}
+	for p.m.Peek().Counts().LiveRuns > 0 {
+		restartDrainedWorkers()
+		free := taskRunsThatCanEnd()
+		if len(free) == 0 {
+			t.Fatal("the runs wait for each other: ", p.describeWaits())
+		}
+		p.apply(reportCommand("completed", string(free[0].ID), free[0].Attempt, ""))
+	}
+}

@@ -218,6 +218,7 @@ func TestKeyIsFreedBeforeItStartsElsewhere(t *testing.T) {
 			? key c/2 => one idle`},
 		{"in a drain until idle", warm + `
 			drain-keys one UNTIL_IDLE
+			drain one 1h
 			trigger r2 say sticky=c/1
 			trigger new say sticky=c/2
 			? gets r2.a => one warm 1
@@ -227,6 +228,19 @@ func TestKeyIsFreedBeforeItStartsElsewhere(t *testing.T) {
 			sleep 1m
 			free c/1
 			? worker one => lost epoch=1 draining drained`},
+		{"in a drain after a pause, whatever an earlier drain said", warm + `
+			drain-keys one UNTIL_IDLE
+			pause one
+			drain one
+			? frees => c/1:1:drained:QUEUED`},
+		{"and its held runs keep their priority at a limit", `
+			worker one 2 turn forget keys.c=free=forget
+			trigger r1 turn sticky=c/1 release
+			trigger low turn sticky=c/1
+			trigger high turn sticky=c/1 priority=3
+			complete r1.a
+			free c/1
+			? gets high.a => one cold 2`},
 		{"but not after the deadline of a drain", warm + `
 			drain one 10s
 			trigger r2 say sticky=c/1
@@ -377,6 +391,16 @@ func TestKeyOfLostWorker(t *testing.T) {
 			? gets r2.a => two cold 2
 			complete r2.a
 			? gets r3.a => two warm 2`},
+		{"keeps the priority of its runs at a limit", `
+			worker one 2 turn
+			trigger r1 turn sticky=c/1
+			complete r1.a
+			detach one
+			trigger low turn sticky=c/1
+			trigger high turn sticky=c/1 priority=3
+			worker two 2 turn
+			lose one
+			? gets high.a => two cold 2`},
 		{"fails a run that would wait for ever", anonymous + fmt.Sprintf(halfDone, "wait") + `
 			? error r2.b => PIN_LOST(b)[PIN_WORKER_LOST(...`},
 		{"repins a run", named + fmt.Sprintf(halfDone, "repin") + `
@@ -450,6 +474,10 @@ func TestKeyDuringDeploy(t *testing.T) {
 			trigger child chat sticky=c/1 parent=r2.a
 			complete child.a
 			? child => COMPLETED`},
+		{"but not with a version that has another key", deployed + `
+			workflow chat NONE a:key=input.chat b<a
+			trigger r2 chat sticky=c/1
+			? gets r2.a => new cold 2`},
 		{"a chosen worker gets its version too", `
 			workflow chat HARD a
 			worker old 2 chat
@@ -643,14 +671,114 @@ func TestParentLendsItsSlotForKeyOfChild(t *testing.T) {
 			? first.a => QUEUED attempt=0
 			trigger second say sticky=d/2 parent=r.a key=y
 			? gets second.a => one cold 2`},
-		{"if an older run takes the last slot of another worker", given("max=2") + `
-			worker two 1 say
-			pause two
-			trigger older say
+	})
+}
+
+// The scheduler first finds room for the child on another worker, and then gives this room to an older run.
+func TestChildBorrowsIfOlderRunTakesOtherWorker(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(chatWorkflows + `
+		worker one 1 say
+		trigger r say
+		start r.a
+		no-scheduler
+		worker two 1 say
+		trigger older say
+		trigger child say sticky=c/2 parent=r.a`)
+	p.withoutScheduler = false
+	p.apply()
+	p.playText("? older.a => ASSIGNED attempt=0 on two...\n? gets child.a => one cold 1")
+}
+
+func TestRunStaysWithKeyIfItCouldWaitForEver(t *testing.T) {
+	const bothStarted = `
+		worker one 4 say turn pair forget keys.c=free=forget identity=i generation=g incarnation=p1
+		trigger left say sticky=c/1
+		trigger right say sticky=c/2
+		start left.a
+		start right.a
+		worker two 4 say turn pair
+	`
+	playChats(t, []scenario{
+		{"two parents call each other's keys in a drain", bothStarted + `
+			drain one
+			trigger toRight say sticky=c/2 parent=left.a
+			trigger toLeft say sticky=c/1 parent=right.a
+			? gets toRight.a => one cold 2
+			? gets toLeft.a => one cold 1`},
+		{"or have called them before", bothStarted + `
 			pause one
-			trigger child say sticky=c/2 parent=r.a
-			resume two
-			resume one
-			? gets child.a => one cold 2`},
+			trigger toRight say sticky=c/2 parent=left.a
+			trigger toLeft say sticky=c/1 parent=right.a
+			drain one
+			? gets toRight.a => one cold 2
+			? gets toLeft.a => one cold 1`},
+		{"older runs come first, and later ones are held", bothStarted + `
+			drain one
+			trigger older turn sticky=c/2
+			trigger child turn sticky=c/2 parent=left.a
+			trigger later turn sticky=c/2
+			? gets older.a => one cold 2
+			complete older.a
+			complete child.a
+			? why later.a => KEY_CLOSING...`},
+		{"but no older run that would block the key", bothStarted + `
+			workflow foreign NONE a
+			drain one
+			hold pair
+			trigger paused pair sticky=c/2
+			trigger unfit foreign sticky=c/2
+			trigger child say sticky=c/2 parent=left.a
+			? gets child.a => one cold 2
+			complete child.a
+			complete right.a
+			? frees => c/2:2:drained:QUEUED`},
+		{"not for a parent whose own key stays", bothStarted + `
+			release-key c/2
+			trigger child say sticky=c/2 parent=left.a
+			? why child.a => KEY_CLOSING...`},
+		{"not if the key waits only for its free run", bothStarted + `
+			complete right.a
+			drain one
+			trigger child say sticky=c/2 parent=left.a
+			free c/2
+			? gets child.a => two cold 3`},
+		{"the restart of its worker waits for its parent", bothStarted + `
+			complete left.a
+			complete right.a
+			pause two
+			trigger parent say
+			start parent.a
+			drain-keys one KEEP
+			trigger child say sticky=c/2 parent=parent.a
+			complete child.a
+			complete parent.a
+			? worker one => lost epoch=1 draining drained
+			? key c/2 => one idle`},
+		{"it has kept its place through a loss", `
+			worker one 1 turn
+			trigger first turn sticky=c/1
+			lose one
+			trigger parent say sticky=c/1 priority=3
+			worker two 1 say turn
+			start parent.a
+			release-key c/1
+			trigger child turn sticky=c/1 parent=parent.a
+			release-slot parent.a
+			complete first.a
+			? gets child.a => two warm 2`},
+		{"a deploy has removed its task", `
+			workflow chat NONE before
+			worker old 1 chat
+			trigger r1 chat sticky=c/1
+			workflow chat NONE after
+			worker new 1 chat:after
+			trigger r2 chat sticky=c/1
+			drain old
+			trigger r3 chat sticky=c/1
+			complete r1.before
+			complete r2.before
+			? r2 => COMPLETED
+			? gets r3.after => new cold 2`},
 	})
 }

@@ -30,7 +30,7 @@ func (m *Machine) planStickyKey(p *runPlan, given *limpetv1.StickyKeyVerdict) *R
 		w, _ := s.Worker(b.Worker)
 		isServed := b.End == 0 || b.End == state.KeyIdle || b.End == state.KeyEvicted
 		r := &state.Run{Labels: label.Wishes(p.spec.GetLabels()), Sticky: p.stickyKey, ParentTaskRun: state.TaskRunID(p.spec.GetParentTaskRunId())}
-		if host := keyHostOf(w); !host.isLost && (isServed && !host.handsOver && !host.restarts || hasStartedAncestor(s.View, r)) {
+		if host := keyHostOf(w); !host.isLost && (isServed && host.admitsRuns() || hasStartedAncestor(s.View, r) || mayCloseCycle(s.View, r, b)) {
 			p.version = versionForWorker(s.View, flow, w, r)
 		}
 	}
@@ -85,7 +85,8 @@ func versionForWorker(s state.View, flow *state.Workflow, w *state.Worker, r *st
 	slices.SortFunc(versions, func(a, b *state.Version) int { return cmp.Compare(b.Order, a.Order) })
 	for _, v := range versions {
 		isAlike := v.Sticky == latest.Sticky && (v.Idempotency == nil) == (latest.Idempotency == nil) && batchTaskOf(v) == batchTaskOf(latest)
-		if isAlike && len(s.Unserved(v)) == 0 && fits(v) {
+		hasSameKey := v.KeySpace == latest.KeySpace && v.KeyExpression == latest.KeyExpression
+		if isAlike && hasSameKey && len(s.Unserved(v)) == 0 && fits(v) {
 			return v
 		}
 	}

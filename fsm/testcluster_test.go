@@ -229,6 +229,9 @@ func (b *testCluster) registerWorkflow(name string, sticky limpetv1.Strategy, ta
 		if v := t.opts["runlimit"]; v != "" {
 			def.Concurrency = parseLimit(b.t, v)
 		}
+		if v := t.opts["key"]; v != "" {
+			def.StickyKey = &limpetv1.StickyKeyDeclaration{Space: "c", Expression: v}
+		}
 		if v := t.opts["rate"]; v != "" {
 			td.RateLimits = []*limpetv1.RateLimit{{Key: v, Units: 1}}
 		}
