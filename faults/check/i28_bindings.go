@@ -4,10 +4,10 @@ import "github.com/limpet-dev/limpet/faults/history"
 
 // Bindings checks invariant I28: a sticky key is bound to one worker at a time, and only this worker holds its tasks. The
 // exception is a task of a SOFT run that is told that it is away. Each task receives the key, the state and the fence of
-// its assignment.
+// its assignment. A free run receives its key and the latest fence of this key.
 func Bindings(h history.History) []Violation {
 	f := violationList{invariant: "I28"}
-	assigned := map[attempt]history.Event{}
+	assigned, fences := map[attempt]history.Event{}, map[string]int64{}
 	followBindings(h, func(k *bindingTracker, e history.Event) {
 		switch e.Kind {
 		case history.KeyBound:
@@ -15,9 +15,13 @@ func Bindings(h history.History) []Violation {
 				f.add(e, "key %s is bound to the workers %s and %s", e.Key, old.Worker, e.Worker)
 			}
 		case history.Assigned:
-			if e.Key != "" && e.KeyState != history.Freeing {
-				assigned[attemptOf(e)] = e
+			if e.KeyState == history.Away && e.Strategy == history.Hard {
+				f.add(e, "task run %s of a HARD run was told that it is away from key %s", e.TaskRun, e.Key)
 			}
+			if fences[e.Key] = max(fences[e.Key], e.Fence); e.KeyState == history.Freeing {
+				e.Fence = fences[e.Key]
+			}
+			assigned[attemptOf(e)] = e
 		case history.TaskBegin:
 			if a, ok := assigned[attemptOf(e)]; ok && (a.Key != e.Key || a.KeyState != e.KeyState || a.Fence != e.Fence) {
 				f.add(e, "task run %s was assigned with key %s, %s, fence %d, and received %s, %s, %d", e.TaskRun, a.Key, a.KeyState, a.Fence, e.Key, e.KeyState, e.Fence)

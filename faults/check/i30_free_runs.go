@@ -3,14 +3,15 @@ package check
 import "github.com/limpet-dev/limpet/faults/history"
 
 // FreeRuns checks invariant I30: while a worker holds the free run of a sticky key, no worker holds a HARD task of this key.
-// A warm key leaves a worker that has a free workflow only after a free run has ended, or after the worker was lost.
+// After the free run was assigned, the binding gets no more tasks. Unless its worker is lost, a key leaves a worker that has
+// a free workflow only in the log entry in which a free run ends.
 func FreeRuns(h history.History) []Violation {
 	f := violationList{invariant: "I30"}
 	type handOver struct {
-		isWarm  bool
-		freeRun string
+		freeRun   string // the latest one; earlier ones were cancelled because the key stayed
+		isFreeing bool   // the worker may have received a free run
 	}
-	handOvers, ended, losses := map[string]handOver{}, map[string]bool{}, lossTracker{}
+	handOvers, endedAt, losses := map[string]handOver{}, map[string]uint64{}, lossTracker{}
 	var left []history.Event // the KeyUnbound events of this entry that need the end of the free run in Run
 	followBindings(h, func(k *bindingTracker, e history.Event) {
 		x := handOvers[e.Key]
@@ -18,26 +19,26 @@ func FreeRuns(h history.History) []Violation {
 		case history.KeyBound:
 			handOvers[e.Key] = handOver{}
 		case history.Assigned:
-			if x.isWarm = x.isWarm || e.KeyState == history.Warm; ended[x.freeRun] {
-				x.freeRun = "" // the free run was cancelled, and the key stays
+			if e.KeyState == history.Freeing {
+				handOvers[e.Key] = handOver{x.freeRun, true}
+			} else if x.isFreeing && e.KeyState != history.Away {
+				f.add(e, "worker %s got task run %s after the free run of its key %s, without a new binding", e.Worker, e.TaskRun, e.Key)
 			}
-			handOvers[e.Key] = x
 		case history.FreeRunCreated:
-			x.freeRun = e.Run
-			handOvers[e.Key] = x
+			handOvers[e.Key] = handOver{e.Run, x.isFreeing}
 		case history.RunFinal:
-			ended[e.Run] = true
+			endedAt[e.Run] = e.Index
 		case history.Lease:
 			losses.record(e)
 		case history.KeyUnbound:
-			if e.Run = x.freeRun; !losses.isLost(e) && (x.freeRun != "" || x.isWarm && k.bound[e.Key].Task != "") {
+			if e.Run = x.freeRun; !losses.isLost(e) && k.bound[e.Key].Task != "" {
 				left = append(left, e)
 			}
 		}
 	}, func(k *bindingTracker, _ history.Event) {
 		for _, e := range left {
-			if !ended[e.Run] {
-				f.add(e, "key %s left worker %s before the end of a free run %s", e.Key, e.Worker, e.Run)
+			if endedAt[e.Run] != e.Index {
+				f.add(e, "key %s left worker %s without the end of a free run %s", e.Key, e.Worker, e.Run)
 			}
 		}
 		left = nil

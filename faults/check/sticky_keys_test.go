@@ -21,6 +21,12 @@ func inEntries(events ...ev) history.History {
 	return events
 }
 
+// inLastEntry adds an event to the last log entry of a history.
+func inLastEntry(h history.History, e ev) history.History {
+	e.Index, e.Seq = h[len(h)-1].Index, h[len(h)-1].Seq
+	return append(h, e)
+}
+
 // plantedKeyHistories returns the rows of plantedHistories for sticky keys.
 func plantedKeyHistories() []plantedHistory {
 	var (
@@ -37,6 +43,10 @@ func plantedKeyHistories() []plantedHistory {
 		freed    = ev{Kind: history.RunFinal, Run: "f"}
 		lost     = leaseEvent(history.LeaseLost, history.ModeActive, 1)
 		returned = leaseEvent(history.LeaseLive, history.ModeActive, 2)
+		draining = leaseEvent(history.LeaseLive, history.ModeDraining, 1)
+		child    = ev{Kind: history.StepStored, Run: "r", TaskRun: "t", From: "child"}
+		replayed = ev{Kind: history.OK, Op: history.OpReplay, Run: "r"}
+		refused  = ev{Kind: history.Refused, Op: history.OpReplay, Run: "r"}
 		follows  = ev{Kind: history.Unpinned, Run: "r", Worker: "a", Key: "k", Cause: history.FollowsKey, Strategy: history.Hard}
 		repinned = ev{Kind: history.Unpinned, Run: "r", Worker: "a", Key: "k", Cause: history.FollowsKey, Strategy: history.Hard, Mode: history.OnLost}
 	)
@@ -44,10 +54,18 @@ func plantedKeyHistories() []plantedHistory {
 		{"a waiting run follows its key", "I2", "", inEntries(follows)},
 		{"a started run follows its key from a lost worker", "I2", "", inEntries(cold, began, lost, follows, hardRunEvent(history.TaskBegin, "b"))},
 		{"a started run follows its key from a live worker", "I2", "which is not lost", inEntries(cold, lost, returned, follows)},
-		{"finished work follows its key", "I2", "had completed a task", inEntries(cold, ended, lost, follows)},
+		{"finished work follows its key", "I2", "had finished work", inEntries(cold, ended, lost, follows)},
+		{"a durable task with a child follows its key", "I2", "had finished work", inEntries(cold, child, lost, follows)},
+		{"a restarted run follows its key", "I2", "", inEntries(cold, ended, ev{Kind: history.Restarted, Run: "r"}, cold, child, lost, follows)},
 		{"finished work follows its key with repin", "I2", "", inEntries(cold, ended, lost, repinned)},
-		{"finished work fails with its key", "I2", "", append(inEntries(cold, ended, lost, follows), ev{Kind: history.RunFinal, Run: "r", Index: 4})},
+		{"finished work fails with its key", "I2", "", inLastEntry(inEntries(cold, ended, lost, follows), ev{Kind: history.RunFinal, Run: "r"})},
 		{"a replayed run follows its key", "I2", "", inEntries(cold, ended, replayEvent, follows)},
+		{"a replayed run follows its key later", "I2", "", inEntries(cold, ended, replayEvent, replayed, follows)},
+		{"a replayed run has started again", "I2", "which is not lost", inEntries(cold, ended, replayEvent, replayed, warm, follows)},
+		{"a run follows its key after a refused replay", "I2", "which is not lost", inEntries(cold, replayEvent, refused, follows)},
+
+		{"a draining worker serves its key", "fit", "", inEntries(onA, draining, cold)},
+		{"a draining worker gets a new key", "fit", "which is draining", inLastEntry(inEntries(draining, onA), cold)},
 
 		{"a key moves", "I28", "", inEntries(onA, cold, began, ended, unbound, onB)},
 		{"a SOFT task is away", "I28", "", inEntries(onA, away)},
@@ -55,6 +73,10 @@ func plantedKeyHistories() []plantedHistory {
 		{"a task on another worker", "I28", `is bound to "b"`, inEntries(onB, cold)},
 		{"a key leaves its running task", "I28", `is bound to ""`, inEntries(onA, cold, unbound)},
 		{"a task receives another fence", "I28", "and received", inEntries(onA, cold, keyedEvent(history.TaskBegin, "t", "a", history.Cold, 6))},
+		{"a HARD task is away", "I28", "that it is away", inEntries(onA, keyedEvent(history.Assigned, "t", "a", history.Away, 0))},
+		{"a task without a key receives one", "I28", "and received", inEntries(ev{Kind: history.Assigned, TaskRun: "t"}, began)},
+		{"a free run receives the fence", "I28", "", inEntries(onA, cold, ended, freeing, keyedEvent(history.TaskBegin, "free", "a", history.Freeing, 5))},
+		{"a free run receives an old fence", "I28", "and received", inEntries(onA, cold, ended, freeing, keyedEvent(history.TaskBegin, "free", "a", history.Freeing, 4))},
 
 		{"a new binding with a new fence", "I29", "", inEntries(onA, cold, warm, unbound, onB, keyedEvent(history.Assigned, "v", "b", history.Cold, 6))},
 		{"a new binding with the old fence", "I29", "needs at least 6", inEntries(onA, cold, unbound, onA, cold)},
@@ -62,11 +84,14 @@ func plantedKeyHistories() []plantedHistory {
 		{"two processes with one fence", "I29", "both received", inEntries(began, keyedEvent(history.TaskBegin, "u", "a", history.Warm, 5))},
 		{"a fence for a task that is away", "I29", "is away", inEntries(keyedEvent(history.Assigned, "t", "b", history.Away, 5))},
 
-		{"a hand-over", "I30", "", inEntries(onA, cold, ended, created, freeing, freed, unbound)},
+		{"a hand-over", "I30", "", inLastEntry(inEntries(onA, cold, ended, created, freeing, unbound), freed)},
+		{"a key stays before its free run was assigned", "I30", "", inEntries(onA, created, freed, warm)},
+		{"a key stays after its free run", "I30", "without a new binding", inEntries(onA, created, freeing, ev{Kind: history.Ended, TaskRun: "free"}, freed, warm)},
+		{"a key leaves after a withdrawn free run", "I30", "without the end of a free run", inEntries(onA, created, freed, unbound)},
 		{"a lost worker frees nothing", "I30", "", inEntries(onA, warm, lost, unbound)},
 		{"a task beside the free run", "I30", "frees its key", inEntries(onA, cold, created, freeing)},
-		{"a key leaves during its free run", "I30", "before the end of a free run", inEntries(onA, created, freeing, unbound)},
-		{"a warm key leaves without a free run", "I30", "before the end of a free run", inEntries(onA, warm, lost, returned, unbound)},
+		{"a key leaves during its free run", "I30", "without the end of a free run", inEntries(onA, created, freeing, unbound)},
+		{"a key leaves without a free run", "I30", "without the end of a free run", inEntries(onA, cold, ended, lost, returned, unbound)},
 
 		{"a key takes the room of another", "I31", "", inEntries(onA, boundEvent("l", "a"), unboundEvent("l"), boundEvent("m", "a"), boundEvent("n", "b"))},
 		{"one key too many", "I31", "has 3 keys", inEntries(onA, boundEvent("l", "a"), boundEvent("m", "a"))},

@@ -223,7 +223,19 @@ func (b *execution) childMetadata() []byte {
 	return b.world.encodeMetadata(map[string]string{keySpace: key})
 }
 
-// beginEvent returns the event for the start of the task's function, with what the task was told about its sticky key.
+// freedKey returns the sticky key and the fence in the input of a free run. The key is empty for other runs.
+func (b *execution) freedKey() (key string, fence int64) {
+	var payload struct {
+		Input struct{ Space, Key, Fence string }
+	}
+	if json.Unmarshal([]byte(b.assignment.GetActionPayload()), &payload) != nil || payload.Input.Space == "" {
+		return "", 0
+	}
+	fence, _ = strconv.ParseInt(payload.Input.Fence, 10, 64) // the checker of I28 reports a 0
+	return payload.Input.Space + "/" + payload.Input.Key, fence
+}
+
+// beginEvent returns the event for the start of the task's function, with the sticky key that the task has received.
 func (b *execution) beginEvent() history.Event {
 	e, told := b.event(history.TaskBegin), b.metadata()
 	key := told[limpetv1.MetadataPinKey]
@@ -233,6 +245,8 @@ func (b *execution) beginEvent() history.Event {
 	if key != "" {
 		e.Key, e.KeyState, e.Strategy = keySpace+"/"+key, told[limpetv1.MetadataPinState], cmp.Or(e.Strategy, history.Hard)
 		e.Fence, _ = strconv.ParseInt(told[limpetv1.MetadataPinFence], 10, 64) // 0 without a fence
+	} else if e.Key, e.Fence = b.freedKey(); e.Key != "" {
+		e.KeyState, e.Strategy = history.Freeing, history.Hard
 	}
 	return e
 }
