@@ -205,6 +205,8 @@ const (
 	FaultEnd   Kind = "fault.end"
 	// FaultsEnded records that the lab has ended all faults.
 	FaultsEnded Kind = "lab.healed"
+	// KeyRestored records that the lab has started a task of the sticky key Key in the state from a backup.
+	KeyRestored Kind = "lab.key-restored"
 	// TestEnded records the end of the test: all runs have ended, or the lab has stopped waiting for them. Only events
 	// about the final state and about the shutdown of the processes follow.
 	TestEnded Kind = "lab.rest"

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
@@ -16,6 +17,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
+
+// restoreDelay is the time from a backup until its restore. The restored state misses the changes of this time.
+const restoreDelay = 3 * time.Second
 
 // saveAndCheckBackup requests a backup from any node, and checks that the file could be restored.
 func (w *world) saveAndCheckBackup(host string) {
@@ -50,6 +54,7 @@ func (w *world) saveAndCheckBackup(host string) {
 	}
 	w.recorder.Add(e)
 	if e.Kind == history.OK {
+		_ = sleep(w.ctx, restoreDelay)
 		w.checkBackup(file, known)
 	}
 }
@@ -81,4 +86,44 @@ func (w *world) checkBackup(file string, known []string) {
 	if n := v.Counts().Held; n != 0 {
 		w.fail("in the state that goes on from a backup workers hold %d task runs", n)
 	}
+	for b := range v.Bindings(tenant, "") {
+		w.checkRestoredKey(v, b)
+	}
+}
+
+// checkRestoredKey starts a task of a bound sticky key in a copy of a restored state. The key may have been on another
+// worker since the backup. So the task must be told "cold", and get a higher fence than all tasks of the original cluster.
+func (w *world) checkRestoredKey(restored state.View, b *state.Binding) {
+	home, ok := restored.Worker(b.Worker)
+	if !ok {
+		return
+	}
+	m, run, name := fsm.Fork(restored), w.uuid(), b.ID.Name()
+	stamp := m.Stamp()
+	stamp.Wall = time.Now().Add(24 * time.Hour).UnixNano() // later than all wrong clocks
+	m.Begin(stamp)
+	m.ApplyCommands([]fsm.Command{
+		{Kind: &limpetv1.Command_AttachSession{AttachSession: &limpetv1.AttachSession{
+			WorkerId: string(home.ID), Node: "n1", Session: w.uuid(), Incarnation: home.Incarnation, Token: home.Token,
+		}}},
+		{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: tenant, Runs: []*limpetv1.RunSpec{{
+			RunId: run, Workflow: "plain", Verdict: &limpetv1.Verdict{StickyKey: &limpetv1.StickyKeyVerdict{Space: keySpace, Key: b.ID.Key()}},
+		}}}}},
+	})
+	if home, ok = m.View().Worker(b.Worker); !ok {
+		return
+	}
+	out := m.ApplyCommands([]fsm.Command{{Kind: &limpetv1.Command_Assign{Assign: &limpetv1.Assign{TaskRunId: run, WorkerId: string(home.ID), Epoch: home.Lease.Epoch}}}})
+	if out.Results[0].Refusal != nil { // the key is closing, or its worker takes no tasks
+		return
+	}
+	t := m.View().MustTaskRun(state.TaskRunID(run))
+	if t.KeyState != state.KeyCold {
+		w.fail("after the restore of a backup, key %s is %s", name, t.KeyState)
+	}
+	h := w.recorder.History()
+	if i := slices.IndexFunc(h, func(e history.Event) bool { return e.Key == name && e.Fence >= t.Fence }); i >= 0 {
+		w.fail("after the restore of a backup, key %s has the fence %d, and task run %s had %d", name, t.Fence, h[i].TaskRun, h[i].Fence)
+	}
+	w.recorder.Add(history.Event{Kind: history.KeyRestored, Key: name})
 }

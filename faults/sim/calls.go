@@ -11,8 +11,13 @@ import (
 
 // pushEvent pushes an event with the given key. Half of the events have a scope.
 func (c *clients) pushEvent(ctx context.Context, host, key string) {
+	c.pushEventWithMetadata(ctx, host, key, []byte(`{"by":"sim"}`))
+}
+
+// pushEventWithMetadata is like pushEvent. The runs that the event starts get its metadata.
+func (c *clients) pushEventWithMetadata(ctx context.Context, host, key string, metadata []byte) {
 	w := c.world
-	e := &limpetv1.Event{Id: w.uuid(), Key: key, Payload: []byte(`{"n":` + string(rune('0'+w.randomIndex(4))) + `}`), Metadata: []byte(`{"by":"sim"}`), Priority: int32(w.randomIndex(4))}
+	e := &limpetv1.Event{Id: w.uuid(), Key: key, Payload: []byte(`{"n":` + string(rune('0'+w.randomIndex(4))) + `}`), Metadata: metadata, Priority: int32(w.randomIndex(4))}
 	e.Wall = time.Now().UnixNano()
 	if w.chance(0.5) {
 		e.Scope = eventScope

@@ -67,6 +67,7 @@ func (b *execution) runDurableFunction() (outcome stepOutcome) {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(b.key.task))
 	code := rand.New(rand.NewPCG(h.Sum64(), 1)) //nolint:gosec // must be the same for each attempt
+	f, _ := taskOf(b.action)
 	var c stepClient = directSteps{b}
 	if b.sdk != nil {
 		inbox, ok := b.openInbox()
@@ -75,7 +76,7 @@ func (b *execution) runDurableFunction() (outcome stepOutcome) {
 		}
 		s := &streamedSteps{execution: b, inbox: inbox, answered: map[position]bool{}, isWait: map[position]bool{}, results: map[position]string{}}
 		defer func() { b.world.background.Go(func() { s.finish(outcome) }) }()
-		if f, _ := taskOf(b.action); f.name == parallelFlow || f.name == approvalFlow {
+		if f.name == parallelFlow || f.name == approvalFlow {
 			return s.runParallelFunction(code, f.name == approvalFlow)
 		}
 		c = s
@@ -87,6 +88,9 @@ func (b *execution) runDurableFunction() (outcome stepOutcome) {
 		var open []position
 		for range 1 + code.IntN(2) {
 			step := drawStep(code)
+			if f.declaresKey && step.GetAddChildren() != nil {
+				b.chooseKeyOfChild(step.GetAddChildren().GetRuns()[0], code)
+			}
 			at, memo, outcome := c.send(step)
 			if outcome != stepDone {
 				return outcome
@@ -295,13 +299,13 @@ func (b *execution) addAttempt(step *limpetv1.Command) {
 	}
 }
 
-// useDurableTasks starts some durable tasks, and pushes events for them. An operator restores tasks that have left their
-// workers, and runs some tasks again from one of their first steps.
-func (w *world) useDurableTasks(host string) {
+// useDurableTasks starts runs that consist of one durable task, and pushes events for them. An operator restores tasks that
+// have left their workers, and runs some tasks again from one of their first steps.
+func (w *world) useDurableTasks(host string, specs []*limpetv1.RunSpec) {
 	var runs []string
 	w.clients.pushMessages(host)
-	for range 4 {
-		if run, ok := w.clients.trigger(w.ctx, host, &limpetv1.RunSpec{Workflow: durableHardFlow}); ok {
+	for _, spec := range specs {
+		if run, ok := w.clients.trigger(w.ctx, host, spec); ok {
 			runs = append(runs, run)
 		}
 	}

@@ -37,12 +37,14 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 				TenantId: tenant, TokenId: w.uuid(), Name: "sim", Role: "sdk", Ttl: int64(time.Hour), ActorTenantId: tenant, Actor: "sim",
 			}}})
 		},
-		RepeatTrigger:   func(s Step) { w.triggerRepeatedly(host, s.Targets[0]) },
-		UseFilters:      func(Step) { w.useFilters(host) },
-		UseWebhook:      func(Step) { w.useWebhook(host) },
-		UseSchedules:    func(s Step) { w.useSchedules(host, s.Targets[0], s.For) },
-		UseRateLimits:   func(Step) { w.useRateLimits(host) },
-		UseDurableTasks: func(Step) { w.useDurableTasks(host) },
+		RepeatTrigger: func(s Step) { w.triggerRepeatedly(host, s.Targets[0]) },
+		UseFilters:    func(Step) { w.useFilters(host) },
+		UseWebhook:    func(Step) { w.useWebhook(host) },
+		UseSchedules:  func(s Step) { w.useSchedules(host, s.Targets[0], nil, s.For) },
+		UseRateLimits: func(Step) { w.useRateLimits(host) },
+		UseDurableTasks: func(Step) {
+			w.useDurableTasks(host, slices.Repeat([]*limpetv1.RunSpec{{Workflow: durableHardFlow}}, 4))
+		},
 		UseBranches:     func(Step) { w.useParallelBranches(host) },
 		UseStickyKeys:   func(s Step) { w.useStickyKeys(host, s.For) },
 		Backup:          func(Step) { w.saveAndCheckBackup(host) },
@@ -120,8 +122,8 @@ func (w *world) replaceWorkflow(host string) {
 	})
 }
 
-// releaseHeldRuns releases the HARD pins of held tasks whose worker is lost. A held task has no schedule timeout, so it
-// would wait forever for a worker that doesn't return.
+// releaseHeldRuns releases the HARD pins or the sticky keys of held tasks whose worker is lost. A held task has no schedule
+// timeout, so it would wait forever for a worker that doesn't return, or for the idle time of its key.
 func (w *world) releaseHeldRuns() {
 	v := w.observer.latest().view
 	for r := range v.Runs(false) {
@@ -134,7 +136,11 @@ func (w *world) releaseHeldRuns() {
 			t := v.MustTaskRun(id)
 			return t.Status == state.Evicted && v.HoldOf(t) != nil && v.MustDurableLog(id).Checks > 1
 		}) {
-			w.clients.releasePin(w.ctx, "c1", string(r.ID))
+			if r.UsesKey() {
+				w.releaseStickyKey("c1", r.Sticky.ID.Key())
+			} else {
+				w.clients.releasePin(w.ctx, "c1", string(r.ID))
+			}
 		}
 	}
 }

@@ -10,8 +10,8 @@ import (
 
 // useSchedules creates two schedules for a workflow: a cron schedule, and one that fires once. It deletes the cron
 // schedule after the time stay. Before that, it disables the schedule for some time, and pauses the workflow for some
-// time.
-func (w *world) useSchedules(host, workflow string, stay time.Duration) {
+// time. The runs get metadata, which may be nil.
+func (w *world) useSchedules(host, workflow string, metadata []byte, stay time.Duration) {
 	call := func(op string, cmd *limpetv1.Command) bool {
 		_, ok := w.proposeForOperator(host, op, cmd)
 		return ok
@@ -19,8 +19,8 @@ func (w *world) useSchedules(host, workflow string, stay time.Duration) {
 	cron, once := w.uuid(), w.uuid()
 	if !call(history.OpPutSchedule, &limpetv1.Command{Kind: &limpetv1.Command_PutSchedules{PutSchedules: &limpetv1.PutSchedules{
 		TenantId: tenant, Actor: "sim", Schedules: []*limpetv1.ScheduleSpec{
-			{Id: cron, Workflow: workflow, Name: cron, Cron: "*/2 * * * * *"},
-			{Id: once, Workflow: workflow, Due: time.Now().Add(stay / 3).UnixNano()},
+			{Id: cron, Workflow: workflow, Metadata: metadata, Name: cron, Cron: "*/2 * * * * *"},
+			{Id: once, Workflow: workflow, Metadata: metadata, Due: time.Now().Add(stay / 3).UnixNano()},
 		},
 	}}}) {
 		return

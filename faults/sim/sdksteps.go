@@ -358,6 +358,7 @@ func (b *streamedSteps) request(step *limpetv1.Command) *compatv1.DurableTaskReq
 		r.Message = &compatv1.DurableTaskRequest_TriggerRuns{TriggerRuns: &compatv1.DurableTaskTriggerRunsRequest{
 			DurableTaskExternalId: task, InvocationCount: count, TriggerOpts: []*compatv1.TriggerWorkflowRequest{{
 				Name: spec.GetWorkflow(), Input: string(spec.GetInput()), ParentId: &b.run, ParentTaskRunExternalId: &task, ChildIndex: &spec.ChildIndex,
+				AdditionalMetadata: sdkTrigger(spec).AdditionalMetadata,
 			}},
 		}}
 	case *limpetv1.Command_EvictTask:

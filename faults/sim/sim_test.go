@@ -201,7 +201,8 @@ func (c *eventCounts) count(out *sim.Outcome) {
 			c.counts[string(e.Kind)+" "+e.Op]++
 		case e.Kind == history.Reported && e.Status == history.Accepted:
 			c.counts["accepted "+e.Op]++
-		case e.Kind == history.Leader, e.Kind == history.Delivered, e.Kind == history.TaskBegin, e.Kind == history.Running, e.Kind == history.TaskInterrupted, e.Kind == history.Restored:
+		case e.Kind == history.Leader, e.Kind == history.Delivered, e.Kind == history.TaskBegin, e.Kind == history.Running, e.Kind == history.TaskInterrupted, e.Kind == history.Restored,
+			e.Kind == history.KeyRestored:
 			c.counts[string(e.Kind)]++
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"time"
@@ -11,6 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // This file contains what simulated users do with sticky keys. bindings.go observes the results.
@@ -22,6 +24,8 @@ const (
 	keyCount = 7
 	// stickyKeyExpression returns the sticky key of a run.
 	stickyKeyExpression = "additional_metadata.chat"
+	// keyedEvent is the key of the events that start runs of two workflows with the same sticky key.
+	keyedEvent = "chat-message"
 	// keyTTL is the idle time that the operator sets for the keys of operatorKeyFlow.
 	keyTTL = 2 * time.Second
 	// shareOfPlansWithKeys is the share of scenarios that use sticky keys.
@@ -32,6 +36,8 @@ const (
 const (
 	oneAtATimeFlow  = "key-one"
 	operatorKeyFlow = "key-by-operator"
+	unlimitedFlow   = "key-unlimited"
+	keyDurableFlow  = "key-durable"
 	forgetFlow      = "forget"
 	// newestKeyedAction is an action that old versions of the worker program can't execute, so its key must move.
 	newestKeyedAction = "key-newest:only"
@@ -47,13 +53,15 @@ func keyedWorkflows() []workflow {
 		return []*limpetv1.Concurrency{l}
 	}
 	return []workflow{
-		{name: oneAtATimeFlow, declaresKey: true, limits: limit(1), tasks: singleTask(0.2)},
+		{name: oneAtATimeFlow, declaresKey: true, limits: limit(1), tasks: singleTask(0.2), event: keyedEvent},
 		{name: "key-line", declaresKey: true, limits: limit(1), sticky: hard, tasks: line},
 		{name: "key-parent", declaresKey: true, limits: limit(1), tasks: line, child: oneAtATimeFlow},
 		{name: "key-soft", declaresKey: true, sticky: soft, tasks: line},
-		{name: "key-unlimited", declaresKey: true, tasks: singleTask(0.1)},
+		{name: unlimitedFlow, declaresKey: true, tasks: singleTask(0.1)},
+		{name: keyDurableFlow, declaresKey: true, limits: limit(1), tasks: []task{{name: "only", retries: 2, failureRate: 0.1, durable: true}}},
+		{name: "key-durable-soft", declaresKey: true, sticky: soft, tasks: []task{{name: "only", retries: 2, failureRate: 0.1, durable: true}}},
 		{name: "key-newest", declaresKey: true, tasks: singleTask(0), scheduleTimeout: 6 * time.Second},
-		{name: operatorKeyFlow, tasks: singleTask(0.1)},
+		{name: operatorKeyFlow, tasks: singleTask(0.1), event: keyedEvent},
 	}
 }
 
@@ -122,13 +130,16 @@ func (d randomizer) addStickyKeys(p *Plan) {
 	}
 }
 
-// randomStickyKey returns a key of keySpace. Some keys are much more popular than others. All of them need escaping in
-// JSON.
+// stickyKey returns the nth key of keySpace. All keys need escaping in JSON.
+func stickyKey(n int) string { return fmt.Sprintf(`"%d"/x`, n%keyCount) }
+
+// randomStickyKey returns a key of keySpace. Some keys are much more popular than others.
 func (w *world) randomStickyKey() string {
-	return fmt.Sprintf(`"%d"/x`, w.randomIndex(1+w.randomIndex(keyCount+2))%keyCount)
+	return stickyKey(w.randomIndex(1 + w.randomIndex(keyCount+2)))
 }
 
-// useStickyKeys triggers runs with sticky keys for the given time, and releases some keys.
+// useStickyKeys starts runs with sticky keys in all possible ways for the given time. It also replays some of these runs,
+// releases some keys, and saves backups.
 func (w *world) useStickyKeys(host string, length time.Duration) {
 	end := time.Now().Add(length)
 	for !w.registerKeyedWorkflows(host) {
@@ -136,17 +147,49 @@ func (w *world) useStickyKeys(host string, length time.Duration) {
 			return
 		}
 	}
+	if stay := min(time.Until(end), 8*time.Second); stay > 0 && w.chance(0.4) {
+		spec := w.keyedRunSpec(w.randomStickyKey())
+		w.background.Go(func() { w.useSchedules(host, spec.GetWorkflow(), spec.GetMetadata(), stay) })
+	}
 	for n := 1; time.Now().Before(end); n++ {
-		key := w.randomStickyKey()
-		for range 1 + w.randomIndex(6)/4 { // some runs race for the first binding
-			w.background.Go(func() { w.triggerWithKey(host, key) })
+		w.background.Go(func() { w.startRunsWithKey(host, w.randomStickyKey()) })
+		switch {
+		case n%6 == 0:
+			w.background.Go(func() { w.releaseStickyKey(host, w.keyToRelease()) })
+		case n%6 == 3:
+			w.background.Go(func() { w.replayRunWithKey(host) })
+		case n == 8:
+			w.background.Go(func() { w.saveAndCheckBackup(host) })
 		}
-		if n%6 == 0 {
-			w.background.Go(func() { w.releaseStickyKey(host) })
-		}
-		if sleep(w.ctx, w.drawDurationBetween(0, 1800*time.Millisecond)) != nil {
+		if sleep(w.ctx, w.drawDurationBetween(0, 2*time.Second)) != nil {
 			return
 		}
+	}
+}
+
+// startRunsWithKey starts one or two runs with a sticky key, by an event or by triggers. Two runs race for the first binding.
+func (w *world) startRunsWithKey(host, key string) {
+	switch n := w.randomIndex(20); {
+	case n < 2:
+		w.clients.pushEventWithMetadata(w.ctx, host, keyedEvent, w.keyMetadata(key, false))
+	case n < 3:
+		w.clients.pushEventWithMetadata(w.ctx, host, filteredEvent, w.keyMetadata(key, true))
+	case n < 5:
+		w.useDurableTasks(host, []*limpetv1.RunSpec{{Workflow: keyDurableFlow, Metadata: w.keyMetadata(key, false), OnLost: w.randomOnLost()}})
+	case n < 9:
+		w.background.Go(func() { w.triggerWithKey(host, key) })
+		fallthrough
+	default:
+		w.triggerWithKey(host, key)
+	}
+}
+
+// replayRunWithKey replays a run that uses a sticky key, or tries to replay a free run. Most of these runs have ended, and
+// many of their keys have moved since.
+func (w *world) replayRunWithKey(host string) {
+	runs := slices.DeleteFunc(slices.Collect(w.observer.latest().view.Runs(false)), func(r *state.Run) bool { return r.Sticky == nil })
+	if len(runs) > 0 {
+		w.clients.replayRun(w.ctx, host, string(runs[w.randomIndex(len(runs))].ID))
 	}
 }
 
@@ -169,35 +212,55 @@ func (w *world) registerKeyedWorkflows(host string) bool {
 	return ok
 }
 
-// releaseStickyKey releases a random key. In most cases, a worker has it.
-func (w *world) releaseStickyKey(host string) {
-	key := w.randomStickyKey()
+// keyToRelease returns a random key. In most cases, a worker has it.
+func (w *world) keyToRelease() string {
 	if bound := slices.Collect(w.observer.latest().view.Bindings(tenant, "")); len(bound) > 0 && w.chance(0.8) {
-		key = bound[w.randomIndex(len(bound))].ID.Key()
+		return bound[w.randomIndex(len(bound))].ID.Key()
 	}
+	return w.randomStickyKey()
+}
+
+func (w *world) releaseStickyKey(host, key string) {
 	w.proposeForOperator(host, history.OpReleaseStickyKey, &limpetv1.Command{Kind: &limpetv1.Command_ReleaseStickyKey{ReleaseStickyKey: &limpetv1.ReleaseStickyKey{
 		TenantId: tenant, Space: keySpace, Key: key, Reason: "a drill", Actor: "sim",
 	}}})
 }
 
-// triggerWithKey triggers a run with a sticky key. Most runs get it from their workflow, and the others from metadata.
 func (w *world) triggerWithKey(host, key string) {
-	list, metadata := keyedWorkflows(), map[string]string{keySpace: key}
-	spec := &limpetv1.RunSpec{Workflow: list[w.randomIndex(len(list))].name}
-	if w.chance(0.15) {
-		others := []string{"plain", "soft-wide", "hard-wide", "upgraded"}
-		spec.Workflow, metadata[limpetv1.MetadataKey] = others[w.randomIndex(len(others))], keySpace+"/"+key
+	if run, ok := w.clients.trigger(w.ctx, host, w.keyedRunSpec(key)); ok && w.chance(0.3) {
+		w.clients.subscribe(host, run)
+	}
+}
+
+// keyedRunSpec returns a random run with a sticky key. Most runs get it from their workflow, and the others from metadata.
+func (w *world) keyedRunSpec(key string) *limpetv1.RunSpec {
+	list, namesKey := keyedWorkflows(), w.chance(0.15)
+	spec := &limpetv1.RunSpec{Workflow: list[w.randomIndex(len(list))].name, Metadata: w.keyMetadata(key, namesKey), OnLost: w.randomOnLost()}
+	if others := []string{"plain", "soft-wide", "hard-wide", "upgraded"}; namesKey {
+		spec.Workflow = others[w.randomIndex(len(others))]
+	}
+	return spec
+}
+
+// keyMetadata returns the metadata of a run with a sticky key. namesKey must be true if the workflow has no expression for
+// the key. Some runs release their key.
+func (w *world) keyMetadata(key string, namesKey bool) []byte {
+	metadata := map[string]string{keySpace: key}
+	if namesKey {
+		metadata[limpetv1.MetadataKey] = keySpace + "/" + key
 	}
 	if w.chance(0.08) {
 		metadata[limpetv1.MetadataRelease] = "true"
 	}
+	return w.encodeMetadata(metadata)
+}
+
+// randomOnLost returns the on_lost setting for a run with a sticky key. Most runs have none of their own.
+func (w *world) randomOnLost() limpetv1.OnLost {
 	if w.chance(0.4) {
-		spec.OnLost = limpetv1.OnLost(1 + w.randomIndex(len(definition.OnLostNames())))
+		return limpetv1.OnLost(1 + w.randomIndex(len(definition.OnLostNames())))
 	}
-	spec.Metadata = w.encodeMetadata(metadata)
-	if run, ok := w.clients.trigger(w.ctx, host, spec); ok && w.chance(0.3) {
-		w.clients.subscribe(host, run)
-	}
+	return 0
 }
 
 func (w *world) encodeMetadata(metadata map[string]string) []byte {
@@ -221,6 +284,19 @@ func (b *execution) childMetadata() []byte {
 		key = b.world.randomStickyKey()
 	}
 	return b.world.encodeMetadata(map[string]string{keySpace: key})
+}
+
+// chooseKeyOfChild gives the child of a durable task the sticky key of its parent, another key, or none. Each attempt makes
+// the same choice.
+func (b *execution) chooseKeyOfChild(spec *limpetv1.RunSpec, code *rand.Rand) {
+	key, flows := b.metadata()[keySpace], []string{oneAtATimeFlow, oneAtATimeFlow, unlimitedFlow}
+	switch code.IntN(5) {
+	case 0:
+		key, flows = "", []string{spec.GetWorkflow()}
+	case 1, 2:
+		key = stickyKey(code.IntN(keyCount))
+	}
+	spec.Workflow, spec.Metadata = flows[code.IntN(len(flows))], b.world.encodeMetadata(map[string]string{keySpace: key})
 }
 
 // freedKey returns the sticky key and the fence in the input of a free run. The key is empty for other runs.
