@@ -51,6 +51,7 @@ func Parse(field string, entries map[string]json.RawMessage) (Request, error) {
 		r.Release = true
 	case `"false"`, "false", "":
 	default:
+		_ = json.Unmarshal([]byte(raw), &raw) // the error quotes a string itself; other values stay as they are
 		return Request{}, input.Invalid(field+"."+limpetv1.MetadataRelease, raw, `must be "true" or "false"`, "omit it to keep the sticky key after the run")
 	}
 	raw, ok := entries[limpetv1.MetadataKey]
@@ -58,9 +59,9 @@ func Parse(field string, entries map[string]json.RawMessage) (Request, error) {
 		return r, nil
 	}
 	field += "." + limpetv1.MetadataKey
-	var text string
-	if json.Unmarshal(raw, &text) != nil || text == "" {
-		text, ok = string(raw), false
+	text := string(raw) // stays for other values than strings, including null
+	if json.Unmarshal(raw, &text) != nil {
+		ok = false
 	} else {
 		r.Space, r.Key, ok = strings.Cut(text, "/")
 	}

@@ -2,6 +2,8 @@ package keymeta_test
 
 import (
 	"fmt"
+	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/limpet-dev/limpet/internal/keymeta"
@@ -33,6 +35,18 @@ func TestReplaceKeepsOtherValues(t *testing.T) {
 	} {
 		if got := string(keymeta.Replace([]byte(metadata), nil)); got != want {
 			t.Errorf("%s: got %s, want %s", metadata, got, want)
+		}
+	}
+}
+
+func TestInvalidValueIsQuotedOnce(t *testing.T) {
+	for metadata, want := range map[string]string{
+		`{"limpet.release":"yes"}`: "yes", `{"limpet.release":null}`: "null", `{"limpet.key":""}`: "", `{"limpet.key":17}`: "17", `{"limpet.key":null}`: "null",
+		`{"limpet.key":["a/b"]}`: `["a/b"]`,
+	} {
+		_, err := keymeta.Read("metadata", []byte(metadata))
+		if err == nil || !strings.Contains(err.Error(), " "+strconv.Quote(want)+":") {
+			t.Errorf("%s: got the error %v, want the value %q", metadata, err, want)
 		}
 	}
 }

@@ -94,11 +94,11 @@ func readOnLostPolicy(field string, m map[string]json.RawMessage) (limpetv1.OnLo
 	if !ok {
 		return limpetv1.OnLost_ON_LOST_UNSET, nil
 	}
-	var text string
-	_ = json.Unmarshal(raw, &text) // text stays empty if the value is no string, which is refused below
+	text := string(raw)
+	_ = json.Unmarshal(raw, &text) // text stays as it is if the value is no string, which is refused below
 	policy, ok := definition.ParseOnLost(text)
 	if !ok {
-		return limpetv1.OnLost_ON_LOST_UNSET, input.Invalid(field+"."+limpetv1.MetadataOnLost, string(raw), onLostHint(), "omit it to use the setting of the workflow")
+		return limpetv1.OnLost_ON_LOST_UNSET, input.Invalid(field+"."+limpetv1.MetadataOnLost, text, onLostHint(), "omit it to use the setting of the workflow")
 	}
 	return limpetv1.OnLost(policy), nil
 }
