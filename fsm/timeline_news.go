@@ -8,8 +8,8 @@ import (
 // NewsKind is the kind of change that [News] reports.
 type NewsKind uint8
 
-// These are the kinds of changes to leases, pins and sticky keys. Timelines leave out the last two kinds,
-// which are for metrics.
+// These are the kinds of changes to leases, pins and sticky keys. The last two kinds are for metrics. Timelines
+// show them only if a free run has failed.
 const (
 	// LeaseLive means that the worker has opened a stream. Before, it had none, or its stream was interrupted.
 	LeaseLive NewsKind = iota + 1
@@ -79,5 +79,10 @@ func (m *Machine) addPinNews(kind NewsKind, p *state.Pin, from state.WorkerID) {
 // addKeyNews adds news about the sticky key n.Key.
 func (m *Machine) addKeyNews(n News) {
 	n.Seq, n.Wall, n.Tenant = m.st.Seq(), m.st.Wall(), n.Key.Tenant()
+	if n.FreeFailed {
+		if w, ok := m.st.Worker(n.Worker); ok {
+			n.Name = w.Name
+		}
+	}
 	m.news = append(m.news, n)
 }

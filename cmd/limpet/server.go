@@ -177,6 +177,7 @@ func newProgram(s *settings, labOptions *labFlags, tail *logs.Tail, log hclog.Lo
 	cfg.Fatal = func(err error) { p.fatal <- err }
 	cfg.Wall = time.Now
 	p.timeline = timeline.New(time.Now)
+	p.timeline.SetLogger(log)
 	p.budget = newBudget()
 	cfg.Budget = p.budget
 	cfg.OnNews = func(at state.Stamp, waited []time.Duration, news []fsm.News) {

@@ -20,6 +20,7 @@ const (
 	Nodes     Type = "node"
 	Leases    Type = "lease"
 	Pins      Type = "pin"
+	Keys      Type = "key"
 )
 
 // Codes of the events for a new leader. leaderElected means that the node was elected while this process was running,
@@ -34,10 +35,10 @@ type Event struct {
 	Type Type
 	Seq  state.Seq
 	Wall int64
-	// Tenant is the owner of the worker or run. It is empty if the event concerns the cluster.
+	// Tenant is the owner of the worker, run or sticky key. It is empty if the event concerns the cluster.
 	Tenant     state.TenantID
 	Code, Text string
-	// Kind is node, worker or run. Subject is the name of the node, or the ID of the worker or run.
+	// Kind is node, worker, run or key. Subject is the name of the node or key, or the ID of the worker or run.
 	Kind, Subject string
 }
 
@@ -71,7 +72,10 @@ func eventFromNews(n *fsm.News) Event {
 	case fsm.PinReleased:
 		e.Type, e.Code, e.Kind, e.Subject = Pins, "PIN_RELEASED", "run", string(n.Run)
 		e.Text = fmt.Sprintf("a run was released from worker %s; its next task can go to any worker", workerNameOrID(n.FromName, n.From))
-	case fsm.KeyTaskAssigned, fsm.KeyFreed: // see [Timeline.RecordEntry]
+	case fsm.KeyFreed:
+		e.Type, e.Code, e.Kind, e.Subject = Keys, "KEY_NOT_SAVED", "key", n.Key.Name()
+		e.Text = fmt.Sprintf("the key %q left worker %s (%s), but its free run did not complete", n.Key.Name(), workerNameOrID(n.Name, n.Worker), n.KeyEnd)
+	case fsm.KeyTaskAssigned: // see [Timeline.RecordEntry]
 	}
 	return e
 }

@@ -1,5 +1,5 @@
 // Package timeline records what a node has recently seen of its cluster: figures of the last 15 minutes, and events of
-// nodes, leases and pins. The records are in memory, so they are lost when the process ends.
+// nodes, leases, pins and sticky keys. The records are in memory, so they are lost when the process ends.
 package timeline
 
 import (
@@ -8,9 +8,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/input"
 )
 
 const (
@@ -52,6 +55,7 @@ type Point struct {
 type Timeline struct {
 	now   func() time.Time
 	began time.Time
+	log   hclog.Logger
 
 	mu               sync.Mutex
 	points           []Point
@@ -70,8 +74,11 @@ type Timeline struct {
 
 // New returns an empty timeline. now returns the wall-clock time of this node.
 func New(now func() time.Time) *Timeline {
-	return &Timeline{now: now, began: now(), events: map[Type][]Event{}, sampleStride: 1}
+	return &Timeline{now: now, began: now(), log: hclog.NewNullLogger(), events: map[Type][]Event{}, sampleStride: 1}
 }
+
+// SetLogger sets the logger for warnings about sticky keys that were not saved. Call it before the first entry.
+func (t *Timeline) SetLogger(log hclog.Logger) { t.log = log }
 
 // RecordEntry records the effects of a log entry that was written at the time at. waited contains how long each task
 // run that the entry assigned had waited. The caller holds the lock of the state.
@@ -81,9 +88,14 @@ func (t *Timeline) RecordEntry(at state.Stamp, waited []time.Duration, news []fs
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range news {
-		// News of sticky keys comes with each task that has a key, and would displace the rare events.
-		if kind := news[i].Kind; kind != fsm.KeyTaskAssigned && kind != fsm.KeyFreed {
-			t.addEvent(eventFromNews(&news[i]))
+		n := &news[i]
+		if (n.Kind == fsm.KeyTaskAssigned || n.Kind == fsm.KeyFreed) && !n.FreeFailed {
+			continue // such news comes with each task that has a key, and would displace the rare events
+		}
+		t.addEvent(eventFromNews(n))
+		if n.FreeFailed && !old {
+			t.log.Warn("a sticky key left its worker, but its free run did not complete",
+				"key", input.Line(n.Key.Name()), "worker", input.Line(workerNameOrID(n.Name, n.Worker)), "reason", n.KeyEnd.String(), "tenant", n.Tenant)
 		}
 	}
 	if old {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"github.com/hashicorp/go-hclog"
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -244,6 +245,21 @@ func TestEachPointSamplesFromTheStart(t *testing.T) {
 					t.Errorf("got the percentile %v for the wait times %v", points[len(points)-1].AssignP99, waited)
 				}
 			}
+		}
+	})
+}
+
+func TestFailedFreeRunIsAnEventAndIsLoggedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		line, log := New(time.Now), &strings.Builder{}
+		line.SetLogger(hclog.New(&hclog.LoggerOptions{Output: log}))
+		line.RecordEntry(stamp(time.Now().Add(-time.Second)), nil, []fsm.News{{Kind: fsm.KeyFreed, Key: "t/chat/replayed", FreeFailed: true}})
+		line.RecordEntry(stamp(time.Now()), nil, []fsm.News{{Kind: fsm.KeyFreed, Key: "t/chat/saved"}, {Kind: fsm.KeyFreed, Key: "t/chat/17", FreeFailed: true}})
+		if got := eventTexts(line, Keys); got != "KEY_NOT_SAVED chat/17, KEY_NOT_SAVED chat/replayed" {
+			t.Errorf("the events are %s", got)
+		}
+		if got := log.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "key=chat/17") {
+			t.Errorf("the log is %q", got)
 		}
 	})
 }
