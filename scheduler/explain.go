@@ -23,6 +23,7 @@ const (
 	kindRun    = "run"
 	kindPin    = "pin"
 	kindWorker = "worker"
+	kindKey    = "key"
 )
 
 // maxListedTasks limits the task runs in the explanation of a run. maxFacts limits the evidence for one reason.
@@ -87,12 +88,12 @@ func (x Explainer) Pin(v state.View, p *state.Pin) *limpetv1.Explanation {
 	return e
 }
 
-// Worker explains why a worker accepts no new task runs, if so, and which task runs wait for it.
+// Worker explains why a worker accepts no new task runs, if so, which task runs wait for it, and which sticky keys it holds.
 func (Explainer) Worker(v state.View, w *state.Worker) *limpetv1.Explanation {
 	e := &limpetv1.Explanation{
 		Kind: kindWorker, Id: string(w.ID), Name: w.Name, State: w.StatusText(),
 	}
-	setStateAge(e, v.Now().Sub(w.Lease.Since))
+	setStateAge(e, workerStateAge(v, w))
 	if w.StatusMode() == state.ModeDraining && w.DrainBy != 0 && !w.Drained {
 		e.Deadline = newWaitDeadline(v, "drain", w.DrainBy)
 	}
@@ -112,8 +113,17 @@ func (Explainer) Worker(v state.View, w *state.Worker) *limpetv1.Explanation {
 	if len(e.GetReasons()) > 0 {
 		e.Primary = e.GetReasons()[0].GetCode()
 	}
-	e.Waiting = waitingGroupsOf(v, w)
+	e.Waiting, e.Facts = waitingGroupsOf(v, w), keysOfWorkerFacts(v, w)
 	return e
+}
+
+// workerStateAge returns for how long a worker has had its status and, if it is paused or draining, this mode.
+func workerStateAge(v state.View, w *state.Worker) time.Duration {
+	age := v.Now().Sub(w.Lease.Since)
+	if n := len(w.Past); n > 0 && w.StatusMode() != state.ModeActive {
+		return min(age, max(0, elapsedSince(v, w.Past[n-1].Wall)))
+	}
+	return age
 }
 
 // tasksByUrgency returns the task runs of a run, the most urgent first: queued task runs that need an operator, other

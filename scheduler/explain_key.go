@@ -2,12 +2,210 @@ package scheduler
 
 import (
 	"fmt"
+	"slices"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
+
+// Key explains a sticky key that a worker holds or that has unfinished runs: when it leaves its worker, and why its first
+// waiting run waits. The caller sets the state.
+func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
+	e := &limpetv1.Explanation{Kind: kindKey, Id: id.Name(), Name: id.Name()}
+	setStateAge(e, unknownDuration)
+	runs := []*state.Run{v.OldestKeyRun(id, state.KeyStarted), v.OldestKeyRun(id, state.KeyReady), v.OldestKeyRun(id, state.KeyHeld)}
+	if b, ok := v.Binding(id); ok {
+		if e.Facts = x.bindingFacts(v, b); b.Phase == state.BindingIdle {
+			setStateAge(e, v.Now().Sub(b.IdleSince))
+		}
+		if free, ok := v.Run(b.FreeRun); ok {
+			runs[0] = free // a key with a free run has no started runs
+		}
+	} else {
+		e.Facts = facts("worker", "none yet; the worker that gets its next task holds the key")
+	}
+	if v.KeyHasRuns(id) {
+		e.Facts = append(e.Facts, facts("runs", fmt.Sprintf("%d started, %d waiting", v.CountKeyRuns(id, state.KeyStarted), countWaitingRuns(v, id)))...)
+	}
+	for _, r := range runs {
+		if r == nil {
+			continue
+		}
+		if of := x.Run(v, r); len(of.GetReasons()) > 0 {
+			e.RunId, e.Workflow, e.Primary, e.Reasons = of.GetRunId(), of.GetWorkflow(), of.GetPrimary(), of.GetReasons()
+			e.Workers, e.MoreWorkers, e.Queue = of.GetWorkers(), of.GetMoreWorkers(), of.GetQueue()
+			break
+		}
+	}
+	return e
+}
+
+func facts(topic string, texts ...string) (out []*limpetv1.ExplainedFact) {
+	for _, text := range texts {
+		out = append(out, &limpetv1.ExplainedFact{Topic: topic, Text: text})
+	}
+	return out
+}
+
+func countWaitingRuns(v state.View, id state.KeyID) int {
+	return v.CountKeyRuns(id, state.KeyReady) + v.CountKeyRuns(id, state.KeyHeld)
+}
+
+// bindingFacts describes the worker of a key, when the key leaves it, and whether its state is saved then.
+func (x Explainer) bindingFacts(v state.View, b *state.Binding) []*limpetv1.ExplainedFact {
+	w, ok := v.Worker(b.Worker)
+	if !ok {
+		return facts("worker", string(b.Worker)+" no longer exists")
+	}
+	options := w.KeyOptions(b.ID.Space())
+	idle := say.Duration(b.IdleTime(options))
+	var leaves []string
+	switch {
+	case b.End != 0:
+		leaves = append([]string{fmt.Sprintf("now, for the reason %q", b.End)}, heldKeyFacts(v, b.ID)...)
+	case w.Lease.State == state.LeaseLost || w.Drained:
+		leaves = []string{"when the worker has been away for " + idle + ", or earlier if a run can't wait for the worker"}
+	case w.Mode == state.ModeDraining && w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER:
+		leaves = []string{"when the draining worker has freed other keys"}
+	default:
+		leaves = []string{"after " + idle + " without runs"}
+		if options.Age > 0 {
+			leaves[0] += ", or at the age of " + say.Duration(options.Age)
+		}
+	}
+	saved := fmt.Sprintf("by a run of %q", options.Free)
+	if why := x.WhyNotSaved(v, b); why != "" {
+		saved = "no, because " + why
+	}
+	holder := fmt.Sprintf("%s (%s) has held the key for %s", workerName(v, w.ID), w.StatusText(), roundedText(v.Now().Sub(b.Since)))
+	return slices.Concat(facts("worker", holder), facts("leaves", leaves...), facts("saved", saved))
+}
+
+// WhyNotSaved returns why no free run would save the state of a key if it left its worker now, or "" if one would.
+func (Explainer) WhyNotSaved(v state.View, b *state.Binding) string {
+	w, ok := v.Worker(b.Worker)
+	switch {
+	case !ok:
+		return "its worker no longer exists"
+	case w.Drained:
+		return "its worker has drained"
+	case w.Status() == state.WorkerStopped:
+		return "its worker has stopped"
+	case w.Lease.State == state.LeaseLost:
+		return "its worker is lost"
+	case b.FreeRun != "":
+		return ""
+	}
+	free := w.KeyOptions(b.ID.Space()).Free
+	if free == "" {
+		return fmt.Sprintf("its worker has no label %s with the option free", limpetv1.StickyKeyPrefix+b.ID.Space())
+	}
+	if no := fsm.CheckFreeWorkflow(v, w, free); no != nil {
+		return "no free run can start: " + no.Error()
+	}
+	return ""
+}
+
+// keysOfWorkerFacts counts the sticky keys of a worker by space. For a draining worker, it also describes what the drain
+// does with them.
+func keysOfWorkerFacts(v state.View, w *state.Worker) []*limpetv1.ExplainedFact {
+	out := facts("keys", firstFacts(func(yield func(string) bool) {
+		for _, c := range v.SpacesOn(w.ID) {
+			idle, busy := v.CountInPhase(w.ID, state.BindingIdle, c.Space), v.CountInPhase(w.ID, state.BindingBusy, c.Space)
+			text := fmt.Sprintf("%d key(s) of the space %q: %d busy, %d idle, %d closing", c.Keys, c.Space, busy, idle, c.Keys-busy-idle)
+			if !v.HasRoomForKey(w, c.Space) {
+				text += "; no room for more"
+			}
+			if !yield(text) {
+				return
+			}
+		}
+	})...)
+	if w.StatusMode() != state.ModeDraining {
+		return out
+	}
+	d := fsm.DrainOf(v, w, 0)
+	if d.Keys > 0 {
+		how := "until the worker has freed them"
+		if w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE {
+			how = "which the worker serves until their idle time is over"
+		}
+		out = append(out, facts("drain", fmt.Sprintf("the drain waits for %d sticky key(s), %s", d.Keys, how))...)
+		out = append(out, facts("drain", keysInUseFacts(v, w)...)...)
+	}
+	if d.UnsavedKeys > 0 {
+		out = append(out, facts("drain", fmt.Sprintf("%d sticky key(s) have left without a completed free run", d.UnsavedKeys))...)
+	}
+	return out
+}
+
+// keysInUseFacts describes the first keys of a worker that are not idle.
+func keysInUseFacts(v state.View, w *state.Worker) []string {
+	return firstFacts(func(yield func(string) bool) {
+		for b := range v.BindingsOn(w.ID, state.BindingBusy) {
+			text := fmt.Sprintf("key %q has %d started and %d waiting run(s)", b.ID.Name(), v.CountKeyRuns(b.ID, state.KeyStarted), countWaitingRuns(v, b.ID))
+			if r, ok := v.Run(b.FreeRun); ok {
+				text += fmt.Sprintf("; its free run %s is %s", r.ID, r.Status)
+			}
+			if !yield(text) {
+				return
+			}
+		}
+	})
+}
+
+// PlanDrainUntilIdle is like [Explainer.PlanDrain] for a drain during which the worker serves its sticky keys until they
+// are idle. deadline is the time until the drain ends in any case, or 0.
+func (x Explainer) PlanDrainUntilIdle(v state.View, w *state.Worker, deadline time.Duration) *limpetv1.PlanDrainResponse {
+	plan := x.PlanDrain(v, w)
+	plan.KeepsKeysUntilIdle = true
+	keepWaitingRunsOfKeys(v, w, plan)
+	for _, space := range plan.GetKeys() {
+		var idle time.Duration
+		for _, key := range space.GetKeys() {
+			if b, ok := v.Binding(state.NewKeyID(w.Tenant, space.GetSpace(), key)); ok {
+				idle = max(idle, b.IdleTime(w.KeyOptions(space.GetSpace())))
+			}
+		}
+		space.IdleLimitSeconds = idle.Seconds() //det:ok reported only, not replicated
+		space.DeadlineComesFirst = deadline > 0 && deadline < idle
+	}
+	return plan
+}
+
+// keepWaitingRunsOfKeys changes the plan of a drain so that the runs which would follow their key stay on the worker.
+func keepWaitingRunsOfKeys(v state.View, w *state.Worker, plan *limpetv1.PlanDrainResponse) {
+	finishes, known, looks := drainOutcomes[outcomeFinishes], map[string]destination{}, 0
+	stays := func(r *state.Run) bool { return r.UsesKey() && r.Sticky.Stage == state.KeyReady }
+	for p := range v.PinsOf(w.ID) {
+		if looks++; looks > maxExaminedRuns {
+			break
+		}
+		r, ok := v.Run(p.Run)
+		if !ok || r.Status.Final() || !stays(r) {
+			continue
+		}
+		before, _ := predictDrain(v, w, r, known)
+		if i := slices.IndexFunc(plan.GetOutcomes(), func(c *limpetv1.VerdictCount) bool { return c.GetCode() == before.GetOutcome() }); i >= 0 {
+			if plan.Outcomes[i].Count--; plan.GetOutcomes()[i].GetCount() == 0 {
+				plan.Outcomes = slices.Delete(plan.GetOutcomes(), i, i+1)
+			}
+			plan.Outcomes = addToVerdictCount(plan.GetOutcomes(), finishes)
+		}
+	}
+	for _, x := range plan.GetRuns() {
+		if r := v.MustRun(state.RunID(x.GetRunId())); stays(r) {
+			x.Outcome, x.ToWorker, x.ToWorkerName, x.WithinMs = finishes, "", "", -1
+			x.Why = fmt.Sprintf("the worker serves the sticky key %q until it is idle", stickyKeyName(r))
+		}
+	}
+	slices.SortStableFunc(plan.GetRuns(), func(a, b *limpetv1.PlannedRun) int {
+		return slices.Index(drainOutcomes, a.GetOutcome()) - slices.Index(drainOutcomes, b.GetOutcome())
+	})
+}
 
 // stickyKeyName returns the name of the key that a run uses or frees, or "" if it has none.
 func stickyKeyName(r *state.Run) string {

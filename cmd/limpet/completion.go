@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -147,15 +146,9 @@ func (c *client) suggestions(ctx context.Context, word, begun string) (out []str
 	return out
 }
 
-// suggestStickyKeys calls add for the spaces of sticky keys, or for the first keys whose names follow begun.
+// suggestStickyKeys calls add for the spaces of sticky keys, or for the first keys whose names start with begun.
 func suggestStickyKeys(ctx context.Context, a limpetv1.AdminClient, onlySpaces bool, begun string, add func(value string, about ...string)) error {
-	req := &limpetv1.ListStickyKeysRequest{Limit: 200}
-	if space, key, ok := strings.Cut(begun, "/"); ok && !onlySpaces {
-		req.Space = space
-		if _, size := utf8.DecodeLastRuneInString(key); len(key) > size {
-			req.Cursor = begun[:len(begun)-size] // the list begins after the cursor, and must include begun itself
-		}
-	}
+	req := &limpetv1.ListStickyKeysRequest{Limit: 200, Prefix: begun}
 	res, err := a.ListStickyKeys(ctx, req)
 	if onlySpaces {
 		for _, s := range res.GetSpaces() {
@@ -164,7 +157,9 @@ func suggestStickyKeys(ctx context.Context, a limpetv1.AdminClient, onlySpaces b
 		return err
 	}
 	for _, k := range res.GetKeys() {
-		add(k.GetName(), k.GetState(), "on", k.GetWorkerName())
+		if k.GetName() == input.Line(k.GetName()) { // an escaped name would be another key
+			add(k.GetName(), k.GetState(), k.GetWorkerName())
+		}
 	}
 	return err
 }

@@ -150,8 +150,8 @@ func newEvents(c *client) *cobra.Command {
 	req := &limpetv1.ListEventsRequest{}
 	var follow bool
 	cmd := &cobra.Command{
-		Use: "events", Short: "List events of the cluster: elections, nodes, leases, pins and operator actions",
-		Long: "List events of the cluster: elections, nodes, leases, pins and operator actions. Each node keeps its own list,\nand the command shows the list of the node that answers.", Args: cobra.NoArgs,
+		Use: "events", Short: "List events of the cluster: elections, nodes, leases, pins, unsaved keys and operator actions",
+		Long: "List events of the cluster: elections, nodes, leases, pins, unsaved keys and operator actions. Each node keeps\nits own list, and the command shows the list of the node that answers.", Args: cobra.NoArgs,
 		Annotations: map[string]string{"types": "--type"},
 		Example:     "  limpet events --type lease,pin --follow",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -161,7 +161,7 @@ func newEvents(c *client) *cobra.Command {
 			return c.follow(cmd.Context(), follow, c.newEventPoller(req))
 		},
 	}
-	cmd.Flags().StringSliceVar(&req.Types, "type", nil, "list only these types, separated by commas: election, node, lease, pin, act, or push for events that clients sent")
+	cmd.Flags().StringSliceVar(&req.Types, "type", nil, "list only these types, separated by commas: election, node, lease, pin, key, act, or push for events that clients sent")
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "print new events as they happen, until Ctrl-C")
 	cmd.Flags().Int32Var(&req.Limit, "limit", 100, "print only this many of the latest existing events")
 	return cmd

@@ -17,16 +17,16 @@ import (
 func newExplain(c *client) *cobra.Command {
 	req, list := &limpetv1.ExplainRequest{}, &limpetv1.ListWaitingRequest{}
 	cmd := &cobra.Command{
-		Use: "explain [ID]", Short: "Show why a task, run, worker or node waits or failed, and what to do", Args: cobra.MaximumNArgs(1),
+		Use: "explain [ID]", Short: "Show why a task, run, sticky key, worker or node waits or failed, and what to do", Args: cobra.MaximumNArgs(1),
 		Annotations: map[string]string{"id": "ID", "kind": "--kind", "code": "--code"},
-		Long: `Show why a task, run, worker or node waits or failed, and what to do.
+		Long: `Show why a task, run, sticky key, worker or node waits or failed, and what to do.
 
 For a waiting task, the command shows the reason, what you can do about it, which workers could run the task, and its position
 in the queue. For a task that has run, it shows why the task ran on its worker, and why it failed.
 
-ID is the ID of a run, task run or worker, or the start of one, the name of a worker or node, or RUN/TASK. Without an ID, the
-command lists all waiting tasks, grouped by reason.`,
-		Example: "  limpet explain 7c1e\n  limpet explain 7c1e/step2\n  limpet explain gpu-2\n  limpet explain --code SLOTS_FULL",
+ID is the ID of a run, task run or worker, or the start of one, the name of a worker or node, RUN/TASK, or SPACE/KEY. Without
+an ID, the command lists all waiting tasks, grouped by reason.`,
+		Example: "  limpet explain 7c1e\n  limpet explain 7c1e/step2\n  limpet explain gpu-2\n  limpet explain chat/17\n  limpet explain --code SLOTS_FULL",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return c.listWaiting(cmd.Context(), list)
@@ -35,7 +35,7 @@ command lists all waiting tasks, grouped by reason.`,
 			return c.explain(cmd.Context(), req)
 		},
 	}
-	cmd.Flags().StringVar(&req.Kind, "kind", "", "kind of the object if the ID is ambiguous: task, run, pin, worker or node")
+	cmd.Flags().StringVar(&req.Kind, "kind", "", "kind of the object if the ID is ambiguous: task, run, pin, worker, node or key")
 	cmd.Flags().StringVar(&list.Code, "code", "", "without an ID, list only tasks that wait for this reason, for example PIN_WORKER_LOST")
 	cmd.Flags().Int32Var(&list.Limit, "limit", 20, "without an ID, maximum number of task runs to list")
 	return cmd
@@ -65,7 +65,19 @@ func (c *client) showExplanation(e *limpetv1.Explanation) {
 		c.printFact("restarted", "%s", output.Restarts(e.GetRestarts(), e.GetRestartReason()))
 	}
 	if e.GetStickyKey() != "" {
-		c.printFact("key", "%s", e.GetStickyKey())
+		c.printFact("key", "%s", output.Key(e.GetStickyKey()))
+	}
+	topic := ""
+	for _, f := range e.GetFacts() {
+		name := f.GetTopic()
+		if name == topic {
+			name = ""
+		}
+		c.printFact(name, "%s", f.GetText())
+		topic = f.GetTopic()
+	}
+	if e.GetKind() == "key" && e.GetRunId() != "" {
+		c.printFact("next", "run %s (%s), which waits for these reasons:", e.GetRunId(), e.GetWorkflow())
 	}
 	if p := e.GetPlacement(); p != nil {
 		c.printFact("placed", "%s: %s", p.GetWorkerName(), p.GetSummary())
@@ -116,9 +128,9 @@ func (c *client) showReason(r *limpetv1.ExplainedReason) {
 	switch {
 	case r.GetAction() == "":
 	case !r.GetActionSolves():
-		c.printLine("      details: %s", r.GetAction())
+		c.printLine("      details: %s", output.OnOneLine(r.GetAction()))
 	default:
-		c.printLine("      to fix: %s", r.GetAction())
+		c.printLine("      to fix: %s", output.OnOneLine(r.GetAction()))
 		if r.GetCaution() != "" {
 			c.printWrapped(8, "      caution: %s", r.GetCaution())
 		}

@@ -140,5 +140,5 @@ func connectsToCluster(cmd *cobra.Command) bool {
 // commandWithValue returns a command line for users to copy. It replaces {} in line with value, and quotes the value for the
 // shell.
 func commandWithValue(line, value string) string {
-	return shell.Fill(line, func(string) string { return value })
+	return output.OnOneLine(shell.Fill(line, func(string) string { return value }))
 }

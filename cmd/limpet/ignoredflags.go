@@ -48,6 +48,8 @@ func flagConditions(cmd *cobra.Command, args []string) []flagCondition {
 		return []flagCondition{local}
 	case "run trigger", "worker drain":
 		return []flagCondition{{[]string{"timeout"}, value("wait") == "true", "with --wait"}}
+	case "plan worker drain":
+		return []flagCondition{{[]string{"reason", "wait"}, true, "in a plan"}}
 	case "explain":
 		return []flagCondition{{[]string{"code", "limit"}, len(args) > 0, "with an ID"}, {[]string{"kind"}, len(args) == 0, "without an ID"}}
 	case "lab run":

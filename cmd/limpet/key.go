@@ -1,13 +1,20 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/fsm/say"
+	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/transport/admin"
 )
 
 func newKey(c *client) *cobra.Command {
@@ -24,59 +31,69 @@ func newKey(c *client) *cobra.Command {
 func newListKeys(c *client) *cobra.Command {
 	req := &limpetv1.ListStickyKeysRequest{Limit: 100}
 	l := list[*limpetv1.StickyKeyInfo]{
-		short: "List the sticky keys that workers hold", limit: &req.Limit,
-		long: `List the sticky keys that workers hold, sorted by name.
+		short: "List the sticky keys that workers hold or that have unfinished runs", limit: &req.Limit,
+		long: `List the sticky keys that workers hold or that have unfinished runs, sorted by name.
 
-A key is busy while it has unfinished runs, and idle otherwise. A closing key is leaving its worker. A key is warm if one of
-its tasks has completed on this worker. STARTED and WAITING count its unfinished runs.`,
-		example: "  limpet key list --space chat --worker gpu-1",
+A key is busy while it has unfinished runs, and idle otherwise. A closing key is leaving its worker. An unbound key waits for
+a worker. REASON says why a key is closing or unbound. A key is warm if one of its tasks has completed on this worker. STARTED
+and WAITING count its unfinished runs. Names are quoted for the shell if necessary.`,
+		example: "  limpet key list --space chat --worker gpu-1\n  limpet key list --state unbound",
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.StickyKeyInfo, string, error) {
-			keys, total, err := listKeys(ctx, a, req)
-			switch more := total - int64(len(keys)); {
-			case len(keys) == 0 && req.GetSpace()+req.GetWorker() != "":
-				return nil, "no sticky keys match the filter; to list all keys, use `limpet key list` without flags", err
-			case more > 0 && len(keys) >= int(req.GetLimit()):
-				return keys, fmt.Sprintf("... %d more keys found; to list them, raise --limit", more), err
-			}
-			return keys, "", err
+			return listKeys(ctx, a, req)
 		},
 		emptyText: "no sticky keys found; to give runs a key, use `limpet workflow set WORKFLOW key=EXPRESSION`",
-		header:    "KEY STATE WORKER LEASE WARM STARTED WAITING AGE IDLE +FENCE +WORKER-ID +FREE-RUN CLOSING",
-		row: func(k *limpetv1.StickyKeyInfo) []string {
-			idle := "-"
-			if k.GetIdleSeconds() > 0 {
-				idle = formatSeconds(k.GetIdleSeconds())
-			}
-			return []string{
-				k.GetName(), k.GetState(), orDash(k.GetWorkerName()), k.GetWorkerStatus(), warmOrCold(k), fmt.Sprint(k.GetStartedRuns()), fmt.Sprint(k.GetWaitingRuns()),
-				formatAge(k.GetSinceMs()), idle, fmt.Sprint(k.GetFence()), k.GetWorker(), orDash(k.GetFreeRun()), orDash(k.GetClosingReason()),
-			}
-		},
+		header:    "KEY STATE WORKER LEASE WARM STARTED WAITING AGE IDLE +FENCE +WORKER-ID +FREE-RUN REASON",
+		row:       keyRow,
 	}
 	cmd := l.command(c)
 	cmd.Flags().StringVar(&req.Space, "space", "", "list only keys of this space")
 	cmd.Flags().StringVar(&req.Worker, "worker", "", "list only keys of this worker: name, ID or the start of an ID")
+	cmd.Flags().StringVar(&req.State, "state", "", "list only keys that are "+choice.Or(admin.KeyStates()))
+	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(admin.KeyStates(), cobra.ShellCompDirectiveNoFileComp)) // fails only for an unknown flag
 	return cmd
 }
 
-// listKeys returns the first keys that match a request, and the number of all matching keys. It may need several calls,
+func keyRow(k *limpetv1.StickyKeyInfo) []string {
+	idle, warm, fence := "-", "-", "-"
+	if k.GetIdleSeconds() > 0 {
+		idle = formatSeconds(k.GetIdleSeconds())
+	}
+	if k.GetWorker() != "" {
+		warm, fence = warmOrCold(k), fmt.Sprint(k.GetFence())
+	}
+	return []string{
+		output.Key(k.GetName()), k.GetState(), orDash(k.GetWorkerName()), orDash(k.GetWorkerStatus()), warm, fmt.Sprint(k.GetStartedRuns()), fmt.Sprint(k.GetWaitingRuns()),
+		formatAge(k.GetSinceMs()), idle, fence, orDash(k.GetWorker()), orDash(k.GetFreeRun()), orDash(cmp.Or(k.GetClosingReason(), k.GetWaitsFor())),
+	}
+}
+
+// listKeys returns the first keys that match a request, and a note if there are none or more. It may need several calls,
 // because a node checks a limited number of keys per call.
-func listKeys(ctx context.Context, a limpetv1.AdminClient, of *limpetv1.ListStickyKeysRequest) (keys []*limpetv1.StickyKeyInfo, total int64, err error) {
-	for req := (&limpetv1.ListStickyKeysRequest{Space: of.GetSpace(), Worker: of.GetWorker()}); ; {
+func listKeys(ctx context.Context, a limpetv1.AdminClient, of *limpetv1.ListStickyKeysRequest) (keys []*limpetv1.StickyKeyInfo, note string, err error) {
+	var total int64
+	for req := proto.CloneOf(of); ; {
 		req.Limit = of.GetLimit() - int32(len(keys))
 		res, err := a.ListStickyKeys(ctx, req)
 		if err != nil {
-			return nil, 0, err
+			return nil, "", err
 		}
-		keys = append(keys, res.GetKeys()...)
-		for _, s := range res.GetSpaces() { // only the first page has them
-			total += s.GetKeys()
+		keys, total = append(keys, res.GetKeys()...), total+res.GetBound()+res.GetUnbound() // only the first page has the numbers
+		switch more := total - int64(len(keys)); {
+		case len(keys) < int(of.GetLimit()) && res.GetNext() != "" && res.GetNext() != req.GetCursor():
+			req.Cursor = res.GetNext()
+		case len(keys) == 0 && of.GetSpace()+of.GetWorker()+of.GetState() != "":
+			return nil, "no sticky keys match the filter; to list all keys, use `limpet key list` without flags", nil
+		case res.GetMore() && more > 0 && of.GetState() == "":
+			return keys, fmt.Sprintf("... %d more keys found; to list them, raise --limit", more), nil
+		default:
+			return keys, moreNote(res.GetMore(), "keys"), nil
 		}
-		if len(keys) >= int(of.GetLimit()) || res.GetNext() == "" || res.GetNext() == req.GetCursor() {
-			return keys, total, nil
-		}
-		req.Cursor = res.GetNext()
 	}
+}
+
+// formatTimeLimit formats a configured time, which is given in seconds.
+func formatTimeLimit(seconds float64) string {
+	return say.Duration(time.Duration(seconds * float64(time.Second)).Round(time.Millisecond))
 }
 
 func warmOrCold(k *limpetv1.StickyKeyInfo) string {
@@ -101,18 +118,25 @@ func (c *client) getKey(ctx context.Context, name string) error {
 
 func (c *client) showKey(res *limpetv1.GetStickyKeyResponse) error {
 	k := res.GetKey()
-	c.printField("key", k.GetName())
+	c.printField("key", output.Key(k.GetName()))
 	if k.GetWorker() == "" {
 		c.printField("state", k.GetState()+"; the worker that gets its next task holds the key")
 	} else {
 		c.printField("state", describeKeyState(k))
 		c.printField("worker", fmt.Sprintf("%s (%s, lease %s), for %s", orDash(k.GetWorkerName()), k.GetWorker(), k.GetWorkerStatus(), formatAge(k.GetSinceMs())))
 		c.printField("fence", fmt.Sprint(k.GetFence()))
-		freed := "after " + formatSeconds(k.GetIdleLimitSeconds()) + " without runs"
-		if res.GetFreeWorkflow() != "" {
-			freed += ", by a run of " + res.GetFreeWorkflow()
+		switch limit := formatTimeLimit(k.GetIdleLimitSeconds()); {
+		case k.GetClosingReason() != "":
+		case k.GetWorkerLost():
+			c.printField("leaves", "when the worker has been away for "+limit+", or earlier if a run can't wait for the worker")
+		default:
+			c.printField("leaves", "after "+limit+" without runs")
 		}
-		c.printField("freed", freed)
+		if res.GetNotSaved() == "" {
+			c.printField("saved", "by a run of "+res.GetFreeWorkflow())
+		} else {
+			c.printField("saved", "no, because "+res.GetNotSaved())
+		}
 		c.printField("free run", k.GetFreeRun())
 	}
 	if len(res.GetRuns()) == 0 {
@@ -156,14 +180,18 @@ For idempotency keys, use "limpet run release-key".`,
 				if err != nil {
 					return err
 				}
-				k, verb := res.GetKey(), "is leaving"
+				k, verb, notSaved := res.GetKey(), "is leaving", ""
+				if res.GetNotSaved() != "" {
+					notSaved = " without a free run, because " + res.GetNotSaved()
+				}
 				if k.GetClosingReason() == "" {
-					return c.printResult(messageToMap(res), "released the key %q", k.GetName())
+					return c.printResult(messageToMap(res), "released the key %q%s", k.GetName(), notSaved)
 				}
 				if res.GetAlready() {
 					verb = "was already leaving"
 				}
-				return c.printResult(messageToMap(res), "the key %q %s worker %s; to see what it waits for, use `%s`", k.GetName(), verb, k.GetWorkerName(), commandWithValue("limpet key get {}", k.GetName()))
+				return c.printResult(messageToMap(res), "the key %q %s worker %s%s; to see what it waits for, use `%s`",
+					k.GetName(), verb, k.GetWorkerName(), notSaved, commandWithValue("limpet key get {}", k.GetName()))
 			})
 		},
 	}
@@ -174,12 +202,17 @@ For idempotency keys, use "limpet run release-key".`,
 // formatKeySpaces returns the numbers of keys on a worker by space, as in "7/100 chat, 2 repo".
 func formatKeySpaces(w *limpetv1.WorkerInfo) string {
 	var spaces []string
+	others := w.GetKeys()
 	for _, s := range w.GetKeySpaces() {
+		others -= s.GetKeys()
 		count := fmt.Sprint(s.GetKeys())
 		if s.GetMax() > 0 {
 			count += fmt.Sprint("/", s.GetMax())
 		}
 		spaces = append(spaces, count+" "+s.GetSpace())
+	}
+	if others > 0 {
+		spaces = append(spaces, fmt.Sprint(others, " in other spaces"))
 	}
 	return strings.Join(spaces, ", ")
 }

@@ -64,7 +64,7 @@ func newListPins(c *client) *cobra.Command {
 	return cmd
 }
 
-const pinHeader = "RUN WORKFLOW STRATEGY WORKER LEASE +CAUSE AGE +MOVES +OVERFLOWS WAITING-TASK"
+const pinHeader = "RUN WORKFLOW STRATEGY WORKER LEASE +CAUSE AGE +MOVES +OVERFLOWS KEY WAITING-TASK"
 
 func pinRow(p *limpetv1.PinInfo) []string {
 	why := "-"
@@ -73,6 +73,6 @@ func pinRow(p *limpetv1.PinInfo) []string {
 	}
 	return []string{
 		p.GetRunId(), p.GetWorkflow(), p.GetStrategy(), orDash(p.GetWorkerName()), output.PinnedWorkerStatus(p), p.GetCause(),
-		formatSeconds(p.GetAgeSeconds()), fmt.Sprint(p.GetMoves()), fmt.Sprint(p.GetOverflows()), why,
+		formatSeconds(p.GetAgeSeconds()), fmt.Sprint(p.GetMoves()), fmt.Sprint(p.GetOverflows()), output.Key(p.GetStickyKey()), why,
 	}
 }

@@ -14,11 +14,7 @@ import (
 func newPlan(c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "plan", Short: "Preview a drain or a run without changing anything"}
 	worker := &cobra.Command{Use: "worker", Short: "Preview a change to a worker"}
-	worker.AddCommand(&cobra.Command{
-		Use: "drain WORKER", Short: "Show which runs and sticky keys would move, wait or fail if a worker were drained", Args: cobra.ExactArgs(1),
-		Annotations: map[string]string{"worker": "WORKER"},
-		RunE:        func(cmd *cobra.Command, args []string) error { return c.planDrain(cmd.Context(), args[0]) },
-	})
+	worker.AddCommand(newPlanDrain(c))
 	req := &limpetv1.PlanRunRequest{}
 	run := &cobra.Command{
 		Use: "run WORKFLOW", Short: "Show which worker would run a new run of a workflow, and why", Args: cobra.ExactArgs(1),
@@ -36,9 +32,28 @@ func newPlan(c *client) *cobra.Command {
 	return cmd
 }
 
-func (c *client) planDrain(ctx context.Context, id string) error {
+func newPlanDrain(c *client) *cobra.Command {
+	var flags drainFlags
+	cmd := &cobra.Command{
+		Use: "drain WORKER", Short: "Show which runs and sticky keys would move, wait or fail if a worker were drained", Args: cobra.ExactArgs(1),
+		Annotations: map[string]string{"worker": "WORKER", "deadline_ms": "--deadline"},
+		Long: `Show which runs and sticky keys would move, wait or fail if a worker were drained.
+
+The command accepts the flags of "limpet worker drain". --reason and --wait have no effect.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := flags.check(); err != nil {
+				return err
+			}
+			return c.planDrain(cmd.Context(), &limpetv1.PlanDrainRequest{Worker: args[0], KeepKeysUntilIdle: flags.keepKeys, DeadlineMs: flags.deadline.Milliseconds()})
+		},
+	}
+	flags.bind(cmd)
+	return cmd
+}
+
+func (c *client) planDrain(ctx context.Context, req *limpetv1.PlanDrainRequest) error {
 	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
-		res, err := a.PlanDrain(ctx, &limpetv1.PlanDrainRequest{Worker: id})
+		res, err := a.PlanDrain(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -53,7 +68,10 @@ func (c *client) planDrain(ctx context.Context, id string) error {
 			c.printLine("  %s: %d run(s)", strings.ReplaceAll(n.GetCode(), "_", " "), n.GetCount())
 		}
 		for _, keys := range res.GetKeys() {
-			c.showPlannedKeys(keys)
+			c.showPlannedKeys(keys, res.GetKeepsKeysUntilIdle())
+		}
+		if req.GetDeadlineMs() > 0 {
+			c.printWrapped(4, "  at the deadline, unfinished tasks are taken from the worker, and its remaining keys leave without a free run")
 		}
 		var rows [][]string
 		for _, r := range res.GetRuns() {
@@ -77,10 +95,17 @@ func (c *client) planDrain(ctx context.Context, id string) error {
 }
 
 // showPlannedKeys prints what a drain would do with the sticky keys of one space.
-func (c *client) showPlannedKeys(k *limpetv1.PlannedKeys) {
-	c.printLine("  %d sticky key(s) of the space %q would leave the worker, %d of them with unfinished runs", k.GetCount(), k.GetSpace(), k.GetBusy())
+func (c *client) showPlannedKeys(k *limpetv1.PlannedKeys, untilIdle bool) {
+	outcome := "leave the worker"
+	if untilIdle {
+		outcome = "stay until they have had no run for " + formatTimeLimit(k.GetIdleLimitSeconds())
+	}
+	c.printWrapped(4, "  %d sticky key(s) of the space %q, %d of them with unfinished runs, would %s", k.GetCount(), k.GetSpace(), k.GetBusy(), outcome)
 	c.printWrapped(6, "    %s", k.GetWhy())
-	if !k.GetSaved() {
+	if k.GetDeadlineComesFirst() {
+		c.printWrapped(6, "    caution: the deadline is shorter than this idle time, so keys that are in use would leave without a free run")
+	}
+	if !k.GetSaved() && !untilIdle {
 		c.printLine("    to serve them until they are idle, drain with --keep-keys-until-idle")
 	}
 	var names []string

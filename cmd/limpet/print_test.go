@@ -31,7 +31,7 @@ type fakeNode struct {
 	// onCall is called with the name of the method and the request of each call. It can be nil.
 	onCall func(method string, request proto.Message)
 	// value returns the value for a field of a response. If it is nil, all strings have the value of the field text,
-	// and all booleans are true.
+	// and all booleans but frees_key are true.
 	value badinput.ValidValue
 }
 
@@ -64,7 +64,7 @@ func (n *fakeNode) serve(_ any, stream grpc.ServerStream) error {
 		case protoreflect.StringKind:
 			return n.text
 		case protoreflect.BoolKind:
-			return true
+			return f.Name() != "frees_key" // commands for several runs leave free runs out
 		case protoreflect.MessageKind:
 			return ""
 		}

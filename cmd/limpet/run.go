@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -205,7 +206,9 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 		c.printLine("started again: %s", output.Restarts(r.GetRestarts(), r.GetRestartReason()))
 	}
 	for _, text := range res.GetWarnings() {
-		c.printLine("warning: %s", text)
+		if !slices.Contains(c.shownWarnings, text) { // the trigger has already warned
+			c.printLine("warning: %s", text)
+		}
 	}
 	if key, until := res.GetIdempotencyKey(), res.GetKeyUntilMs(); until != 0 {
 		c.printLine("holds the idempotency key %q until %s", key, time.UnixMilli(until).UTC().Format(time.RFC3339))

@@ -58,6 +58,8 @@ func (b *bulkAction) hasFilter(cmd *cobra.Command) bool {
 // between would be returned twice.
 func (b *bulkAction) selectRuns(ctx context.Context, a limpetv1.AdminClient) (runs []*limpetv1.RunInfo, more bool, err error) {
 	f := b.runFilter
+	// A free run can't be replayed. Cancelling it would lose the state of the key whose runs the user means.
+	f.withoutFreeRuns = b.verb == "replay" || f.key != ""
 	if f.status == "" {
 		f.status = strings.Join(b.statuses, ",")
 	}

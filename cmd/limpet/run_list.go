@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
@@ -21,6 +22,7 @@ type runFilter struct {
 	status, workflow, worker, metadata, parent, key string
 	since                                           time.Duration
 	limit                                           int32
+	withoutFreeRuns                                 bool
 }
 
 // runFilterFlags returns the names of the flags that [runFilter.bind] defines.
@@ -41,7 +43,7 @@ func (f *runFilter) bind(cmd *cobra.Command) {
 	flags.StringVar(&f.worker, "worker", "", "select runs pinned to this worker: name, ID or the start of an ID")
 	flags.StringVar(&f.metadata, "label", "", "select runs with this `KEY=VALUE` in their metadata")
 	flags.StringVar(&f.parent, "parent", "", "select child runs and cleanup runs of this `RUN`")
-	flags.StringVar(&f.key, "key", "", "select runs with the sticky key `SPACE/KEY`, and its free runs")
+	flags.StringVar(&f.key, "key", "", "select runs with the sticky key `SPACE/KEY`; only lists include its free runs")
 	flags.DurationVar(&f.since, "since", 0, "select runs that were started within this time, for example 24h")
 }
 
@@ -78,7 +80,7 @@ func (f *runFilter) list(ctx context.Context, a limpetv1.AdminClient) (out []*li
 		if f.key != "" && slices.ContainsFunc(res.GetRuns(), func(r *limpetv1.RunInfo) bool { return r.GetStickyKey() == "" }) {
 			return nil, false, errors.New("the node can't select runs by --key, because its version has no sticky keys; upgrade it")
 		}
-		out = append(out, res.GetRuns()...)
+		out = append(out, slices.DeleteFunc(res.GetRuns(), func(r *limpetv1.RunInfo) bool { return f.withoutFreeRuns && r.GetFreesKey() })...)
 		if len(out) >= int(f.limit) || res.GetNext() == "" || res.GetNext() == req.GetCursor() {
 			return out, res.GetMore(), nil
 		}
@@ -96,6 +98,6 @@ func runRow(r *limpetv1.RunInfo) []string {
 	return []string{
 		r.GetId(), r.GetWorkflow(), r.GetStatus(), r.GetSticky(), orDash(r.GetPinnedName()),
 		fmt.Sprintf("%d/%d", r.GetTasks()-r.GetOpen(), r.GetTasks()), formatAge(r.GetCreatedMs()), orDash(r.GetWaitsFor()), took, orDash(r.GetPinnedTo()), orDash(r.GetParentTaskRun()),
-		orDash(r.GetStickyKey()),
+		output.Key(r.GetStickyKey()),
 	}
 }

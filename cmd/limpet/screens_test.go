@@ -31,7 +31,7 @@ func uniqueValue(f protoreflect.FieldDescriptor) any {
 	case protoreflect.BytesKind:
 		return []byte(f.Name())
 	case protoreflect.BoolKind:
-		return true
+		return f.Name() != "frees_key" // commands for several runs leave free runs out
 	case protoreflect.MessageKind:
 		return ""
 	case protoreflect.EnumKind:

@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/handbook"
 )
@@ -112,6 +113,9 @@ func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 	c.printField("actions", strings.Join(w.GetActions(), ", "))
 	c.printField("labels", strings.Join(w.GetLabels(), ", "))
 	c.printField("sdk", w.GetSdk())
+	for _, text := range w.GetWarnings() {
+		c.printField("warning", text)
+	}
 	// A worker also drains to shut down. After it has stopped, its mode is no longer draining, and it can't be resumed.
 	if res.GetDrain() != nil && w.GetMode() == state.ModeDraining.String() {
 		c.printLine("")
@@ -161,6 +165,9 @@ no runs or keys and a newer worker has its name, unless you set --all, --lease o
 			if err == nil && len(workers) == 0 && note == "" {
 				note = c.noWorkersNote()
 			}
+			if !c.isForPrograms() { // programs get the warnings as a field
+				c.warnAboutLabels(workers)
+			}
 			return workers, note, err
 		},
 		header: "ID NAME LEASE MODE NODE SLOTS RUNNING PINS KEYS +IDENTITY +ACTIONS +SDK +LABELS REASON",
@@ -181,6 +188,20 @@ no runs or keys and a newer worker has its name, unless you set --all, --lease o
 	cmd.Flags().StringVar(&f.node, "node", "", "list only workers that are connected to this `node`")
 	cmd.Flags().StringArrayVar(&f.labels, "label", nil, "list only workers with the label `KEY=VALUE`; repeat the flag for more labels")
 	return cmd
+}
+
+// warnAboutLabels prints the first different warnings about the labels of workers.
+func (c *client) warnAboutLabels(workers []*limpetv1.WorkerInfo) {
+	const most = 3
+	var seen []string
+	for _, w := range workers {
+		for _, text := range w.GetWarnings() {
+			if len(seen) < most && !slices.Contains(seen, text) {
+				seen = append(seen, text)
+				c.warn(input.Line("worker " + w.GetName() + ": " + text))
+			}
+		}
+	}
 }
 
 // noWorkersNote returns the text for an empty list of workers. It names an example program in a checkout of Limpet, and

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -21,8 +22,7 @@ const maxNamedBlockers = 3
 
 func newDrain(c *client) *cobra.Command {
 	req := &limpetv1.SetModeRequest{Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING}
-	var deadline time.Duration
-	var wait, keepKeys bool
+	var flags drainFlags
 	cmd := &cobra.Command{
 		Use: "drain WORKER", Short: "Drain a worker, so that it can be stopped", Args: cobra.ExactArgs(1),
 		Annotations: map[string]string{"worker": "WORKER", "worker_id": "WORKER"},
@@ -31,7 +31,7 @@ that are pinned SOFT continue on other workers. The command lists the unfinished
 
 The worker also hands over its sticky keys: the started runs of a key finish, a free run saves its state, and its other runs
 continue on another worker. For state that can't be saved, such as a browser, use --keep-keys-until-idle. A second
-call without this flag hands the remaining keys over.
+call without this flag keeps this choice; to hand the keys over after all, resume the worker and drain it again.
 
 At the deadline, the worker counts as drained even if tasks are unfinished. SOFT tasks are queued for other workers. HARD runs
 wait, fail or move to another worker, as the on_lost setting of their workflow says. Sticky keys that are left move
@@ -39,21 +39,39 @@ without a free run, and the command prints their number. A second call can short
 To end a drain, use "limpet worker resume".`,
 		Example: "  limpet worker drain gpu-2 --deadline 10m --reason 'kernel update' --wait",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if deadline < 0 || deadline > 0 && deadline < time.Millisecond {
-				return &exitError{code: exitUsage, err: fmt.Errorf("--deadline is %s: must be positive, or 0 for no deadline", deadline)}
+			if err := flags.check(); err != nil {
+				return err
 			}
-			req.Worker, req.DeadlineMs = args[0], deadline.Milliseconds()
-			if keepKeys {
+			req.Worker, req.DeadlineMs, req.Reason = args[0], flags.deadline.Milliseconds(), flags.reason
+			if flags.keepKeys {
 				req.Keys = limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE
 			}
-			return c.drain(cmd.Context(), req, wait)
+			return c.drain(cmd.Context(), req, flags.wait)
 		},
 	}
-	cmd.Flags().DurationVar(&deadline, "deadline", 0, "time after which the drain ends, even if tasks are unfinished; 0 for no deadline")
-	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to record in the audit log")
-	cmd.Flags().BoolVar(&keepKeys, "keep-keys-until-idle", false, "serve each sticky key of the worker until its idle time is over, instead of handing it over")
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the worker has drained; exit with 5 if it is resumed")
+	flags.bind(cmd)
 	return cmd
+}
+
+// drainFlags contains the flags of a drain and of its plan.
+type drainFlags struct {
+	deadline       time.Duration
+	reason         string
+	wait, keepKeys bool
+}
+
+func (f *drainFlags) check() error {
+	if f.deadline < 0 || f.deadline > 0 && f.deadline < time.Millisecond {
+		return &exitError{code: exitUsage, err: fmt.Errorf("--deadline is %s: must be positive, or 0 for no deadline", f.deadline)}
+	}
+	return nil
+}
+
+func (f *drainFlags) bind(cmd *cobra.Command) {
+	cmd.Flags().DurationVar(&f.deadline, "deadline", 0, "time after which the drain ends, even if tasks are unfinished; 0 for no deadline")
+	cmd.Flags().StringVar(&f.reason, "reason", "", "reason to record in the audit log")
+	cmd.Flags().BoolVar(&f.keepKeys, "keep-keys-until-idle", false, "serve each sticky key of the worker until its idle time is over, instead of handing it over")
+	cmd.Flags().BoolVar(&f.wait, "wait", false, "wait until the worker has drained; exit with 5 if it is resumed")
 }
 
 func (c *client) drain(ctx context.Context, req *limpetv1.SetModeRequest, wait bool) error {
@@ -145,7 +163,7 @@ func pinsAfterDrain(d *limpetv1.DrainInfo) string {
 // of its sticky keys were not saved.
 func (c *client) explainEndOfDrain(d *limpetv1.DrainInfo) {
 	if d.GetUnsavedKeys() > 0 {
-		c.printLine("%d sticky key(s) were NOT saved: their free runs failed, or the deadline came first; `limpet run list --status failed` shows failed free runs", d.GetUnsavedKeys())
+		c.printLine("%d sticky key(s) were NOT saved: their free runs failed, or the deadline came first; `limpet events --type key` names them", d.GetUnsavedKeys())
 	}
 	if d.GetHardPins() > 0 {
 		c.printLine("HARD runs with on_lost=wait wait until the worker is resumed; to continue them without their state in this worker, use `limpet pin release`, or `limpet key release` for runs with a sticky key")
@@ -167,7 +185,7 @@ func (c *client) showDrain(d *limpetv1.DrainInfo) error {
 	}
 	c.printLine("")
 	err := c.printTable("KEY STATE FREE-RUN", rows(d.GetKeyBlockers(), func(k *limpetv1.DrainKey) []string {
-		return []string{k.GetName(), k.GetState(), orDash(k.GetFreeRun())}
+		return []string{output.Key(k.GetName()), k.GetState(), orDash(k.GetFreeRun())}
 	}))
 	if more := d.GetKeys() - int64(len(d.GetKeyBlockers())); err == nil && more > 0 {
 		return c.printNote("... and %d more keys; to list them, use `limpet key list --worker WORKER`", more)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -10,7 +11,9 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/internal/shell"
 )
 
 func newSetWorkflow(c *client) *cobra.Command {
@@ -116,9 +119,13 @@ func formatWorkflowSettings(w *limpetv1.WorkflowInfo) string {
 		return line
 	}
 	if k.GetExpression() != "" {
-		line += " key=" + commandWithValue("{}", k.GetExpression())
+		line += " key=" + shell.Quote(k.GetExpression())
 	}
-	return line + fmt.Sprintf(" key-space=%s key-strategy=%s key-ttl=%s", k.GetSpace(), strings.ToLower(k.GetStrategy()), k.GetTtl())
+	line += fmt.Sprintf(" key-space=%s key-strategy=%s", k.GetSpace(), strings.ToLower(k.GetStrategy()))
+	if k.GetTtl() != "" {
+		line += " key-ttl=" + k.GetTtl()
+	}
+	return line
 }
 
 func newGetWorkflow(c *client) *cobra.Command {
@@ -145,8 +152,15 @@ func (c *client) showWorkflow(w *limpetv1.WorkflowInfo) error {
 	c.printField("workflow", w.GetId()+"   "+w.GetName())
 	c.printField("sticky", w.GetSticky())
 	c.printField("settings", formatWorkflowSettings(w))
-	if w.GetStickyKey().GetDeclared() {
-		c.printField("key", "declared in the code of the workflow")
+	if k := w.GetStickyKey(); k != nil {
+		source := "from `limpet workflow set`"
+		if k.GetDeclared() {
+			source = "declared in the code of the workflow"
+		} else if k.GetExpression() == "" {
+			source = "only for runs with " + limpetv1.MetadataKey + " in their metadata"
+		}
+		c.printField("key", source)
+		c.printField("idle time", "the option idle in the label of the key's worker; without it, "+cmp.Or(k.GetTtl(), say.Duration(definition.DefaultKeyIdle)))
 	}
 	c.printField("versions", fmt.Sprint(w.GetVersions()))
 	c.printField("workers", fmt.Sprint(w.GetWorkers()))

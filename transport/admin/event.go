@@ -27,7 +27,7 @@ const (
 )
 
 // eventTypes contains all types that a request can select.
-var eventTypes = []string{string(timeline.Elections), string(timeline.Nodes), string(timeline.Leases), string(timeline.Pins), auditEventType, pushedEventType} //nolint:gochecknoglobals // a table that is never changed
+var eventTypes = []string{string(timeline.Elections), string(timeline.Nodes), string(timeline.Leases), string(timeline.Pins), string(timeline.Keys), auditEventType, pushedEventType} //nolint:gochecknoglobals // a table that is never changed
 
 // ListEvents returns recent events of the cluster, newest first. Only callers that operate the cluster see events of
 // nodes, and only callers with the role operate or admin see entries of the audit log.

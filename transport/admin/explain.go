@@ -18,16 +18,20 @@ import (
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
-// Explainer explains the state of task runs, runs, pins and workers, and predicts the effect of some actions. Package
-// scheduler implements it with the same rules that it uses for its decisions.
+// Explainer explains the state of task runs, runs, pins, workers and sticky keys, and predicts the effect of some
+// actions. Package scheduler implements it with the same rules that it uses for its decisions.
 type Explainer interface {
 	TaskRun(v state.View, t *state.TaskRun) *limpetv1.Explanation
 	Run(v state.View, r *state.Run) *limpetv1.Explanation
 	Pin(v state.View, p *state.Pin) *limpetv1.Explanation
 	Worker(v state.View, w *state.Worker) *limpetv1.Explanation
+	Key(v state.View, id state.KeyID) *limpetv1.Explanation
+	// WhyNotSaved returns why no free run would save the state of a key, or "" if one would.
+	WhyNotSaved(v state.View, b *state.Binding) string
 	// Waiting lists up to limit waiting task runs. If code is not empty, it lists only those that wait for this reason.
 	Waiting(v state.View, tenant state.TenantID, code string, limit int) *limpetv1.ListWaitingResponse
 	PlanDrain(v state.View, w *state.Worker) *limpetv1.PlanDrainResponse
+	PlanDrainUntilIdle(v state.View, w *state.Worker, deadline time.Duration) *limpetv1.PlanDrainResponse
 	// PlanRun predicts what would happen to the run that a command starts. It returns the result of the command. The
 	// plan is nil if the command would start no run.
 	PlanRun(v state.View, trigger fsm.Command) (*limpetv1.PlanRunResponse, fsm.Result)
@@ -38,10 +42,10 @@ type Explainer interface {
 const confirmationTimeout = time.Second
 
 // explainableKinds contains the kinds of objects that can be explained, in the order in which Explain searches for an id.
-var explainableKinds = []string{"run", "task", "pin", "worker", "node"} //nolint:gochecknoglobals // never changed
+var explainableKinds = []string{"run", "task", "pin", "worker", "node", "key"} //nolint:gochecknoglobals // never changed
 
-// Explain explains why a run, task run, pin, worker or node is in its current state. The request can contain an id, a
-// unique prefix of an id, or a name. A task can also be given as RUN/TASK.
+// Explain explains why a run, task run, pin, worker, node or sticky key is in its current state. The request can contain an
+// id, a unique prefix of an id, or a name. A task can also be given as RUN/TASK.
 func (s *Service) Explain(ctx context.Context, r *limpetv1.ExplainRequest) (*limpetv1.Explanation, error) {
 	tenant, err := call.Tenant(ctx)
 	if err != nil {
@@ -76,19 +80,14 @@ func (s *Service) isUpToDate(ctx context.Context, timeout time.Duration) bool {
 // explain finds the object with the given id or name, and explains it.
 func (s *Service) explain(ctx context.Context, v state.View, tenant state.TenantID, r *limpetv1.ExplainRequest) (*limpetv1.Explanation, error) {
 	x, id, kind := s.cfg.Explainer, r.GetId(), r.GetKind()
-	if id, task, ok := strings.Cut(id, "/"); ok && (kind == "" || kind == "task") {
-		v, run, err := s.findRunInViewOrHistory(ctx, v, tenant, id)
-		if err != nil {
-			return nil, err
-		}
-		t, err := findTaskByName(v, run, task)
-		if err != nil {
-			return nil, err
-		}
-		return x.TaskRun(v, t), nil
+	if kind == "key" {
+		return s.explainKey(v, tenant, id)
+	}
+	if strings.Contains(id, "/") && (kind == "" || kind == "task") {
+		return s.explainTaskOrKey(ctx, v, tenant, id, kind == "")
 	}
 	if w, ok := v.Worker(state.WorkerID(id)); ok && w.Tenant == tenant && kind == "" {
-		return x.Worker(v, w), nil // before the search for a run, which may need other nodes
+		return s.explainWorker(v, w), nil // before the search for a run, which may need other nodes
 	}
 	if kind == "" || kind == "run" || kind == "pin" {
 		run, err := findRunByPrefix(v, tenant, id)
@@ -113,7 +112,7 @@ func (s *Service) explain(ctx context.Context, v state.View, tenant state.Tenant
 	if kind == "" || kind == "worker" {
 		w, err := findWorker(v, tenant, id)
 		if no, ok := errors.AsType[*fsm.Refusal](err); !ok || no.Code != fsm.CodeNotFound {
-			return explainUnlessError(x.Worker, v, w, err)
+			return explainUnlessError(s.explainWorker, v, w, err)
 		}
 	}
 	if kind == "" || kind == "node" {
@@ -122,6 +121,50 @@ func (s *Service) explain(ctx context.Context, v state.View, tenant state.Tenant
 		}
 	}
 	return nil, notFoundError("id", id, "no "+strings.Join(kindsToSearch(kind), ", ")+" has this ID or name", "see `limpet run list`, `limpet worker list` and `limpet cluster status`")
+}
+
+// explainTaskOrKey explains the task run RUN/TASK. If there is none and mayBeKey is true, it takes the name for a sticky
+// key.
+func (s *Service) explainTaskOrKey(ctx context.Context, v state.View, tenant state.TenantID, name string, mayBeKey bool) (*limpetv1.Explanation, error) {
+	id, task, _ := strings.Cut(name, "/")
+	ofRun, run, err := s.findRunInViewOrHistory(ctx, v, tenant, id)
+	if err == nil {
+		var t *state.TaskRun
+		if t, err = findTaskByName(ofRun, run, task); err == nil {
+			return s.cfg.Explainer.TaskRun(ofRun, t), nil
+		}
+	}
+	if !mayBeKey {
+		return nil, err
+	}
+	if out, noKey := s.explainKey(v, tenant, name); noKey == nil {
+		return out, nil
+	}
+	if looksLikeID := strings.Trim(id, "0123456789abcdefABCDEF-") == ""; looksLikeID {
+		return nil, err
+	}
+	return nil, notFoundError("id", name, "is neither a task of a run nor a sticky key that is in use", earlierRunsOfKeyHint)
+}
+
+func (s *Service) explainKey(v state.View, tenant state.TenantID, name string) (*limpetv1.Explanation, error) {
+	id, err := call.ParseKeyName("id", tenant, name)
+	if err != nil {
+		return nil, err
+	}
+	if !v.HasStickyKey(id) {
+		return nil, unusedKeyError("id", name)
+	}
+	out := s.cfg.Explainer.Key(v, id)
+	out.State = keyState(v, id)
+	return out, nil
+}
+
+func (s *Service) explainWorker(v state.View, w *state.Worker) *limpetv1.Explanation {
+	out := s.cfg.Explainer.Worker(v, w)
+	for _, text := range (&labelChecker{}).warnings(v, w) {
+		out.Facts = append(out.Facts, &limpetv1.ExplainedFact{Topic: "warning", Text: text})
+	}
+	return out
 }
 
 func kindsToSearch(kind string) []string {
@@ -244,11 +287,23 @@ func (s *Service) PlanDrain(ctx context.Context, r *limpetv1.PlanDrainRequest) (
 	if err != nil {
 		return nil, err
 	}
+	deadline, err := input.DurationOf("deadline_ms", r.GetDeadlineMs(), time.Millisecond)
+	if err != nil {
+		return nil, err
+	}
 	w, err := s.findWorkerInUpToDateState(ctx, tenant, r.GetWorker())
 	if err != nil {
 		return nil, err
 	}
-	return s.cfg.Explainer.PlanDrain(s.view(), w), nil
+	v := s.view()
+	// A second drain keeps the earlier deadline, and the earlier choice for the keys.
+	if left := max(1, w.DrainBy.Sub(v.Now())); w.DrainBy != 0 && (deadline == 0 || left < deadline) {
+		deadline = left
+	}
+	if r.GetKeepKeysUntilIdle() || w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE {
+		return s.cfg.Explainer.PlanDrainUntilIdle(v, w, deadline), nil
+	}
+	return s.cfg.Explainer.PlanDrain(v, w), nil
 }
 
 // PlanRun predicts which worker a new run would get. It accepts and refuses the same requests as TriggerRun.

@@ -12,7 +12,7 @@ import (
 
 func nanosToMillis(wall int64) int64 { return wall / int64(time.Millisecond) }
 
-func workerInfo(v state.View, w *state.Worker) *limpetv1.WorkerInfo {
+func workerInfo(v state.View, w *state.Worker, labels *labelChecker) *limpetv1.WorkerInfo {
 	out := &limpetv1.WorkerInfo{
 		Id: string(w.ID), Name: w.Name, Lease: w.Lease.State.String(), Mode: w.StatusMode().String(), Epoch: w.Lease.Epoch,
 		Node: string(w.Lease.Node), Session: string(w.Lease.Session), LeaseSeconds: v.Now().Sub(w.Lease.Since).Seconds(),
@@ -34,10 +34,8 @@ func workerInfo(v state.View, w *state.Worker) *limpetv1.WorkerInfo {
 		}
 	}
 	out.Running, out.Pins = int64(v.CountHeld(w.ID)), int64(v.CountPinned(w.ID))
-	out.KeySpaces = keySpacesOn(v, w)
-	for _, x := range out.GetKeySpaces() {
-		out.Keys += x.GetKeys()
-	}
+	out.Keys, out.KeySpaces = int64(countKeysOn(v, w.ID)), keySpacesOn(v, w, "", maxKeySpacesOfWorker)
+	out.Warnings = labels.warnings(v, w)
 	return out
 }
 
@@ -178,6 +176,9 @@ func pinInfo(v state.View, p *state.Pin) *limpetv1.PinInfo {
 	}
 	if ver, ok := v.Version(r.Version); ok {
 		out.Workflow = ver.Name
+	}
+	if r.Sticky != nil {
+		out.StickyKey = r.Sticky.ID.Name()
 	}
 	for _, id := range r.Tasks {
 		if t, ok := v.TaskRun(id); ok && t.Status == state.Queued {

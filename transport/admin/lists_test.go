@@ -235,8 +235,8 @@ func (s *sampleCluster) checkLimit(l *list, query string, want []string, limit i
 func TestEveryFieldOfAListIsTested(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		tested := map[string][]string{
-			"ListWaiting":    {"code", "limit"},                                                  // see TestWaitingTasksByCodeAndLimit
-			"ListStickyKeys": {"space", "worker", "limit", "cursor"}, "ListRuns": {"sticky_key"}, // see TestStickyKeysByFilterAndPage
+			"ListWaiting":    {"code", "limit"},                                                                     // see TestWaitingTasksByCodeAndLimit
+			"ListStickyKeys": {"space", "worker", "state", "prefix", "limit", "cursor"}, "ListRuns": {"sticky_key"}, // see TestStickyKeysByFilterAndPage
 		}
 		for _, l := range newSampleCluster(t).lists() {
 			queries := []string{"limit&cursor", l.options}

@@ -1,7 +1,9 @@
 package admin_test
 
 import (
+	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -93,12 +95,19 @@ func TestStickyKeysByFilterAndPage(t *testing.T) {
 		k.call("SetMode", "worker=a&mode=WORKER_MODE_PAUSED")
 		b, second := k.addWorker("b", "idle=1h")
 		k.warmUp(second, "chat/2", "chat/4", "cha/1", "chat/2")
+		k.say("chat/4")
+		k.call("SetMode", "worker=b&mode=WORKER_MODE_PAUSED")
+		for _, unbound := range []string{"a/1", "chat/0", "chat/25", "chat/25", "chat/5", "z/1"} {
+			k.say(unbound)
+		}
 
 		where := transporttest.Where
-		k.checkList(&list{method: "ListStickyKeys", member: "keys", key: "name", rows: 7, filters: []filter{
+		k.checkList(&list{method: "ListStickyKeys", member: "keys", key: "name", rows: 12, filters: []filter{
 			where("space=chat", "space", "chat"), where("space=chats", "space", "chats"), where("worker=a", "worker", string(a)), where("worker=b", "worker", string(b)),
+			where("state=unbound", "state", "unbound"), where("state=idle", "state", "idle"), where("state=busy", "state", "busy"),
+			where("prefix=chat/2", "name", "chat/2", "chat/25"), where("prefix=chats", "space", "chats"),
 		}})
-		k.checkList(&list{method: "ListRuns", member: "runs", key: "id", rows: 8, filters: []filter{
+		k.checkList(&list{method: "ListRuns", member: "runs", key: "id", rows: 15, filters: []filter{
 			where("sticky_key=chat/1", "sticky_key", "chat/1"), where("sticky_key=chat/2", "sticky_key", "chat/2"),
 		}})
 
@@ -106,9 +115,9 @@ func TestStickyKeysByFilterAndPage(t *testing.T) {
 		must(t)(got, err)
 		got.Keys = nil
 		wantMessage(t, "the counts", got, &limpetv1.ListStickyKeysResponse{
-			More: true, Next: "chat/1", Spaces: []*limpetv1.KeySpaceCount{{Space: "chat", Keys: 4}}, Workers: []*limpetv1.WorkerKeySpace{
+			More: true, Next: "chat/0", Bound: 4, Unbound: 3, Spaces: []*limpetv1.KeySpaceCount{{Space: "chat", Keys: 4}}, Workers: []*limpetv1.WorkerKeySpace{
 				{Worker: string(a), WorkerName: "a", WorkerStatus: "live, paused", Space: "chat", Keys: 2, Idle: 2, Max: 5},
-				{Worker: string(b), WorkerName: "b", WorkerStatus: "live", Space: "chat", Keys: 2, Idle: 2},
+				{Worker: string(b), WorkerName: "b", WorkerStatus: "live, paused", Space: "chat", Keys: 2, Idle: 1},
 			},
 		})
 		_, err = k.admin.GetStickyKey(k.ctx, &limpetv1.GetStickyKeyRequest{Name: "chat/9"})
@@ -123,7 +132,7 @@ func TestReleasedKeyShowsWhatItWaitsFor(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		k := newKeyCluster(t)
 		k.say("chat/17")
-		wantMessage(t, "the key without a worker", k.key("chat/17").GetKey(), &limpetv1.StickyKeyInfo{Name: "chat/17", Space: "chat", Key: "17", State: "unbound", WaitingRuns: 1})
+		wantMessage(t, "the key without a worker", k.key("chat/17").GetKey(), &limpetv1.StickyKeyInfo{Name: "chat/17", Space: "chat", Key: "17", State: "unbound", WaitingRuns: 1, WaitsFor: cause.NoWorkerRegistered.Name()})
 		id, worker := k.addWorker("a", "idle=1h free=forget")
 		worker.Completed(t, worker.Next(t), "{}")
 		k.cluster.Advance(time.Minute)
@@ -170,6 +179,12 @@ func TestAdviceForRunsWithKeys(t *testing.T) {
 			!slices.Equal(e.GetReasons()[0].GetEvidence(), []string{"a holds 1 of at most 1 keys: 1 busy, 0 closing"}) {
 			t.Errorf("the explanation doesn't name the full worker: %v", e)
 		}
+		if e := k.explain("chat/2"); e.GetKind() != "key" || e.GetState() != "unbound" || e.GetRunId() != second || e.GetPrimary() != cause.WorkersAtMax.Name() {
+			t.Errorf("got the explanation %v for the key", e)
+		}
+		if res, err := k.admin.ListPins(k.ctx, &limpetv1.ListPinsRequest{}); len(res.GetPins()) != 1 || res.GetPins()[0].GetStickyKey() != "chat/it's" {
+			t.Errorf("got the pins %v, error %v", res, err)
+		}
 		k.cancelRuns(t, second)
 		worker.Completed(t, task, "{}")
 
@@ -213,11 +228,21 @@ func TestDrainAndItsPlanNameKeys(t *testing.T) {
 				t.Errorf("%s: got the runs %v", options, r)
 			}
 
+			plan, err = k.admin.PlanDrain(k.ctx, &limpetv1.PlanDrainRequest{Worker: "a", KeepKeysUntilIdle: true, DeadlineMs: 60_000})
+			must(t)(plan, err)
+			if x, r, n := plan.GetKeys()[0], plan.GetRuns()[0], plan.GetOutcomes(); x.GetIdleLimitSeconds() != 900 || !x.GetDeadlineComesFirst() ||
+				r.GetOutcome() != "finishes" || r.GetToWorker() != "" || len(n) != 1 || n[0].GetCount() != 2 {
+				t.Errorf("%s: got the plan %v for keeping the keys", options, plan)
+			}
+
 			const untilIdle = limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE
 			_, err = k.admin.SetMode(k.ctx, &limpetv1.SetModeRequest{Worker: "a", Mode: limpetv1.WorkerMode_WORKER_MODE_PAUSED, Keys: untilIdle})
 			transporttest.WantError(t, err, transporttest.Invalid("keys"))
 			res, err := k.admin.SetMode(k.ctx, &limpetv1.SetModeRequest{Worker: "a", Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, Keys: untilIdle})
 			must(t)(res, err)
+			if plan, err = k.admin.PlanDrain(k.ctx, &limpetv1.PlanDrainRequest{Worker: "a"}); !plan.GetKeepsKeysUntilIdle() || plan.GetKeys()[0].GetDeadlineComesFirst() {
+				t.Errorf("%s: got the plan %v, error %v for a second drain", options, plan, err)
+			}
 			d := res.GetDrain()
 			wantMessage(t, "the keys of the drain", &limpetv1.DrainInfo{Keys: d.GetKeys(), KeyMode: d.GetKeyMode(), KeyBlockers: d.GetKeyBlockers()}, &limpetv1.DrainInfo{
 				Keys: 2, KeyMode: untilIdle, KeyBlockers: []*limpetv1.DrainKey{{Name: "chat/busy", State: "busy"}, {Name: "chat/idle", State: "idle"}},
@@ -234,14 +259,17 @@ func TestKeySettingsOfAWorkflow(t *testing.T) {
 			set  *request
 			want *limpetv1.WorkflowKey
 		}{
-			{&request{Key: new("input.chat")}, &limpetv1.WorkflowKey{Expression: "input.chat", Space: "say", Strategy: "HARD", Ttl: "15m0s"}},
-			{&request{KeySpace: new("chat"), KeyStrategy: new("SOFT"), KeyTtl: new("2d")}, &limpetv1.WorkflowKey{Expression: "input.chat", Space: "chat", Strategy: "SOFT", Ttl: "48h0m0s"}},
+			{&request{Key: new("input.chat")}, &limpetv1.WorkflowKey{Expression: "input.chat", Space: "say", Strategy: "HARD"}},
+			{&request{KeySpace: new("chat"), KeyStrategy: new("SOFT"), KeyTtl: new("2d")}, &limpetv1.WorkflowKey{Expression: "input.chat", Space: "chat", Strategy: "SOFT", Ttl: "2d"}},
 			{&request{Key: new(""), KeySpace: new(""), KeyStrategy: new(""), KeyTtl: new("")}, nil},
 		} {
 			step.set.Workflow = "say"
 			res, err := k.admin.SetWorkflowPolicy(k.ctx, step.set)
 			must(t)(res, err)
 			wantMessage(t, "the settings", res.GetWorkflow().GetStickyKey(), step.want)
+			if got := res.GetWorkflow().GetSticky(); got != cmp.Or(step.want.GetStrategy(), "NONE") {
+				t.Errorf("with the key %v, the strategy is %s", step.want, got)
+			}
 		}
 		for field, r := range map[string]*request{
 			"key": {Key: new("input.chat"), OnLost: "fail"}, "key_space": {KeySpace: new("a b")}, "key_strategy": {KeyStrategy: new("none")}, "key_ttl": {KeyTtl: new("0s")},
@@ -267,5 +295,117 @@ func TestLimitOfStickyKeysIsReported(t *testing.T) {
 		}) {
 			t.Errorf("the limits are %v, want 1 of 1 sticky keys", status.GetLimits())
 		}
+	})
+}
+
+func factsAbout(e *limpetv1.Explanation, topic string) (out []string) {
+	for _, f := range e.GetFacts() {
+		if f.GetTopic() == topic {
+			out = append(out, f.GetText())
+		}
+	}
+	return out
+}
+
+func TestDrainingWorkerIsExplainedWithItsKeys(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newKeyCluster(t)
+		_, worker := k.addWorker("a", "idle=1h free=forget")
+		k.warmUp(worker, "chat/17")
+		k.cluster.Advance(time.Minute)
+		if e := k.explain("chat/17"); e.GetState() != "idle" || math.Round(e.GetStateSeconds()) != 60 || e.GetPrimary() != "" {
+			t.Errorf("got the explanation %v for the idle key", e)
+		}
+		k.call("ReleaseStickyKey", "name=chat/17")
+		free := worker.Next(t)
+		worker.Started(t, free)
+		k.call("SetMode", "worker=a&mode=WORKER_MODE_DRAINING")
+		k.cluster.Advance(2 * time.Second)
+		e := k.explain("a")
+		if drain := factsAbout(e, "drain"); math.Round(e.GetStateSeconds()) != 2 || len(factsAbout(e, "keys")) != 1 || len(drain) != 2 || !strings.Contains(drain[1], free.GetWorkflowRunId()) {
+			t.Errorf("got %v, want a drain of 2 s that waits for the free run", e)
+		}
+		held := k.say("chat/17")
+		if e := k.explain("chat/17"); e.GetState() != "closing" || e.GetRunId() != held || e.GetPrimary() != cause.KeyClosing.Name() {
+			t.Errorf("got the explanation %v for the closing key", e)
+		}
+		neighbour := k.node.Dial(t, k.node.TokenOf(t, k.cluster.AddTenant(t, "neighbour"), auth.RoleAdmin))
+		_, err := limpetv1.NewAdminClient(neighbour).Explain(t.Context(), &limpetv1.ExplainRequest{Id: "chat/17"})
+		transporttest.WantError(t, err, refusal(codes.NotFound, "id", "chat/17"))
+	})
+}
+
+func TestKeyOfLostWorkerPromisesNoFreeRun(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newKeyCluster(t)
+		id, worker := k.addWorker("a", "free=forget")
+		k.warmUp(worker, "chat/17")
+		if got := k.key("chat/17"); got.GetNotSaved() != "" || got.GetKey().GetWorkerLost() {
+			t.Errorf("with a live worker, got %v", got)
+		}
+		k.cluster.LoseLease(t, id, "silent")
+		if got := k.key("chat/17"); got.GetNotSaved() == "" || !got.GetKey().GetWorkerLost() {
+			t.Errorf("with a lost worker, got %v", got)
+		}
+		res, err := k.admin.ReleaseStickyKey(k.ctx, &limpetv1.ReleaseStickyKeyRequest{Name: "chat/17"})
+		if err != nil || res.GetNotSaved() == "" || res.GetKey().GetState() != "unbound" {
+			t.Errorf("the release returns %v, %v", res, err)
+		}
+	})
+}
+
+func TestMisspelledLabelsOfWorkersAreReported(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newKeyCluster(t)
+		k.call("SetWorkflowPolicy", "workflow=forget&key=input.id&key_space=talk")
+		_, worker := k.addWorker("a", "max=9")
+		k.warmUp(worker, "chat/17") // no workflow has this space
+		for label, want := range map[string]int{"limpet.key.talk": 0, "limpet.key.chat": 0, "gpu": 0, "limpet.key.tlak": 1, "limpet.keys.talk": 1} {
+			id := string(k.client.Register(t, &compat.WorkerRegisterRequest{WorkerName: label, Labels: map[string]*compat.WorkerLabels{label: {StrValue: new("max=1")}}}))
+			res, err := k.admin.ListWorkers(k.ctx, &limpetv1.ListWorkersRequest{Name: id})
+			must(t)(res, err)
+			got := res.GetWorkers()[0].GetWarnings()
+			if len(got) != want || want > 0 && !strings.Contains(got[0], label) || !slices.Equal(got, factsAbout(k.explain(id), "warning")) {
+				t.Errorf("%s: got the warnings %q, want %d in the list and in the explanation", label, got, want)
+			}
+		}
+	})
+}
+
+func TestCountsBySpaceAreLimited(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newKeyCluster(t)
+		_, worker := k.addWorker("a", "")
+		for i := range 101 {
+			k.warmUp(worker, fmt.Sprintf("user-%d/chat", i))
+		}
+		res, err := k.admin.GetWorker(k.ctx, &limpetv1.GetWorkerRequest{Worker: "a"})
+		if w := res.GetWorker(); w.GetKeys() != 101 || len(w.GetKeySpaces()) != 100 {
+			t.Errorf("got %d keys in %d spaces, error %v", w.GetKeys(), len(w.GetKeySpaces()), err)
+		}
+	})
+}
+
+func TestRunsOfAKeyInTheHistory(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newKeyCluster(t)
+		_, worker := k.addWorker("a", "free=forget")
+		k.warmUp(worker, "chat/1", "chat/17")
+		k.call("ReleaseStickyKey", "name=chat/1")
+		free := worker.Next(t)
+		worker.Completed(t, free, "{}")
+		k.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
+			Settings: &limpetv1.Settings{RetentionAge: 1, ExecutionTimeout: int64(time.Hour)},
+		}}})
+		k.cluster.Advance(16 * time.Second)
+		if _, ok := k.cluster.View().Run(state.RunID(free.GetWorkflowRunId())); ok {
+			t.Fatal("the free run is still in memory")
+		}
+		res, err := k.admin.ListRuns(k.ctx, &limpetv1.ListRunsRequest{StickyKey: "chat/1"})
+		if r := res.GetRuns(); len(r) != 2 || r[0].GetFreesKey() == r[1].GetFreesKey() || r[0].GetStickyKey() != "chat/1" || r[1].GetStickyKey() != "chat/1" {
+			t.Errorf("got %v, error %v; want a run of the key and its free run", r, err)
+		}
+		_, err = k.admin.ReplayRun(k.ctx, &limpetv1.ReplayRunRequest{Id: free.GetWorkflowRunId()})
+		transporttest.WantError(t, err, refusalFor(codes.FailedPrecondition, "id", cause.FreeRunNotRepeated))
 	})
 }

@@ -56,6 +56,7 @@ func (s *Service) ListWorkers(ctx context.Context, r *limpetv1.ListWorkersReques
 	}
 	limit := rowLimit(r.GetLimit(), maxRows)
 	v, out, text := s.view(), &limpetv1.ListWorkersResponse{}, strings.ToLower(r.GetName())
+	labels := &labelChecker{}
 	for at := state.WorkerID(after); ; {
 		const batch = 500
 		list := v.WorkersAfter(tenant, at, batch)
@@ -68,7 +69,7 @@ func (s *Service) ListWorkers(ctx context.Context, r *limpetv1.ListWorkersReques
 				out.More, out.Next = true, out.GetWorkers()[limit-1].GetId()
 				return out, nil
 			default:
-				out.Workers = append(out.Workers, workerInfo(v, w))
+				out.Workers = append(out.Workers, workerInfo(v, w, labels))
 			}
 		}
 		if len(list) < batch {
@@ -89,7 +90,7 @@ func (s *Service) GetWorker(ctx context.Context, r *limpetv1.GetWorkerRequest) (
 	}
 	v := s.view()
 	pins := listPins(v, pinFilter{tenant: tenant, worker: w.ID}, pinPosition{}, maxListedDrainBlockers)
-	return &limpetv1.GetWorkerResponse{Worker: workerInfo(v, w), Drain: drainInfo(v, w), Pins: pins.GetPins(), MorePins: pins.GetMore()}, nil
+	return &limpetv1.GetWorkerResponse{Worker: workerInfo(v, w, &labelChecker{}), Drain: drainInfo(v, w), Pins: pins.GetPins(), MorePins: pins.GetMore()}, nil
 }
 
 // SetMode pauses, drains or resumes a worker. Draining a worker that is already draining can only set an earlier

@@ -186,6 +186,9 @@ func workflowInfo(v state.View, w *state.Workflow) *limpetv1.WorkflowInfo {
 		}
 	}
 	out.Sticky, out.Tasks, out.StickyKey = ver.Sticky.String(), int32(len(ver.Tasks)), workflowKey(w, ver)
+	if key := out.GetStickyKey(); key.GetExpression() != "" {
+		out.Sticky = key.GetStrategy()
+	}
 	for x := range v.Workers() {
 		if x.Tenant == w.Tenant && x.Lease.State == state.LeaseLive && canRunAllTasks(x, ver) {
 			out.Workers++

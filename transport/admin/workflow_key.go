@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"strings"
 
@@ -9,6 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/refusal"
+	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -62,8 +62,9 @@ func workflowKey(w *state.Workflow, latest *state.Version) *limpetv1.WorkflowKey
 		return nil
 	}
 	rule := w.KeyRule(latest)
-	return &limpetv1.WorkflowKey{
-		Expression: rule.Expression, Space: rule.Space, Declared: latest.KeyExpression != "", Strategy: rule.Strategy.String(),
-		Ttl: cmp.Or(rule.TTL, definition.DefaultKeyIdle).String(),
+	out := &limpetv1.WorkflowKey{Expression: rule.Expression, Space: rule.Space, Declared: latest.KeyExpression != "", Strategy: rule.Strategy.String()}
+	if rule.TTL != 0 {
+		out.Ttl = say.Duration(rule.TTL)
 	}
+	return out
 }

@@ -5,7 +5,7 @@ import { createRequire } from 'node:module';
 import { after, before, test } from 'node:test';
 import assert from 'node:assert/strict';
 import { chromium } from 'playwright-core';
-import { durableRun, keyedRun, lostRun, oddKey, shownRun, workers } from './sample.mjs';
+import { durableRun, keyedRun, lostKey, lostRun, oddKey, shownRun, workers } from './sample.mjs';
 import { serve } from './server.mjs';
 
 const out = process.env.UI_PICTURES ?? new URL('../../.cache/ui/', import.meta.url).pathname;
@@ -165,7 +165,7 @@ test('a key with special characters stays the same from its run to its release',
   await page.getByText('Pinned for').waitFor();
   assert.equal(await page.getByRole('button', { name: 'Move…' }).count(), 0, 'a run can be moved without its key');
   await page.locator('a.key').click();
-  await page.getByText('Freed after').waitFor();
+  await page.getByText('Leaves after').waitFor();
   assert.equal(await page.locator('h1 bdi').textContent(), oddKey);
   assert.equal(await page.locator('.command code').textContent(), `limpet key get '${oddKey.replace("'", "'\\''")}'`);
   await page.getByRole('button', { name: 'Release…' }).click();
@@ -173,6 +173,29 @@ test('a key with special characters stays the same from its run to its release',
   await page.getByRole('button', { name: 'Release', exact: true }).click();
   await page.getByText('Key released.').waitFor();
   assert.deepEqual(node.calls.find((c) => c.method === 'ReleaseStickyKey').request, { name: oddKey, reason: 'too large' });
+  assert.deepEqual(faults, []);
+});
+
+test('keys without a worker are counted and can be listed', async (t) => {
+  const { page, faults } = await open(t, { path: '#/keys' });
+  await page.getByRole('link', { name: '1 key waits for a worker' }).click();
+  await page.getByText('1 key on this page').waitFor();
+  await page.getByRole('table', { name: 'Keys' }).getByText('No room for key').waitFor();
+  assert.deepEqual(faults, []);
+});
+
+test('a run with a key on a lost worker offers only the release of its key, without a free run', async (t) => {
+  const own = await serve();
+  t.after(() => own.close());
+  const { pins } = own.now.answers.ListPins({ limit: 500 });
+  own.now.answers.ListPins = () => ({ pins: pins.map((p) => ({ ...p, stickyKey: lostKey })), more: false });
+  const { page, faults } = await open(t, { url: own.url, path: '#/pins' });
+  await page.locator('.orphans').waitFor();
+  await page.screenshot({ path: `${out}/pins-keyed-1440-light.png` });
+  assert.equal(await page.locator('.orphans button').count(), 0);
+  await page.locator('.orphans a.key').first().click();
+  await page.getByRole('button', { name: 'Release…' }).click();
+  await page.locator('dialog').getByText('because its worker is lost').waitFor();
   assert.deepEqual(faults, []);
 });
 

@@ -30,6 +30,10 @@ const keys = ['chat/17', oddKey, `chat/${'x'.repeat(256)}`, ...Array.from({ leng
     idleSeconds: state === 'idle' ? n * 31 : 0, idleLimitSeconds: 1800, closingReason: n === 3 ? 'evicted' : '', freeRun: '', startedRuns: state === 'busy' ? '1' : '0', waitingRuns: state === 'busy' ? '2' : '0',
   };
 });
+keys.push({ name: 'chat/new', space: 'chat', key: 'new', state: 'unbound', worker: '', workerName: '', workerStatus: '', sinceMs: '0', startedRuns: '0', waitingRuns: '1', waitsFor: 'NO_ROOM_FOR_KEY' });
+/** A key whose worker is lost. */
+export const lostKey = Object.assign(keys[5], { workerLost: true }).name;
+workers[1].warnings = ['no workflow has keys in the space "caht", so the label "limpet.key.caht" applies only to keys from metadata; the spaces of workflows are chat'];
 for (const w of workers) {
   const own = keys.filter((k) => k.worker === w.id);
   if (own.length) w.labels.push('limpet.key.chat=max=5 idle=30m free=forget');
@@ -42,11 +46,12 @@ for (const w of workers) {
 
 function listKeys(q) {
   const matches = (k) => (!q.space || k.space === q.space) && (!q.worker || k.worker === q.worker || k.workerName === q.worker);
-  const all = keys.filter(matches);
+  const bound = keys.filter((k) => matches(k) && k.worker);
+  const all = keys.filter((k) => matches(k) && (!q.state || k.state === q.state));
   const from = Number(q.cursor ?? 0);
   const more = from + 10 < all.length;
-  const spaces = [...new Set(all.map((k) => k.space))].map((space) => ({ space, keys: String(all.filter((k) => k.space === space).length) }));
-  return { keys: all.slice(from, from + 10), more, next: more ? String(from + 10) : '', spaces: from ? [] : spaces, workers: from ? [] : workers.flatMap((w) => w.keySpaces).filter(matches), moreWorkers: false };
+  const spaces = [...new Set(bound.map((k) => k.space))].map((space) => ({ space, keys: String(bound.filter((k) => k.space === space).length) }));
+  return { keys: all.slice(from, from + 10), more, next: more ? String(from + 10) : '', spaces: from ? [] : spaces, workers: from ? [] : workers.flatMap((w) => w.keySpaces).filter(matches), moreWorkers: false, unbound: from || q.worker ? '0' : '1' };
 }
 
 const flows = [['train-model', 'HARD'], ['transcribe', 'SOFT'], ['render-scene', 'HARD'], ['nightly-report', 'NONE']];
@@ -268,7 +273,7 @@ export const answers = {
   ListStickyKeys: listKeys,
   GetStickyKey: (q) => {
     const key = keys.find((k) => k.name === q.name);
-    return { key, runs: key?.state === 'busy' ? [run(1), run(3), run(13)] : [], moreRuns: false, freeWorkflow: 'forget' };
+    return { key, runs: key?.state === 'busy' ? [run(1), run(3), run(13)] : [], moreRuns: false, freeWorkflow: 'forget', notSaved: key?.workerLost ? 'its worker is lost' : '' };
   },
   ListWaiting: (q) => ({ groups, tasks: groups.filter((g) => !q.code || g.code === q.code).flatMap((g, k) => Array.from({ length: Number(g.count) }, (_, n) => waiting(g, k * 8 + n))).slice(0, q.limit || 50), more: false }),
   ListWorkflows: (q) => ({ workflows: flows.filter(([name]) => !q?.name || name === q.name).map(([name, sticky], n) => ({ ...(q?.name ? definition : {}), id: id(300 + n), name, sticky, versions: '2', tasks: 6 - n, onLost: 'wait', workers: n === 3 ? 0 : 5, notes: n === 3 ? ['its crons start no runs until all nodes are upgraded'] : [], cancelled: 'empty' })) }),

@@ -956,8 +956,10 @@ type WorkerInfo struct {
 	Status string `protobuf:"bytes,21,opt,name=status,proto3" json:"status,omitempty"`
 	// Number of sticky keys that the worker holds.
 	Keys int64 `protobuf:"varint,22,opt,name=keys,proto3" json:"keys,omitempty"`
-	// The same by space, ordered by name. It includes empty spaces for which the worker has a label.
-	KeySpaces     []*WorkerKeySpace `protobuf:"bytes,23,rep,name=key_spaces,json=keySpaces,proto3" json:"key_spaces,omitempty"`
+	// The same for up to 100 spaces, ordered by name. It includes empty spaces for which the worker has a label.
+	KeySpaces []*WorkerKeySpace `protobuf:"bytes,23,rep,name=key_spaces,json=keySpaces,proto3" json:"key_spaces,omitempty"`
+	// Warnings about labels that are meant for the cluster, but probably have no effect.
+	Warnings      []string `protobuf:"bytes,24,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1149,6 +1151,13 @@ func (x *WorkerInfo) GetKeys() int64 {
 func (x *WorkerInfo) GetKeySpaces() []*WorkerKeySpace {
 	if x != nil {
 		return x.KeySpaces
+	}
+	return nil
+}
+
+func (x *WorkerInfo) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -1557,7 +1566,7 @@ type WorkflowInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Sticky strategy of the newest version: NONE, SOFT or HARD.
+	// Sticky strategy of new runs: NONE, SOFT or HARD. If an expression gives them a sticky key, it is the key's strategy.
 	Sticky string `protobuf:"bytes,3,opt,name=sticky,proto3" json:"sticky,omitempty"`
 	// Number of versions.
 	Versions int64 `protobuf:"varint,4,opt,name=versions,proto3" json:"versions,omitempty"`
@@ -1724,7 +1733,8 @@ type WorkflowKey struct {
 	Declared bool `protobuf:"varint,3,opt,name=declared,proto3" json:"declared,omitempty"`
 	// SOFT or HARD.
 	Strategy string `protobuf:"bytes,4,opt,name=strategy,proto3" json:"strategy,omitempty"`
-	// Time for which a worker keeps a key without unfinished runs, unless its label says otherwise. For example 15m0s.
+	// Time for which a worker keeps a key without unfinished runs, unless its label says otherwise. For example 30m
+	// or 7d. Empty if no operator has set it; the default is 15m.
 	Ttl           string `protobuf:"bytes,5,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4409,8 +4419,10 @@ type PinInfo struct {
 	Why string `protobuf:"bytes,13,opt,name=why,proto3" json:"why,omitempty"`
 	// Time until this task fails if it still waits then.
 	FailsInSeconds float64 `protobuf:"fixed64,14,opt,name=fails_in_seconds,json=failsInSeconds,proto3" json:"fails_in_seconds,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Sticky key that the run uses or frees, written like chat/17. Such a pin can't be moved or released by itself.
+	StickyKey     string `protobuf:"bytes,16,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PinInfo) Reset() {
@@ -4546,6 +4558,13 @@ func (x *PinInfo) GetFailsInSeconds() float64 {
 		return x.FailsInSeconds
 	}
 	return 0
+}
+
+func (x *PinInfo) GetStickyKey() string {
+	if x != nil {
+		return x.StickyKey
+	}
+	return ""
 }
 
 type ReleaseRunPinRequest struct {
@@ -4766,7 +4785,11 @@ type ListStickyKeysRequest struct {
 	// Maximum number of keys; 0 for 50.
 	Limit int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Value of next in an earlier response, to continue that list.
-	Cursor        string `protobuf:"bytes,4,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	Cursor string `protobuf:"bytes,4,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// Return only keys in this state: idle, busy, closing or unbound.
+	State string `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
+	// Return only keys whose name begins with this text, such as chat/1.
+	Prefix        string `protobuf:"bytes,6,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4829,22 +4852,40 @@ func (x *ListStickyKeysRequest) GetCursor() string {
 	return ""
 }
 
+func (x *ListStickyKeysRequest) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *ListStickyKeysRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
 type ListStickyKeysResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Keys, ordered by space and key.
+	// Keys, ordered by name.
 	Keys []*StickyKeyInfo `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
 	// True if there are more matching keys, or if the call has not checked all keys.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// Cursor for the next page; empty if there is none. Each call checks a limited number of keys, so a page can be short
 	// or empty although there are more.
 	Next string `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
-	// Numbers of all matching keys by space, ordered by name. Only the first page has them.
+	// Numbers of the keys that workers hold in up to 1,000 spaces, ordered by name. Only the first page has these and the
+	// following numbers. The filters state and prefix don't apply to them.
 	Spaces []*KeySpaceCount `protobuf:"bytes,4,rep,name=spaces,proto3" json:"spaces,omitempty"`
 	// The same by worker and space, ordered by the name of the worker; up to 1,000 entries. They include empty spaces for
-	// which a worker that is not lost has a label. Only the first page has them.
+	// which a worker that is not lost has a label.
 	Workers []*WorkerKeySpace `protobuf:"bytes,5,rep,name=workers,proto3" json:"workers,omitempty"`
 	// True if workers is incomplete.
-	MoreWorkers   bool `protobuf:"varint,6,opt,name=more_workers,json=moreWorkers,proto3" json:"more_workers,omitempty"`
+	MoreWorkers bool `protobuf:"varint,6,opt,name=more_workers,json=moreWorkers,proto3" json:"more_workers,omitempty"`
+	// Number of keys that workers hold, and number of other keys, whose runs wait for a worker.
+	Bound         int64 `protobuf:"varint,7,opt,name=bound,proto3" json:"bound,omitempty"`
+	Unbound       int64 `protobuf:"varint,8,opt,name=unbound,proto3" json:"unbound,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4921,6 +4962,20 @@ func (x *ListStickyKeysResponse) GetMoreWorkers() bool {
 	return false
 }
 
+func (x *ListStickyKeysResponse) GetBound() int64 {
+	if x != nil {
+		return x.Bound
+	}
+	return 0
+}
+
+func (x *ListStickyKeysResponse) GetUnbound() int64 {
+	if x != nil {
+		return x.Unbound
+	}
+	return 0
+}
+
 // StickyKeyInfo describes a sticky key. If no worker holds it, it only has its names, its state and its runs.
 type StickyKeyInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4951,8 +5006,12 @@ type StickyKeyInfo struct {
 	// ID of the unfinished run that frees the state of the key; empty if there is none.
 	FreeRun string `protobuf:"bytes,14,opt,name=free_run,json=freeRun,proto3" json:"free_run,omitempty"`
 	// Numbers of the unfinished runs of the key that have started, and that have not.
-	StartedRuns   int64 `protobuf:"varint,15,opt,name=started_runs,json=startedRuns,proto3" json:"started_runs,omitempty"`
-	WaitingRuns   int64 `protobuf:"varint,16,opt,name=waiting_runs,json=waitingRuns,proto3" json:"waiting_runs,omitempty"`
+	StartedRuns int64 `protobuf:"varint,15,opt,name=started_runs,json=startedRuns,proto3" json:"started_runs,omitempty"`
+	WaitingRuns int64 `protobuf:"varint,16,opt,name=waiting_runs,json=waitingRuns,proto3" json:"waiting_runs,omitempty"`
+	// For an unbound key: code of the reason why its oldest run waits, such as NO_ROOM_FOR_KEY. Empty if it is unknown.
+	WaitsFor string `protobuf:"bytes,17,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	// True if the worker is lost, has stopped or has drained. It gets no free runs, but may return.
+	WorkerLost    bool `protobuf:"varint,18,opt,name=worker_lost,json=workerLost,proto3" json:"worker_lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5097,6 +5156,20 @@ func (x *StickyKeyInfo) GetWaitingRuns() int64 {
 		return x.WaitingRuns
 	}
 	return 0
+}
+
+func (x *StickyKeyInfo) GetWaitsFor() string {
+	if x != nil {
+		return x.WaitsFor
+	}
+	return ""
+}
+
+func (x *StickyKeyInfo) GetWorkerLost() bool {
+	if x != nil {
+		return x.WorkerLost
+	}
+	return false
 }
 
 type KeySpaceCount struct {
@@ -5319,7 +5392,9 @@ type GetStickyKeyResponse struct {
 	// True if the key has more unfinished runs.
 	MoreRuns bool `protobuf:"varint,3,opt,name=more_runs,json=moreRuns,proto3" json:"more_runs,omitempty"`
 	// Name of the workflow with which the worker saves and frees the state of the key; empty for none.
-	FreeWorkflow  string `protobuf:"bytes,4,opt,name=free_workflow,json=freeWorkflow,proto3" json:"free_workflow,omitempty"`
+	FreeWorkflow string `protobuf:"bytes,4,opt,name=free_workflow,json=freeWorkflow,proto3" json:"free_workflow,omitempty"`
+	// Reason why no free run would save the state if the key left its worker now; empty if one would, or if it is unbound.
+	NotSaved      string `protobuf:"bytes,5,opt,name=not_saved,json=notSaved,proto3" json:"not_saved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5378,6 +5453,13 @@ func (x *GetStickyKeyResponse) GetMoreRuns() bool {
 func (x *GetStickyKeyResponse) GetFreeWorkflow() string {
 	if x != nil {
 		return x.FreeWorkflow
+	}
+	return ""
+}
+
+func (x *GetStickyKeyResponse) GetNotSaved() string {
+	if x != nil {
+		return x.NotSaved
 	}
 	return ""
 }
@@ -5441,7 +5523,9 @@ type ReleaseStickyKeyResponse struct {
 	// The key after the call. It is unbound if nothing had to end first.
 	Key *StickyKeyInfo `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// True if the key was already closing.
-	Already       bool `protobuf:"varint,2,opt,name=already,proto3" json:"already,omitempty"`
+	Already bool `protobuf:"varint,2,opt,name=already,proto3" json:"already,omitempty"`
+	// Reason why no free run saves the state of the key; empty if one does.
+	NotSaved      string `protobuf:"bytes,3,opt,name=not_saved,json=notSaved,proto3" json:"not_saved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5488,6 +5572,13 @@ func (x *ReleaseStickyKeyResponse) GetAlready() bool {
 		return x.Already
 	}
 	return false
+}
+
+func (x *ReleaseStickyKeyResponse) GetNotSaved() string {
+	if x != nil {
+		return x.NotSaved
+	}
+	return ""
 }
 
 type ListFiltersRequest struct {
@@ -9207,7 +9298,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x13ListWorkersResponse\x12/\n" +
 	"\aworkers\x18\x01 \x03(\v2\x15.limpet.v1.WorkerInfoR\aworkers\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\xf1\x04\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\x8d\x05\n" +
 	"\n" +
 	"WorkerInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -9236,7 +9327,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x06status\x18\x15 \x01(\tR\x06status\x12\x12\n" +
 	"\x04keys\x18\x16 \x01(\x03R\x04keys\x128\n" +
 	"\n" +
-	"key_spaces\x18\x17 \x03(\v2\x19.limpet.v1.WorkerKeySpaceR\tkeySpaces\"*\n" +
+	"key_spaces\x18\x17 \x03(\v2\x19.limpet.v1.WorkerKeySpaceR\tkeySpaces\x12\x1a\n" +
+	"\bwarnings\x18\x18 \x03(\tR\bwarnings\"*\n" +
 	"\x10GetWorkerRequest\x12\x16\n" +
 	"\x06worker\x18\x01 \x01(\tR\x06worker\"\xb3\x01\n" +
 	"\x11GetWorkerResponse\x12-\n" +
@@ -9510,7 +9602,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x10ListPinsResponse\x12&\n" +
 	"\x04pins\x18\x01 \x03(\v2\x12.limpet.v1.PinInfoR\x04pins\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\xb1\x03\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xd0\x03\n" +
 	"\aPinInfo\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x1a\n" +
@@ -9529,7 +9621,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\fwaiting_task\x18\v \x01(\tR\vwaitingTask\x12\x19\n" +
 	"\bwhy_code\x18\f \x01(\tR\awhyCode\x12\x10\n" +
 	"\x03why\x18\r \x01(\tR\x03why\x12(\n" +
-	"\x10fails_in_seconds\x18\x0e \x01(\x01R\x0efailsInSeconds\"E\n" +
+	"\x10fails_in_seconds\x18\x0e \x01(\x01R\x0efailsInSeconds\x12\x1d\n" +
+	"\n" +
+	"sticky_key\x18\x10 \x01(\tR\tstickyKey\"E\n" +
 	"\x14ReleaseRunPinRequest\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\".\n" +
@@ -9541,19 +9635,23 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\"H\n" +
 	"\x12MoveRunPinResponse\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1b\n" +
-	"\tworker_id\x18\x02 \x01(\tR\bworkerId\"s\n" +
+	"\tworker_id\x18\x02 \x01(\tR\bworkerId\"\xa1\x01\n" +
 	"\x15ListStickyKeysRequest\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x16\n" +
 	"\x06worker\x18\x02 \x01(\tR\x06worker\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\x05R\x05limit\x12\x16\n" +
-	"\x06cursor\x18\x04 \x01(\tR\x06cursor\"\xf8\x01\n" +
+	"\x06cursor\x18\x04 \x01(\tR\x06cursor\x12\x14\n" +
+	"\x05state\x18\x05 \x01(\tR\x05state\x12\x16\n" +
+	"\x06prefix\x18\x06 \x01(\tR\x06prefix\"\xa8\x02\n" +
 	"\x16ListStickyKeysResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StickyKeyInfoR\x04keys\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\tR\x04next\x120\n" +
 	"\x06spaces\x18\x04 \x03(\v2\x18.limpet.v1.KeySpaceCountR\x06spaces\x123\n" +
 	"\aworkers\x18\x05 \x03(\v2\x19.limpet.v1.WorkerKeySpaceR\aworkers\x12!\n" +
-	"\fmore_workers\x18\x06 \x01(\bR\vmoreWorkers\"\xdd\x03\n" +
+	"\fmore_workers\x18\x06 \x01(\bR\vmoreWorkers\x12\x14\n" +
+	"\x05bound\x18\a \x01(\x03R\x05bound\x12\x18\n" +
+	"\aunbound\x18\b \x01(\x03R\aunbound\"\x9b\x04\n" +
 	"\rStickyKeyInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
@@ -9572,7 +9670,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0eclosing_reason\x18\r \x01(\tR\rclosingReason\x12\x19\n" +
 	"\bfree_run\x18\x0e \x01(\tR\afreeRun\x12!\n" +
 	"\fstarted_runs\x18\x0f \x01(\x03R\vstartedRuns\x12!\n" +
-	"\fwaiting_runs\x18\x10 \x01(\x03R\vwaitingRuns\"9\n" +
+	"\fwaiting_runs\x18\x10 \x01(\x03R\vwaitingRuns\x12\x1b\n" +
+	"\twaits_for\x18\x11 \x01(\tR\bwaitsFor\x12\x1f\n" +
+	"\vworker_lost\x18\x12 \x01(\bR\n" +
+	"workerLost\"9\n" +
 	"\rKeySpaceCount\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x03R\x04keys\"\xfd\x01\n" +
@@ -9588,18 +9689,20 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x03max\x18\b \x01(\x03R\x03max\x12#\n" +
 	"\rfree_workflow\x18\t \x01(\tR\ffreeWorkflow\")\n" +
 	"\x13GetStickyKeyRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xac\x01\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xc9\x01\n" +
 	"\x14GetStickyKeyResponse\x12*\n" +
 	"\x03key\x18\x01 \x01(\v2\x18.limpet.v1.StickyKeyInfoR\x03key\x12&\n" +
 	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunInfoR\x04runs\x12\x1b\n" +
 	"\tmore_runs\x18\x03 \x01(\bR\bmoreRuns\x12#\n" +
-	"\rfree_workflow\x18\x04 \x01(\tR\ffreeWorkflow\"E\n" +
+	"\rfree_workflow\x18\x04 \x01(\tR\ffreeWorkflow\x12\x1b\n" +
+	"\tnot_saved\x18\x05 \x01(\tR\bnotSaved\"E\n" +
 	"\x17ReleaseStickyKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"`\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"}\n" +
 	"\x18ReleaseStickyKeyResponse\x12*\n" +
 	"\x03key\x18\x01 \x01(\v2\x18.limpet.v1.StickyKeyInfoR\x03key\x12\x18\n" +
-	"\aalready\x18\x02 \x01(\bR\aalready\"\\\n" +
+	"\aalready\x18\x02 \x01(\bR\aalready\x12\x1b\n" +
+	"\tnot_saved\x18\x03 \x01(\tR\bnotSaved\"\\\n" +
 	"\x12ListFiltersRequest\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x14\n" +
 	"\x05scope\x18\x02 \x01(\tR\x05scope\x12\x14\n" +

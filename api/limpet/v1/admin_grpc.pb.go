@@ -138,13 +138,13 @@ type AdminClient interface {
 	ListPins(ctx context.Context, in *ListPinsRequest, opts ...grpc.CallOption) (*ListPinsResponse, error)
 	ReleaseRunPin(ctx context.Context, in *ReleaseRunPinRequest, opts ...grpc.CallOption) (*ReleaseRunPinResponse, error)
 	MoveRunPin(ctx context.Context, in *MoveRunPinRequest, opts ...grpc.CallOption) (*MoveRunPinResponse, error)
-	// Returns the sticky keys that workers hold, and their numbers by space and by worker.
+	// Returns the sticky keys that workers hold or that have unfinished runs, and their numbers.
 	ListStickyKeys(ctx context.Context, in *ListStickyKeysRequest, opts ...grpc.CallOption) (*ListStickyKeysResponse, error)
 	// Returns a sticky key that a worker holds or that has unfinished runs, and these runs.
 	GetStickyKey(ctx context.Context, in *GetStickyKeyRequest, opts ...grpc.CallOption) (*GetStickyKeyResponse, error)
 	// Frees a sticky key after its started runs. Its next run can start on any worker.
 	ReleaseStickyKey(ctx context.Context, in *ReleaseStickyKeyRequest, opts ...grpc.CallOption) (*ReleaseStickyKeyResponse, error)
-	// Explains the state of a task run, run, pin, worker or node, and suggests what to do about it.
+	// Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it.
 	Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*Explanation, error)
 	// Returns the waiting task runs, grouped by the reason why they wait.
 	ListWaiting(ctx context.Context, in *ListWaitingRequest, opts ...grpc.CallOption) (*ListWaitingResponse, error)
@@ -888,13 +888,13 @@ type AdminServer interface {
 	ListPins(context.Context, *ListPinsRequest) (*ListPinsResponse, error)
 	ReleaseRunPin(context.Context, *ReleaseRunPinRequest) (*ReleaseRunPinResponse, error)
 	MoveRunPin(context.Context, *MoveRunPinRequest) (*MoveRunPinResponse, error)
-	// Returns the sticky keys that workers hold, and their numbers by space and by worker.
+	// Returns the sticky keys that workers hold or that have unfinished runs, and their numbers.
 	ListStickyKeys(context.Context, *ListStickyKeysRequest) (*ListStickyKeysResponse, error)
 	// Returns a sticky key that a worker holds or that has unfinished runs, and these runs.
 	GetStickyKey(context.Context, *GetStickyKeyRequest) (*GetStickyKeyResponse, error)
 	// Frees a sticky key after its started runs. Its next run can start on any worker.
 	ReleaseStickyKey(context.Context, *ReleaseStickyKeyRequest) (*ReleaseStickyKeyResponse, error)
-	// Explains the state of a task run, run, pin, worker or node, and suggests what to do about it.
+	// Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it.
 	Explain(context.Context, *ExplainRequest) (*Explanation, error)
 	// Returns the waiting task runs, grouped by the reason why they wait.
 	ListWaiting(context.Context, *ListWaitingRequest) (*ListWaitingResponse, error)

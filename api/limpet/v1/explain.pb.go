@@ -27,9 +27,9 @@ const (
 type ExplainRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID of a run, task run or worker, or a unique prefix of it. For workers and nodes it can also be the name, and for
-	// task runs the run and the name of the task, as in 7c1e/step2.
+	// task runs the run and the name of the task, as in 7c1e/step2. A sticky key is written like chat/17.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// task, run, pin, worker or node; empty for any object with this ID or name. A pin has the ID of its run.
+	// task, run, pin, worker, node or key; empty for any object with this ID or name. A pin has the ID of its run.
 	Kind          string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -79,21 +79,21 @@ func (x *ExplainRequest) GetKind() string {
 	return ""
 }
 
-// Explanation explains the state of a task run, run, pin, worker or node. Fields that don't apply to this kind are
-// empty.
+// Explanation explains the state of a task run, run, pin, worker, node or sticky key. Fields that don't apply to this
+// kind are empty.
 type Explanation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// task, run, pin, worker or node.
+	// task, run, pin, worker, node or key.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Id   string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// Name of the task, worker or node. For runs and pins, name of the workflow.
+	// Name of the task, worker, node or key. For runs and pins, name of the workflow.
 	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	// State of the object: for task runs and runs the status, such as QUEUED; for workers the lease, and the mode if it
-	// isn't active; for nodes the role, such as leader; for pins the strategy.
+	// isn't active; for nodes the role, such as leader; for pins the strategy; for keys idle, busy, closing or unbound.
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	// Time since the state last changed; negative if unknown.
 	StateSeconds float64 `protobuf:"fixed64,5,opt,name=state_seconds,json=stateSeconds,proto3" json:"state_seconds,omitempty"`
-	// ID of the run; only for task runs, runs and pins.
+	// ID of the run; only for task runs, runs and pins. For keys, the waiting run to which the reasons apply.
 	RunId    string `protobuf:"bytes,6,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
 	Workflow string `protobuf:"bytes,7,opt,name=workflow,proto3" json:"workflow,omitempty"`
 	// Code of the reason that must be resolved first; empty if the object doesn't wait. For runs, the reason of the first
@@ -128,6 +128,8 @@ type Explanation struct {
 	RestartReason string `protobuf:"bytes,21,opt,name=restart_reason,json=restartReason,proto3" json:"restart_reason,omitempty"`
 	// For task runs, runs and pins: the sticky key of the run, written like chat/17; empty if it has none.
 	StickyKey string `protobuf:"bytes,22,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	// For workers and keys: further facts, such as the sticky keys that a drain waits for.
+	Facts []*ExplainedFact `protobuf:"bytes,23,rep,name=facts,proto3" json:"facts,omitempty"`
 	// Node that answered, number of commands that it has applied to its state, and whether this included all commands
 	// that were committed at the time of the call. If not, the reasons explain why.
 	Node          string `protobuf:"bytes,30,opt,name=node,proto3" json:"node,omitempty"`
@@ -321,6 +323,13 @@ func (x *Explanation) GetStickyKey() string {
 	return ""
 }
 
+func (x *Explanation) GetFacts() []*ExplainedFact {
+	if x != nil {
+		return x.Facts
+	}
+	return nil
+}
+
 func (x *Explanation) GetNode() string {
 	if x != nil {
 		return x.Node
@@ -340,6 +349,59 @@ func (x *Explanation) GetCurrent() bool {
 		return x.Current
 	}
 	return false
+}
+
+type ExplainedFact struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Topic of the fact, such as "keys" or "warning". Several facts can have the same topic.
+	Topic         string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Text          string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExplainedFact) Reset() {
+	*x = ExplainedFact{}
+	mi := &file_limpet_v1_explain_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExplainedFact) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExplainedFact) ProtoMessage() {}
+
+func (x *ExplainedFact) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_explain_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExplainedFact.ProtoReflect.Descriptor instead.
+func (*ExplainedFact) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ExplainedFact) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *ExplainedFact) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
 }
 
 type ExplainedReason struct {
@@ -366,7 +428,7 @@ type ExplainedReason struct {
 
 func (x *ExplainedReason) Reset() {
 	*x = ExplainedReason{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[2]
+	mi := &file_limpet_v1_explain_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -378,7 +440,7 @@ func (x *ExplainedReason) String() string {
 func (*ExplainedReason) ProtoMessage() {}
 
 func (x *ExplainedReason) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[2]
+	mi := &file_limpet_v1_explain_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -391,7 +453,7 @@ func (x *ExplainedReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainedReason.ProtoReflect.Descriptor instead.
 func (*ExplainedReason) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{2}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ExplainedReason) GetCode() string {
@@ -467,7 +529,7 @@ type EventListener struct {
 
 func (x *EventListener) Reset() {
 	*x = EventListener{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[3]
+	mi := &file_limpet_v1_explain_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -479,7 +541,7 @@ func (x *EventListener) String() string {
 func (*EventListener) ProtoMessage() {}
 
 func (x *EventListener) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[3]
+	mi := &file_limpet_v1_explain_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -492,7 +554,7 @@ func (x *EventListener) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventListener.ProtoReflect.Descriptor instead.
 func (*EventListener) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{3}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *EventListener) GetRunId() string {
@@ -539,7 +601,7 @@ type EventListeners struct {
 
 func (x *EventListeners) Reset() {
 	*x = EventListeners{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[4]
+	mi := &file_limpet_v1_explain_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -551,7 +613,7 @@ func (x *EventListeners) String() string {
 func (*EventListeners) ProtoMessage() {}
 
 func (x *EventListeners) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[4]
+	mi := &file_limpet_v1_explain_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -564,7 +626,7 @@ func (x *EventListeners) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventListeners.ProtoReflect.Descriptor instead.
 func (*EventListeners) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{4}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *EventListeners) GetTasks() []*EventListener {
@@ -589,7 +651,7 @@ type WaitDeadline struct {
 
 func (x *WaitDeadline) Reset() {
 	*x = WaitDeadline{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[5]
+	mi := &file_limpet_v1_explain_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -601,7 +663,7 @@ func (x *WaitDeadline) String() string {
 func (*WaitDeadline) ProtoMessage() {}
 
 func (x *WaitDeadline) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[5]
+	mi := &file_limpet_v1_explain_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -614,7 +676,7 @@ func (x *WaitDeadline) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitDeadline.ProtoReflect.Descriptor instead.
 func (*WaitDeadline) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{5}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *WaitDeadline) GetKind() string {
@@ -656,7 +718,7 @@ type WorkerVerdict struct {
 
 func (x *WorkerVerdict) Reset() {
 	*x = WorkerVerdict{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[6]
+	mi := &file_limpet_v1_explain_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +730,7 @@ func (x *WorkerVerdict) String() string {
 func (*WorkerVerdict) ProtoMessage() {}
 
 func (x *WorkerVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[6]
+	mi := &file_limpet_v1_explain_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +743,7 @@ func (x *WorkerVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerVerdict.ProtoReflect.Descriptor instead.
 func (*WorkerVerdict) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{6}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *WorkerVerdict) GetId() string {
@@ -737,7 +799,7 @@ type Objection struct {
 
 func (x *Objection) Reset() {
 	*x = Objection{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[7]
+	mi := &file_limpet_v1_explain_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -749,7 +811,7 @@ func (x *Objection) String() string {
 func (*Objection) ProtoMessage() {}
 
 func (x *Objection) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[7]
+	mi := &file_limpet_v1_explain_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -762,7 +824,7 @@ func (x *Objection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Objection.ProtoReflect.Descriptor instead.
 func (*Objection) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{7}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Objection) GetCode() string {
@@ -790,7 +852,7 @@ type VerdictCount struct {
 
 func (x *VerdictCount) Reset() {
 	*x = VerdictCount{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[8]
+	mi := &file_limpet_v1_explain_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -802,7 +864,7 @@ func (x *VerdictCount) String() string {
 func (*VerdictCount) ProtoMessage() {}
 
 func (x *VerdictCount) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[8]
+	mi := &file_limpet_v1_explain_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -815,7 +877,7 @@ func (x *VerdictCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerdictCount.ProtoReflect.Descriptor instead.
 func (*VerdictCount) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VerdictCount) GetCode() string {
@@ -849,7 +911,7 @@ type QueuePlace struct {
 
 func (x *QueuePlace) Reset() {
 	*x = QueuePlace{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[9]
+	mi := &file_limpet_v1_explain_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -861,7 +923,7 @@ func (x *QueuePlace) String() string {
 func (*QueuePlace) ProtoMessage() {}
 
 func (x *QueuePlace) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[9]
+	mi := &file_limpet_v1_explain_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -874,7 +936,7 @@ func (x *QueuePlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueuePlace.ProtoReflect.Descriptor instead.
 func (*QueuePlace) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *QueuePlace) GetPosition() int64 {
@@ -925,7 +987,7 @@ type ReasonSpan struct {
 
 func (x *ReasonSpan) Reset() {
 	*x = ReasonSpan{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[10]
+	mi := &file_limpet_v1_explain_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +999,7 @@ func (x *ReasonSpan) String() string {
 func (*ReasonSpan) ProtoMessage() {}
 
 func (x *ReasonSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[10]
+	mi := &file_limpet_v1_explain_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1012,7 @@ func (x *ReasonSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReasonSpan.ProtoReflect.Descriptor instead.
 func (*ReasonSpan) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReasonSpan) GetCode() string {
@@ -1003,7 +1065,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[11]
+	mi := &file_limpet_v1_explain_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1015,7 +1077,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[11]
+	mi := &file_limpet_v1_explain_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1028,7 +1090,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Placement) GetWorker() string {
@@ -1108,7 +1170,7 @@ type PinOrigin struct {
 
 func (x *PinOrigin) Reset() {
 	*x = PinOrigin{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[12]
+	mi := &file_limpet_v1_explain_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1120,7 +1182,7 @@ func (x *PinOrigin) String() string {
 func (*PinOrigin) ProtoMessage() {}
 
 func (x *PinOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[12]
+	mi := &file_limpet_v1_explain_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1133,7 +1195,7 @@ func (x *PinOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinOrigin.ProtoReflect.Descriptor instead.
 func (*PinOrigin) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PinOrigin) GetStrategy() string {
@@ -1204,7 +1266,7 @@ type ListWaitingRequest struct {
 
 func (x *ListWaitingRequest) Reset() {
 	*x = ListWaitingRequest{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[13]
+	mi := &file_limpet_v1_explain_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1278,7 @@ func (x *ListWaitingRequest) String() string {
 func (*ListWaitingRequest) ProtoMessage() {}
 
 func (x *ListWaitingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[13]
+	mi := &file_limpet_v1_explain_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1291,7 @@ func (x *ListWaitingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWaitingRequest.ProtoReflect.Descriptor instead.
 func (*ListWaitingRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListWaitingRequest) GetCode() string {
@@ -1260,7 +1322,7 @@ type ListWaitingResponse struct {
 
 func (x *ListWaitingResponse) Reset() {
 	*x = ListWaitingResponse{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[14]
+	mi := &file_limpet_v1_explain_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1334,7 @@ func (x *ListWaitingResponse) String() string {
 func (*ListWaitingResponse) ProtoMessage() {}
 
 func (x *ListWaitingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[14]
+	mi := &file_limpet_v1_explain_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1347,7 @@ func (x *ListWaitingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWaitingResponse.ProtoReflect.Descriptor instead.
 func (*ListWaitingResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListWaitingResponse) GetGroups() []*WaitingGroup {
@@ -1328,7 +1390,7 @@ type WaitingGroup struct {
 
 func (x *WaitingGroup) Reset() {
 	*x = WaitingGroup{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[15]
+	mi := &file_limpet_v1_explain_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1340,7 +1402,7 @@ func (x *WaitingGroup) String() string {
 func (*WaitingGroup) ProtoMessage() {}
 
 func (x *WaitingGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[15]
+	mi := &file_limpet_v1_explain_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1353,7 +1415,7 @@ func (x *WaitingGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingGroup.ProtoReflect.Descriptor instead.
 func (*WaitingGroup) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WaitingGroup) GetCode() string {
@@ -1416,7 +1478,7 @@ type WaitingTask struct {
 
 func (x *WaitingTask) Reset() {
 	*x = WaitingTask{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[16]
+	mi := &file_limpet_v1_explain_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1428,7 +1490,7 @@ func (x *WaitingTask) String() string {
 func (*WaitingTask) ProtoMessage() {}
 
 func (x *WaitingTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[16]
+	mi := &file_limpet_v1_explain_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1441,7 +1503,7 @@ func (x *WaitingTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingTask.ProtoReflect.Descriptor instead.
 func (*WaitingTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WaitingTask) GetTaskRunId() string {
@@ -1510,14 +1572,18 @@ func (x *WaitingTask) GetFailsInSeconds() float64 {
 type PlanDrainRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID, unique prefix of an ID, or name.
-	Worker        string `protobuf:"bytes,1,opt,name=worker,proto3" json:"worker,omitempty"`
+	Worker string `protobuf:"bytes,1,opt,name=worker,proto3" json:"worker,omitempty"`
+	// True if the worker would serve its sticky keys until they are idle.
+	KeepKeysUntilIdle bool `protobuf:"varint,2,opt,name=keep_keys_until_idle,json=keepKeysUntilIdle,proto3" json:"keep_keys_until_idle,omitempty"`
+	// Time after which the drain would end in any case, in milliseconds; 0 for no deadline.
+	DeadlineMs    int64 `protobuf:"varint,3,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlanDrainRequest) Reset() {
 	*x = PlanDrainRequest{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[17]
+	mi := &file_limpet_v1_explain_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1529,7 +1595,7 @@ func (x *PlanDrainRequest) String() string {
 func (*PlanDrainRequest) ProtoMessage() {}
 
 func (x *PlanDrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[17]
+	mi := &file_limpet_v1_explain_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1542,7 +1608,7 @@ func (x *PlanDrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanDrainRequest.ProtoReflect.Descriptor instead.
 func (*PlanDrainRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PlanDrainRequest) GetWorker() string {
@@ -1550,6 +1616,20 @@ func (x *PlanDrainRequest) GetWorker() string {
 		return x.Worker
 	}
 	return ""
+}
+
+func (x *PlanDrainRequest) GetKeepKeysUntilIdle() bool {
+	if x != nil {
+		return x.KeepKeysUntilIdle
+	}
+	return false
+}
+
+func (x *PlanDrainRequest) GetDeadlineMs() int64 {
+	if x != nil {
+		return x.DeadlineMs
+	}
+	return 0
 }
 
 type PlanDrainResponse struct {
@@ -1563,14 +1643,16 @@ type PlanDrainResponse struct {
 	// Tasks that no other live and active worker can execute.
 	OnlyHere []*OnlyHere `protobuf:"bytes,5,rep,name=only_here,json=onlyHere,proto3" json:"only_here,omitempty"`
 	// Sticky keys that the drain would take from the worker, by space.
-	Keys          []*PlannedKeys `protobuf:"bytes,6,rep,name=keys,proto3" json:"keys,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Keys []*PlannedKeys `protobuf:"bytes,6,rep,name=keys,proto3" json:"keys,omitempty"`
+	// True if the worker would serve these keys until they are idle, because of the request or of an earlier drain.
+	KeepsKeysUntilIdle bool `protobuf:"varint,7,opt,name=keeps_keys_until_idle,json=keepsKeysUntilIdle,proto3" json:"keeps_keys_until_idle,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *PlanDrainResponse) Reset() {
 	*x = PlanDrainResponse{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[18]
+	mi := &file_limpet_v1_explain_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1582,7 +1664,7 @@ func (x *PlanDrainResponse) String() string {
 func (*PlanDrainResponse) ProtoMessage() {}
 
 func (x *PlanDrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[18]
+	mi := &file_limpet_v1_explain_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1595,7 +1677,7 @@ func (x *PlanDrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanDrainResponse.ProtoReflect.Descriptor instead.
 func (*PlanDrainResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PlanDrainResponse) GetWorkerId() string {
@@ -1640,6 +1722,13 @@ func (x *PlanDrainResponse) GetKeys() []*PlannedKeys {
 	return nil
 }
 
+func (x *PlanDrainResponse) GetKeepsKeysUntilIdle() bool {
+	if x != nil {
+		return x.KeepsKeysUntilIdle
+	}
+	return false
+}
+
 // PlannedKeys describes what a drain would do with the sticky keys of one space.
 type PlannedKeys struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1654,14 +1743,19 @@ type PlannedKeys struct {
 	// Name of the workflow of these free runs, from the worker's label; empty for none.
 	FreeWorkflow string `protobuf:"bytes,6,opt,name=free_workflow,json=freeWorkflow,proto3" json:"free_workflow,omitempty"`
 	// Explanation of saved.
-	Why           string `protobuf:"bytes,7,opt,name=why,proto3" json:"why,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Why string `protobuf:"bytes,7,opt,name=why,proto3" json:"why,omitempty"`
+	// For a drain that serves the keys until they are idle: the time without runs after which a key leaves. If it differs
+	// between the listed keys, this is the longest time. Otherwise 0.
+	IdleLimitSeconds float64 `protobuf:"fixed64,8,opt,name=idle_limit_seconds,json=idleLimitSeconds,proto3" json:"idle_limit_seconds,omitempty"`
+	// True if the deadline would come before the end of this time, so that keys in use leave without a free run.
+	DeadlineComesFirst bool `protobuf:"varint,9,opt,name=deadline_comes_first,json=deadlineComesFirst,proto3" json:"deadline_comes_first,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *PlannedKeys) Reset() {
 	*x = PlannedKeys{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[19]
+	mi := &file_limpet_v1_explain_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1673,7 +1767,7 @@ func (x *PlannedKeys) String() string {
 func (*PlannedKeys) ProtoMessage() {}
 
 func (x *PlannedKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[19]
+	mi := &file_limpet_v1_explain_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1686,7 +1780,7 @@ func (x *PlannedKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedKeys.ProtoReflect.Descriptor instead.
 func (*PlannedKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlannedKeys) GetSpace() string {
@@ -1738,6 +1832,20 @@ func (x *PlannedKeys) GetWhy() string {
 	return ""
 }
 
+func (x *PlannedKeys) GetIdleLimitSeconds() float64 {
+	if x != nil {
+		return x.IdleLimitSeconds
+	}
+	return 0
+}
+
+func (x *PlannedKeys) GetDeadlineComesFirst() bool {
+	if x != nil {
+		return x.DeadlineComesFirst
+	}
+	return false
+}
+
 type PlannedRun struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	RunId    string                 `protobuf:"bytes,1,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
@@ -1759,7 +1867,7 @@ type PlannedRun struct {
 
 func (x *PlannedRun) Reset() {
 	*x = PlannedRun{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[20]
+	mi := &file_limpet_v1_explain_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1771,7 +1879,7 @@ func (x *PlannedRun) String() string {
 func (*PlannedRun) ProtoMessage() {}
 
 func (x *PlannedRun) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[20]
+	mi := &file_limpet_v1_explain_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1784,7 +1892,7 @@ func (x *PlannedRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedRun.ProtoReflect.Descriptor instead.
 func (*PlannedRun) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlannedRun) GetRunId() string {
@@ -1854,7 +1962,7 @@ type OnlyHere struct {
 
 func (x *OnlyHere) Reset() {
 	*x = OnlyHere{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[21]
+	mi := &file_limpet_v1_explain_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1866,7 +1974,7 @@ func (x *OnlyHere) String() string {
 func (*OnlyHere) ProtoMessage() {}
 
 func (x *OnlyHere) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[21]
+	mi := &file_limpet_v1_explain_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1879,7 +1987,7 @@ func (x *OnlyHere) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnlyHere.ProtoReflect.Descriptor instead.
 func (*OnlyHere) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *OnlyHere) GetWorkflow() string {
@@ -1918,7 +2026,7 @@ type PlanRunRequest struct {
 
 func (x *PlanRunRequest) Reset() {
 	*x = PlanRunRequest{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[22]
+	mi := &file_limpet_v1_explain_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1930,7 +2038,7 @@ func (x *PlanRunRequest) String() string {
 func (*PlanRunRequest) ProtoMessage() {}
 
 func (x *PlanRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[22]
+	mi := &file_limpet_v1_explain_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1943,7 +2051,7 @@ func (x *PlanRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRunRequest.ProtoReflect.Descriptor instead.
 func (*PlanRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PlanRunRequest) GetWorkflow() string {
@@ -1995,7 +2103,7 @@ type PlanRunResponse struct {
 
 func (x *PlanRunResponse) Reset() {
 	*x = PlanRunResponse{}
-	mi := &file_limpet_v1_explain_proto_msgTypes[23]
+	mi := &file_limpet_v1_explain_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2007,7 +2115,7 @@ func (x *PlanRunResponse) String() string {
 func (*PlanRunResponse) ProtoMessage() {}
 
 func (x *PlanRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_explain_proto_msgTypes[23]
+	mi := &file_limpet_v1_explain_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2020,7 +2128,7 @@ func (x *PlanRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRunResponse.ProtoReflect.Descriptor instead.
 func (*PlanRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{23}
+	return file_limpet_v1_explain_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PlanRunResponse) GetWorkflow() string {
@@ -2058,7 +2166,7 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\x17limpet/v1/explain.proto\x12\tlimpet.v1\"4\n" +
 	"\x0eExplainRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xf2\x06\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xa2\a\n" +
 	"\vExplanation\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x12\n" +
@@ -2084,10 +2192,14 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\brestarts\x18\x14 \x01(\x05R\brestarts\x12%\n" +
 	"\x0erestart_reason\x18\x15 \x01(\tR\rrestartReason\x12\x1d\n" +
 	"\n" +
-	"sticky_key\x18\x16 \x01(\tR\tstickyKey\x12\x12\n" +
+	"sticky_key\x18\x16 \x01(\tR\tstickyKey\x12.\n" +
+	"\x05facts\x18\x17 \x03(\v2\x18.limpet.v1.ExplainedFactR\x05facts\x12\x12\n" +
 	"\x04node\x18\x1e \x01(\tR\x04node\x12\x10\n" +
 	"\x03seq\x18\x1f \x01(\x04R\x03seq\x12\x18\n" +
-	"\acurrent\x18  \x01(\bR\acurrent\"\xe9\x01\n" +
+	"\acurrent\x18  \x01(\bR\acurrent\"9\n" +
+	"\rExplainedFact\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\xe9\x01\n" +
 	"\x0fExplainedReason\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x14\n" +
 	"\x05class\x18\x02 \x01(\tR\x05class\x12\x18\n" +
@@ -2185,9 +2297,12 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\x06detail\x18\x06 \x01(\tR\x06detail\x12\x10\n" +
 	"\x03why\x18\a \x01(\tR\x03why\x12\x19\n" +
 	"\bwaits_ms\x18\b \x01(\x03R\awaitsMs\x12(\n" +
-	"\x10fails_in_seconds\x18\t \x01(\x01R\x0efailsInSeconds\"*\n" +
+	"\x10fails_in_seconds\x18\t \x01(\x01R\x0efailsInSeconds\"|\n" +
 	"\x10PlanDrainRequest\x12\x16\n" +
-	"\x06worker\x18\x01 \x01(\tR\x06worker\"\x8f\x02\n" +
+	"\x06worker\x18\x01 \x01(\tR\x06worker\x12/\n" +
+	"\x14keep_keys_until_idle\x18\x02 \x01(\bR\x11keepKeysUntilIdle\x12\x1f\n" +
+	"\vdeadline_ms\x18\x03 \x01(\x03R\n" +
+	"deadlineMs\"\xc2\x02\n" +
 	"\x11PlanDrainResponse\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1f\n" +
 	"\vworker_name\x18\x02 \x01(\tR\n" +
@@ -2195,7 +2310,8 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\x04runs\x18\x03 \x03(\v2\x15.limpet.v1.PlannedRunR\x04runs\x123\n" +
 	"\boutcomes\x18\x04 \x03(\v2\x17.limpet.v1.VerdictCountR\boutcomes\x120\n" +
 	"\tonly_here\x18\x05 \x03(\v2\x13.limpet.v1.OnlyHereR\bonlyHere\x12*\n" +
-	"\x04keys\x18\x06 \x03(\v2\x16.limpet.v1.PlannedKeysR\x04keys\"\xae\x01\n" +
+	"\x04keys\x18\x06 \x03(\v2\x16.limpet.v1.PlannedKeysR\x04keys\x121\n" +
+	"\x15keeps_keys_until_idle\x18\a \x01(\bR\x12keepsKeysUntilIdle\"\x8e\x02\n" +
 	"\vPlannedKeys\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x12\n" +
@@ -2203,7 +2319,9 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\x04keys\x18\x04 \x03(\tR\x04keys\x12\x14\n" +
 	"\x05saved\x18\x05 \x01(\bR\x05saved\x12#\n" +
 	"\rfree_workflow\x18\x06 \x01(\tR\ffreeWorkflow\x12\x10\n" +
-	"\x03why\x18\a \x01(\tR\x03why\"\xe7\x01\n" +
+	"\x03why\x18\a \x01(\tR\x03why\x12,\n" +
+	"\x12idle_limit_seconds\x18\b \x01(\x01R\x10idleLimitSeconds\x120\n" +
+	"\x14deadline_comes_first\x18\t \x01(\bR\x12deadlineComesFirst\"\xe7\x01\n" +
 	"\n" +
 	"PlannedRun\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
@@ -2242,58 +2360,60 @@ func file_limpet_v1_explain_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_explain_proto_rawDescData
 }
 
-var file_limpet_v1_explain_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_limpet_v1_explain_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_limpet_v1_explain_proto_goTypes = []any{
 	(*ExplainRequest)(nil),      // 0: limpet.v1.ExplainRequest
 	(*Explanation)(nil),         // 1: limpet.v1.Explanation
-	(*ExplainedReason)(nil),     // 2: limpet.v1.ExplainedReason
-	(*EventListener)(nil),       // 3: limpet.v1.EventListener
-	(*EventListeners)(nil),      // 4: limpet.v1.EventListeners
-	(*WaitDeadline)(nil),        // 5: limpet.v1.WaitDeadline
-	(*WorkerVerdict)(nil),       // 6: limpet.v1.WorkerVerdict
-	(*Objection)(nil),           // 7: limpet.v1.Objection
-	(*VerdictCount)(nil),        // 8: limpet.v1.VerdictCount
-	(*QueuePlace)(nil),          // 9: limpet.v1.QueuePlace
-	(*ReasonSpan)(nil),          // 10: limpet.v1.ReasonSpan
-	(*Placement)(nil),           // 11: limpet.v1.Placement
-	(*PinOrigin)(nil),           // 12: limpet.v1.PinOrigin
-	(*ListWaitingRequest)(nil),  // 13: limpet.v1.ListWaitingRequest
-	(*ListWaitingResponse)(nil), // 14: limpet.v1.ListWaitingResponse
-	(*WaitingGroup)(nil),        // 15: limpet.v1.WaitingGroup
-	(*WaitingTask)(nil),         // 16: limpet.v1.WaitingTask
-	(*PlanDrainRequest)(nil),    // 17: limpet.v1.PlanDrainRequest
-	(*PlanDrainResponse)(nil),   // 18: limpet.v1.PlanDrainResponse
-	(*PlannedKeys)(nil),         // 19: limpet.v1.PlannedKeys
-	(*PlannedRun)(nil),          // 20: limpet.v1.PlannedRun
-	(*OnlyHere)(nil),            // 21: limpet.v1.OnlyHere
-	(*PlanRunRequest)(nil),      // 22: limpet.v1.PlanRunRequest
-	(*PlanRunResponse)(nil),     // 23: limpet.v1.PlanRunResponse
+	(*ExplainedFact)(nil),       // 2: limpet.v1.ExplainedFact
+	(*ExplainedReason)(nil),     // 3: limpet.v1.ExplainedReason
+	(*EventListener)(nil),       // 4: limpet.v1.EventListener
+	(*EventListeners)(nil),      // 5: limpet.v1.EventListeners
+	(*WaitDeadline)(nil),        // 6: limpet.v1.WaitDeadline
+	(*WorkerVerdict)(nil),       // 7: limpet.v1.WorkerVerdict
+	(*Objection)(nil),           // 8: limpet.v1.Objection
+	(*VerdictCount)(nil),        // 9: limpet.v1.VerdictCount
+	(*QueuePlace)(nil),          // 10: limpet.v1.QueuePlace
+	(*ReasonSpan)(nil),          // 11: limpet.v1.ReasonSpan
+	(*Placement)(nil),           // 12: limpet.v1.Placement
+	(*PinOrigin)(nil),           // 13: limpet.v1.PinOrigin
+	(*ListWaitingRequest)(nil),  // 14: limpet.v1.ListWaitingRequest
+	(*ListWaitingResponse)(nil), // 15: limpet.v1.ListWaitingResponse
+	(*WaitingGroup)(nil),        // 16: limpet.v1.WaitingGroup
+	(*WaitingTask)(nil),         // 17: limpet.v1.WaitingTask
+	(*PlanDrainRequest)(nil),    // 18: limpet.v1.PlanDrainRequest
+	(*PlanDrainResponse)(nil),   // 19: limpet.v1.PlanDrainResponse
+	(*PlannedKeys)(nil),         // 20: limpet.v1.PlannedKeys
+	(*PlannedRun)(nil),          // 21: limpet.v1.PlannedRun
+	(*OnlyHere)(nil),            // 22: limpet.v1.OnlyHere
+	(*PlanRunRequest)(nil),      // 23: limpet.v1.PlanRunRequest
+	(*PlanRunResponse)(nil),     // 24: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_explain_proto_depIdxs = []int32{
-	2,  // 0: limpet.v1.Explanation.reasons:type_name -> limpet.v1.ExplainedReason
-	5,  // 1: limpet.v1.Explanation.deadline:type_name -> limpet.v1.WaitDeadline
-	6,  // 2: limpet.v1.Explanation.workers:type_name -> limpet.v1.WorkerVerdict
-	8,  // 3: limpet.v1.Explanation.more_workers:type_name -> limpet.v1.VerdictCount
-	9,  // 4: limpet.v1.Explanation.queue:type_name -> limpet.v1.QueuePlace
-	10, // 5: limpet.v1.Explanation.history:type_name -> limpet.v1.ReasonSpan
-	11, // 6: limpet.v1.Explanation.placement:type_name -> limpet.v1.Placement
+	3,  // 0: limpet.v1.Explanation.reasons:type_name -> limpet.v1.ExplainedReason
+	6,  // 1: limpet.v1.Explanation.deadline:type_name -> limpet.v1.WaitDeadline
+	7,  // 2: limpet.v1.Explanation.workers:type_name -> limpet.v1.WorkerVerdict
+	9,  // 3: limpet.v1.Explanation.more_workers:type_name -> limpet.v1.VerdictCount
+	10, // 4: limpet.v1.Explanation.queue:type_name -> limpet.v1.QueuePlace
+	11, // 5: limpet.v1.Explanation.history:type_name -> limpet.v1.ReasonSpan
+	12, // 6: limpet.v1.Explanation.placement:type_name -> limpet.v1.Placement
 	1,  // 7: limpet.v1.Explanation.tasks:type_name -> limpet.v1.Explanation
-	15, // 8: limpet.v1.Explanation.waiting:type_name -> limpet.v1.WaitingGroup
-	3,  // 9: limpet.v1.EventListeners.tasks:type_name -> limpet.v1.EventListener
-	7,  // 10: limpet.v1.WorkerVerdict.reasons:type_name -> limpet.v1.Objection
-	12, // 11: limpet.v1.Placement.pin:type_name -> limpet.v1.PinOrigin
-	15, // 12: limpet.v1.ListWaitingResponse.groups:type_name -> limpet.v1.WaitingGroup
-	16, // 13: limpet.v1.ListWaitingResponse.tasks:type_name -> limpet.v1.WaitingTask
-	20, // 14: limpet.v1.PlanDrainResponse.runs:type_name -> limpet.v1.PlannedRun
-	8,  // 15: limpet.v1.PlanDrainResponse.outcomes:type_name -> limpet.v1.VerdictCount
-	21, // 16: limpet.v1.PlanDrainResponse.only_here:type_name -> limpet.v1.OnlyHere
-	19, // 17: limpet.v1.PlanDrainResponse.keys:type_name -> limpet.v1.PlannedKeys
-	1,  // 18: limpet.v1.PlanRunResponse.tasks:type_name -> limpet.v1.Explanation
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	16, // 8: limpet.v1.Explanation.waiting:type_name -> limpet.v1.WaitingGroup
+	2,  // 9: limpet.v1.Explanation.facts:type_name -> limpet.v1.ExplainedFact
+	4,  // 10: limpet.v1.EventListeners.tasks:type_name -> limpet.v1.EventListener
+	8,  // 11: limpet.v1.WorkerVerdict.reasons:type_name -> limpet.v1.Objection
+	13, // 12: limpet.v1.Placement.pin:type_name -> limpet.v1.PinOrigin
+	16, // 13: limpet.v1.ListWaitingResponse.groups:type_name -> limpet.v1.WaitingGroup
+	17, // 14: limpet.v1.ListWaitingResponse.tasks:type_name -> limpet.v1.WaitingTask
+	21, // 15: limpet.v1.PlanDrainResponse.runs:type_name -> limpet.v1.PlannedRun
+	9,  // 16: limpet.v1.PlanDrainResponse.outcomes:type_name -> limpet.v1.VerdictCount
+	22, // 17: limpet.v1.PlanDrainResponse.only_here:type_name -> limpet.v1.OnlyHere
+	20, // 18: limpet.v1.PlanDrainResponse.keys:type_name -> limpet.v1.PlannedKeys
+	1,  // 19: limpet.v1.PlanRunResponse.tasks:type_name -> limpet.v1.Explanation
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_explain_proto_init() }
@@ -2307,7 +2427,7 @@ func file_limpet_v1_explain_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_explain_proto_rawDesc), len(file_limpet_v1_explain_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

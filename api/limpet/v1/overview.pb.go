@@ -1012,7 +1012,7 @@ func (x *LoggedLine) GetMessage() string {
 
 type ListEventsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Return only events of these types: election, node, lease, pin, act or push. Empty for all except push.
+	// Return only events of these types: election, node, lease, pin, key, act or push. Empty for all except push.
 	Types []string `protobuf:"bytes,1,rep,name=types,proto3" json:"types,omitempty"`
 	// Return only events after this position in the log.
 	After uint64 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"`
@@ -1125,12 +1125,12 @@ type ClusterEvent struct {
 	// Position in the log.
 	Seq  uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
 	AtMs int64  `protobuf:"varint,2,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
-	// election, node, lease, pin, act, or push for an event that a client or a webhook sent.
+	// election, node, lease, pin, key, act, or push for an event that a client or a webhook sent.
 	Type string `protobuf:"bytes,3,opt,name=type,proto3" json:"type,omitempty"`
 	// Code of the event, such as LEASE_LOST.
 	Code string `protobuf:"bytes,4,opt,name=code,proto3" json:"code,omitempty"`
 	Text string `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`
-	// Kind (node, worker, run or empty) and ID of the object that the event is about.
+	// Kind (node, worker, run, key or empty) and ID or name of the object that the event is about.
 	Kind    string `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
 	Subject string `protobuf:"bytes,7,opt,name=subject,proto3" json:"subject,omitempty"`
 	// Effects of an event of type push on workflows and runs.

@@ -12,10 +12,10 @@ import { Table, type Column } from '../ui/table';
 /** Labels of events whose codes use words that only the code explains. */
 const labels: Record<string, string> = { LEASE_LIVE: 'worker connected', LEASE_SUSPECT: 'worker disconnected', LEASE_LOST: 'worker lost' };
 
-const icons: Record<string, IconName> = { election: 'leader', node: 'overview', lease: 'workers', pin: 'pins', act: 'settings' };
+const icons: Record<string, IconName> = { election: 'leader', node: 'overview', lease: 'workers', pin: 'pins', key: 'key', act: 'settings' };
 const types = [
   { id: '', title: 'All' }, { id: 'election', title: 'Elections' }, { id: 'node', title: 'Nodes' }, { id: 'lease', title: 'Workers' },
-  { id: 'pin', title: 'Pins' }, { id: 'act', title: 'Operator actions' },
+  { id: 'pin', title: 'Pins' }, { id: 'key', title: 'Keys' }, { id: 'act', title: 'Operator actions' },
 ];
 
 export function Events() {
@@ -66,7 +66,7 @@ function Log({ type }: { type: string }) {
   const { data, error } = useLive('ListEvents', { types: type ? [type] : [], limit: 200 });
   return (
     <>
-      <Head title="Events" sub="Elections, workers, pins and operator actions, newest first." cli={cli('events', [], { type })} json={data}><Views value="cluster" /></Head>
+      <Head title="Events" sub="Elections, workers, pins, unsaved keys and operator actions, newest first." cli={cli('events', [], { type })} json={data}><Views value="cluster" /></Head>
       <div class="filters"><Tabs label="Type" tabs={types} value={type} onPick={(t) => setQuery({ type: t })} /></div>
       {error && <Pending error={error} />}
       {!data ? !error && <Pending /> : data.events.length === 0 ? <Empty icon="events" title="No events of this type" /> : <Card class="flush"><EventList events={data.events} /></Card>}
@@ -90,6 +90,7 @@ export function EventList({ events }: { events: ClusterEvent[] }) {
 
 function link(e: ClusterEvent) {
   const to: Record<string, string> = { run: 'runs', worker: 'workers' };
+  if (e.kind === 'key') return <> <a href={href(['runs'], { key: e.subject })}>show runs</a></>;
   return to[e.kind] && e.subject ? <> <a href={href([to[e.kind], e.subject])}>show</a></> : null;
 }
 

@@ -8,6 +8,7 @@ import { ask } from '../ui/dialog';
 import { Ago, Card, Facts, Head, Lasting, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Table } from '../ui/table';
+import { Why } from '../ui/why';
 import { WorkerName } from '../ui/worker';
 import { runColumns } from './runs';
 
@@ -24,17 +25,18 @@ export function Key({ name }: { name: string }) {
     <>
       <Head title={<><bdi class="key">{name}</bdi> {k && <Status value={k.state} label={k.closingReason ? `closing: ${k.closingReason}` : undefined} />}</>} cli={cli('key get', [name])} json={k && data}
         sub={<a href={href(['runs'], { key: name })}>All runs of this key</a>}>
-        {k?.worker && !k.closingReason && may('operate') && <button type="button" onClick={() => release(name, data?.freeWorkflow)}>Release…</button>}
+        {k?.worker && !k.closingReason && may('operate') && <button type="button" onClick={() => release(name, data?.freeWorkflow, data?.notSaved)}>Release…</button>}
       </Head>
       {!k || !data ? <Pending error={error} /> : (
         <>
           <Card>
             {k.worker ? <Facts rows={[
               ['Worker', <KeyHolder k={k} />], ['Held for', <Ago ms={num(k.sinceMs)} />], ['Warm', k.warm ? 'yes' : 'not until a task has completed on this worker'], ['Fence', <code>{k.fence}</code>],
-              ['Idle for', k.state === 'idle' && <Lasting seconds={k.idleSeconds} at={at} />], ['Freed after', `${duration(k.idleLimitSeconds * 1000)} without runs`],
-              ['Free workflow', data.freeWorkflow ? <a href={href(['workflows', data.freeWorkflow])}>{data.freeWorkflow}</a> : 'none'],
-            ]} /> : <p>No worker holds this key. Open its first run to see why it waits.</p>}
+              ['Idle for', k.state === 'idle' && <Lasting seconds={k.idleSeconds} at={at} />], ['Leaves after', !k.closingReason && `${duration(k.idleLimitSeconds * 1000)} without ${k.workerLost ? 'its worker, or when a run can’t wait' : 'runs'}`],
+              ['Saved by', data.notSaved ? `nothing, because ${data.notSaved}` : <a href={href(['workflows', data.freeWorkflow])}>{data.freeWorkflow}</a>],
+            ]} /> : <p>No worker holds this key yet.</p>}
           </Card>
+          {data.runs.some((r) => r.waitsFor) && <Card title="Why runs wait"><Why id={name} kind="key" /></Card>}
           {data.runs.length > 0 && (
             <Card class="flush" title="Unfinished runs" note={`${count(k.startedRuns)} started, ${count(k.waitingRuns)} waiting`}>
               <Table label="Unfinished runs" columns={runColumns} rows={data.runs} id={(r) => r.id} href={(r) => href(['runs', r.id])} />
@@ -46,10 +48,10 @@ export function Key({ name }: { name: string }) {
   );
 }
 
-function release(name: string, freeWorkflow?: string): void {
+function release(name: string, freeWorkflow?: string, notSaved?: string): void {
   ask({
-    title: 'Release the key from its worker?', act: 'Release', danger: !freeWorkflow, fields: [{ name: 'reason', label: 'Reason' }],
-    text: `Started runs finish first. ${freeWorkflow ? `Then ${freeWorkflow} frees the state, unless the worker is lost.` : 'The worker has no free workflow, so nothing saves the state.'} The next run starts cold, on any worker.`,
+    title: 'Release the key from its worker?', act: 'Release', danger: !!notSaved, fields: [{ name: 'reason', label: 'Reason' }],
+    text: `${notSaved ? `Nothing saves the state of the key, because ${notSaved}.` : `Started runs finish first. Then ${freeWorkflow} saves the state.`} The next run starts cold, on any worker.`,
     run: async ({ reason }) => {
       await call('ReleaseStickyKey', { name, reason });
       go(['keys']); // the page of the key ends with the key

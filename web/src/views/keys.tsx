@@ -2,6 +2,7 @@ import { useState } from 'preact/hooks';
 import { cli } from '../lib/cli';
 import { count, num, plural } from '../lib/format';
 import { useLive } from '../lib/live';
+import { reasonLabel } from '../lib/reasons';
 import { go, href, route, setQuery } from '../lib/route';
 import type { ListStickyKeysResponse, StickyKeyInfo } from '../lib/types';
 import { KeyName, KeyRoom } from '../ui/key';
@@ -12,29 +13,34 @@ import { KeyHolder } from './key';
 
 const columns: Column<StickyKeyInfo>[] = [
   { title: 'Key', class: 'main', cell: (k) => <KeyName name={k.name} /> },
-  { title: 'State', cell: (k) => <span class="state"><Status value={k.state} />{k.closingReason && <small class="muted">{k.closingReason}</small>}</span> },
+  { title: 'State', cell: (k) => <span class="state"><Status value={k.state} /><small class="muted">{k.waitsFor ? reasonLabel(k.waitsFor) : k.closingReason}</small></span> },
   { title: 'Worker', cell: (k) => <KeyHolder k={k} /> },
-  { title: 'Warm', from: 'wide', cell: (k) => (k.warm ? 'yes' : 'no') },
+  { title: 'Warm', from: 'wide', cell: (k) => (k.warm ? 'yes' : k.worker && 'no') },
   { title: 'Unfinished runs', from: 'medium', right: true, cell: (k) => count(num(k.startedRuns) + num(k.waitingRuns)) },
   { title: 'Held for', from: 'medium', right: true, cell: (k) => <Ago ms={num(k.sinceMs)} /> },
 ];
 
 export function Keys() {
-  const { space, worker } = route.value.query;
-  const { data, error } = useLive('ListStickyKeys', { space, worker, limit: 100 });
+  const { space, worker, state } = route.value.query;
+  const filter = { space, worker, state };
+  const { data, error } = useLive('ListStickyKeys', { ...filter, limit: 100 });
   return (
     <>
-      <Head title="Keys" sub="Sticky keys, and the workers that hold their state." cli={cli('key list', [], { space, worker })} json={data} />
+      <Head title="Keys" sub="Sticky keys, and the workers that hold their state." cli={cli('key list', [], filter)} json={data} />
       <div class="filters"><div class="row">
         <input type="search" placeholder="Space" aria-label="Space" value={space ?? ''} onChange={(e) => setQuery({ space: e.currentTarget.value.trim() })} />
         <input type="search" placeholder="Worker" aria-label="Worker" value={worker ?? ''} onChange={(e) => setQuery({ worker: e.currentTarget.value.trim() })} />
+        <select aria-label="State" value={state ?? ''} onChange={(e) => setQuery({ state: e.currentTarget.value })}>
+          <option value="">Any state</option>{['idle', 'busy', 'closing'].map((s) => <option key={s}>{s}</option>)}<option value="unbound">no worker</option>
+        </select>
         <input type="search" placeholder="Open a key" aria-label="Open a key" title="Type its space and name, such as chat/17, and press Enter" onKeyDown={(e) => e.key === 'Enter' && go(['keys', e.currentTarget.value])} />
       </div></div>
       {error && <Pending error={error} />}
       {!data ? !error && <Pending /> : (
         <>
+          {num(data.unbound) > 0 && <p class="notice"><a href={href(['keys'], { space, state: 'unbound' })}>{plural(num(data.unbound), 'key waits', 'keys wait')} for a worker</a></p>}
           <Spaces data={data} rows={space ? 100 : 8} />
-          {data.keys.length > 0 || data.more ? <List key={`${space}/${worker}`} space={space} worker={worker} /> : space || worker
+          {data.keys.length > 0 || data.more ? <List key={`${space}/${worker}/${state}`} filter={filter} /> : space || worker || state
             ? <Empty icon="search" title="No matching keys"><a href={href(['keys'])}>Show all keys</a></Empty>
             : <Empty icon="key" title="No sticky keys" commands={['limpet workflow set WORKFLOW key=input.chat']}>All runs with the same key go to the worker that holds its state. To give the runs of a workflow a key:</Empty>}
         </>
@@ -68,9 +74,9 @@ function Spaces({ data, rows }: { data: ListStickyKeysResponse; rows: number }) 
 }
 
 /** The pages of the list. The first page shares its query with the screen. */
-function List({ space, worker }: { space?: string; worker?: string }) {
+function List({ filter }: { filter: { space?: string; worker?: string; state?: string } }) {
   const [cursors, setCursors] = useState<string[]>([]);
-  const { data, error } = useLive('ListStickyKeys', { space, worker, limit: 100, cursor: cursors.at(-1) });
+  const { data, error } = useLive('ListStickyKeys', { ...filter, limit: 100, cursor: cursors.at(-1) });
   if (!data) return <Pending error={error} />;
   return (
     <Card class="flush">

@@ -2,6 +2,7 @@ import { shortId } from '../lib/format';
 import { reasonLabel } from '../lib/reasons';
 import { href } from '../lib/route';
 import type { PinInfo } from '../lib/types';
+import { KeyName } from '../ui/key';
 import { Lasting } from '../ui/parts';
 import { Status, Sticky } from '../ui/status';
 import type { Column } from '../ui/table';
@@ -12,6 +13,7 @@ export function pinColumns(worker: boolean, at: number): Column<PinInfo>[] {
   const all: (Column<PinInfo> | false)[] = [
     { title: 'Run', class: 'main', cell: (p) => <><a href={href(['runs', p.runId], { tab: 'pin' })}>{p.workflow || 'unknown workflow'}</a><small class="muted"><code>{shortId(p.runId)}</code></small></> },
     { title: 'Sticky', cell: (p) => <Sticky value={p.strategy} /> },
+    { title: 'Key', from: 'wide', cell: (p) => (p.stickyKey ? <KeyName name={p.stickyKey} /> : <span class="muted">–</span>) },
     worker && { title: 'Worker', cell: (p) => <WorkerName id={p.worker} name={p.workerName} /> },
     {
       title: 'Wait reason', from: 'medium', cell: (p) => (p.waitingTask

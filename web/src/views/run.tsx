@@ -99,7 +99,7 @@ function Lost({ data: { run, pin, tasks } }: { data: RunDetails }) {
         <div class="row">
           {lost && mayMove && <button type="button" onClick={() => movePin(lost)}>Move…</button>}
           {lost && hard && mayMove && <button type="button" onClick={() => releasePin(lost)}>Release…</button>}
-          {may('client') && <button type="button" onClick={() => replay(run)}><Icon name="retry" size={14} /> Replay…</button>}
+          {may('client') && !run.freesKey && <button type="button" onClick={() => replay(run)}><Icon name="retry" size={14} /> Replay…</button>}
         </div>
       </div>
     </section>
@@ -140,7 +140,7 @@ function Acts({ data }: { data: RunDetails }) {
   );
   return over ? (<>
     {free}
-    <button type="button" onClick={() => replay(run)}><Icon name="retry" size={14} /> Replay</button>
+    {!run.freesKey && <button type="button" onClick={() => replay(run)}><Icon name="retry" size={14} /> Replay</button>}
   </>) : (
     <button type="button" onClick={() => ask({
       title: 'Cancel this run?', text: 'Running tasks are told to stop, and no other task starts.', act: 'Cancel the run', danger: true,

@@ -11,7 +11,7 @@ import { KeyName, KeyRoom } from '../ui/key';
 import { Card, Copy, Facts, Head, Lasting, Left, Pending, Slots } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Table } from '../ui/table';
-import { Why } from '../ui/why';
+import { sentence, Why } from '../ui/why';
 import { pinColumns } from './pinlist';
 import { runColumns } from './runs';
 import { nodeOf, stateOf } from './workers';
@@ -35,6 +35,7 @@ export function Worker({ id }: { id: string }) {
       {error && <Pending error={error} />}
       {data.drain && w.mode === 'draining' && <DrainPanel d={data.drain} at={at} />}
       {w.quietSeconds > 0 && <p class="notice"><Icon name="info" /> <span>This worker was lost too often. For another <Left seconds={w.quietSeconds} at={at} />, it gets tasks only if no other worker can take them.</span></p>}
+      {w.warnings?.map((text) => <p class="notice" key={text}><Icon name="alert" /> <span>{sentence(text)}</span></p>)}
       <div class="grid two">
         <Card title="Slots">
           {w.slots.map((s) => <div class="slot-row" key={s.type}><span>{s.type || 'default'}</span><Slots used={s.used} total={s.total} wide /></div>)}
@@ -126,6 +127,7 @@ function Drained({ hard, soft }: { hard: number; soft: number }) {
 function DrainPanel({ d, at }: { d: DrainInfo; at: number }) {
   return (
     <Card title="Drain" note={d.drained ? 'finished' : d.etaSeconds >= 0 ? `finishes within ${duration(d.etaSeconds * 1000)}` : ''}>
+      {num(d.unsavedKeys) > 0 && <p class="notice"><a href={href(['events'], { view: 'cluster', type: 'key' })}>{plural(num(d.unsavedKeys), 'key')} left without a completed free run</a></p>}
       {d.drained ? <Drained hard={num(d.hardPins)} soft={num(d.softPins)} /> : (
         <>
           <p>Waiting for {plural(d.blockers.length, 'task or run', 'tasks and runs')}{num(d.keys) > 0 && `, and ${plural(num(d.keys), 'key')}`}.{d.deadlineSeconds >= 0 && <> The worker leaves in <b><Left seconds={d.deadlineSeconds} at={at} /></b> at the latest.</>}</p>

@@ -24,11 +24,11 @@ func statusColour(word string) string {
 	switch strings.ToLower(word) {
 	case "failed", "lost", "critical", "revoked", "timed_out":
 		return red
-	case "suspect", "draining", "paused", "warning", "expired", "backoff", "joining", "non-member", "deleted":
+	case "suspect", "draining", "paused", "warning", "expired", "backoff", "joining", "non-member", "deleted", "closing", "unbound":
 		return yellow
 	case "live", "completed", "leader", "ok", "valid":
 		return green
-	case "running", "assigned", "started":
+	case "running", "assigned", "started", "busy":
 		return cyan
 	case "cancelled", "skipped", "stopped", "drained", "-":
 		return dim

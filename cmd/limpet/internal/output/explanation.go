@@ -3,11 +3,30 @@ package output
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/shell"
 )
+
+// quotedLineBreaks matches the line breaks that [shell.Quote] puts at the end of a word.
+var quotedLineBreaks = regexp.MustCompile(`'\n+'`)
+
+// OnOneLine rewrites the line breaks in a command line from package shell, so that it survives the escaping of the
+// output. The result needs a shell that knows $'\n', such as bash or zsh.
+func OnOneLine(command string) string {
+	return quotedLineBreaks.ReplaceAllStringFunc(command, func(breaks string) string { return "$" + strings.ReplaceAll(breaks, "\n", `\n`) })
+}
+
+// Key returns the name of a sticky key as one word for a shell, so that users can copy it into a command.
+func Key(name string) string {
+	if name == "" {
+		return "-"
+	}
+	return OnOneLine(shell.Quote(name))
+}
 
 // Seconds formats a duration in seconds for people.
 func Seconds(s float64) string {
@@ -26,6 +45,8 @@ func Headline(e *limpetv1.Explanation) string {
 		text += " of run " + e.GetRunId() + " (" + e.GetWorkflow() + ")"
 	case "run", "pin":
 		text = e.GetKind() + " " + e.GetId() + " (" + e.GetWorkflow() + ")"
+	case "key":
+		text = "key " + Key(e.GetName())
 	case "worker":
 		text += " (" + e.GetId() + ")"
 	}

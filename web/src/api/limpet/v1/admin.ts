@@ -211,8 +211,10 @@ export interface WorkerInfo {
   status: string;
   /** Number of sticky keys that the worker holds. */
   keys: string;
-  /** The same by space, ordered by name. It includes empty spaces for which the worker has a label. */
+  /** The same for up to 100 spaces, ordered by name. It includes empty spaces for which the worker has a label. */
   keySpaces: WorkerKeySpace[];
+  /** Warnings about labels that are meant for the cluster, but probably have no effect. */
+  warnings: string[];
 }
 
 export interface GetWorkerRequest {
@@ -274,7 +276,7 @@ export interface ListWorkflowsResponse {
 export interface WorkflowInfo {
   id: string;
   name: string;
-  /** Sticky strategy of the newest version: NONE, SOFT or HARD. */
+  /** Sticky strategy of new runs: NONE, SOFT or HARD. If an expression gives them a sticky key, it is the key's strategy. */
   sticky: string;
   /** Number of versions. */
   versions: string;
@@ -312,7 +314,10 @@ export interface WorkflowKey {
   declared: boolean;
   /** SOFT or HARD. */
   strategy: string;
-  /** Time for which a worker keeps a key without unfinished runs, unless its label says otherwise. For example 15m0s. */
+  /**
+   * Time for which a worker keeps a key without unfinished runs, unless its label says otherwise. For example 30m
+   * or 7d. Empty if no operator has set it; the default is 15m.
+   */
   ttl: string;
 }
 
@@ -755,6 +760,8 @@ export interface PinInfo {
   why: string;
   /** Time until this task fails if it still waits then. */
   failsInSeconds: number;
+  /** Sticky key that the run uses or frees, written like chat/17. Such a pin can't be moved or released by itself. */
+  stickyKey: string;
 }
 
 export interface ReleaseRunPinRequest {
@@ -787,10 +794,14 @@ export interface ListStickyKeysRequest {
   limit: number;
   /** Value of next in an earlier response, to continue that list. */
   cursor: string;
+  /** Return only keys in this state: idle, busy, closing or unbound. */
+  state: string;
+  /** Return only keys whose name begins with this text, such as chat/1. */
+  prefix: string;
 }
 
 export interface ListStickyKeysResponse {
-  /** Keys, ordered by space and key. */
+  /** Keys, ordered by name. */
   keys: StickyKeyInfo[];
   /** True if there are more matching keys, or if the call has not checked all keys. */
   more: boolean;
@@ -799,15 +810,21 @@ export interface ListStickyKeysResponse {
    * or empty although there are more.
    */
   next: string;
-  /** Numbers of all matching keys by space, ordered by name. Only the first page has them. */
+  /**
+   * Numbers of the keys that workers hold in up to 1,000 spaces, ordered by name. Only the first page has these and the
+   * following numbers. The filters state and prefix don't apply to them.
+   */
   spaces: KeySpaceCount[];
   /**
    * The same by worker and space, ordered by the name of the worker; up to 1,000 entries. They include empty spaces for
-   * which a worker that is not lost has a label. Only the first page has them.
+   * which a worker that is not lost has a label.
    */
   workers: WorkerKeySpace[];
   /** True if workers is incomplete. */
   moreWorkers: boolean;
+  /** Number of keys that workers hold, and number of other keys, whose runs wait for a worker. */
+  bound: string;
+  unbound: string;
 }
 
 /** StickyKeyInfo describes a sticky key. If no worker holds it, it only has its names, its state and its runs. */
@@ -843,6 +860,10 @@ export interface StickyKeyInfo {
   /** Numbers of the unfinished runs of the key that have started, and that have not. */
   startedRuns: string;
   waitingRuns: string;
+  /** For an unbound key: code of the reason why its oldest run waits, such as NO_ROOM_FOR_KEY. Empty if it is unknown. */
+  waitsFor: string;
+  /** True if the worker is lost, has stopped or has drained. It gets no free runs, but may return. */
+  workerLost: boolean;
 }
 
 export interface KeySpaceCount {
@@ -884,6 +905,8 @@ export interface GetStickyKeyResponse {
   moreRuns: boolean;
   /** Name of the workflow with which the worker saves and frees the state of the key; empty for none. */
   freeWorkflow: string;
+  /** Reason why no free run would save the state if the key left its worker now; empty if one would, or if it is unbound. */
+  notSaved: string;
 }
 
 export interface ReleaseStickyKeyRequest {
@@ -900,6 +923,8 @@ export interface ReleaseStickyKeyResponse {
     | undefined;
   /** True if the key was already closing. */
   already: boolean;
+  /** Reason why no free run saves the state of the key; empty if one does. */
+  notSaved: string;
 }
 
 export interface ListFiltersRequest {
@@ -1416,13 +1441,13 @@ export interface Admin {
   ListPins(request: ListPinsRequest): Promise<ListPinsResponse>;
   ReleaseRunPin(request: ReleaseRunPinRequest): Promise<ReleaseRunPinResponse>;
   MoveRunPin(request: MoveRunPinRequest): Promise<MoveRunPinResponse>;
-  /** Returns the sticky keys that workers hold, and their numbers by space and by worker. */
+  /** Returns the sticky keys that workers hold or that have unfinished runs, and their numbers. */
   ListStickyKeys(request: ListStickyKeysRequest): Promise<ListStickyKeysResponse>;
   /** Returns a sticky key that a worker holds or that has unfinished runs, and these runs. */
   GetStickyKey(request: GetStickyKeyRequest): Promise<GetStickyKeyResponse>;
   /** Frees a sticky key after its started runs. Its next run can start on any worker. */
   ReleaseStickyKey(request: ReleaseStickyKeyRequest): Promise<ReleaseStickyKeyResponse>;
-  /** Explains the state of a task run, run, pin, worker or node, and suggests what to do about it. */
+  /** Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it. */
   Explain(request: ExplainRequest): Promise<Explanation>;
   /** Returns the waiting task runs, grouped by the reason why they wait. */
   ListWaiting(request: ListWaitingRequest): Promise<ListWaitingResponse>;

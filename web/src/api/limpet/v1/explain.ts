@@ -11,31 +11,31 @@
 export interface ExplainRequest {
   /**
    * ID of a run, task run or worker, or a unique prefix of it. For workers and nodes it can also be the name, and for
-   * task runs the run and the name of the task, as in 7c1e/step2.
+   * task runs the run and the name of the task, as in 7c1e/step2. A sticky key is written like chat/17.
    */
   id: string;
-  /** task, run, pin, worker or node; empty for any object with this ID or name. A pin has the ID of its run. */
+  /** task, run, pin, worker, node or key; empty for any object with this ID or name. A pin has the ID of its run. */
   kind: string;
 }
 
 /**
- * Explanation explains the state of a task run, run, pin, worker or node. Fields that don't apply to this kind are
- * empty.
+ * Explanation explains the state of a task run, run, pin, worker, node or sticky key. Fields that don't apply to this
+ * kind are empty.
  */
 export interface Explanation {
-  /** task, run, pin, worker or node. */
+  /** task, run, pin, worker, node or key. */
   kind: string;
   id: string;
-  /** Name of the task, worker or node. For runs and pins, name of the workflow. */
+  /** Name of the task, worker, node or key. For runs and pins, name of the workflow. */
   name: string;
   /**
    * State of the object: for task runs and runs the status, such as QUEUED; for workers the lease, and the mode if it
-   * isn't active; for nodes the role, such as leader; for pins the strategy.
+   * isn't active; for nodes the role, such as leader; for pins the strategy; for keys idle, busy, closing or unbound.
    */
   state: string;
   /** Time since the state last changed; negative if unknown. */
   stateSeconds: number;
-  /** ID of the run; only for task runs, runs and pins. */
+  /** ID of the run; only for task runs, runs and pins. For keys, the waiting run to which the reasons apply. */
   runId: string;
   workflow: string;
   /**
@@ -80,6 +80,8 @@ export interface Explanation {
   restartReason: string;
   /** For task runs, runs and pins: the sticky key of the run, written like chat/17; empty if it has none. */
   stickyKey: string;
+  /** For workers and keys: further facts, such as the sticky keys that a drain waits for. */
+  facts: ExplainedFact[];
   /**
    * Node that answered, number of commands that it has applied to its state, and whether this included all commands
    * that were committed at the time of the call. If not, the reasons explain why.
@@ -87,6 +89,12 @@ export interface Explanation {
   node: string;
   seq: string;
   current: boolean;
+}
+
+export interface ExplainedFact {
+  /** Topic of the fact, such as "keys" or "warning". Several facts can have the same topic. */
+  topic: string;
+  text: string;
 }
 
 export interface ExplainedReason {
@@ -276,6 +284,10 @@ export interface WaitingTask {
 export interface PlanDrainRequest {
   /** ID, unique prefix of an ID, or name. */
   worker: string;
+  /** True if the worker would serve its sticky keys until they are idle. */
+  keepKeysUntilIdle: boolean;
+  /** Time after which the drain would end in any case, in milliseconds; 0 for no deadline. */
+  deadlineMs: string;
 }
 
 export interface PlanDrainResponse {
@@ -289,6 +301,8 @@ export interface PlanDrainResponse {
   onlyHere: OnlyHere[];
   /** Sticky keys that the drain would take from the worker, by space. */
   keys: PlannedKeys[];
+  /** True if the worker would serve these keys until they are idle, because of the request or of an earlier drain. */
+  keepsKeysUntilIdle: boolean;
 }
 
 /** PlannedKeys describes what a drain would do with the sticky keys of one space. */
@@ -305,6 +319,13 @@ export interface PlannedKeys {
   freeWorkflow: string;
   /** Explanation of saved. */
   why: string;
+  /**
+   * For a drain that serves the keys until they are idle: the time without runs after which a key leaves. If it differs
+   * between the listed keys, this is the longest time. Otherwise 0.
+   */
+  idleLimitSeconds: number;
+  /** True if the deadline would come before the end of this time, so that keys in use leave without a free run. */
+  deadlineComesFirst: boolean;
 }
 
 export interface PlannedRun {

@@ -145,7 +145,7 @@ export interface LoggedLine {
 }
 
 export interface ListEventsRequest {
-  /** Return only events of these types: election, node, lease, pin, act or push. Empty for all except push. */
+  /** Return only events of these types: election, node, lease, pin, key, act or push. Empty for all except push. */
   types: string[];
   /** Return only events after this position in the log. */
   after: string;
@@ -166,12 +166,12 @@ export interface ClusterEvent {
   /** Position in the log. */
   seq: string;
   atMs: string;
-  /** election, node, lease, pin, act, or push for an event that a client or a webhook sent. */
+  /** election, node, lease, pin, key, act, or push for an event that a client or a webhook sent. */
   type: string;
   /** Code of the event, such as LEASE_LOST. */
   code: string;
   text: string;
-  /** Kind (node, worker, run or empty) and ID of the object that the event is about. */
+  /** Kind (node, worker, run, key or empty) and ID or name of the object that the event is about. */
   kind: string;
   subject: string;
   /** Effects of an event of type push on workflows and runs. */
