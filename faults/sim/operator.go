@@ -122,6 +122,16 @@ func (w *world) replaceWorkflow(host string) {
 	})
 }
 
+// resumeWorkers resumes the live workers that an operator has paused. Such a pause remains if the call that should have
+// ended it was lost. Free runs and cleanup runs would wait a day for these workers.
+func (w *world) resumeWorkers() {
+	for k := range w.observer.latest().view.Workers() {
+		if k.Tenant == tenant && k.Mode == state.ModePaused && !k.OwnMode && k.Lease.State == state.LeaseLive {
+			w.clients.setMode(w.ctx, "c1", &limpetv1.SetWorkerMode{WorkerId: string(k.ID), Mode: limpetv1.WorkerMode_WORKER_MODE_ACTIVE})
+		}
+	}
+}
+
 // releaseHeldRuns releases the HARD pins or the sticky keys of held tasks whose worker is lost. A held task has no schedule
 // timeout, so it would wait forever for a worker that doesn't return, or for the idle time of its key.
 func (w *world) releaseHeldRuns() {

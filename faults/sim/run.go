@@ -132,6 +132,7 @@ func (w *world) awaitRunsEnd() {
 	for quiet := 0; quiet < 3 && time.Now().Before(end); {
 		_ = sleep(w.ctx, time.Second)
 		w.deleteCrons()
+		w.resumeWorkers()
 		w.releaseHeldRuns()
 		if why = w.unfinishedWork(); why == "" {
 			quiet++

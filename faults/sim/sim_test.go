@@ -109,6 +109,17 @@ func TestNamedScenarios(t *testing.T) {
 	}
 }
 
+// The free run of a paused worker would keep the scenario from ending.
+func TestPauseOfWorkerEndsWithTheFaults(t *testing.T) {
+	p := &sim.Plan{Seed: 1, Nodes: 3, Length: 8 * time.Second, Workers: []sim.WorkerPlan{{Slots: 3, Zone: "a", Size: 1, Keys: "age=6s free=forget"}}, Steps: []sim.Step{
+		{For: 3 * time.Second, Operation: sim.UseStickyKeys},
+		{At: 5 * time.Second, For: time.Hour, Operation: sim.Pause, Targets: []string{"w1"}},
+	}}
+	if out := playScenario(t, p); out.Failed() {
+		reportOutcome(t, p, out)
+	}
+}
+
 // printProgress prints every 30 seconds how many scenarios have been run.
 func printProgress(t *testing.T, done <-chan struct{}, played, virtual *atomic.Int64) {
 	t.Helper()
