@@ -73,7 +73,7 @@ type Machine struct {
 	// settleKeys handles them at the end of the command.
 	keysToSettle    []state.KeyID
 	workersToSettle []state.WorkerID
-	// keysWithAwaitedRuns contains the keys in keysToSettle that have got a held run which may have to stay with its binding.
+	// keysWithAwaitedRuns contains the keys in keysToSettle whose held runs admitAwaitedRuns must check.
 	keysWithAwaitedRuns []state.KeyID
 	// requestedEvaluations contains the expressions that the leader must evaluate because of the current entry.
 	requestedEvaluations []*state.Case

@@ -52,7 +52,7 @@ func (m *Machine) checkRoomForReplays(tenant state.TenantID, runs []state.RunID)
 	more := requestedRunCounts{field: "external_ids"}
 	for _, id := range runs {
 		r := m.st.MustRun(id)
-		if r.Sticky != nil && !r.UsesKey() {
+		if r.FreesKey() {
 			return refuse(CodeConflict, more.field, string(id), cause.FreeRunNotRepeated, r.Sticky.ID.Name())
 		}
 		if r.Status.Final() {

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"iter"
+	"slices"
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -11,53 +13,25 @@ import (
 // the parent. The command that ends the child returns the slots, so no other task run can take them before. The slots
 // of a worker are never exceeded.
 //
-// A child with a sticky key may first need a free run: of its own key, or of a key that makes room for it. So a free run
-// can borrow from any task run on its worker that has a queued child.
+// A child with a sticky key may first need a free run: of its own key, or of a key that makes room for it. Then the parent
+// lends its slots to this free run.
 
 // rubySDK is the name of the Ruby SDK. Its workers have a lock for each slot, and a task run without a free lock would
 // block the whole worker. So their task runs lend no slots.
 const rubySDK = "RUBY"
 
-// findSlotLender returns the task run that can lend its slots at worker w to task run t, or nil.
-func findSlotLender(s state.View, t *state.TaskRun, w *state.Worker) *state.TaskRun {
-	if strings.EqualFold(w.SDK, rubySDK) {
-		return nil
-	}
-	if r := s.MustRun(t.Run); r.Sticky != nil && !r.UsesKey() {
-		for p := range s.Lenders(w.ID, "") {
-			if p.TakesSlots() && w.WithSlots(s.Task(p).Slots, -1).Fits(s.Task(t).Slots) {
-				return p
-			}
-		}
-		return nil
-	}
-	at, parent := s.SlotLender(t)
-	if at != w.ID {
-		return nil
-	}
-	p, ok := s.TaskRun(parent)
-	if !ok || p.Worker != w.ID || !p.TakesSlots() {
-		return nil
-	}
-	return p
+// canLend reports whether a task run occupies slots at worker w that it may lend.
+func canLend(t *state.TaskRun, w *state.Worker) bool {
+	return t.Worker == w.ID && t.TakesSlots() && !strings.EqualFold(w.SDK, rubySDK)
 }
 
-// FindBorrowingFreeRun returns a queued task run of a free run for which a worker has no free slots, and the task run that
-// can lend it some. Both are nil if the first such task run has no lender.
-func FindBorrowingFreeRun(v state.View, id state.WorkerID) (borrower, lender *state.TaskRun) {
-	for b := range v.BindingsOn(id, state.BindingFreeing) {
-		w := v.MustWorker(id)
-		for _, t := range taskRunsWhere(v, v.MustRun(b.FreeRun), (*state.TaskRun).WantsWorker) {
-			if !t.IsAssignable() || w.Fits(v.Task(t).Slots) {
-				continue
-			}
-			if lender = findSlotLender(v, t, w); lender == nil {
-				return nil, nil
-			}
-			return t, lender
-		}
+// findSlotLender returns the parent task run that can lend its slots at worker w to task run t, or nil.
+func findSlotLender(s state.View, t *state.TaskRun, w *state.Worker) *state.TaskRun {
+	at, parent := s.SlotLender(t)
+	if p, ok := s.TaskRun(parent); at == w.ID && ok && canLend(p, w) {
+		return p
 	}
-	return nil, nil
+	return nil
 }
 
 // maxExaminedBorrowers limits how many groups of queued children one call of FindBorrower checks.
@@ -93,4 +67,64 @@ func FindBorrower(v state.View, parent *state.TaskRun, after state.Requirements)
 		return found, state.Requirements{}
 	}
 	return nil, after
+}
+
+// FindAwaitedFreeRun returns a queued task run of a free run that can take over the slots of parent, and for which a child
+// of parent waits. It skips task runs for which the worker has free slots. examined is the number of free runs that it
+// has read.
+func FindAwaitedFreeRun(v state.View, parent *state.TaskRun) (found *state.TaskRun, examined int) {
+	w, known := v.Worker(parent.Worker)
+	if !known || !canLend(parent, w) || v.OldestBinding(w.ID, state.BindingFreeing, "") == nil {
+		return nil, 0
+	}
+	room := w.WithSlots(v.Task(parent).Slots, -1)
+	for b := range bindingsAwaitedByChildren(v, parent, w) {
+		examined++
+		for _, t := range taskRunsWhere(v, v.MustRun(b.FreeRun), (*state.TaskRun).WantsWorker) {
+			if t.IsAssignable() && RejectReason(v, room, t) == "" && RejectReason(v, w, t) != "" {
+				return t, examined
+			}
+		}
+	}
+	return nil, examined
+}
+
+// bindingsAwaitedByChildren iterates over the bindings on worker w whose free runs delay the first queued children of parent.
+func bindingsAwaitedByChildren(v state.View, parent *state.TaskRun, w *state.Worker) iter.Seq[*state.Binding] {
+	return func(yield func(*state.Binding) bool) {
+		for _, child := range v.QueuedChildren(parent, maxExaminedBorrowers) {
+			r := v.MustRun(child.Run)
+			if !r.UsesKey() {
+				continue
+			}
+			var awaited iter.Seq[*state.Binding]
+			switch b, isBound := v.Binding(r.Sticky.ID); {
+			case !isBound && !v.HasRoomForKey(w, r.Sticky.ID.Space()):
+				awaited = v.BindingsInPhase(w.ID, state.BindingFreeing, r.Sticky.ID.Space())
+			case !isBound || b.Worker != w.ID:
+				continue
+			case b.Phase == state.BindingFreeing:
+				awaited = slices.Values([]*state.Binding{b})
+			case b.Phase == state.BindingDueWithRuns: // its free run starts when another one has ended
+				awaited = v.BindingsOn(w.ID, state.BindingFreeing)
+			default:
+				continue
+			}
+			for b := range awaited {
+				if !yield(b) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// findLenderOfFreeRun returns the task run with the given ID if it can lend its slots to the task run t of a free run, or nil.
+func findLenderOfFreeRun(s state.View, t *state.TaskRun, id state.TaskRunID) *state.TaskRun {
+	if parent, ok := s.TaskRun(id); ok {
+		if awaited, _ := FindAwaitedFreeRun(s, parent); awaited != nil && awaited.ID == t.ID {
+			return parent
+		}
+	}
+	return nil
 }

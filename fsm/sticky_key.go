@@ -166,7 +166,8 @@ func (m *Machine) settleKey(id state.KeyID) {
 	options := w.KeyOptions(id.Space())
 	m.openOrClose(&b, options, host)
 	if b.End != 0 || host.restarts {
-		m.holdReadyRuns(&b, w)
+		m.admitAwaitedRuns(&b)
+		m.holdReadyRuns(&b)
 	} else {
 		m.admitHeldRuns(id, &b)
 	}
@@ -193,7 +194,10 @@ func (m *Machine) settleKey(id state.KeyID) {
 func (m *Machine) openOrClose(b *state.Binding, options definition.KeyOptions, host keyHost) {
 	s := m.st
 	hasRuns := s.KeyHasRuns(b.ID)
-	if hasRuns && (b.End == state.KeyIdle || b.End == state.KeyEvicted) && !host.handsOver && m.withdrawFreeRun(b) {
+	if hasRuns && b.End != 0 && reopensForRuns(b, host) && canWithdrawFreeRun(s.View, b) {
+		if b.FreeRun != "" {
+			m.cancelFreeRun(b, cause.Because(cause.KeyStillUsed, b.ID.Name()))
+		}
 		b.End, b.FreeRun = 0, ""
 	}
 	switch {
@@ -206,6 +210,11 @@ func (m *Machine) openOrClose(b *state.Binding, options definition.KeyOptions, h
 	case !hasRuns && b.Phase == state.BindingIdle && s.Now() >= b.IdleSince.Add(b.IdleTime(options)):
 		b.End = state.KeyIdle
 	}
+}
+
+// reopensForRuns reports whether a binding is open, or closes for a reason that a new run undoes.
+func reopensForRuns(b *state.Binding, host keyHost) bool {
+	return (b.End == 0 || b.End == state.KeyIdle || b.End == state.KeyEvicted) && !host.handsOver
 }
 
 // updateOpenBinding sets the phase and the timer of an open binding, which the caller owns.

@@ -241,18 +241,14 @@ func jsonString(text string) string {
 	return out.String()
 }
 
-// withdrawFreeRun cancels the free run of a binding, unless the worker may have received it. It reports whether the state
-// of the key is untouched.
-func (m *Machine) withdrawFreeRun(b *state.Binding) bool {
-	if b.FreeRun == "" {
-		return true
-	}
-	s := m.st
-	if slices.ContainsFunc(s.MustRun(b.FreeRun).Tasks, func(id state.TaskRunID) bool { return s.MustTaskRun(id).Worker != "" }) {
-		return false
-	}
-	m.cancelFreeRun(b, cause.Because(cause.KeyStillUsed, b.ID.Name()))
-	return true
+// canWithdrawFreeRun reports whether the state of a key is untouched, because its worker can't have received a free run.
+func canWithdrawFreeRun(s state.View, b *state.Binding) bool {
+	return b.FreeRun == "" || !wasAssigned(s, s.MustRun(b.FreeRun))
+}
+
+// wasAssigned reports whether any task run of a run has had a worker.
+func wasAssigned(s state.View, r *state.Run) bool {
+	return slices.ContainsFunc(r.Tasks, func(id state.TaskRunID) bool { return s.MustTaskRun(id).Worker != "" })
 }
 
 // cancelFreeRun cancels the free run of a binding, unless it has ended.

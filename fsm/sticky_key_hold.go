@@ -17,9 +17,10 @@ import (
 //   - A started run of the same key waits for it.
 //   - A run waits for it that delays another closing key or a restart; see mayCloseCycle.
 //   - It has kept its place at a limit through the loss of a worker, and a started run may need this place for a child.
-//   - Only the draining worker may be able to run it, because a deploy has removed one of its tasks.
+//   - Only this worker may be able to run it, because a deploy has removed one of its tasks. The older runs of the key
+//     stay too, so that the order is kept.
 //
-// In all cases but the first, the older runs of the key stay too, so that the order is kept.
+// Children don't take older runs along. These could call other closing keys, and keep them open without end.
 
 // maxKeyAncestors limits how many ancestors of a run are checked for their keys and workers.
 const maxKeyAncestors = 16
@@ -40,11 +41,16 @@ func (m *Machine) joinKey(r *state.Run) state.WorkerID {
 	case !mustWait:
 	case hasStartedAncestor(s.View, r):
 		stage = state.KeyStarted
-	default:
-		stage, worker = state.KeyHeld, ""
-		if isBound && mayCloseCycle(s.View, r, b) && !slices.Contains(m.keysWithAwaitedRuns, id) {
+	case isBound && mayCloseCycle(s.View, r, b) && canStay(s.View, r, b):
+		// The parent may have sent runs that were held before its own key began to close. They must stay first.
+		if !slices.Contains(m.keysWithAwaitedRuns, id) {
 			m.keysWithAwaitedRuns = append(m.keysWithAwaitedRuns, id)
 		}
+		if stage = state.KeyStarted; b.FreeRun != "" { // the end of the command withdraws the free run, and admits r
+			stage, worker = state.KeyHeld, ""
+		}
+	default:
+		stage, worker = state.KeyHeld, ""
 	}
 	r.Sticky = keyInStage(r, stage)
 	return worker
@@ -95,37 +101,44 @@ func hasStartedAncestor(s state.View, r *state.Run) bool {
 }
 
 // mayCloseCycle reports whether the run r might wait for itself if its key, which has the binding b, held it. Such a key
-// waits for its started runs, or for the tasks of its restarting worker. These can wait for children with other keys. So
-// a cycle needs an ancestor of r for which a closing key or a restart waits.
+// waits for its started runs, for the tasks of its restarting worker, or for other free runs. These can wait for children
+// with other keys. So a cycle needs an ancestor of r for which a closing key or a restart waits. The result is false if r
+// can't stay, because the state may be gone.
 func mayCloseCycle(s state.View, r *state.Run, b *state.Binding) bool {
 	host := hostOfBinding(s, b)
-	waitsForRuns := host.restarts
-	if b.End != 0 || host.handsOver {
-		waitsForRuns = s.OldestKeyRun(b.ID, state.KeyStarted) != nil
-	}
-	if !waitsForRuns || host.isLost {
+	if r.ParentTaskRun == "" || host.isLost || !canWithdrawFreeRun(s, b) {
 		return false
 	}
+	waitsForRuns := s.OldestKeyRun(b.ID, state.KeyStarted) != nil || host.restarts && reopensForRuns(b, host)
 	for parent, above := range waitingAncestors(s, r) {
-		if w, known := s.Worker(parent.Worker); known && keyHostOf(w).restarts {
+		if above.FreesKey() && b.FreeRun == "" || waitsForRuns && delaysKeyOrRestart(s, parent, above) {
 			return true
-		}
-		if above.UsesKey() && above.Sticky.Stage == state.KeyStarted {
-			// Between the loss of a binding and the end of the command, a started run has none.
-			if other, isBound := s.Binding(above.Sticky.ID); isBound && (other.End != 0 || !hostOfBinding(s, other).admitsRuns()) {
-				return true
-			}
 		}
 	}
 	return false
 }
 
-// mustStayWithKey reports whether a Ready run must stay with the binding b, together with the older runs of its key.
-func mustStayWithKey(s state.View, r *state.Run, b *state.Binding) bool {
-	if c, ok := s.Claim(limitstate.RunClaim(r.ID)); ok && c.Stage == limitstate.Holding && r.Unpinned > 0 && s.OldestKeyRun(b.ID, state.KeyStarted) != nil {
+// delaysKeyOrRestart reports whether a closing key or a restart waits for the task run t of the run r.
+func delaysKeyOrRestart(s state.View, t *state.TaskRun, r *state.Run) bool {
+	if w, known := s.Worker(t.Worker); known && keyHostOf(w).restarts || r.FreesKey() {
 		return true
 	}
-	return mayCloseCycle(s, r, b) || b.End == state.KeyDrained && hasRemovedTask(s, s.MustVersion(r.Version))
+	if r.Sticky == nil || r.Sticky.Stage != state.KeyStarted {
+		return false
+	}
+	b, isBound := s.Binding(r.Sticky.ID)
+	return isBound && (b.End != 0 || !hostOfBinding(s, b).admitsRuns())
+}
+
+// canStay reports whether the worker of a binding can run all tasks of a run.
+func canStay(s state.View, r *state.Run, b *state.Binding) bool {
+	return len(runObjections(s, s.MustWorker(b.Worker), s.MustVersion(r.Version), r, 1)) == 0
+}
+
+// keepsPlaceFromLostWorker reports whether a run that has followed its key from a lost worker still has its place at a limit.
+func keepsPlaceFromLostWorker(s state.View, r *state.Run) bool {
+	c, ok := s.Claim(limitstate.RunClaim(r.ID))
+	return ok && c.Stage == limitstate.Holding && r.Unpinned > 0
 }
 
 // hasRemovedTask reports whether a version has a task that the latest version of its workflow lacks.
@@ -142,28 +155,52 @@ func hasRemovedTask(s state.View, v *state.Version) bool {
 }
 
 // holdReadyRuns holds the runs of a key that have not started, unless they must stay with its binding b.
-func (m *Machine) holdReadyRuns(b *state.Binding, w *state.Worker) {
+func (m *Machine) holdReadyRuns(b *state.Binding) {
 	s := m.st
-	// A new run that must stay has joined the held ones, because the older runs must come first.
-	if i := slices.Index(m.keysWithAwaitedRuns, b.ID); i >= 0 {
-		m.keysWithAwaitedRuns = slices.Delete(m.keysWithAwaitedRuns, i, i+1)
-		if s.CountKeyRuns(b.ID, state.KeyHeld) <= maxReadyRuns && b.FreeRun == "" {
-			m.admitHeldRuns(b.ID, b)
+	ready := slices.Collect(s.KeyRuns(b.ID, state.KeyReady))
+	// A paused run would keep the key open until the end of the pause.
+	canFinish := func(r *state.Run) bool { return canStay(s.View, r, b) && s.PauseOf(s.MustTaskRun(r.Tasks[0])) == nil }
+	lastOutdated := -1
+	for i, r := range slices.Backward(ready) {
+		if b.End != state.KeyMoved && !hostOfBinding(s.View, b).isLost && hasRemovedTask(s.View, s.MustVersion(r.Version)) && canFinish(r) {
+			lastOutdated = i
+			break
 		}
 	}
-	canStay := func(r *state.Run) bool {
-		return s.PauseOf(s.MustTaskRun(r.Tasks[0])) == nil && len(runObjections(s.View, w, s.MustVersion(r.Version), r, 1)) == 0
-	}
-	ready := slices.Collect(s.KeyRuns(b.ID, state.KeyReady))
-	last := len(ready) - 1
-	for last >= 0 && (!mustStayWithKey(s.View, ready[last], b) || !canStay(ready[last])) {
-		last--
-	}
+	hasStartedRuns := s.OldestKeyRun(b.ID, state.KeyStarted) != nil
 	for i, r := range ready {
-		if hasStartedAncestor(s.View, r) || i <= last && canStay(r) {
+		isAwaited := mayCloseCycle(s.View, r, b) || hasStartedRuns && keepsPlaceFromLostWorker(s.View, r)
+		if hasStartedAncestor(s.View, r) || isAwaited && canStay(s.View, r, b) || i <= lastOutdated && canFinish(r) {
 			m.setKeyStage(r.ID, state.KeyStarted)
 		} else {
 			m.holdRun(r.ID)
+		}
+	}
+}
+
+// admitAwaitedRuns lets those of the oldest held runs of a key stay with its binding b for which mayCloseCycle has become
+// true.
+func (m *Machine) admitAwaitedRuns(b *state.Binding) {
+	s, i := m.st, slices.Index(m.keysWithAwaitedRuns, b.ID)
+	if i < 0 {
+		return
+	}
+	m.keysWithAwaitedRuns = slices.Delete(m.keysWithAwaitedRuns, i, i+1)
+	var awaited []state.RunID
+	examined := 0
+	for r := range s.KeyRuns(b.ID, state.KeyHeld) {
+		if mayCloseCycle(s.View, r, b) && canStay(s.View, r, b) {
+			awaited = append(awaited, r.ID)
+		}
+		if examined++; examined == maxReadyRuns {
+			break
+		}
+	}
+	for _, id := range awaited {
+		// A limit can cancel a run when it admits another one.
+		if !s.MustRun(id).Status.Final() {
+			m.admitRun(id, b)
+			m.setKeyStage(id, state.KeyStarted)
 		}
 	}
 }

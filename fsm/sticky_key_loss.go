@@ -102,6 +102,10 @@ func (m *Machine) leaveLostWorker(r *state.Run) {
 	p, v := s.MustPin(r.ID), s.MustVersion(r.Version)
 	// The other task runs wait for these ones, and end with them.
 	front := taskRunsWhere(s.View, r, func(t *state.TaskRun) bool { return !t.Status.Final() && t.Waiting == 0 && t.Index != v.OnFailure })
+	if !wasAssigned(s.View, r) { // it has only stayed with the closing key
+		m.dropKeyPin(r.ID)
+		return
+	}
 	if len(front) == 0 || r.Sticky.Strategy == definition.StrategySoft {
 		m.clearPin(r, p)
 		return

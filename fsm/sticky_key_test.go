@@ -665,6 +665,36 @@ func TestParentLendsItsSlotForKeyOfChild(t *testing.T) {
 			trigger child say sticky=c/2 parent=r.a
 			free c/1
 			? gets child.a => one cold 2`},
+		{"if the key waits for the free run of another key", given("max=2") + `
+			release-slot r.a
+			trigger r2 say sticky=c/2
+			complete r2.a
+			trigger parent say
+			start parent.a
+			release-key c/1
+			release-key c/2
+			trigger child say sticky=c/2 parent=parent.a
+			free c/1
+			free c/2
+			? gets child.a => one cold 3`},
+		{"but not to a free run that the child doesn't need", given("max=2") + `
+			release-key c/1
+			trigger child say sticky=c/2 parent=r.a
+			? gets child.a => one cold 2`},
+		{"even if another free run is too large", `
+			workflow big NONE a:slots=2
+			worker one 2 say forget big keys.b=free=big keys.c=free=forget
+			trigger r1 say sticky=b/1
+			trigger r2 say sticky=c/1
+			complete r1.a
+			complete r2.a
+			trigger parent say
+			trigger other say
+			release-key b/1
+			release-key c/1
+			trigger child say sticky=c/1 parent=parent.a
+			free c/1
+			? gets child.a => one cold 3`},
 		{"but not for a space without room", given("max=1") + `
 			trigger busy say sticky=c/1
 			trigger first say sticky=c/2 parent=r.a key=x
@@ -713,26 +743,75 @@ func TestRunStaysWithKeyIfItCouldWaitForEver(t *testing.T) {
 			drain one
 			? gets toRight.a => one cold 2
 			? gets toLeft.a => one cold 1`},
-		{"older runs come first, and later ones are held", bothStarted + `
+		{"other runs stay held", bothStarted + `
 			drain one
 			trigger older turn sticky=c/2
 			trigger child turn sticky=c/2 parent=left.a
-			trigger later turn sticky=c/2
-			? gets older.a => one cold 2
-			complete older.a
-			complete child.a
-			? why later.a => KEY_CLOSING...`},
-		{"but no older run that would block the key", bothStarted + `
-			workflow foreign NONE a
-			drain one
-			hold pair
-			trigger paused pair sticky=c/2
-			trigger unfit foreign sticky=c/2
-			trigger child say sticky=c/2 parent=left.a
 			? gets child.a => one cold 2
 			complete child.a
 			complete right.a
+			? why older.a => KEY_CLOSING...
 			? frees => c/2:2:drained:QUEUED`},
+		{"earlier children of the parent come first", bothStarted + `
+			release-key c/2
+			trigger first turn sticky=c/2 parent=left.a key=x
+			? why first.a => KEY_CLOSING...
+			release-key c/1
+			trigger second turn sticky=c/2 parent=left.a key=y
+			? gets first.a => one cold 2
+			? why second.a => CONCURRENCY_LIMIT...`},
+		{"the calls wait for the end of a pause", bothStarted + `
+			drain one
+			hold pair
+			trigger toRight pair sticky=c/2 parent=left.a
+			let-go pair
+			? gets toRight.a => one cold 2`},
+		{"not if the worker can't run it", bothStarted + `
+			workflow foreign NONE a
+			drain one
+			trigger child foreign sticky=c/2 parent=left.a
+			complete right.a
+			? frees => c/2:2:drained:QUEUED`},
+		{"it follows the key from a lost worker if it hasn't started", bothStarted + `
+			drain one 10s
+			detach one
+			trigger child say sticky=c/2 parent=left.a on-lost=fail
+			lose one
+			? gets child.a => two cold ...`},
+		{"a free run calls a key that waits for its turn", `
+			worker one 1 say forget keys.c=free=forget
+			trigger r1 say sticky=c/1
+			complete r1.a
+			trigger r2 say sticky=c/2
+			complete r2.a
+			drain one
+			free c/1 started
+			trigger child say sticky=c/2 parent=free.a
+			? gets child.a => one warm 2`},
+		{"a restart waits for its parent, and its key was closing as idle", `
+			worker one 1 say forget keys.c=free=forget,idle=1m identity=i generation=g incarnation=p1
+			trigger r1 say sticky=c/1
+			complete r1.a
+			trigger parent say
+			start parent.a
+			sleep 1m
+			drain-keys one KEEP
+			trigger child say sticky=c/1 parent=parent.a
+			? gets child.a => one warm 1`},
+		{"a deploy has removed its task, and the worker restarts", `
+			workflow chat NONE before
+			worker old 1 say chat identity=i generation=g incarnation=p1
+			trigger r1 chat sticky=c/1
+			workflow chat NONE after
+			trigger older say sticky=c/1
+			trigger r2 chat sticky=c/1
+			trigger later say sticky=c/1
+			drain-keys old KEEP
+			complete r1.before
+			complete older.a
+			complete r2.before
+			? r2 => COMPLETED
+			? why later.a => KEY_WORKER_AWAY...`},
 		{"not for a parent whose own key stays", bothStarted + `
 			release-key c/2
 			trigger child say sticky=c/2 parent=left.a
@@ -781,4 +860,18 @@ func TestRunStaysWithKeyIfItCouldWaitForEver(t *testing.T) {
 			? r2 => COMPLETED
 			? gets r3.after => new cold 2`},
 	})
+}
+
+func TestSlotReturnsThroughChainOfLoans(t *testing.T) {
+	playChats(t, []scenario{{"if the task in the middle ends first", `
+		worker one 1 say
+		trigger parent say sticky=c/1
+		trigger child say sticky=c/1 parent=parent.a
+		trigger grandchild say sticky=c/1 parent=child.a
+		trigger other say
+		complete child.a
+		complete grandchild.a
+		? other.a => QUEUED attempt=0
+		complete parent.a
+		? other.a => ASSIGNED...`}})
 }

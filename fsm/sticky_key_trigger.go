@@ -28,9 +28,8 @@ func (m *Machine) planStickyKey(p *runPlan, given *limpetv1.StickyKeyVerdict) *R
 	}
 	if b, isBound := s.Binding(p.stickyKey.ID); isBound {
 		w, _ := s.Worker(b.Worker)
-		isServed := b.End == 0 || b.End == state.KeyIdle || b.End == state.KeyEvicted
 		r := &state.Run{Labels: label.Wishes(p.spec.GetLabels()), Sticky: p.stickyKey, ParentTaskRun: state.TaskRunID(p.spec.GetParentTaskRunId())}
-		if host := keyHostOf(w); !host.isLost && (isServed && host.admitsRuns() || hasStartedAncestor(s.View, r) || mayCloseCycle(s.View, r, b)) {
+		if host := keyHostOf(w); !host.isLost && (reopensForRuns(b, host) && host.admitsRuns() || hasStartedAncestor(s.View, r) || mayCloseCycle(s.View, r, b)) {
 			p.version = versionForWorker(s.View, flow, w, r)
 		}
 	}

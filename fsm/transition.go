@@ -704,7 +704,8 @@ func (m *Machine) passSlotsToBatchMember(t *state.TaskRun) bool {
 }
 
 // returnBorrowedSlots returns borrowed slots to the parent task run that has lent them, when the borrower t ends. If
-// these slots are no longer free, the parent task run continues without them.
+// t has lent them on, its own borrower returns them instead. If the slots are no longer free, the parent task run
+// continues without them.
 func (m *Machine) returnBorrowedSlots(t *state.TaskRun, w *state.Worker) {
 	if t.Lender == "" {
 		return
@@ -712,6 +713,13 @@ func (m *Machine) returnBorrowedSlots(t *state.TaskRun, w *state.Worker) {
 	s := m.st
 	parent, ok := s.TaskRun(t.Lender)
 	if !ok || parent.LentTo != t.ID || !parent.Status.Held() || parent.Worker != w.ID {
+		return
+	}
+	if next, ok := s.TaskRun(t.LentTo); ok && next.Lender == t.ID && next.Status.Held() && s.Has(feature.LoanChains) {
+		lender, borrower := *parent, *next
+		lender.LentTo, borrower.Lender = next.ID, parent.ID
+		s.SetTaskRun(&lender)
+		s.SetTaskRun(&borrower)
 		return
 	}
 	slots := s.Task(parent).Slots

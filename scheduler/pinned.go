@@ -119,9 +119,6 @@ func (d *decider) isFull(id state.WorkerID) bool {
 func (d *decider) lendSlots(id state.WorkerID, at state.VisitPosition) (next state.VisitPosition, all bool) {
 	hasSearched := false // each call searches at least once, so that the position advances
 	for parent := range d.view.Lenders(id, at.Lender) {
-		if !hasSearched {
-			d.lendSlotsToFreeRuns(id)
-		}
 		if parent.ID != at.Lender {
 			at.Lender, at.After = parent.ID, state.Requirements{}
 		}
@@ -130,29 +127,29 @@ func (d *decider) lendSlots(id state.WorkerID, at state.VisitPosition) (next sta
 				return at, false
 			}
 			var child *state.TaskRun
-			if child, at.After = fsm.FindBorrower(d.view, d.view.MustTaskRun(parent.ID), at.After); child != nil {
+			if child, at.After = fsm.FindBorrower(d.view, parent, at.After); child != nil {
 				d.borrowSlots(child, parent)
 			}
 			d.spend(taskRunCost)
 			hasSearched = true
 		}
+		d.lendSlotsToFreeRun(parent.ID)
 	}
 	return at, true
 }
 
-// lendSlotsToFreeRuns assigns the free runs of a full worker, because the children of its task runs may wait for them.
-func (d *decider) lendSlotsToFreeRuns(id state.WorkerID) {
-	for !d.reachedMaxAssignments() {
-		t, lender := fsm.FindBorrowingFreeRun(d.view, id)
-		if t == nil || !d.borrowSlots(t, lender) {
-			return
-		}
-		d.spend(taskRunCost)
+// lendSlotsToFreeRun gives the slots of a parent task run to a free run for which its child waits, unless it has lent them.
+func (d *decider) lendSlotsToFreeRun(id state.TaskRunID) {
+	parent := d.view.MustTaskRun(id)
+	t, examined := fsm.FindAwaitedFreeRun(d.view, parent)
+	d.spend(2 * examined) // the state machine repeats the search
+	if t != nil && !d.reachedMaxAssignments() {
+		d.borrowSlots(t, parent)
 	}
 }
 
-// borrowSlots assigns a task run to the worker of parent, with the slots of parent. It reports whether it has.
-func (d *decider) borrowSlots(child, parent *state.TaskRun) bool {
+// borrowSlots assigns a task run to the worker of parent, with the slots of parent.
+func (d *decider) borrowSlots(child, parent *state.TaskRun) {
 	w, run := d.view.MustWorker(parent.Worker), d.view.MustRun(child.Run)
 	reason := ReasonParent
 	if _, pinned := d.view.Pin(run.ID); pinned {
@@ -161,17 +158,20 @@ func (d *decider) borrowSlots(child, parent *state.TaskRun) bool {
 		// A key outlasts the run, so it goes to a full worker only if no other one can take it.
 		if other, _ := d.chooseWorkerForKey(run, child); other != nil {
 			d.incomplete = true // an older task run may get this worker instead
-			return false
+			return
 		}
 	}
-	if !d.tryCommand(fsm.NewBorrow(child, w, reason)) {
-		return false
+	borrow := fsm.NewBorrow(child, w, reason)
+	if run.FreesKey() {
+		borrow.GetAssign().LenderTaskRunId = string(parent.ID)
+	}
+	if !d.tryCommand(borrow) {
+		return
 	}
 	if !slices.Equal(d.view.Task(child).Slots, d.view.Task(parent).Slots) {
 		d.incomplete = true // other task runs can use the slots that the child leaves free
 	}
 	d.assignSiblings(child)
-	return true
 }
 
 // assignSiblings is called after the first assignment of a run has pinned the run. It assigns the other queued task

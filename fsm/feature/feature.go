@@ -170,6 +170,8 @@ var (
 	StickyKeys = Feature{7, "sticky keys"}
 	// WorkerVersions gives a run for a chosen worker the newest version of its workflow that this worker can run.
 	WorkerVersions = Feature{7, "earlier versions for chosen workers"}
+	// LoanChains returns a lent slot to its task run even if the child has lent it on, and ends before its own child.
+	LoanChains = Feature{7, "slots that return through several loans"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

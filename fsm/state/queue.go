@@ -337,6 +337,19 @@ func (v View) SlotLender(t *TaskRun) (WorkerID, TaskRunID) {
 	return k.worker, k.parent
 }
 
+// QueuedChildren returns up to limit task runs that wait for a worker or a sticky key, and whose runs are children of
+// parent. It returns those that a key holds first, and then those without a pin.
+func (v View) QueuedChildren(parent *TaskRun, limit int) (out []*TaskRun) {
+	tablesOf(v).slotBorrowers.Ascend(slotBorrowerKey{worker: parent.Worker, parent: parent.ID}, func(k slotBorrowerKey) bool {
+		if k.worker != parent.Worker || k.parent != parent.ID {
+			return false
+		}
+		out = append(out, v.MustTaskRun(k.task))
+		return len(out) < limit
+	})
+	return out
+}
+
 // NextBorrower returns a queued task run that may use the slots of parent on its worker, and its requirements. It is
 // the oldest task run with the next requirements after the given ones. The task run is nil if there are no more.
 func (v View) NextBorrower(parent *TaskRun, after Requirements) (*TaskRun, Requirements) {

@@ -108,6 +108,9 @@ func (k *RunKey) Fields(c *codec.Codec) {
 // UsesKey reports whether the run has a sticky key, and is not a free run.
 func (r *Run) UsesKey() bool { return r.Sticky != nil && r.Sticky.Stage != KeyFreeing }
 
+// FreesKey reports whether the run is the free run of a sticky key.
+func (r *Run) FreesKey() bool { return r.Sticky != nil && r.Sticky.Stage == KeyFreeing }
+
 // StrategyOf returns the sticky strategy of a run: that of its key, or else that of its workflow.
 func (v View) StrategyOf(r *Run) definition.Strategy {
 	if r.Sticky != nil {

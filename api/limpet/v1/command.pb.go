@@ -7316,9 +7316,11 @@ type Assign struct {
 	// Move the pin of the run to this worker.
 	MovePin bool `protobuf:"varint,6,opt,name=move_pin,json=movePin,proto3" json:"move_pin,omitempty"`
 	// Let the task run use the slots of its parent task run, which waits for it on the same worker.
-	Borrow        bool `protobuf:"varint,7,opt,name=borrow,proto3" json:"borrow,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Borrow bool `protobuf:"varint,7,opt,name=borrow,proto3" json:"borrow,omitempty"`
+	// With borrow, for a free run: the task run that lends its slots, because its child waits for the free run. Since level 7.
+	LenderTaskRunId string `protobuf:"bytes,8,opt,name=lender_task_run_id,json=lenderTaskRunId,proto3" json:"lender_task_run_id,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Assign) Reset() {
@@ -7398,6 +7400,13 @@ func (x *Assign) GetBorrow() bool {
 		return x.Borrow
 	}
 	return false
+}
+
+func (x *Assign) GetLenderTaskRunId() string {
+	if x != nil {
+		return x.LenderTaskRunId
+	}
+	return ""
 }
 
 type ReportStarted struct {
@@ -9714,7 +9723,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x15\n" +
 	"\x06run_id\x18\x03 \x01(\tR\x05runId\x12\x14\n" +
-	"\x05actor\x18\x04 \x01(\tR\x05actor\"\xc0\x01\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor\"\xed\x01\n" +
 	"\x06Assign\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12\x18\n" +
@@ -9722,7 +9731,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05epoch\x18\x04 \x01(\x03R\x05epoch\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x19\n" +
 	"\bmove_pin\x18\x06 \x01(\bR\amovePin\x12\x16\n" +
-	"\x06borrow\x18\a \x01(\bR\x06borrow\"x\n" +
+	"\x06borrow\x18\a \x01(\bR\x06borrow\x12+\n" +
+	"\x12lender_task_run_id\x18\b \x01(\tR\x0flenderTaskRunId\"x\n" +
 	"\rReportStarted\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +

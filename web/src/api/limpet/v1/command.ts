@@ -1281,6 +1281,8 @@ export interface Assign {
   movePin: boolean;
   /** Let the task run use the slots of its parent task run, which waits for it on the same worker. */
   borrow: boolean;
+  /** With borrow, for a free run: the task run that lends its slots, because its child waits for the free run. Since level 7. */
+  lenderTaskRunId: string;
 }
 
 export interface ReportStarted {
