@@ -2,15 +2,18 @@ package say_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/limpet-dev/limpet/fsm/say"
-	"github.com/limpet-dev/limpet/internal/input"
 )
 
 func TestDurationIsShownAsUsersWriteIt(t *testing.T) {
-	for _, text := range []string{"0s", "1.5s", "10s", "10m", "1m30s", "10h", "1h30m", "1d", "1d12h", "7d"} {
-		if d, err := input.Duration("ttl", text); err != nil || say.Duration(d) != text {
-			t.Errorf("%s is shown as %s, error %v", text, say.Duration(d), err)
+	for want, d := range map[string]time.Duration{
+		"0s": 0, "1.5s": 1500 * time.Millisecond, "10s": 10 * time.Second, "10m": 10 * time.Minute, "1m30s": 90 * time.Second,
+		"10h": 10 * time.Hour, "1h30m": 90 * time.Minute, "1d": 24 * time.Hour, "1d12h": 36 * time.Hour, "7d": 168 * time.Hour,
+	} {
+		if got := say.Duration(d); got != want {
+			t.Errorf("%s is shown as %s, want %s", d, got, want)
 		}
 	}
 }
