@@ -28,7 +28,7 @@ func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
 		e.Facts = facts("worker", "none yet; the worker that gets its next task holds the key")
 	}
 	if v.KeyHasRuns(id) {
-		e.Facts = append(e.Facts, facts("runs", fmt.Sprintf("%d started, %d waiting", v.CountKeyRuns(id, state.KeyStarted), countWaitingRuns(v, id)))...)
+		e.Facts = append(e.Facts, facts("runs", fmt.Sprintf("%d started, %d not started", v.CountKeyRuns(id, state.KeyStarted), countWaitingRuns(v, id)))...)
 	}
 	for _, r := range runs {
 		if r == nil {

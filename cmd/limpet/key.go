@@ -67,8 +67,8 @@ func keyRow(k *limpetv1.StickyKeyInfo) []string {
 	}
 }
 
-// listKeys returns the first keys that match a request, and a note if there are none or more. It may need several calls,
-// because a node checks a limited number of keys per call.
+// listKeys returns the first keys that match a request, and a note if the list is empty or incomplete. It may need
+// several calls, because a node checks a limited number of keys per call.
 func listKeys(ctx context.Context, a limpetv1.AdminClient, of *limpetv1.ListStickyKeysRequest) (keys []*limpetv1.StickyKeyInfo, note string, err error) {
 	var total int64
 	for req := proto.CloneOf(of); ; {
@@ -142,7 +142,7 @@ func (c *client) showKey(res *limpetv1.GetStickyKeyResponse) error {
 	if len(res.GetRuns()) == 0 {
 		return nil
 	}
-	c.printField("runs", fmt.Sprintf("%d started, %d waiting", k.GetStartedRuns(), k.GetWaitingRuns()))
+	c.printField("runs", fmt.Sprintf("%d started, %d not started", k.GetStartedRuns(), k.GetWaitingRuns()))
 	c.printLine("")
 	if err := c.printTable(runHeader, rows(res.GetRuns(), runRow)); err != nil || !res.GetMoreRuns() {
 		return err

@@ -123,8 +123,8 @@ func (s *Service) explain(ctx context.Context, v state.View, tenant state.Tenant
 	return nil, notFoundError("id", id, "no "+strings.Join(kindsToSearch(kind), ", ")+" has this ID or name", "see `limpet run list`, `limpet worker list` and `limpet cluster status`")
 }
 
-// explainTaskOrKey explains the task run RUN/TASK. If there is none and mayBeKey is true, it takes the name for a sticky
-// key.
+// explainTaskOrKey explains the task run RUN/TASK. If that task run doesn't exist and mayBeKey is true, it explains the
+// sticky key with this name.
 func (s *Service) explainTaskOrKey(ctx context.Context, v state.View, tenant state.TenantID, name string, mayBeKey bool) (*limpetv1.Explanation, error) {
 	id, task, _ := strings.Cut(name, "/")
 	ofRun, run, err := s.findRunInViewOrHistory(ctx, v, tenant, id)

@@ -36,7 +36,7 @@ func (c *labelChecker) warnings(v state.View, w *state.Worker) (out []string) {
 		}
 		text := fmt.Sprintf("no workflow has keys in the space %q, so the label %q applies only to keys from metadata", space, key)
 		if len(c.spaces) > 0 {
-			text += "; the spaces of workflows are " + joinFirstEight(c.spaces)
+			text += "; workflows use: " + joinFirstEight(c.spaces)
 		}
 		out = append(out, text)
 	}

@@ -33,7 +33,7 @@ const keys = ['chat/17', oddKey, `chat/${'x'.repeat(256)}`, ...Array.from({ leng
 keys.push({ name: 'chat/new', space: 'chat', key: 'new', state: 'unbound', worker: '', workerName: '', workerStatus: '', sinceMs: '0', startedRuns: '0', waitingRuns: '1', waitsFor: 'NO_ROOM_FOR_KEY' });
 /** A key whose worker is lost. */
 export const lostKey = Object.assign(keys[5], { workerLost: true }).name;
-workers[1].warnings = ['no workflow has keys in the space "caht", so the label "limpet.key.caht" applies only to keys from metadata; the spaces of workflows are chat'];
+workers[1].warnings = ['no workflow has keys in the space "caht", so the label "limpet.key.caht" applies only to keys from metadata; workflows use: chat'];
 for (const w of workers) {
   const own = keys.filter((k) => k.worker === w.id);
   if (own.length) w.labels.push('limpet.key.chat=max=5 idle=30m free=forget');

@@ -38,7 +38,7 @@ export function Key({ name }: { name: string }) {
           </Card>
           {data.runs.some((r) => r.waitsFor) && <Card title="Why runs wait"><Why id={name} kind="key" /></Card>}
           {data.runs.length > 0 && (
-            <Card class="flush" title="Unfinished runs" note={`${count(k.startedRuns)} started, ${count(k.waitingRuns)} waiting`}>
+            <Card class="flush" title="Unfinished runs" note={`${count(k.startedRuns)} started, ${count(k.waitingRuns)} not started`}>
               <Table label="Unfinished runs" columns={runColumns} rows={data.runs} id={(r) => r.id} href={(r) => href(['runs', r.id])} />
             </Card>
           )}

@@ -65,7 +65,7 @@ function Orphans({ pins, at }: { pins: PinInfo[]; at: number }) {
             <Status value="lost" bare />
             <span><a href={href(['runs', p.runId], { tab: 'pin' })}>{p.workflow}</a> <Sticky value={p.strategy} /> <span class="muted">pinned to</span> <WorkerName id={p.worker} name={p.workerName} /></span>
             <span>{p.failsInSeconds > 0 ? <>fails in <b><Left seconds={p.failsInSeconds} at={at} /></b></> : <span class="muted">no queued task</span>}</span>
-            {p.stickyKey ? <span>key <KeyName name={p.stickyKey} /></span> : may('operate') && <span class="row"><button type="button" onClick={() => movePin(p)}>Move…</button><button type="button" onClick={() => releasePin(p)}>Release…</button></span>}
+            {p.stickyKey ? <span class="of-key">key <KeyName name={p.stickyKey} /></span> : may('operate') && <span class="row"><button type="button" onClick={() => movePin(p)}>Move…</button><button type="button" onClick={() => releasePin(p)}>Release…</button></span>}
           </li>
         ))}
       </ul>
