@@ -339,15 +339,15 @@ func TestKeyOfLostWorkerPromisesNoFreeRun(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		k := newKeyCluster(t)
 		id, worker := k.addWorker("a", "free=forget")
-		k.warmUp(worker, "chat/17")
-		if got := k.key("chat/17"); got.GetNotSaved() != "" || got.GetKey().GetWorkerLost() {
+		k.warmUp(worker, "chat/1")
+		if got := k.key("chat/1"); got.GetNotSaved() != "" || got.GetKey().GetWorkerLost() {
 			t.Errorf("with a live worker, got %v", got)
 		}
 		k.cluster.LoseLease(t, id, "silent")
-		if got := k.key("chat/17"); got.GetNotSaved() == "" || !got.GetKey().GetWorkerLost() {
+		if got := k.key("chat/1"); got.GetNotSaved() == "" || !got.GetKey().GetWorkerLost() {
 			t.Errorf("with a lost worker, got %v", got)
 		}
-		res, err := k.admin.ReleaseStickyKey(k.ctx, &limpetv1.ReleaseStickyKeyRequest{Name: "chat/17"})
+		res, err := k.admin.ReleaseStickyKey(k.ctx, &limpetv1.ReleaseStickyKeyRequest{Name: "chat/1"})
 		if err != nil || res.GetNotSaved() == "" || res.GetKey().GetState() != "unbound" {
 			t.Errorf("the release returns %v, %v", res, err)
 		}
