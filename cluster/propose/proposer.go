@@ -301,6 +301,7 @@ func (p *Proposer) proposeNext(undecided bool) (more bool, err error) {
 	}
 	batch.data = nil // the commands are in the encoded entry now
 	outcome := draft.Outcome()
+	p.queue.forgetOutdated(outcome.Results)
 	p.loadControl.recordEntry(endedRuns(outcome.Effects), batch.oldestWait, p.view.Counts(), time.Now())
 	if p.cfg.Speculated != nil {
 		p.cfg.Speculated(Speculation{Data: data, From: from, View: p.head.View(), Outcome: outcome})

@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -367,4 +368,37 @@ func TestLargeCommandIsProposedAtOnce(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A node can apply an entry and repeat its command before the proposer has seen the commit.
+func TestCommandWithNewVerdictIsNoDuplicate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const id = "00000000-0000-7000-8000-000000000001"
+		l := newFakeLog(10 * time.Millisecond)
+		tenant := clustertest.Bootstrap().GetBootstrap().GetTenantId()
+		definition, _ := proto.Marshal(&limpetv1.WorkflowDefinition{
+			Name: "w", Tasks: []*limpetv1.TaskDefinition{{Name: "a", Action: "w:a"}}, Idempotency: &limpetv1.Idempotency{Expression: "'k'", Ttl: int64(time.Hour)},
+		})
+		l.machine.Apply(&fsm.Entry{Stamp: state.Stamp{Instant: 2}, Commands: []fsm.Command{
+			{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: state.NewestLevel}}},
+			{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{TenantId: tenant, WorkflowId: id, VersionId: id, Definition: definition}}},
+		}})
+		p, _, end := l.propose(t, nil)
+		defer end()
+		trigger := func(v *limpetv1.Verdict) {
+			p.Enqueue([]forward.Offer{{Command: &limpetv1.Command{RequestId: []byte("call"), Kind: &limpetv1.Command_TriggerRuns{
+				TriggerRuns: &limpetv1.TriggerRuns{TenantId: tenant, Runs: []*limpetv1.RunSpec{{RunId: id, Workflow: "w", Verdict: v}}},
+			}}}})
+		}
+		l.onResults = func(results []fsm.Result) {
+			if no := results[0].Refusal; no != nil && no.Why.Code == cause.VerdictOld {
+				trigger(&limpetv1.Verdict{VersionId: id, Key: "k"})
+			}
+		}
+		trigger(nil)
+		time.Sleep(3 * l.commitDelay)
+		if _, ok := l.state().Run(id); !ok {
+			t.Error("the repeated command has started no run")
+		}
+	})
 }

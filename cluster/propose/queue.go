@@ -9,6 +9,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 )
 
 const (
@@ -216,6 +217,19 @@ func (q *queue) forgetRequestIDs(cmds []fsm.Command) {
 	defer q.mu.Unlock()
 	for _, cmd := range cmds {
 		delete(q.requestIDs, string(cmd.GetRequestId()))
+	}
+}
+
+// forgetOutdated removes the request ids of commands that a new entry refuses because their expressions have changed.
+// Their nodes send them again with the same ids as soon as they have applied the entry, which can be before
+// forgetRequestIDs. A new id would let a client's repeated call take effect twice.
+func (q *queue) forgetOutdated(results []fsm.Result) {
+	for i := range results {
+		if no := results[i].Refusal; no != nil && no.Why.Code == cause.VerdictOld {
+			q.mu.Lock()
+			delete(q.requestIDs, results[i].RequestID)
+			q.mu.Unlock()
+		}
 	}
 }
 
