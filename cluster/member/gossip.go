@@ -284,11 +284,14 @@ func (g *gossip) join(ctx context.Context) {
 	}
 }
 
-// findOlderReleases looks for a node of an older release among hosts that don't answer in the gossip ring of the nodes.
-// Older releases use the ring of workers instead. A host that answers there has the same cluster key.
+// findOlderReleases looks for a node of an older release among hosts that this node could not join. Older releases
+// answer only in the ring of workers. A host that answers there has the same cluster key.
+//
+// A node of this release may start or stop during the search. So the host must answer in the ring of workers both before
+// and after it has been silent in the ring of the nodes.
 func (g *gossip) findOlderReleases(hosts []string) {
 	for _, addr := range hosts {
-		if addr != g.addr && g.workerRing.HasMemberAt(addr) {
+		if addr != g.addr && g.workerRing.HasMemberAt(addr) && !workergossip.AnswersAt(g.memberList, addr) && g.workerRing.HasMemberAt(addr) {
 			g.olderNodeAddr.Store(&addr)
 			return
 		}

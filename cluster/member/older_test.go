@@ -114,3 +114,31 @@ func newMeta(addr string) *limpetv1.GossipMeta {
 }
 
 func discardLogger() hclog.Logger { return hclog.NewNullLogger() }
+
+// A join fails while a node restarts, and the node can be back before the search for older releases ends.
+func TestRestartedNodeIsNoOlderRelease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		open := func(name string, port int) *gossip {
+			w := &fakeTransport{cluster: b, port: port, packets: make(chan *memberlist.Packet, 1024), streams: make(chan net.Conn), closed: make(chan struct{})}
+			b.mu.Lock()
+			b.transports[w.addr()] = w
+			b.mu.Unlock()
+			g, err := openGossip(t.Context(), name, GossipConfig{
+				Listen: "127.0.0.1:0", Join: []string{"127.0.0.1:999"}, Transport: func() (memberlist.Transport, error) { return w, nil },
+				Keys: NewKeys(testKey, nil), Meta: newMeta(name), Wall: time.Now, Log: discardLogger(),
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return g
+		}
+		searching, restarted := open("node-1", 998), open("node-2", 999)
+		searching.findOlderReleases(searching.missingSeeds())
+		if got := searching.olderRelease(); got != "" {
+			t.Errorf("got older release %q", got)
+		}
+		_, _ = searching.close(), restarted.close()
+		time.Sleep(time.Minute)
+	})
+}

@@ -119,13 +119,16 @@ func (r *Ring) ping(name string) bool {
 
 // HasMemberAt reports whether a member of this gossip network answers at an address. Members must have the key of the
 // network.
-func (r *Ring) HasMemberAt(addr string) bool {
+func (r *Ring) HasMemberAt(addr string) bool { return AnswersAt(r.list, addr) }
+
+// AnswersAt is like [Ring.HasMemberAt], for any gossip network.
+func AnswersAt(list *memberlist.Memberlist, addr string) bool {
 	at, err := net.ResolveUDPAddr("udp", addr)
 	if err != nil {
 		return false
 	}
 	for range maxPings {
-		if _, err := r.list.Ping("", at); err == nil { // any member answers a ping without a name
+		if _, err := list.Ping("", at); err == nil { // any member answers a ping without a name
 			return true
 		}
 	}
