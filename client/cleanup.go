@@ -55,11 +55,12 @@ func newCleanupWorkflow[In any](c *Client, name, task string, isUsedBy func(In, 
 	return w
 }
 
-// awaitTasks waits until the worker executes no matching attempt. A task that was cancelled may need some time to return.
+// awaitTasks waits until the worker executes no matching attempt. An attempt that was cancelled, or replaced by a retry,
+// may need some time to return.
 func (w *Worker) awaitTasks(ctx context.Context, matches func(*execution) bool) error {
 	for {
 		w.mu.Lock()
-		running := slices.Collect(maps.Values(w.running))
+		running := slices.Collect(maps.Keys(w.unfinished))
 		w.mu.Unlock()
 		i := slices.IndexFunc(running, matches)
 		if i < 0 {

@@ -177,3 +177,39 @@ func TestFreeIsCalledAfterTheTasksOfTheKey(t *testing.T) {
 		}
 	})
 }
+
+// An attempt that has timed out can still use the state after its retry has completed.
+func TestFreeIsCalledAfterReplacedAttempt(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		w := newFakeCluster(t)
+		release, isFreed := make(chan struct{}), false
+		say := limpet.NewStandaloneTask(w.client, "say", func(ctx limpet.Context, _ testInput) (testOutput, error) {
+			if ctx.RetryCount() == 0 {
+				<-release
+			}
+			return testOutput{}, nil
+		})
+		stream, stop := w.startWorker(t, limpet.WithWorkflows(say), limpet.WithKeySpace("chat", limpet.KeySpace{Free: func(context.Context, limpet.FreedKey) error {
+			isFreed = true
+			return nil
+		}}))
+		for retry := range int32(2) {
+			task := newAssignment("say:say", retry)
+			task.AdditionalMetadata = new(`{"limpet.pin.key":"17","limpet.pin.state":"cold","limpet.pin.fence":"5"}`)
+			stream.send(task)
+		}
+		stream.send(&compat.AssignedAction{
+			ActionId: "chat-free:free", TaskRunExternalId: "f", WorkflowRunId: "f", ActionPayload: `{"input":{"space":"chat","key":"17","fence":"5","reason":"idle"}}`,
+		})
+		if isFreed {
+			t.Error("the state was freed while the first attempt used it")
+		}
+		close(release)
+		if synctest.Wait(); !isFreed {
+			t.Error("the state was not freed")
+		}
+		if err := stop(); err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -60,7 +60,7 @@ func (w *Worker) start(a *compat.AssignedAction) {
 		old.cancel(ErrSuperseded)
 	}
 	e := &execution{attempt: key.attempt, invocation: key.invocation, run: a.GetWorkflowRunId(), metadata: a.GetAdditionalMetadata(), cancel: cancel, done: make(chan struct{})}
-	w.running[key.taskRun] = e
+	w.running[key.taskRun], w.unfinished[e] = e, struct{}{}
 	w.backgroundWork.Go(func() {
 		defer cancel(nil)
 		durable := w.beginDurable(ctx, a, w.durableTasks[naming.Fold(a.GetActionId())], cancel)
@@ -73,6 +73,7 @@ func (w *Worker) start(a *compat.AssignedAction) {
 		if w.running[key.taskRun] == e {
 			delete(w.running, key.taskRun)
 		}
+		delete(w.unfinished, e)
 		close(e.done)
 	})
 }

@@ -59,7 +59,8 @@ type Worker struct {
 
 	mu              sync.Mutex
 	id              string
-	running         map[string]*execution            // by id of the task run
+	running         map[string]*execution            // the latest attempts, by id of the task run
+	unfinished      map[*execution]struct{}          // also contains replaced attempts, until they return
 	seenAssignments *nodes.RecentKeys[assignmentKey] // assignments that the worker has received, to ignore repeated ones
 	stopped         bool                             // no more attempts can start
 	stopOnce        sync.Once
@@ -141,7 +142,7 @@ func NewWorker(c *Client, name string, opts ...WorkerOption) (*Worker, error) {
 		client: c, name: name, log: c.cfg.log.With("worker", name), handlers: map[string]handler{}, workflowByAction: map[string]string{},
 		durableTasks: map[string]*durableTask{}, slots: DefaultSlots, durableSlots: DefaultDurableSlots, labels: map[string]any{}, drainTimeout: DefaultDrainTimeout, incarnation: uuid.NewString(),
 		running: map[string]*execution{}, seenAssignments: nodes.NewRecentKeys[assignmentKey](minRememberedAssignments), stopping: make(chan struct{}),
-		keySpaces: map[string]KeySpace{},
+		unfinished: map[*execution]struct{}{}, keySpaces: map[string]KeySpace{},
 	}
 	w.steps = newStepStream(w)
 	for _, o := range opts {
