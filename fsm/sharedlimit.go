@@ -5,6 +5,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -58,10 +59,18 @@ func checkSharedLimitConflicts(s state.View, v *state.Version, w state.WorkflowI
 			case other.Workflow == w:
 			case theirs.Strategy != l.Strategy:
 				return refuse(CodeConflict, "concurrency.limit_strategy", l.Strategy.String(), cause.LimitAtOdds, other.Name, l.Name, theirs.Strategy.String())
-			case v.LimitsRuns(l.Sum) != other.LimitsRuns(l.Sum):
+			case v.LimitsRuns(l.Sum) != other.LimitsRuns(l.Sum) && !hasKeyLimitOnOnlyTask(s, other, v, l.Name):
 				return refuse(CodeConflict, "concurrency.name", l.Name, cause.LimitLevel, other.Name)
 			}
 		}
 	}
 	return nil
+}
+
+// hasKeyLimitOnOnlyTask reports whether the limit with this name declares the sticky key of v, and the version old has
+// only one task and no key. A node of an older release leaves this limit on a standalone task, and newer nodes move it to
+// the workflow. Workers register such workflows again one by one, so both forms must be able to share the limit.
+func hasKeyLimitOnOnlyTask(s state.View, old, v *state.Version, limit string) bool {
+	hasOneTask := len(old.Tasks) == 1 || len(old.Tasks) == 2 && old.OnFailure >= 0
+	return s.Has(feature.StickyKeys) && v.KeyExpression != "" && limit == limpetv1.StickyKeyPrefix+v.KeySpace && old.KeyExpression == "" && hasOneTask
 }

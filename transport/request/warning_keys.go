@@ -95,6 +95,24 @@ func WorkerLabelWarnings(labels []*limpetv1.Label) (out []string) {
 	return out
 }
 
+// LimitNameWarnings returns a warning for each concurrency limit whose name looks like the declaration of a sticky key,
+// but is not.
+func LimitNameWarnings(limits []*limpetv1.Concurrency) (out []string) {
+	for _, l := range limits {
+		name := l.GetName()
+		letters := strings.Map(func(r rune) rune {
+			if strings.ContainsRune(".-_:/ ", r) {
+				return -1
+			}
+			return r
+		}, strings.ToLower(name))
+		if strings.HasPrefix(letters, "limpetkey") && !strings.HasPrefix(name, limpetv1.StickyKeyPrefix) {
+			out = append(out, fmt.Sprintf("the concurrency limit %q declares no sticky key; did you mean %sSPACE?", input.Cut(name, longestKeyInWarning), limpetv1.StickyKeyPrefix))
+		}
+	}
+	return out
+}
+
 // DesiredLabelWarnings returns a warning for each label that a task or a run prefers in vain. The scheduler compares
 // groups of equal workers, and these groups don't have the labels that identify a single worker.
 func DesiredLabelWarnings(wishes []*limpetv1.LabelWish) (out []string) {

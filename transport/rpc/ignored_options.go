@@ -88,7 +88,9 @@ func workflowWarnings(view state.View, d *limpetv1.WorkflowDefinition, version s
 	case *compat.PutWorkflowRequest:
 		out = append(out, ignoredOptionsV0(r.GetOpts())...)
 	}
+	out = append(out, request.LimitNameWarnings(d.GetConcurrency())...)
 	for _, t := range append(slices.Clip(d.GetTasks()), d.GetOnFailure()) {
+		out = append(out, request.LimitNameWarnings(t.GetConcurrency())...)
 		out = append(out, request.DesiredLabelWarnings(t.GetLabels())...)
 	}
 	for i, text := range out {

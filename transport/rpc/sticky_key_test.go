@@ -8,7 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -311,6 +313,56 @@ func TestLabelMustNameUsableFreeWorkflow(t *testing.T) {
 			r := workerWithKeyLabel(text)
 			transporttest.WantError(t, secondError(f.client.Dispatcher.Register(t.Context(), r)), want)
 			transporttest.WantError(t, secondError(f.client.Dispatcher.UpsertWorkerLabels(t.Context(), &compat.UpsertWorkerLabelsRequest{WorkerId: id, Labels: r.GetLabels()})), want)
+		}
+	})
+}
+
+// putAsOldNode registers a standalone task in the way of an older release, which leaves the limit of the key on the task.
+func (f *fixture) putAsOldNode(name string) {
+	f.t.Helper()
+	d, _ := proto.Marshal(&limpetv1.WorkflowDefinition{Name: name, Tasks: []*limpetv1.TaskDefinition{{
+		Name: name, Action: name + ":" + name, Concurrency: []*limpetv1.Concurrency{{
+			Name: "limpet.key.chat", TenantScoped: true, Expression: "input.chat", MaxRuns: 1, Strategy: int32(definition.GroupRoundRobin),
+		}},
+	}}})
+	res := f.cluster.Propose(f.t, &limpetv1.Command{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{
+		TenantId: string(f.cluster.Tenant), WorkflowId: uuid.NewString(), VersionId: uuid.NewString(), Definition: d,
+	}}})
+	if res.Refusal != nil {
+		f.t.Fatal(res.Refusal)
+	}
+}
+
+func TestTasksFromOldNodeGetTheirKeyOneByOne(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.putAsOldNode("say")
+		f.putAsOldNode("hear")
+		f.withWorker("say:say", "hear:hear")
+		f.client.PutWorkflow(t, chatTask("say"))
+		f.client.Trigger(t, triggerRequest("hear", `{"chat":"1"}`))
+		plain := f.stream.Next(t)
+		f.client.Trigger(t, triggerRequest("say", `{"chat":"1"}`))
+		f.stream.WantNothing(t) // both forms share the limit
+		f.stream.Completed(t, plain, "{}")
+		first := f.finishTask()
+		f.client.PutWorkflow(t, chatTask("hear"))
+		f.client.Trigger(t, triggerRequest("hear", `{"chat":"1"}`))
+		if second := f.finishTask(); first[limpetv1.MetadataPinState] != "cold" || second[limpetv1.MetadataPinState] != "warm" {
+			t.Errorf("the tasks got %q and %q", first, second)
+		}
+	})
+}
+
+func TestMisspelledDeclarationCausesWarning(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newFixture(t)
+		for name, want := range map[string]string{
+			"limpet.keys.chat": "limpet.keys.chat", "limpet.key": "limpet.key", "Limpet_key_chat": "Limpet_key_chat", "limpet.key.chat": "", "limpet-builds": "",
+		} {
+			r := oneTaskWorkflow("say")
+			r.Tasks[0].Concurrency = keyLimits(name)
+			wantWarning(t, name, warningsOf(t, f.client, compatv1.AdminService_PutWorkflow_FullMethodName, r), want)
 		}
 	})
 }
