@@ -80,7 +80,7 @@ func TestSchedulesAndConditionsContinueWithEachLeader(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
 		b := startTestCluster(t, 3, nil)
 		for _, n := range b.nodes {
-			go schedules.Run(t.Context(), n, time.Now)
+			go schedules.Run(t.Context(), n, time.Now, n.cfg.Logger)
 			go conditions.Run(t.Context(), n)
 		}
 		n := b.nodes["node-1"]

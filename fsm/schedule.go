@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -283,6 +284,23 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 	}
 	m.startRun(x.Tenant, &p)
 	return id, cause.Started, nil
+}
+
+// CheckScheduledRun returns why a schedule of the workflow w would start no run, if its expressions had the results in
+// given. It reports only faults that last until the workflow or the schedule changes. Without one, the refusal is nil.
+func CheckScheduledRun(s state.View, w *state.Workflow, given *limpetv1.Verdict) (cause.Start, *Refusal) {
+	v := s.MustVersion(w.Latest)
+	if missing := s.Unserved(v); len(missing) > 0 {
+		return cause.Unserved, refuse(CodeUnsupported, "workflow", v.Name, cause.WorkflowNotServed, strings.Join(missing, ", "))
+	}
+	reader := Machine{st: &state.State{View: s}} // the checks of keys change nothing
+	if _, refusal := reader.idempotencyKey(v, given); refusal != nil && refusal.Code != CodeBusy {
+		return cause.NoKey, refusal
+	}
+	if _, refusal := reader.stickyKey(w, v, given.GetStickyKey()); refusal != nil && refusal.Code != CodeBusy {
+		return cause.NoStickyKey, refusal
+	}
+	return cause.Started, nil
 }
 
 // declareCrons creates the schedules for the crons of the latest version of a workflow, and deletes those that the

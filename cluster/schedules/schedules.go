@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -29,6 +31,8 @@ const (
 	missedAfter = 30 * time.Second
 	// maxMissedCount limits how many missed runs of a schedule are counted after an outage.
 	maxMissedCount = 1000
+	// warningInterval is the period in which the schedules of one workflow cause at most one warning.
+	warningInterval = 10 * time.Minute
 )
 
 // Node is the node on which Run works.
@@ -42,10 +46,11 @@ type Node interface {
 }
 
 // Run fires due schedules while the node is the leader, until ctx ends. wall returns the wall-clock time of the node.
-func Run(ctx context.Context, n Node, wall func() time.Time) {
+// log receives warnings about schedules whose runs can't start.
+func Run(ctx context.Context, n Node, wall func() time.Time, log hclog.Logger) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	t := scheduleRunner{node: n, wall: wall, skippedUntil: map[state.TenantID]time.Time{}}
+	t := scheduleRunner{node: n, wall: wall, log: log, skippedUntil: map[state.TenantID]time.Time{}}
 	for {
 		select {
 		case <-ctx.Done():
@@ -70,6 +75,10 @@ func Run(ctx context.Context, n Node, wall func() time.Time) {
 type scheduleRunner struct {
 	node Node
 	wall func() time.Time
+	log  hclog.Logger
+	// warnedAbout contains the workflows that had a warning since warningsBegan, which is at most warningInterval ago.
+	warnedAbout   map[state.WorkflowID]bool
+	warningsBegan time.Time
 	// nextTicksChecked reports whether this leader has checked with its own clock when all schedules are due next.
 	// checkedAt and checkedWallTime are the time of the latest check, on the monotonic clock and on the wall clock. If
 	// the wall clock has advanced less than the monotonic clock since then, somebody has set it back.
@@ -127,7 +136,34 @@ func (t *scheduleRunner) fireDueSchedules(ctx context.Context) bool {
 		cmds[i], t.lastTenant = dueScheduleCommand(x, now), x.Tenant
 	}
 	t.proposalFailed = !t.propose(ctx, cmds)
+	t.warnAboutFailures(cmds)
 	return len(due) == maxPerRound && !t.proposalFailed
+}
+
+// warnAboutFailures logs the schedules that have started no run for the proposed commands, because of a fault.
+func (t *scheduleRunner) warnAboutFailures(cmds []fsm.Command) {
+	if time.Since(t.warningsBegan) >= warningInterval {
+		t.warnedAbout, t.warningsBegan = map[state.WorkflowID]bool{}, time.Now()
+	}
+	view := t.node.View()
+	for _, cmd := range cmds {
+		c := cmd.GetFireSchedule()
+		x, ok := view.Schedule(state.ScheduleID(c.GetScheduleId()))
+		if !ok || !x.HasFailed() || !x.HasRun(c.GetTick()) || t.warnedAbout[x.Workflow] {
+			continue
+		}
+		w, hasWorkflow := view.WorkflowByID(x.Workflow)
+		tenant, hasTenant := view.Tenant(x.Tenant)
+		if !hasWorkflow || !hasTenant {
+			continue
+		}
+		t.warnedAbout[x.Workflow] = true
+		fields := []any{"tenant", tenant.Name, "workflow", w.Name, "schedule", x.ID, "result", x.LastResult}
+		if _, no := fsm.CheckScheduledRun(view, w, c.GetVerdict()); no != nil { // the node has added the verdict to the command
+			fields = append(fields, "reason", no.Reason(), no.Field, no.Got) // the full text can quote the input
+		}
+		t.log.Warn("a schedule was due, but its run could not start; see `limpet schedule list`", fields...)
+	}
 }
 
 // dueScheduleCommand returns the command for a schedule that is due. The command starts or skips the run, and sets when

@@ -1,22 +1,26 @@
 package schedules_test
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/schedules"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/triggerexpr"
 )
 
 const (
@@ -29,6 +33,7 @@ type node struct {
 	tb               testing.TB
 	mu               sync.Mutex
 	machine          *fsm.Machine
+	evaluator        triggerexpr.Evaluator
 	isLeader         bool
 	losesResults     bool // proposals are applied, but their results are lost
 	refusesProposals bool // proposals are refused immediately
@@ -136,6 +141,7 @@ func (n *node) Propose(_ context.Context, c fsm.Command) (fsm.Result, error) {
 			return fsm.Result{}, err
 		}
 	}
+	n.evaluator.Fill(n.View, c)
 	res := n.apply(c)
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -173,7 +179,7 @@ func runScript(t *testing.T, script func(n *node)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		ctx, stop := context.WithCancel(t.Context())
-		go schedules.Run(ctx, n, n.wall)
+		go schedules.Run(ctx, n, n.wall, hclog.NewNullLogger())
 		script(n)
 		stop()
 		synctest.Wait()
@@ -276,7 +282,7 @@ func TestNewLeaderCorrectsTicksOfFastClock(t *testing.T) {
 		}
 		ctx, stop := context.WithCancel(n.tb.Context())
 		defer stop()
-		go schedules.Run(ctx, otherNode{n}, func() time.Time { return time.Now().Add(29 * time.Minute) })
+		go schedules.Run(ctx, otherNode{n}, func() time.Time { return time.Now().Add(29 * time.Minute) }, hclog.NewNullLogger())
 		time.Sleep(time.Minute)
 		n.setLeading(false)
 		time.Sleep(time.Minute) // by the clock of the other leader, 00:30 has passed, and the next tick is at 00:40
@@ -420,7 +426,7 @@ func TestFailedRoundIsRetriedAfterPause(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := false
 		go func() {
-			schedules.Run(ctx, n, n.wall)
+			schedules.Run(ctx, n, n.wall, hclog.NewNullLogger())
 			ended = true
 		}()
 		time.Sleep(10*time.Second + 500*time.Millisecond)
@@ -443,7 +449,7 @@ func TestRefusedTickIsRetriedAfterPause(t *testing.T) {
 		n.refusesProposals = true
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go schedules.Run(ctx, n, n.wall)
+		go schedules.Run(ctx, n, n.wall, hclog.NewNullLogger())
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		if n.proposalCount < 8 || n.proposalCount > 11 {
@@ -471,6 +477,32 @@ func TestMissedTicksAreCountedUpToLimit(t *testing.T) {
 		time.Sleep(500 * time.Millisecond)
 		if x, _ := n.View().Schedule(cronID); x.Missed != 1000 {
 			t.Errorf("got %d missed ticks of 1800, want 1000", x.Missed)
+		}
+	})
+}
+
+func TestScheduleThatStartsNoRunIsLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, out := newNode(t), new(bytes.Buffer)
+		fire := func(d time.Duration) string {
+			out.Reset()
+			ctx, cancel := context.WithTimeout(t.Context(), d)
+			defer cancel()
+			schedules.Run(ctx, n, n.wall, hclog.New(&hclog.LoggerOptions{Output: out}))
+			return out.String()
+		}
+		n.addCron("* * * * *", "last")
+		if got := fire(2 * time.Minute); got != "" {
+			t.Errorf("a cron that starts runs has logged %q", got)
+		}
+		n.apply(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{
+			TenantId: tenant, Workflow: "w", StickyKey: &limpetv1.StickyKeySettings{Expression: new("input.chat")},
+		}}})
+		got := fire(15 * time.Minute)
+		for _, part := range []string{"\n", cronID, "result=NO_STICKY_KEY", "input.chat"} {
+			if strings.Count(got, part) != 2 {
+				t.Errorf("got %q, want two warnings with %q", got, part)
+			}
 		}
 	})
 }

@@ -26,7 +26,7 @@ func newCheck(c *client) *cobra.Command {
 	var node, healthcheck bool
 	cmd := &cobra.Command{
 		Use: "check", Short: "Check the health of the cluster, for Nagios and other monitoring", Args: cobra.NoArgs,
-		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work.\n\n" +
+		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work. It also warns about\nschedules that can't start runs, and sticky keys that a node of an older release has ignored.\n\n" +
 			"If you set only one of --limit-warning and --limit-critical, the default of the other follows it where necessary.\n\n" +
 			"The exit codes are those of Nagios plugins: 0 OK, 1 warning, 2 critical, 3 unknown.",
 		Annotations: map[string]string{gradeAnnotation: ""},
@@ -101,7 +101,7 @@ func (c *client) checkNode(ctx context.Context) error {
 func (c *client) checkCluster(ctx context.Context, limits thresholds) error {
 	var st *limpetv1.GetClusterStatusResponse
 	err := c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) (err error) {
-		st, err = a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{})
+		st, err = a.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithProblems: true})
 		return err
 	})
 	if code := exitCodeOf(err); err != nil && code == exitUnavailable && !errors.Is(err, errNoCluster) {
@@ -219,7 +219,7 @@ func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits threshold
 	if st.GetSaturated() {
 		out = append(out, finding{gradeWarning, "saturated: clients start more runs than the cluster can finish"})
 	}
-	return slices.Concat(out, checkLimits(st.GetLimits(), limits), checkVersions(st)), fmt.Sprintf("leader %s, %d of %d nodes answer, %d%% free space on the fullest disk", cmp.Or(st.GetLeader(), "-"), len(answering), voters, free)
+	return slices.Concat(out, checkLimits(st.GetLimits(), limits), checkVersions(st), checkWorkflows(st)), fmt.Sprintf("leader %s, %d of %d nodes answer, %d%% free space on the fullest disk", cmp.Or(st.GetLeader(), "-"), len(answering), voters, free)
 }
 
 // describeToleratedFailures describes how many more nodes can fail before the cluster loses its majority.

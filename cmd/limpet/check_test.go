@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rogpeppe/go-internal/testscript"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
@@ -62,6 +64,10 @@ func TestClusterGrades(t *testing.T) {
 		{"two abstain", [3]func(*limpetv1.NodeInfo){1: abstains, 2: abstains}, &limpetv1.GetClusterStatusResponse{}, gradeCritical},
 		{"no leader", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{}, gradeCritical},
 		{"saturated", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", Saturated: true}, gradeWarning},
+		{"workflows have problems", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", MoreProblems: true, Problems: []*limpetv1.WorkflowProblem{
+			{Tenant: "shop", Workflow: "say", Code: limpetv1.ProblemPlainKeyLimit}, {Tenant: "shop", Workflow: "a b", Code: "NO_STICKY_KEY", Schedule: "s1"},
+			{Tenant: "shop", Workflow: "pay", Code: "NO_KEY", Schedule: "s2"}, {Tenant: "shop", Workflow: "new", Code: "UNSERVED", Schedule: "s3"},
+		}}, gradeWarning},
 		{"a disk fills up", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 19 }}, nil, gradeWarning},
 		{"a disk is full", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 4 }}, nil, gradeCritical},
 		{"a disk that is not known", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree, n.DiskSize = 0, 0 }}, nil, gradeOK},
@@ -93,4 +99,11 @@ func TestClusterGrades(t *testing.T) {
 			}
 		})
 	}
+}
+
+// This script has its own node, because the key and the warning would disturb the other scripts.
+func TestScheduleWithoutKeyIsVisible(t *testing.T) {
+	t.Parallel()
+	addr, token := startTestNode(t)
+	runScripts(t, addr, token, testscript.Params{Files: []string{"testdata/schedule_without_key.txt"}})
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/internal/cronexpr"
 	"github.com/limpet-dev/limpet/internal/input"
 )
@@ -127,6 +129,17 @@ func describeFirstRun(x *limpetv1.ScheduleInfo, atMs int64, now time.Time) strin
 	return x.GetCron() + ", next at " + e.Next(now).Local().Format(timeWithZone)
 }
 
+// scheduleNote returns why the next run of a schedule can't start, or else why its latest time has started no run.
+func scheduleNote(x *limpetv1.ScheduleInfo) string {
+	switch {
+	case x.GetProblem() != "":
+		return "can't start runs: " + x.GetProblem()
+	case x.GetLastResult() != "" && x.GetLastResult() != cause.Started.String():
+		return "its last time " + say.ScheduleStart(cause.ParseStart(x.GetLastResult()))
+	}
+	return ""
+}
+
 func newListSchedules(c *client) *cobra.Command {
 	req := &limpetv1.ListSchedulesRequest{Limit: 50}
 	l := list[*limpetv1.ScheduleInfo]{
@@ -136,13 +149,13 @@ func newListSchedules(c *client) *cobra.Command {
 			return res.GetSchedules(), limitNote(len(res.GetSchedules()), req.GetLimit()), err
 		},
 		emptyText: "no schedules found; to create one, use `limpet schedule create`, or declare a cron in a workflow",
-		header:    "ID WORKFLOW SCHEDULE NAME NEXT-RUN LAST-RUN +MISSED",
+		header:    "ID WORKFLOW SCHEDULE NAME NEXT-RUN LAST-RUN +MISSED NOTE",
 		row: func(x *limpetv1.ScheduleInfo) []string {
 			next := utcTime(x.GetNextMs())
 			if !x.GetEnabled() {
 				next = "paused"
 			}
-			return []string{x.GetId(), x.GetWorkflow(), formatSchedule(x), orDash(x.GetName()), next, orDash(x.GetRun()), fmt.Sprint(x.GetMissed())}
+			return []string{x.GetId(), x.GetWorkflow(), formatSchedule(x), orDash(x.GetName()), next, orDash(x.GetRun()), fmt.Sprint(x.GetMissed()), orDash(scheduleNote(x))}
 		},
 	}
 	cmd := l.command(c)

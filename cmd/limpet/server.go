@@ -317,7 +317,7 @@ func (p *program) run(ctx context.Context) error {
 			conditionCtx, endConditions := p.conditionContext(ctx)
 			defer endConditions()
 			go conditions.Run(conditionCtx, p.node)
-			go schedules.Run(ctx, p.node, time.Now)
+			go schedules.Run(ctx, p.node, time.Now, p.log.Named("schedules"))
 			go p.metrics.CountStateChanges(ctx, p.node, p.node.Barrier, p.log.Named("state"))
 			go (&secrets.TokenKeeper{Dir: p.settings.DataDir, Name: p.settings.Name, ServerURL: p.settings.ServerURL, GRPCAddress: p.settings.Broadcast, Node: p.node, Keys: p.keys, Wall: p.wallClock, Log: p.log}).Run(ctx)
 			go p.reloadOnSIGHUP(ctx)

@@ -154,7 +154,7 @@ func (w *world) startNodeProcess(name string) error {
 	w.serveSDKs(p, cfg.Logger)
 	w.recorder.Add(history.Event{Kind: history.NodeStart, Node: name, Incarnation: n.Incarnation()})
 	w.background.Go(func() { conditions.Run(p.ctx, n) })
-	w.background.Go(func() { schedules.Run(p.ctx, n, cfg.Wall) })
+	w.background.Go(func() { schedules.Run(p.ctx, n, cfg.Wall, cfg.Logger) })
 	w.mu.Lock()
 	w.processes[name] = p
 	w.mu.Unlock()

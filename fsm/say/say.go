@@ -108,6 +108,14 @@ func Missing(unserved string, crons, filtered bool) (out []string) {
 	return out
 }
 
+// ScheduleStart returns the result of a schedule that was due.
+func ScheduleStart(c cause.Start) string {
+	if c == cause.NoStickyKey {
+		return "started no run: the schedule gave the run no valid sticky key"
+	}
+	return EventStart(c, "")
+}
+
 // EventStart returns what an event did for a workflow that it triggers. unserved says why the workflow can't run now,
 // and is empty if it can.
 func EventStart(c cause.Start, unserved string) string {

@@ -92,6 +92,12 @@ func (x *Schedule) Paused() bool { return x.Disabled && !x.Exhausted }
 // WillFire reports whether the schedule will fire again.
 func (x *Schedule) WillFire() bool { return !x.Disabled && x.Fired == 0 }
 
+// HasFailed reports whether the schedule started no run at its latest time, because of a fault in the schedule or its
+// workflow.
+func (x *Schedule) HasFailed() bool {
+	return x.LastResult == cause.Unserved || x.LastResult == cause.NoKey || x.LastResult == cause.NoStickyKey
+}
+
 // HasRun reports whether the schedule was already processed for the time tick, because tick is between First and Last.
 func (x *Schedule) HasRun(tick int64) bool { return x.Last != 0 && tick >= x.First && tick <= x.Last }
 

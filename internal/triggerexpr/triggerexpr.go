@@ -16,7 +16,6 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
@@ -97,8 +96,10 @@ func (ev *Evaluator) FillWithin(ctx context.Context, view func() state.View, cmd
 	case *limpetv1.Command_PushEvents:
 		return ev.evaluateEvents(ctx, view(), kind.PushEvents)
 	case *limpetv1.Command_FireSchedule:
-		if kind.FireSchedule.GetTick() != 0 {
-			return ev.evaluateSchedule(ctx, view(), kind.FireSchedule)
+		if c := kind.FireSchedule; c.GetTick() != 0 {
+			v := view()
+			x, _ := v.Schedule(state.ScheduleID(c.GetScheduleId()))
+			return ev.evaluateSchedule(ctx, v, x, c)
 		}
 	}
 	return nil
@@ -225,30 +226,6 @@ func (ev *Evaluator) matchFilters(b *evaluation, all []*state.Filter, e *limpetv
 			out.FilterBroken, out.FilterFault = string(f.ID), got.Text
 		}
 	}
-}
-
-// evaluateSchedule evaluates the keys for a command that starts a scheduled run, and adds them to the command.
-func (ev *Evaluator) evaluateSchedule(ctx context.Context, v state.View, c *limpetv1.FireSchedule) error {
-	c.Verdict = nil
-	x, ok := v.Schedule(state.ScheduleID(c.GetScheduleId()))
-	if !ok {
-		return nil
-	}
-	w, ok := v.WorkflowByID(x.Workflow)
-	if !ok {
-		return nil
-	}
-	in := x.Input
-	if latest, ok := v.Version(w.Latest); ok && x.Declared {
-		in = latest.CronInput
-	}
-	b := ev.begin(ctx, string(x.Tenant))
-	defer ev.finish(b)
-	c.Verdict = ev.evaluateIdempotencyKey(b, v, w, in, c.GetMetadata())
-	if v.Has(feature.StickyKeys) { // until then, a schedule that an older build has stored starts its runs as before
-		c.Verdict = ev.addStickyKey(b, v, w, c.GetVerdict(), expression.Event{ID: string(x.RunOf(c.GetTick())), Payload: in, Metadata: c.GetMetadata()})
-	}
-	return b.err
 }
 
 // evaluateIdempotencyKey evaluates the idempotency key of a run. It returns nil if the workflow has none.

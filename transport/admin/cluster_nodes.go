@@ -51,6 +51,9 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 	for _, l := range fsm.ClosestToLimits(limits, ownersPerLimit) {
 		out.Limits = append(out.Limits, &limpetv1.LimitUse{Name: l.Name, Tenant: l.Tenant, Node: l.Node, Used: int64(l.Used), Max: int64(l.Max)})
 	}
+	if r.GetWithProblems() {
+		out.Problems, out.MoreProblems = s.findWorkflowProblems(ctx, v)
+	}
 	return out, nil
 }
 

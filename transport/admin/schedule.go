@@ -38,6 +38,13 @@ func (s *Service) ListSchedules(ctx context.Context, r *limpetv1.ListSchedulesRe
 		if out.More = len(out.GetSchedules()) == limit; out.GetMore() {
 			break
 		}
+		fault, err := s.calls.CheckSchedule(ctx, v, x)
+		if err != nil {
+			return nil, err
+		}
+		if fault != nil {
+			info.Problem = fault.Err.Error()
+		}
 		out.Schedules = append(out.Schedules, info)
 	}
 	return out, nil
@@ -47,6 +54,9 @@ func scheduleInfo(v state.View, x *state.Schedule) *limpetv1.ScheduleInfo {
 	const ms = int64(time.Millisecond)
 	out := &limpetv1.ScheduleInfo{
 		Id: string(x.ID), Name: x.Name, Cron: x.Cron, Declared: x.Declared, Enabled: !x.Disabled, LastMs: x.Last / ms, Run: string(x.Run), Missed: x.Missed,
+	}
+	if x.LastResult != 0 {
+		out.LastResult = x.LastResult.String()
 	}
 	if !x.Disabled && x.Fired == 0 {
 		out.NextMs = x.Due / ms

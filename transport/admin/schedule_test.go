@@ -63,6 +63,7 @@ func TestScheduleHasAllFields(t *testing.T) {
 		daily.LastMs, daily.NextMs, daily.Missed = tick.UnixMilli(), next.UnixMilli(), 2
 		later.Run = fire(&limpetv1.FireSchedule{ScheduleId: string(once.ID), Due: once.Due, Tick: once.Due})
 		later.LastMs, later.NextMs = at, 0
+		daily.LastResult, later.LastResult = "STARTED", "STARTED"
 		list(&limpetv1.ListSchedulesRequest{Kind: "cron"}, daily)
 		list(&limpetv1.ListSchedulesRequest{Kind: "once"}, later)
 		if daily.GetRun() == "" || later.GetRun() == "" {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -176,9 +175,8 @@ func workflowInfo(v state.View, w *state.Workflow) *limpetv1.WorkflowInfo {
 		return out
 	}
 	out.Notes = say.Missing(call.DescribeUnserved(v, ver), len(ver.Crons) > 0 && !v.Has(feature.Schedules), len(ver.Filters) > 0 && !v.Has(feature.EventFilters))
-	declaresKey := func(l definition.Limit) bool { return strings.HasPrefix(l.Name, limpetv1.StickyKeyPrefix) }
-	if ver.KeyExpression == "" && slices.ContainsFunc(ver.Shared(), declaresKey) {
-		out.Notes = append(out.Notes, "its code declares a sticky key, but a node of an older release has stored it as a plain limit; restart its workers")
+	if hasPlainKeyLimit(ver) {
+		out.Notes = append(out.Notes, "its code declares a sticky key, but a node of an older release has stored it as a plain limit; restart its workers after the upgrade")
 	}
 	if w.Cleanup != "" {
 		if refusal := fsm.CheckCleanup(v, w, w.Cleanup); refusal != nil {

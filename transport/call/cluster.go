@@ -11,6 +11,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/triggerexpr"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -20,7 +21,8 @@ type Cluster struct {
 	// Logger receives the warnings about requests. It can be nil.
 	Logger hclog.Logger
 
-	status [2]statusCache // by clusterapi.StatusDetail
+	status    [2]statusCache        // by clusterapi.StatusDetail
+	evaluator triggerexpr.Evaluator // for CheckSchedule
 }
 
 // Tenant returns the tenant of the call's token.

@@ -11,7 +11,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cronexpr"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/triggerexpr"
 )
 
 // CheckDeclaredCron checks a cron expression in the definition of a workflow. It accepts dates that don't exist, such
@@ -43,11 +42,9 @@ func (d *Cluster) PutSchedules(ctx context.Context, t state.TenantID, actor stri
 		}
 		spec.Id = id
 	}
-	var evaluator triggerexpr.Evaluator
-	for _, spec := range specs {
-		if err := d.checkStickyKeyOfSchedule(ctx, &evaluator, t, spec); err != nil {
-			return nil, err
-		}
+	warnings, err := d.checkNewSchedules(ctx, t, specs)
+	if err != nil {
+		return nil, err
 	}
 	res, err := d.Propose(ctx, "schedule workflow "+specs[0].GetWorkflow(), &limpetv1.Command{Kind: &limpetv1.Command_PutSchedules{
 		PutSchedules: &limpetv1.PutSchedules{TenantId: string(t), Schedules: specs, Actor: actor},
@@ -55,6 +52,7 @@ func (d *Cluster) PutSchedules(ctx context.Context, t state.TenantID, actor stri
 	if err != nil {
 		return nil, err
 	}
+	d.Warn(ctx, warnings...)
 	out := make([]*state.Schedule, 0, len(res.IDs))
 	for _, id := range res.IDs { // use the ids in the result, because a repeated call gets those of the first one
 		x, err := d.Schedule(ctx, t, id)

@@ -82,6 +82,8 @@ func (s *server) describeOneTimeSchedule(ctx context.Context, search *runfilter.
 		out.RunName, out.RunStatus, out.RunCreated = d.DisplayName, d.Status, new(time.Unix(0, run.CreatedWall).UTC())
 	case x.Run == "" && x.LastResult == cause.Dropped:
 		out.RunStatus = "CANCELLED" // it started no run, because its workflow was paused
+	case x.HasFailed():
+		out.RunStatus = "FAILED" // its run could not start
 	}
 	return out
 }
@@ -115,6 +117,8 @@ func (s *server) statusFilter(ctx context.Context, search *runfilter.Search, vie
 		switch _, inMemory := view.Run(x.Run); {
 		case x.Run == "" && x.LastResult == cause.Dropped:
 			return slices.Contains(statuses, "CANCELLED"), nil
+		case x.HasFailed():
+			return slices.Contains(statuses, "FAILED"), nil
 		case x.Run == "":
 			return slices.Contains(statuses, "SCHEDULED"), nil
 		case !inMemory && !needsHistory:
@@ -399,6 +403,13 @@ func (s *server) startScheduledRunNow(r *http.Request, tenant state.TenantID) (a
 			return nil, err
 		}
 		return startedRunAnswer{id}, nil
+	}
+	fault, err := s.calls.CheckSchedule(r.Context(), s.Backend.View(), x)
+	if err != nil {
+		return nil, err
+	}
+	if fault != nil { // the command would use up the schedule without a run
+		return nil, fault.Err
 	}
 	res, err := s.calls.Propose(r.Context(), "start a scheduled run now", &limpetv1.Command{Kind: &limpetv1.Command_FireSchedule{
 		FireSchedule: &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: x.Due, Metadata: x.Metadata, OnLost: onLost},

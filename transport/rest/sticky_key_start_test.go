@@ -1,10 +1,12 @@
 package rest_test
 
 import (
+	"fmt"
 	"net/http"
 	"testing"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
@@ -29,5 +31,27 @@ func TestRunsOfRequestsAndWebhooksGetStickyKeys(t *testing.T) {
 		}
 		wantError(t, b.do(http.MethodPost, trigger, `{"workflowName":"say","input":{}}`), withStatus(http.StatusBadRequest).because(cause.StickyKeyBroken))
 		wantError(t, b.do(http.MethodPost, trigger, `{"workflowName":"w","input":{},"additionalMetadata":{"limpet.key":"2"}}`), invalid("additionalMetadata.limpet.key"))
+	})
+}
+
+// The workflow gets its key after the schedule was created.
+func TestScheduledRunWithoutStickyKeyFails(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		w, path := oneTaskWorkflow(), "/api/v1/tenants/"+string(b.cluster.Tenant)+"/workflows/"
+		b.node.Client(t).PutWorkflow(t, w)
+		b.read(http.MethodPost, path+"w/scheduled", fmt.Sprintf(`{"input":{"n":7},"triggerAt":%q}`, b.timeAfter(1)), new(any))
+		w.Concurrency = &compatv1.Concurrency{Name: new("limpet.key.chat"), IsTenantScoped: new(true), Expression: "input.chat"}
+		b.node.Client(t).PutWorkflow(t, w)
+		x := b.cluster.View().Schedules(b.cluster.Tenant)[0]
+		wantError(t, b.do(http.MethodPost, path+"scheduled/"+string(x.ID), ""), withStatus(http.StatusBadRequest).because(cause.StickyKeyBroken))
+		if got := b.listSchedules(path+"scheduled", "statuses=SCHEDULED"); got != "7 of 1" {
+			t.Errorf("got the waiting schedules %q after a refused start", got)
+		}
+		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_FireSchedule{FireSchedule: &limpetv1.FireSchedule{ScheduleId: string(x.ID), Due: x.Due, Tick: x.Due}}})
+		var failed sdkSchedules
+		if b.get(path+"scheduled?statuses=FAILED", &failed); len(failed.Rows) != 1 || failed.Rows[0].WorkflowRunStatus != "FAILED" {
+			t.Errorf("got the failed schedules %+v", failed.Rows)
+		}
 	})
 }

@@ -271,6 +271,7 @@ func (s *Services) putWorkflow(
 	}
 	if err == nil {
 		s.cluster.Warn(ctx, workflowWarnings(s.cfg.Backend.View(), d, version, request)...)
+		s.cluster.WarnAboutDeclaredCrons(ctx, workflow)
 	}
 	return version, workflow, err
 }

@@ -28,6 +28,8 @@ type GetClusterStatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Leave out the state hashes. Set it for frequent calls, because each node reads its whole state for the hash.
 	WithoutHashes bool `protobuf:"varint,1,opt,name=without_hashes,json=withoutHashes,proto3" json:"without_hashes,omitempty"`
+	// Look for problems of workflows and schedules. This can take up to a second.
+	WithProblems  bool `protobuf:"varint,2,opt,name=with_problems,json=withProblems,proto3" json:"with_problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -69,6 +71,13 @@ func (x *GetClusterStatusRequest) GetWithoutHashes() bool {
 	return false
 }
 
+func (x *GetClusterStatusRequest) GetWithProblems() bool {
+	if x != nil {
+		return x.WithProblems
+	}
+	return false
+}
+
 type GetClusterStatusResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -95,7 +104,11 @@ type GetClusterStatusResponse struct {
 	Level int32 `protobuf:"varint,13,opt,name=level,proto3" json:"level,omitempty"`
 	// Use of the limits at which the cluster refuses work. For each limit of tenants or nodes, the list contains the
 	// tenant or node that is closest to it, and up to nine more that have used at least half of it.
-	Limits        []*LimitUse `protobuf:"bytes,14,rep,name=limits,proto3" json:"limits,omitempty"`
+	Limits []*LimitUse `protobuf:"bytes,14,rep,name=limits,proto3" json:"limits,omitempty"`
+	// Up to ten workflows that have a problem; only with with_problems.
+	Problems []*WorkflowProblem `protobuf:"bytes,15,rep,name=problems,proto3" json:"problems,omitempty"`
+	// True if more workflows have a problem.
+	MoreProblems  bool `protobuf:"varint,16,opt,name=more_problems,json=moreProblems,proto3" json:"more_problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -221,6 +234,93 @@ func (x *GetClusterStatusResponse) GetLimits() []*LimitUse {
 	return nil
 }
 
+func (x *GetClusterStatusResponse) GetProblems() []*WorkflowProblem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+func (x *GetClusterStatusResponse) GetMoreProblems() bool {
+	if x != nil {
+		return x.MoreProblems
+	}
+	return false
+}
+
+// WorkflowProblem is a fault of a workflow that no caller notices.
+type WorkflowProblem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Names of the tenant and the workflow.
+	Tenant   string `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	Workflow string `protobuf:"bytes,2,opt,name=workflow,proto3" json:"workflow,omitempty"`
+	// UNSERVED, NO_KEY or NO_STICKY_KEY if a schedule can't start its next run; see ScheduleInfo.last_result.
+	// PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
+	Code string `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`
+	// ID of such a schedule; empty for PLAIN_KEY_LIMIT.
+	Schedule      string `protobuf:"bytes,4,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WorkflowProblem) Reset() {
+	*x = WorkflowProblem{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WorkflowProblem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WorkflowProblem) ProtoMessage() {}
+
+func (x *WorkflowProblem) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WorkflowProblem.ProtoReflect.Descriptor instead.
+func (*WorkflowProblem) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *WorkflowProblem) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *WorkflowProblem) GetWorkflow() string {
+	if x != nil {
+		return x.Workflow
+	}
+	return ""
+}
+
+func (x *WorkflowProblem) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *WorkflowProblem) GetSchedule() string {
+	if x != nil {
+		return x.Schedule
+	}
+	return ""
+}
+
 // LimitUse says how much of a limit is in use.
 type LimitUse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -237,7 +337,7 @@ type LimitUse struct {
 
 func (x *LimitUse) Reset() {
 	*x = LimitUse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[2]
+	mi := &file_limpet_v1_admin_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -249,7 +349,7 @@ func (x *LimitUse) String() string {
 func (*LimitUse) ProtoMessage() {}
 
 func (x *LimitUse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[2]
+	mi := &file_limpet_v1_admin_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -262,7 +362,7 @@ func (x *LimitUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitUse.ProtoReflect.Descriptor instead.
 func (*LimitUse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{2}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *LimitUse) GetName() string {
@@ -349,7 +449,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[3]
+	mi := &file_limpet_v1_admin_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -361,7 +461,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[3]
+	mi := &file_limpet_v1_admin_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -374,7 +474,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{3}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *NodeInfo) GetName() string {
@@ -549,7 +649,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[4]
+	mi := &file_limpet_v1_admin_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -561,7 +661,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[4]
+	mi := &file_limpet_v1_admin_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -574,7 +674,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{4}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -599,7 +699,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[5]
+	mi := &file_limpet_v1_admin_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -611,7 +711,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[5]
+	mi := &file_limpet_v1_admin_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -624,7 +724,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{5}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{6}
 }
 
 type LeaveClusterRequest struct {
@@ -635,7 +735,7 @@ type LeaveClusterRequest struct {
 
 func (x *LeaveClusterRequest) Reset() {
 	*x = LeaveClusterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[6]
+	mi := &file_limpet_v1_admin_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -647,7 +747,7 @@ func (x *LeaveClusterRequest) String() string {
 func (*LeaveClusterRequest) ProtoMessage() {}
 
 func (x *LeaveClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[6]
+	mi := &file_limpet_v1_admin_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -660,7 +760,7 @@ func (x *LeaveClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveClusterRequest.ProtoReflect.Descriptor instead.
 func (*LeaveClusterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{6}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{7}
 }
 
 type LeaveClusterResponse struct {
@@ -672,7 +772,7 @@ type LeaveClusterResponse struct {
 
 func (x *LeaveClusterResponse) Reset() {
 	*x = LeaveClusterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[7]
+	mi := &file_limpet_v1_admin_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -684,7 +784,7 @@ func (x *LeaveClusterResponse) String() string {
 func (*LeaveClusterResponse) ProtoMessage() {}
 
 func (x *LeaveClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[7]
+	mi := &file_limpet_v1_admin_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -697,7 +797,7 @@ func (x *LeaveClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveClusterResponse.ProtoReflect.Descriptor instead.
 func (*LeaveClusterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{7}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *LeaveClusterResponse) GetName() string {
@@ -715,7 +815,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[8]
+	mi := &file_limpet_v1_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -727,7 +827,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[8]
+	mi := &file_limpet_v1_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -740,7 +840,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{8}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{9}
 }
 
 type TransferLeadershipResponse struct {
@@ -751,7 +851,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[9]
+	mi := &file_limpet_v1_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -763,7 +863,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[9]
+	mi := &file_limpet_v1_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -776,7 +876,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{10}
 }
 
 type ListWorkersRequest struct {
@@ -795,7 +895,7 @@ type ListWorkersRequest struct {
 
 func (x *ListWorkersRequest) Reset() {
 	*x = ListWorkersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[10]
+	mi := &file_limpet_v1_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -807,7 +907,7 @@ func (x *ListWorkersRequest) String() string {
 func (*ListWorkersRequest) ProtoMessage() {}
 
 func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[10]
+	mi := &file_limpet_v1_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -820,7 +920,7 @@ func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListWorkersRequest) GetName() string {
@@ -864,7 +964,7 @@ type ListWorkersResponse struct {
 
 func (x *ListWorkersResponse) Reset() {
 	*x = ListWorkersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[11]
+	mi := &file_limpet_v1_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -876,7 +976,7 @@ func (x *ListWorkersResponse) String() string {
 func (*ListWorkersResponse) ProtoMessage() {}
 
 func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[11]
+	mi := &file_limpet_v1_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -889,7 +989,7 @@ func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListWorkersResponse) GetWorkers() []*WorkerInfo {
@@ -966,7 +1066,7 @@ type WorkerInfo struct {
 
 func (x *WorkerInfo) Reset() {
 	*x = WorkerInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[12]
+	mi := &file_limpet_v1_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -978,7 +1078,7 @@ func (x *WorkerInfo) String() string {
 func (*WorkerInfo) ProtoMessage() {}
 
 func (x *WorkerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[12]
+	mi := &file_limpet_v1_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -991,7 +1091,7 @@ func (x *WorkerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerInfo.ProtoReflect.Descriptor instead.
 func (*WorkerInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WorkerInfo) GetId() string {
@@ -1172,7 +1272,7 @@ type GetWorkerRequest struct {
 
 func (x *GetWorkerRequest) Reset() {
 	*x = GetWorkerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[13]
+	mi := &file_limpet_v1_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1184,7 +1284,7 @@ func (x *GetWorkerRequest) String() string {
 func (*GetWorkerRequest) ProtoMessage() {}
 
 func (x *GetWorkerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[13]
+	mi := &file_limpet_v1_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1197,7 +1297,7 @@ func (x *GetWorkerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkerRequest.ProtoReflect.Descriptor instead.
 func (*GetWorkerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetWorkerRequest) GetWorker() string {
@@ -1222,7 +1322,7 @@ type GetWorkerResponse struct {
 
 func (x *GetWorkerResponse) Reset() {
 	*x = GetWorkerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[14]
+	mi := &file_limpet_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1234,7 +1334,7 @@ func (x *GetWorkerResponse) String() string {
 func (*GetWorkerResponse) ProtoMessage() {}
 
 func (x *GetWorkerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[14]
+	mi := &file_limpet_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1247,7 +1347,7 @@ func (x *GetWorkerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkerResponse.ProtoReflect.Descriptor instead.
 func (*GetWorkerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetWorkerResponse) GetWorker() *WorkerInfo {
@@ -1291,7 +1391,7 @@ type SlotInfo struct {
 
 func (x *SlotInfo) Reset() {
 	*x = SlotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[15]
+	mi := &file_limpet_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1403,7 @@ func (x *SlotInfo) String() string {
 func (*SlotInfo) ProtoMessage() {}
 
 func (x *SlotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[15]
+	mi := &file_limpet_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1416,7 @@ func (x *SlotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotInfo.ProtoReflect.Descriptor instead.
 func (*SlotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SlotInfo) GetType() string {
@@ -1357,7 +1457,7 @@ type SetModeRequest struct {
 
 func (x *SetModeRequest) Reset() {
 	*x = SetModeRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[16]
+	mi := &file_limpet_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1369,7 +1469,7 @@ func (x *SetModeRequest) String() string {
 func (*SetModeRequest) ProtoMessage() {}
 
 func (x *SetModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[16]
+	mi := &file_limpet_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1382,7 +1482,7 @@ func (x *SetModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetModeRequest.ProtoReflect.Descriptor instead.
 func (*SetModeRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetModeRequest) GetWorker() string {
@@ -1431,7 +1531,7 @@ type SetModeResponse struct {
 
 func (x *SetModeResponse) Reset() {
 	*x = SetModeResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[17]
+	mi := &file_limpet_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1443,7 +1543,7 @@ func (x *SetModeResponse) String() string {
 func (*SetModeResponse) ProtoMessage() {}
 
 func (x *SetModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[17]
+	mi := &file_limpet_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1456,7 +1556,7 @@ func (x *SetModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetModeResponse.ProtoReflect.Descriptor instead.
 func (*SetModeResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetModeResponse) GetWorkerId() string {
@@ -1483,7 +1583,7 @@ type ListWorkflowsRequest struct {
 
 func (x *ListWorkflowsRequest) Reset() {
 	*x = ListWorkflowsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[18]
+	mi := &file_limpet_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1495,7 +1595,7 @@ func (x *ListWorkflowsRequest) String() string {
 func (*ListWorkflowsRequest) ProtoMessage() {}
 
 func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[18]
+	mi := &file_limpet_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1508,7 +1608,7 @@ func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListWorkflowsRequest) GetName() string {
@@ -1527,7 +1627,7 @@ type ListWorkflowsResponse struct {
 
 func (x *ListWorkflowsResponse) Reset() {
 	*x = ListWorkflowsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[19]
+	mi := &file_limpet_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1539,7 +1639,7 @@ func (x *ListWorkflowsResponse) String() string {
 func (*ListWorkflowsResponse) ProtoMessage() {}
 
 func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[19]
+	mi := &file_limpet_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1552,7 +1652,7 @@ func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListWorkflowsResponse) GetWorkflows() []*WorkflowInfo {
@@ -1596,7 +1696,7 @@ type WorkflowInfo struct {
 
 func (x *WorkflowInfo) Reset() {
 	*x = WorkflowInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[20]
+	mi := &file_limpet_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +1708,7 @@ func (x *WorkflowInfo) String() string {
 func (*WorkflowInfo) ProtoMessage() {}
 
 func (x *WorkflowInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[20]
+	mi := &file_limpet_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,7 +1721,7 @@ func (x *WorkflowInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowInfo.ProtoReflect.Descriptor instead.
 func (*WorkflowInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *WorkflowInfo) GetId() string {
@@ -1742,7 +1842,7 @@ type WorkflowKey struct {
 
 func (x *WorkflowKey) Reset() {
 	*x = WorkflowKey{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[21]
+	mi := &file_limpet_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1754,7 +1854,7 @@ func (x *WorkflowKey) String() string {
 func (*WorkflowKey) ProtoMessage() {}
 
 func (x *WorkflowKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[21]
+	mi := &file_limpet_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1767,7 +1867,7 @@ func (x *WorkflowKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowKey.ProtoReflect.Descriptor instead.
 func (*WorkflowKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *WorkflowKey) GetExpression() string {
@@ -1825,7 +1925,7 @@ type WorkflowTask struct {
 
 func (x *WorkflowTask) Reset() {
 	*x = WorkflowTask{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[22]
+	mi := &file_limpet_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1837,7 +1937,7 @@ func (x *WorkflowTask) String() string {
 func (*WorkflowTask) ProtoMessage() {}
 
 func (x *WorkflowTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[22]
+	mi := &file_limpet_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1850,7 +1950,7 @@ func (x *WorkflowTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowTask.ProtoReflect.Descriptor instead.
 func (*WorkflowTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WorkflowTask) GetName() string {
@@ -1911,7 +2011,7 @@ type WorkflowVersion struct {
 
 func (x *WorkflowVersion) Reset() {
 	*x = WorkflowVersion{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[23]
+	mi := &file_limpet_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1923,7 +2023,7 @@ func (x *WorkflowVersion) String() string {
 func (*WorkflowVersion) ProtoMessage() {}
 
 func (x *WorkflowVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[23]
+	mi := &file_limpet_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1936,7 +2036,7 @@ func (x *WorkflowVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowVersion.ProtoReflect.Descriptor instead.
 func (*WorkflowVersion) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WorkflowVersion) GetId() string {
@@ -1991,7 +2091,7 @@ type WorkflowPause struct {
 
 func (x *WorkflowPause) Reset() {
 	*x = WorkflowPause{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[24]
+	mi := &file_limpet_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2003,7 +2103,7 @@ func (x *WorkflowPause) String() string {
 func (*WorkflowPause) ProtoMessage() {}
 
 func (x *WorkflowPause) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[24]
+	mi := &file_limpet_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2016,7 +2116,7 @@ func (x *WorkflowPause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowPause.ProtoReflect.Descriptor instead.
 func (*WorkflowPause) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WorkflowPause) GetSinceMs() int64 {
@@ -2070,7 +2170,7 @@ type PauseWorkflowRequest struct {
 
 func (x *PauseWorkflowRequest) Reset() {
 	*x = PauseWorkflowRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[25]
+	mi := &file_limpet_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2182,7 @@ func (x *PauseWorkflowRequest) String() string {
 func (*PauseWorkflowRequest) ProtoMessage() {}
 
 func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[25]
+	mi := &file_limpet_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2195,7 @@ func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PauseWorkflowRequest) GetWorkflow() string {
@@ -2135,7 +2235,7 @@ type PauseWorkflowResponse struct {
 
 func (x *PauseWorkflowResponse) Reset() {
 	*x = PauseWorkflowResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[26]
+	mi := &file_limpet_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2247,7 @@ func (x *PauseWorkflowResponse) String() string {
 func (*PauseWorkflowResponse) ProtoMessage() {}
 
 func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[26]
+	mi := &file_limpet_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2260,7 @@ func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PauseWorkflowResponse) GetWorkflow() *WorkflowInfo {
@@ -2180,7 +2280,7 @@ type UnpauseWorkflowRequest struct {
 
 func (x *UnpauseWorkflowRequest) Reset() {
 	*x = UnpauseWorkflowRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[27]
+	mi := &file_limpet_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2192,7 +2292,7 @@ func (x *UnpauseWorkflowRequest) String() string {
 func (*UnpauseWorkflowRequest) ProtoMessage() {}
 
 func (x *UnpauseWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[27]
+	mi := &file_limpet_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2205,7 +2305,7 @@ func (x *UnpauseWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpauseWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*UnpauseWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *UnpauseWorkflowRequest) GetWorkflow() string {
@@ -2224,7 +2324,7 @@ type UnpauseWorkflowResponse struct {
 
 func (x *UnpauseWorkflowResponse) Reset() {
 	*x = UnpauseWorkflowResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[28]
+	mi := &file_limpet_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2236,7 +2336,7 @@ func (x *UnpauseWorkflowResponse) String() string {
 func (*UnpauseWorkflowResponse) ProtoMessage() {}
 
 func (x *UnpauseWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[28]
+	mi := &file_limpet_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2249,7 +2349,7 @@ func (x *UnpauseWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpauseWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*UnpauseWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *UnpauseWorkflowResponse) GetWorkflow() *WorkflowInfo {
@@ -2286,7 +2386,7 @@ type SetWorkflowPolicyRequest struct {
 
 func (x *SetWorkflowPolicyRequest) Reset() {
 	*x = SetWorkflowPolicyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[29]
+	mi := &file_limpet_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2298,7 +2398,7 @@ func (x *SetWorkflowPolicyRequest) String() string {
 func (*SetWorkflowPolicyRequest) ProtoMessage() {}
 
 func (x *SetWorkflowPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[29]
+	mi := &file_limpet_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2311,7 +2411,7 @@ func (x *SetWorkflowPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWorkflowPolicyRequest.ProtoReflect.Descriptor instead.
 func (*SetWorkflowPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetWorkflowPolicyRequest) GetWorkflow() string {
@@ -2379,7 +2479,7 @@ type SetWorkflowPolicyResponse struct {
 
 func (x *SetWorkflowPolicyResponse) Reset() {
 	*x = SetWorkflowPolicyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[30]
+	mi := &file_limpet_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2391,7 +2491,7 @@ func (x *SetWorkflowPolicyResponse) String() string {
 func (*SetWorkflowPolicyResponse) ProtoMessage() {}
 
 func (x *SetWorkflowPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[30]
+	mi := &file_limpet_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2404,7 +2504,7 @@ func (x *SetWorkflowPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWorkflowPolicyResponse.ProtoReflect.Descriptor instead.
 func (*SetWorkflowPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetWorkflowPolicyResponse) GetWorkflow() *WorkflowInfo {
@@ -2426,7 +2526,7 @@ type DeleteWorkflowRequest struct {
 
 func (x *DeleteWorkflowRequest) Reset() {
 	*x = DeleteWorkflowRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[31]
+	mi := &file_limpet_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2538,7 @@ func (x *DeleteWorkflowRequest) String() string {
 func (*DeleteWorkflowRequest) ProtoMessage() {}
 
 func (x *DeleteWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[31]
+	mi := &file_limpet_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2551,7 @@ func (x *DeleteWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DeleteWorkflowRequest) GetWorkflow() string {
@@ -2478,7 +2578,7 @@ type DeleteWorkflowResponse struct {
 
 func (x *DeleteWorkflowResponse) Reset() {
 	*x = DeleteWorkflowResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[32]
+	mi := &file_limpet_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2490,7 +2590,7 @@ func (x *DeleteWorkflowResponse) String() string {
 func (*DeleteWorkflowResponse) ProtoMessage() {}
 
 func (x *DeleteWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[32]
+	mi := &file_limpet_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2503,7 +2603,7 @@ func (x *DeleteWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DeleteWorkflowResponse) GetWorkflow() *WorkflowInfo {
@@ -2541,7 +2641,7 @@ type ListRunsRequest struct {
 
 func (x *ListRunsRequest) Reset() {
 	*x = ListRunsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[33]
+	mi := &file_limpet_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2553,7 +2653,7 @@ func (x *ListRunsRequest) String() string {
 func (*ListRunsRequest) ProtoMessage() {}
 
 func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[33]
+	mi := &file_limpet_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2566,7 +2666,7 @@ func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsRequest.ProtoReflect.Descriptor instead.
 func (*ListRunsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListRunsRequest) GetStatus() string {
@@ -2653,7 +2753,7 @@ type ListRunsResponse struct {
 
 func (x *ListRunsResponse) Reset() {
 	*x = ListRunsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[34]
+	mi := &file_limpet_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2665,7 +2765,7 @@ func (x *ListRunsResponse) String() string {
 func (*ListRunsResponse) ProtoMessage() {}
 
 func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[34]
+	mi := &file_limpet_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2678,7 +2778,7 @@ func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
 func (*ListRunsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListRunsResponse) GetRuns() []*RunInfo {
@@ -2741,7 +2841,7 @@ type RunInfo struct {
 
 func (x *RunInfo) Reset() {
 	*x = RunInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[35]
+	mi := &file_limpet_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +2853,7 @@ func (x *RunInfo) String() string {
 func (*RunInfo) ProtoMessage() {}
 
 func (x *RunInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[35]
+	mi := &file_limpet_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +2866,7 @@ func (x *RunInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunInfo.ProtoReflect.Descriptor instead.
 func (*RunInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RunInfo) GetId() string {
@@ -2907,7 +3007,7 @@ type GetRunRequest struct {
 
 func (x *GetRunRequest) Reset() {
 	*x = GetRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[36]
+	mi := &file_limpet_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2919,7 +3019,7 @@ func (x *GetRunRequest) String() string {
 func (*GetRunRequest) ProtoMessage() {}
 
 func (x *GetRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[36]
+	mi := &file_limpet_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2932,7 +3032,7 @@ func (x *GetRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRunRequest.ProtoReflect.Descriptor instead.
 func (*GetRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetRunRequest) GetId() string {
@@ -2971,7 +3071,7 @@ type GetRunResponse struct {
 
 func (x *GetRunResponse) Reset() {
 	*x = GetRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[37]
+	mi := &file_limpet_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2983,7 +3083,7 @@ func (x *GetRunResponse) String() string {
 func (*GetRunResponse) ProtoMessage() {}
 
 func (x *GetRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[37]
+	mi := &file_limpet_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2996,7 +3096,7 @@ func (x *GetRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRunResponse.ProtoReflect.Descriptor instead.
 func (*GetRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetRunResponse) GetRun() *RunInfo {
@@ -3105,7 +3205,7 @@ type TaskRunInfo struct {
 
 func (x *TaskRunInfo) Reset() {
 	*x = TaskRunInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[38]
+	mi := &file_limpet_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3117,7 +3217,7 @@ func (x *TaskRunInfo) String() string {
 func (*TaskRunInfo) ProtoMessage() {}
 
 func (x *TaskRunInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[38]
+	mi := &file_limpet_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3130,7 +3230,7 @@ func (x *TaskRunInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskRunInfo.ProtoReflect.Descriptor instead.
 func (*TaskRunInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TaskRunInfo) GetId() string {
@@ -3329,7 +3429,7 @@ type TaskEventInfo struct {
 
 func (x *TaskEventInfo) Reset() {
 	*x = TaskEventInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[39]
+	mi := &file_limpet_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3441,7 @@ func (x *TaskEventInfo) String() string {
 func (*TaskEventInfo) ProtoMessage() {}
 
 func (x *TaskEventInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[39]
+	mi := &file_limpet_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3454,7 @@ func (x *TaskEventInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskEventInfo.ProtoReflect.Descriptor instead.
 func (*TaskEventInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *TaskEventInfo) GetAtMs() int64 {
@@ -3426,7 +3526,7 @@ type TriggerRunRequest struct {
 
 func (x *TriggerRunRequest) Reset() {
 	*x = TriggerRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[40]
+	mi := &file_limpet_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3438,7 +3538,7 @@ func (x *TriggerRunRequest) String() string {
 func (*TriggerRunRequest) ProtoMessage() {}
 
 func (x *TriggerRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[40]
+	mi := &file_limpet_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3451,7 +3551,7 @@ func (x *TriggerRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TriggerRunRequest.ProtoReflect.Descriptor instead.
 func (*TriggerRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *TriggerRunRequest) GetWorkflow() string {
@@ -3498,7 +3598,7 @@ type TriggerRunResponse struct {
 
 func (x *TriggerRunResponse) Reset() {
 	*x = TriggerRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[41]
+	mi := &file_limpet_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3510,7 +3610,7 @@ func (x *TriggerRunResponse) String() string {
 func (*TriggerRunResponse) ProtoMessage() {}
 
 func (x *TriggerRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[41]
+	mi := &file_limpet_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3523,7 +3623,7 @@ func (x *TriggerRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TriggerRunResponse.ProtoReflect.Descriptor instead.
 func (*TriggerRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *TriggerRunResponse) GetId() string {
@@ -3544,7 +3644,7 @@ type CancelRunRequest struct {
 
 func (x *CancelRunRequest) Reset() {
 	*x = CancelRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[42]
+	mi := &file_limpet_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3556,7 +3656,7 @@ func (x *CancelRunRequest) String() string {
 func (*CancelRunRequest) ProtoMessage() {}
 
 func (x *CancelRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[42]
+	mi := &file_limpet_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3569,7 +3669,7 @@ func (x *CancelRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRunRequest.ProtoReflect.Descriptor instead.
 func (*CancelRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CancelRunRequest) GetId() string {
@@ -3595,7 +3695,7 @@ type CancelRunResponse struct {
 
 func (x *CancelRunResponse) Reset() {
 	*x = CancelRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[43]
+	mi := &file_limpet_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3607,7 +3707,7 @@ func (x *CancelRunResponse) String() string {
 func (*CancelRunResponse) ProtoMessage() {}
 
 func (x *CancelRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[43]
+	mi := &file_limpet_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3620,7 +3720,7 @@ func (x *CancelRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRunResponse.ProtoReflect.Descriptor instead.
 func (*CancelRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CancelRunResponse) GetTaskRuns() []string {
@@ -3644,7 +3744,7 @@ type ReplayRunRequest struct {
 
 func (x *ReplayRunRequest) Reset() {
 	*x = ReplayRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[44]
+	mi := &file_limpet_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3656,7 +3756,7 @@ func (x *ReplayRunRequest) String() string {
 func (*ReplayRunRequest) ProtoMessage() {}
 
 func (x *ReplayRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[44]
+	mi := &file_limpet_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3669,7 +3769,7 @@ func (x *ReplayRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRunRequest.ProtoReflect.Descriptor instead.
 func (*ReplayRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ReplayRunRequest) GetId() string {
@@ -3704,7 +3804,7 @@ type ReplayRunResponse struct {
 
 func (x *ReplayRunResponse) Reset() {
 	*x = ReplayRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[45]
+	mi := &file_limpet_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3716,7 +3816,7 @@ func (x *ReplayRunResponse) String() string {
 func (*ReplayRunResponse) ProtoMessage() {}
 
 func (x *ReplayRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[45]
+	mi := &file_limpet_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3729,7 +3829,7 @@ func (x *ReplayRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRunResponse.ProtoReflect.Descriptor instead.
 func (*ReplayRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ReplayRunResponse) GetTaskRuns() []string {
@@ -3762,7 +3862,7 @@ type ListStepsRequest struct {
 
 func (x *ListStepsRequest) Reset() {
 	*x = ListStepsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	mi := &file_limpet_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3774,7 +3874,7 @@ func (x *ListStepsRequest) String() string {
 func (*ListStepsRequest) ProtoMessage() {}
 
 func (x *ListStepsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	mi := &file_limpet_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3787,7 +3887,7 @@ func (x *ListStepsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStepsRequest.ProtoReflect.Descriptor instead.
 func (*ListStepsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListStepsRequest) GetId() string {
@@ -3830,7 +3930,7 @@ type ListStepsResponse struct {
 
 func (x *ListStepsResponse) Reset() {
 	*x = ListStepsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[47]
+	mi := &file_limpet_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3842,7 +3942,7 @@ func (x *ListStepsResponse) String() string {
 func (*ListStepsResponse) ProtoMessage() {}
 
 func (x *ListStepsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[47]
+	mi := &file_limpet_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3855,7 +3955,7 @@ func (x *ListStepsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStepsResponse.ProtoReflect.Descriptor instead.
 func (*ListStepsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListStepsResponse) GetSteps() []*StepInfo {
@@ -3909,7 +4009,7 @@ type StepInfo struct {
 
 func (x *StepInfo) Reset() {
 	*x = StepInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[48]
+	mi := &file_limpet_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3921,7 +4021,7 @@ func (x *StepInfo) String() string {
 func (*StepInfo) ProtoMessage() {}
 
 func (x *StepInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[48]
+	mi := &file_limpet_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3934,7 +4034,7 @@ func (x *StepInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepInfo.ProtoReflect.Descriptor instead.
 func (*StepInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *StepInfo) GetTaskRun() string {
@@ -4061,7 +4161,7 @@ type RestoreRunRequest struct {
 
 func (x *RestoreRunRequest) Reset() {
 	*x = RestoreRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[49]
+	mi := &file_limpet_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4073,7 +4173,7 @@ func (x *RestoreRunRequest) String() string {
 func (*RestoreRunRequest) ProtoMessage() {}
 
 func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[49]
+	mi := &file_limpet_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4086,7 +4186,7 @@ func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RestoreRunRequest) GetId() string {
@@ -4113,7 +4213,7 @@ type RestoreRunResponse struct {
 
 func (x *RestoreRunResponse) Reset() {
 	*x = RestoreRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[50]
+	mi := &file_limpet_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4125,7 +4225,7 @@ func (x *RestoreRunResponse) String() string {
 func (*RestoreRunResponse) ProtoMessage() {}
 
 func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[50]
+	mi := &file_limpet_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4138,7 +4238,7 @@ func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunResponse.ProtoReflect.Descriptor instead.
 func (*RestoreRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RestoreRunResponse) GetTaskRuns() []string {
@@ -4160,7 +4260,7 @@ type ReleaseKeyRequest struct {
 
 func (x *ReleaseKeyRequest) Reset() {
 	*x = ReleaseKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[51]
+	mi := &file_limpet_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4172,7 +4272,7 @@ func (x *ReleaseKeyRequest) String() string {
 func (*ReleaseKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[51]
+	mi := &file_limpet_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4185,7 +4285,7 @@ func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReleaseKeyRequest) GetRun() string {
@@ -4213,7 +4313,7 @@ type ReleaseKeyResponse struct {
 
 func (x *ReleaseKeyResponse) Reset() {
 	*x = ReleaseKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[52]
+	mi := &file_limpet_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4225,7 +4325,7 @@ func (x *ReleaseKeyResponse) String() string {
 func (*ReleaseKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[52]
+	mi := &file_limpet_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4238,7 +4338,7 @@ func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReleaseKeyResponse) GetKey() string {
@@ -4271,7 +4371,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[53]
+	mi := &file_limpet_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4283,7 +4383,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[53]
+	mi := &file_limpet_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4296,7 +4396,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListPinsRequest) GetWorker() string {
@@ -4340,7 +4440,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[54]
+	mi := &file_limpet_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4352,7 +4452,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[54]
+	mi := &file_limpet_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4365,7 +4465,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinInfo {
@@ -4427,7 +4527,7 @@ type PinInfo struct {
 
 func (x *PinInfo) Reset() {
 	*x = PinInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[55]
+	mi := &file_limpet_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4439,7 +4539,7 @@ func (x *PinInfo) String() string {
 func (*PinInfo) ProtoMessage() {}
 
 func (x *PinInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[55]
+	mi := &file_limpet_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4452,7 +4552,7 @@ func (x *PinInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinInfo.ProtoReflect.Descriptor instead.
 func (*PinInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PinInfo) GetRunId() string {
@@ -4577,7 +4677,7 @@ type ReleaseRunPinRequest struct {
 
 func (x *ReleaseRunPinRequest) Reset() {
 	*x = ReleaseRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[56]
+	mi := &file_limpet_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4589,7 +4689,7 @@ func (x *ReleaseRunPinRequest) String() string {
 func (*ReleaseRunPinRequest) ProtoMessage() {}
 
 func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[56]
+	mi := &file_limpet_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4602,7 +4702,7 @@ func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReleaseRunPinRequest) GetRunId() string {
@@ -4628,7 +4728,7 @@ type ReleaseRunPinResponse struct {
 
 func (x *ReleaseRunPinResponse) Reset() {
 	*x = ReleaseRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[57]
+	mi := &file_limpet_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4640,7 +4740,7 @@ func (x *ReleaseRunPinResponse) String() string {
 func (*ReleaseRunPinResponse) ProtoMessage() {}
 
 func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[57]
+	mi := &file_limpet_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4653,7 +4753,7 @@ func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ReleaseRunPinResponse) GetRunId() string {
@@ -4675,7 +4775,7 @@ type MoveRunPinRequest struct {
 
 func (x *MoveRunPinRequest) Reset() {
 	*x = MoveRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[58]
+	mi := &file_limpet_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4687,7 +4787,7 @@ func (x *MoveRunPinRequest) String() string {
 func (*MoveRunPinRequest) ProtoMessage() {}
 
 func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[58]
+	mi := &file_limpet_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4700,7 +4800,7 @@ func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinRequest.ProtoReflect.Descriptor instead.
 func (*MoveRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MoveRunPinRequest) GetRunId() string {
@@ -4734,7 +4834,7 @@ type MoveRunPinResponse struct {
 
 func (x *MoveRunPinResponse) Reset() {
 	*x = MoveRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[59]
+	mi := &file_limpet_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4746,7 +4846,7 @@ func (x *MoveRunPinResponse) String() string {
 func (*MoveRunPinResponse) ProtoMessage() {}
 
 func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[59]
+	mi := &file_limpet_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4759,7 +4859,7 @@ func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinResponse.ProtoReflect.Descriptor instead.
 func (*MoveRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *MoveRunPinResponse) GetRunId() string {
@@ -4796,7 +4896,7 @@ type ListStickyKeysRequest struct {
 
 func (x *ListStickyKeysRequest) Reset() {
 	*x = ListStickyKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4808,7 +4908,7 @@ func (x *ListStickyKeysRequest) String() string {
 func (*ListStickyKeysRequest) ProtoMessage() {}
 
 func (x *ListStickyKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4821,7 +4921,7 @@ func (x *ListStickyKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStickyKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListStickyKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListStickyKeysRequest) GetSpace() string {
@@ -4892,7 +4992,7 @@ type ListStickyKeysResponse struct {
 
 func (x *ListStickyKeysResponse) Reset() {
 	*x = ListStickyKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4904,7 +5004,7 @@ func (x *ListStickyKeysResponse) String() string {
 func (*ListStickyKeysResponse) ProtoMessage() {}
 
 func (x *ListStickyKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4917,7 +5017,7 @@ func (x *ListStickyKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStickyKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListStickyKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListStickyKeysResponse) GetKeys() []*StickyKeyInfo {
@@ -5018,7 +5118,7 @@ type StickyKeyInfo struct {
 
 func (x *StickyKeyInfo) Reset() {
 	*x = StickyKeyInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5030,7 +5130,7 @@ func (x *StickyKeyInfo) String() string {
 func (*StickyKeyInfo) ProtoMessage() {}
 
 func (x *StickyKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5043,7 +5143,7 @@ func (x *StickyKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StickyKeyInfo.ProtoReflect.Descriptor instead.
 func (*StickyKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *StickyKeyInfo) GetName() string {
@@ -5183,7 +5283,7 @@ type KeySpaceCount struct {
 
 func (x *KeySpaceCount) Reset() {
 	*x = KeySpaceCount{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5195,7 +5295,7 @@ func (x *KeySpaceCount) String() string {
 func (*KeySpaceCount) ProtoMessage() {}
 
 func (x *KeySpaceCount) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5208,7 +5308,7 @@ func (x *KeySpaceCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeySpaceCount.ProtoReflect.Descriptor instead.
 func (*KeySpaceCount) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *KeySpaceCount) GetSpace() string {
@@ -5248,7 +5348,7 @@ type WorkerKeySpace struct {
 
 func (x *WorkerKeySpace) Reset() {
 	*x = WorkerKeySpace{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5260,7 +5360,7 @@ func (x *WorkerKeySpace) String() string {
 func (*WorkerKeySpace) ProtoMessage() {}
 
 func (x *WorkerKeySpace) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5273,7 +5373,7 @@ func (x *WorkerKeySpace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerKeySpace.ProtoReflect.Descriptor instead.
 func (*WorkerKeySpace) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *WorkerKeySpace) GetWorker() string {
@@ -5349,7 +5449,7 @@ type GetStickyKeyRequest struct {
 
 func (x *GetStickyKeyRequest) Reset() {
 	*x = GetStickyKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5361,7 +5461,7 @@ func (x *GetStickyKeyRequest) String() string {
 func (*GetStickyKeyRequest) ProtoMessage() {}
 
 func (x *GetStickyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5374,7 +5474,7 @@ func (x *GetStickyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStickyKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetStickyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *GetStickyKeyRequest) GetName() string {
@@ -5401,7 +5501,7 @@ type GetStickyKeyResponse struct {
 
 func (x *GetStickyKeyResponse) Reset() {
 	*x = GetStickyKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5413,7 +5513,7 @@ func (x *GetStickyKeyResponse) String() string {
 func (*GetStickyKeyResponse) ProtoMessage() {}
 
 func (x *GetStickyKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5426,7 +5526,7 @@ func (x *GetStickyKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStickyKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetStickyKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GetStickyKeyResponse) GetKey() *StickyKeyInfo {
@@ -5476,7 +5576,7 @@ type ReleaseStickyKeyRequest struct {
 
 func (x *ReleaseStickyKeyRequest) Reset() {
 	*x = ReleaseStickyKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5488,7 +5588,7 @@ func (x *ReleaseStickyKeyRequest) String() string {
 func (*ReleaseStickyKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5501,7 +5601,7 @@ func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReleaseStickyKeyRequest) GetName() string {
@@ -5532,7 +5632,7 @@ type ReleaseStickyKeyResponse struct {
 
 func (x *ReleaseStickyKeyResponse) Reset() {
 	*x = ReleaseStickyKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5544,7 +5644,7 @@ func (x *ReleaseStickyKeyResponse) String() string {
 func (*ReleaseStickyKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5557,7 +5657,7 @@ func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReleaseStickyKeyResponse) GetKey() *StickyKeyInfo {
@@ -5595,7 +5695,7 @@ type ListFiltersRequest struct {
 
 func (x *ListFiltersRequest) Reset() {
 	*x = ListFiltersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5607,7 +5707,7 @@ func (x *ListFiltersRequest) String() string {
 func (*ListFiltersRequest) ProtoMessage() {}
 
 func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5620,7 +5720,7 @@ func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersRequest.ProtoReflect.Descriptor instead.
 func (*ListFiltersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListFiltersRequest) GetWorkflow() string {
@@ -5655,7 +5755,7 @@ type ListFiltersResponse struct {
 
 func (x *ListFiltersResponse) Reset() {
 	*x = ListFiltersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5667,7 +5767,7 @@ func (x *ListFiltersResponse) String() string {
 func (*ListFiltersResponse) ProtoMessage() {}
 
 func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5680,7 +5780,7 @@ func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersResponse.ProtoReflect.Descriptor instead.
 func (*ListFiltersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListFiltersResponse) GetFilters() []*FilterInfo {
@@ -5716,7 +5816,7 @@ type FilterInfo struct {
 
 func (x *FilterInfo) Reset() {
 	*x = FilterInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5728,7 +5828,7 @@ func (x *FilterInfo) String() string {
 func (*FilterInfo) ProtoMessage() {}
 
 func (x *FilterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5741,7 +5841,7 @@ func (x *FilterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilterInfo.ProtoReflect.Descriptor instead.
 func (*FilterInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *FilterInfo) GetId() string {
@@ -5799,7 +5899,7 @@ type CreateFilterRequest struct {
 
 func (x *CreateFilterRequest) Reset() {
 	*x = CreateFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5811,7 +5911,7 @@ func (x *CreateFilterRequest) String() string {
 func (*CreateFilterRequest) ProtoMessage() {}
 
 func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5824,7 +5924,7 @@ func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterRequest.ProtoReflect.Descriptor instead.
 func (*CreateFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *CreateFilterRequest) GetWorkflow() string {
@@ -5864,7 +5964,7 @@ type CreateFilterResponse struct {
 
 func (x *CreateFilterResponse) Reset() {
 	*x = CreateFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5876,7 +5976,7 @@ func (x *CreateFilterResponse) String() string {
 func (*CreateFilterResponse) ProtoMessage() {}
 
 func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5889,7 +5989,7 @@ func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterResponse.ProtoReflect.Descriptor instead.
 func (*CreateFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *CreateFilterResponse) GetFilter() *FilterInfo {
@@ -5909,7 +6009,7 @@ type DeleteFilterRequest struct {
 
 func (x *DeleteFilterRequest) Reset() {
 	*x = DeleteFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5921,7 +6021,7 @@ func (x *DeleteFilterRequest) String() string {
 func (*DeleteFilterRequest) ProtoMessage() {}
 
 func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5934,7 +6034,7 @@ func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterRequest.ProtoReflect.Descriptor instead.
 func (*DeleteFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DeleteFilterRequest) GetFilter() string {
@@ -5954,7 +6054,7 @@ type DeleteFilterResponse struct {
 
 func (x *DeleteFilterResponse) Reset() {
 	*x = DeleteFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5966,7 +6066,7 @@ func (x *DeleteFilterResponse) String() string {
 func (*DeleteFilterResponse) ProtoMessage() {}
 
 func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5979,7 +6079,7 @@ func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterResponse.ProtoReflect.Descriptor instead.
 func (*DeleteFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DeleteFilterResponse) GetFilter() *FilterInfo {
@@ -5999,7 +6099,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6011,7 +6111,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6024,7 +6124,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListWebhooksRequest) GetLimit() int32 {
@@ -6045,7 +6145,7 @@ type ListWebhooksResponse struct {
 
 func (x *ListWebhooksResponse) Reset() {
 	*x = ListWebhooksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6057,7 +6157,7 @@ func (x *ListWebhooksResponse) String() string {
 func (*ListWebhooksResponse) ProtoMessage() {}
 
 func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6070,7 +6170,7 @@ func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksResponse.ProtoReflect.Descriptor instead.
 func (*ListWebhooksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListWebhooksResponse) GetWebhooks() []*WebhookInfo {
@@ -6110,7 +6210,7 @@ type WebhookInfo struct {
 
 func (x *WebhookInfo) Reset() {
 	*x = WebhookInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6122,7 +6222,7 @@ func (x *WebhookInfo) String() string {
 func (*WebhookInfo) ProtoMessage() {}
 
 func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6135,7 +6235,7 @@ func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookInfo.ProtoReflect.Descriptor instead.
 func (*WebhookInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *WebhookInfo) GetName() string {
@@ -6218,7 +6318,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6230,7 +6330,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6243,7 +6343,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -6339,7 +6439,7 @@ type CreateWebhookResponse struct {
 
 func (x *CreateWebhookResponse) Reset() {
 	*x = CreateWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6351,7 +6451,7 @@ func (x *CreateWebhookResponse) String() string {
 func (*CreateWebhookResponse) ProtoMessage() {}
 
 func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6364,7 +6464,7 @@ func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookResponse.ProtoReflect.Descriptor instead.
 func (*CreateWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *CreateWebhookResponse) GetWebhook() *WebhookInfo {
@@ -6383,7 +6483,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6395,7 +6495,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6408,7 +6508,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -6428,7 +6528,7 @@ type DeleteWebhookResponse struct {
 
 func (x *DeleteWebhookResponse) Reset() {
 	*x = DeleteWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6440,7 +6540,7 @@ func (x *DeleteWebhookResponse) String() string {
 func (*DeleteWebhookResponse) ProtoMessage() {}
 
 func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6453,7 +6553,7 @@ func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DeleteWebhookResponse) GetWebhook() *WebhookInfo {
@@ -6477,7 +6577,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6489,7 +6589,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6502,7 +6602,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ListSchedulesRequest) GetKind() string {
@@ -6537,7 +6637,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6549,7 +6649,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6562,7 +6662,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleInfo {
@@ -6593,18 +6693,24 @@ type ScheduleInfo struct {
 	Enabled  bool `protobuf:"varint,6,opt,name=enabled,proto3" json:"enabled,omitempty"`
 	// Time of the next run; 0 if there is none, or if the leader has not calculated it yet.
 	NextMs int64 `protobuf:"varint,7,opt,name=next_ms,json=nextMs,proto3" json:"next_ms,omitempty"`
-	// Time and ID of the latest run that the schedule has started.
+	// Latest time at which the schedule was due, and the ID of its run. The ID is empty if no run has started.
 	LastMs int64  `protobuf:"varint,8,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
 	Run    string `protobuf:"bytes,9,opt,name=run,proto3" json:"run,omitempty"`
 	// Number of ticks that started no run, because the cluster was not available at that time.
-	Missed        int64 `protobuf:"varint,10,opt,name=missed,proto3" json:"missed,omitempty"`
+	Missed int64 `protobuf:"varint,10,opt,name=missed,proto3" json:"missed,omitempty"`
+	// Result at last_ms, or empty before the first time: STARTED, KEY_TAKEN (run had the idempotency key already), DROPPED
+	// (the workflow was paused), UNSERVED (the cluster lacks a feature of the workflow), NO_KEY (no idempotency key) or
+	// NO_STICKY_KEY.
+	LastResult string `protobuf:"bytes,11,opt,name=last_result,json=lastResult,proto3" json:"last_result,omitempty"`
+	// Why the next run can't start with the present version of the workflow; empty if it can. Only lists have this field.
+	Problem       string `protobuf:"bytes,12,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6616,7 +6722,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6629,7 +6735,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ScheduleInfo) GetId() string {
@@ -6702,6 +6808,20 @@ func (x *ScheduleInfo) GetMissed() int64 {
 	return 0
 }
 
+func (x *ScheduleInfo) GetLastResult() string {
+	if x != nil {
+		return x.LastResult
+	}
+	return ""
+}
+
+func (x *ScheduleInfo) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 type CreateScheduleRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Workflow string                 `protobuf:"bytes,1,opt,name=workflow,proto3" json:"workflow,omitempty"`
@@ -6720,7 +6840,7 @@ type CreateScheduleRequest struct {
 
 func (x *CreateScheduleRequest) Reset() {
 	*x = CreateScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6732,7 +6852,7 @@ func (x *CreateScheduleRequest) String() string {
 func (*CreateScheduleRequest) ProtoMessage() {}
 
 func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6745,7 +6865,7 @@ func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleRequest.ProtoReflect.Descriptor instead.
 func (*CreateScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *CreateScheduleRequest) GetWorkflow() string {
@@ -6806,7 +6926,7 @@ type CreateScheduleResponse struct {
 
 func (x *CreateScheduleResponse) Reset() {
 	*x = CreateScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6818,7 +6938,7 @@ func (x *CreateScheduleResponse) String() string {
 func (*CreateScheduleResponse) ProtoMessage() {}
 
 func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6831,7 +6951,7 @@ func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleResponse.ProtoReflect.Descriptor instead.
 func (*CreateScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *CreateScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -6853,7 +6973,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6865,7 +6985,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6878,7 +6998,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SetScheduleRequest) GetSchedule() string {
@@ -6911,7 +7031,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6923,7 +7043,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6936,7 +7056,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SetScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -6956,7 +7076,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6968,7 +7088,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6981,7 +7101,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *DeleteScheduleRequest) GetSchedule() string {
@@ -7001,7 +7121,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7013,7 +7133,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7026,7 +7146,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -7048,7 +7168,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7060,7 +7180,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7073,7 +7193,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -7101,7 +7221,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7113,7 +7233,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7126,7 +7246,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -7165,7 +7285,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7177,7 +7297,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7190,7 +7310,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -7261,7 +7381,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7273,7 +7393,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7286,7 +7406,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -7319,7 +7439,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7331,7 +7451,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7344,7 +7464,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -7363,7 +7483,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7375,7 +7495,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7388,7 +7508,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -7408,7 +7528,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7420,7 +7540,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7433,7 +7553,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -7454,7 +7574,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7466,7 +7586,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7479,7 +7599,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -7505,7 +7625,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7517,7 +7637,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7530,7 +7650,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -7550,7 +7670,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7562,7 +7682,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7575,7 +7695,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -7594,7 +7714,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7606,7 +7726,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7619,7 +7739,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -7650,7 +7770,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7662,7 +7782,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7675,7 +7795,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -7751,7 +7871,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7763,7 +7883,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7776,7 +7896,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -7825,7 +7945,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7837,7 +7957,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7850,7 +7970,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -7884,7 +8004,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7896,7 +8016,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7909,7 +8029,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -7961,7 +8081,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7973,7 +8093,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7986,7 +8106,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -8020,7 +8140,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8032,7 +8152,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8045,7 +8165,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -8064,7 +8184,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8076,7 +8196,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8089,7 +8209,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -8121,7 +8241,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8133,7 +8253,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8146,7 +8266,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -8227,7 +8347,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8239,7 +8359,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8252,7 +8372,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 type GetCallerResponse struct {
@@ -8267,7 +8387,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8279,7 +8399,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8292,7 +8412,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -8324,7 +8444,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8336,7 +8456,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8349,7 +8469,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 type ListTenantsResponse struct {
@@ -8362,7 +8482,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8374,7 +8494,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8387,7 +8507,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -8423,7 +8543,7 @@ type TenantInfo struct {
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8435,7 +8555,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8448,7 +8568,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -8538,7 +8658,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8550,7 +8670,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8563,7 +8683,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -8589,7 +8709,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8601,7 +8721,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8614,7 +8734,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -8638,7 +8758,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8650,7 +8770,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8663,7 +8783,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -8696,7 +8816,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8708,7 +8828,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8721,7 +8841,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -8743,7 +8863,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8755,7 +8875,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8768,7 +8888,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -8795,7 +8915,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8807,7 +8927,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8820,7 +8940,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -8838,7 +8958,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8850,7 +8970,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8863,7 +8983,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 type SaveSnapshotResponse struct {
@@ -8877,7 +8997,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8889,7 +9009,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8902,7 +9022,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -8934,7 +9054,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8946,7 +9066,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8959,7 +9079,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -9013,7 +9133,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9025,7 +9145,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9038,7 +9158,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -9057,7 +9177,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9069,7 +9189,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9082,7 +9202,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -9106,7 +9226,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9118,7 +9238,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9131,7 +9251,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -9168,7 +9288,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9180,7 +9300,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9193,7 +9313,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -9228,9 +9348,10 @@ var File_limpet_v1_admin_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\"@\n" +
+	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\"e\n" +
 	"\x17GetClusterStatusRequest\x12%\n" +
-	"\x0ewithout_hashes\x18\x01 \x01(\bR\rwithoutHashes\"\x8d\x03\n" +
+	"\x0ewithout_hashes\x18\x01 \x01(\bR\rwithoutHashes\x12#\n" +
+	"\rwith_problems\x18\x02 \x01(\bR\fwithProblems\"\xea\x03\n" +
 	"\x18GetClusterStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -9247,7 +9368,14 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	" \x01(\x03R\x04pins\x12\x1c\n" +
 	"\tsaturated\x18\f \x01(\bR\tsaturated\x12\x14\n" +
 	"\x05level\x18\r \x01(\x05R\x05level\x12+\n" +
-	"\x06limits\x18\x0e \x03(\v2\x13.limpet.v1.LimitUseR\x06limits\"p\n" +
+	"\x06limits\x18\x0e \x03(\v2\x13.limpet.v1.LimitUseR\x06limits\x126\n" +
+	"\bproblems\x18\x0f \x03(\v2\x1a.limpet.v1.WorkflowProblemR\bproblems\x12#\n" +
+	"\rmore_problems\x18\x10 \x01(\bR\fmoreProblems\"u\n" +
+	"\x0fWorkflowProblem\x12\x16\n" +
+	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x1a\n" +
+	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x12\n" +
+	"\x04code\x18\x03 \x01(\tR\x04code\x12\x1a\n" +
+	"\bschedule\x18\x04 \x01(\tR\bschedule\"p\n" +
 	"\bLimitUse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12\x12\n" +
@@ -9773,7 +9901,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x05limit\x18\x03 \x01(\x05R\x05limit\"b\n" +
 	"\x15ListSchedulesResponse\x125\n" +
 	"\tschedules\x18\x01 \x03(\v2\x17.limpet.v1.ScheduleInfoR\tschedules\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\"\xf4\x01\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\xaf\x02\n" +
 	"\fScheduleInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x12\n" +
@@ -9785,7 +9913,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\alast_ms\x18\b \x01(\x03R\x06lastMs\x12\x10\n" +
 	"\x03run\x18\t \x01(\tR\x03run\x12\x16\n" +
 	"\x06missed\x18\n" +
-	" \x01(\x03R\x06missed\"\xbe\x01\n" +
+	" \x01(\x03R\x06missed\x12\x1f\n" +
+	"\vlast_result\x18\v \x01(\tR\n" +
+	"lastResult\x12\x18\n" +
+	"\aproblem\x18\f \x01(\tR\aproblem\"\xbe\x01\n" +
 	"\x15CreateScheduleRequest\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -10047,350 +10178,352 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 129)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 130)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
-	(*LimitUse)(nil),                   // 2: limpet.v1.LimitUse
-	(*NodeInfo)(nil),                   // 3: limpet.v1.NodeInfo
-	(*RemoveNodeRequest)(nil),          // 4: limpet.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 5: limpet.v1.RemoveNodeResponse
-	(*LeaveClusterRequest)(nil),        // 6: limpet.v1.LeaveClusterRequest
-	(*LeaveClusterResponse)(nil),       // 7: limpet.v1.LeaveClusterResponse
-	(*TransferLeadershipRequest)(nil),  // 8: limpet.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 9: limpet.v1.TransferLeadershipResponse
-	(*ListWorkersRequest)(nil),         // 10: limpet.v1.ListWorkersRequest
-	(*ListWorkersResponse)(nil),        // 11: limpet.v1.ListWorkersResponse
-	(*WorkerInfo)(nil),                 // 12: limpet.v1.WorkerInfo
-	(*GetWorkerRequest)(nil),           // 13: limpet.v1.GetWorkerRequest
-	(*GetWorkerResponse)(nil),          // 14: limpet.v1.GetWorkerResponse
-	(*SlotInfo)(nil),                   // 15: limpet.v1.SlotInfo
-	(*SetModeRequest)(nil),             // 16: limpet.v1.SetModeRequest
-	(*SetModeResponse)(nil),            // 17: limpet.v1.SetModeResponse
-	(*ListWorkflowsRequest)(nil),       // 18: limpet.v1.ListWorkflowsRequest
-	(*ListWorkflowsResponse)(nil),      // 19: limpet.v1.ListWorkflowsResponse
-	(*WorkflowInfo)(nil),               // 20: limpet.v1.WorkflowInfo
-	(*WorkflowKey)(nil),                // 21: limpet.v1.WorkflowKey
-	(*WorkflowTask)(nil),               // 22: limpet.v1.WorkflowTask
-	(*WorkflowVersion)(nil),            // 23: limpet.v1.WorkflowVersion
-	(*WorkflowPause)(nil),              // 24: limpet.v1.WorkflowPause
-	(*PauseWorkflowRequest)(nil),       // 25: limpet.v1.PauseWorkflowRequest
-	(*PauseWorkflowResponse)(nil),      // 26: limpet.v1.PauseWorkflowResponse
-	(*UnpauseWorkflowRequest)(nil),     // 27: limpet.v1.UnpauseWorkflowRequest
-	(*UnpauseWorkflowResponse)(nil),    // 28: limpet.v1.UnpauseWorkflowResponse
-	(*SetWorkflowPolicyRequest)(nil),   // 29: limpet.v1.SetWorkflowPolicyRequest
-	(*SetWorkflowPolicyResponse)(nil),  // 30: limpet.v1.SetWorkflowPolicyResponse
-	(*DeleteWorkflowRequest)(nil),      // 31: limpet.v1.DeleteWorkflowRequest
-	(*DeleteWorkflowResponse)(nil),     // 32: limpet.v1.DeleteWorkflowResponse
-	(*ListRunsRequest)(nil),            // 33: limpet.v1.ListRunsRequest
-	(*ListRunsResponse)(nil),           // 34: limpet.v1.ListRunsResponse
-	(*RunInfo)(nil),                    // 35: limpet.v1.RunInfo
-	(*GetRunRequest)(nil),              // 36: limpet.v1.GetRunRequest
-	(*GetRunResponse)(nil),             // 37: limpet.v1.GetRunResponse
-	(*TaskRunInfo)(nil),                // 38: limpet.v1.TaskRunInfo
-	(*TaskEventInfo)(nil),              // 39: limpet.v1.TaskEventInfo
-	(*TriggerRunRequest)(nil),          // 40: limpet.v1.TriggerRunRequest
-	(*TriggerRunResponse)(nil),         // 41: limpet.v1.TriggerRunResponse
-	(*CancelRunRequest)(nil),           // 42: limpet.v1.CancelRunRequest
-	(*CancelRunResponse)(nil),          // 43: limpet.v1.CancelRunResponse
-	(*ReplayRunRequest)(nil),           // 44: limpet.v1.ReplayRunRequest
-	(*ReplayRunResponse)(nil),          // 45: limpet.v1.ReplayRunResponse
-	(*ListStepsRequest)(nil),           // 46: limpet.v1.ListStepsRequest
-	(*ListStepsResponse)(nil),          // 47: limpet.v1.ListStepsResponse
-	(*StepInfo)(nil),                   // 48: limpet.v1.StepInfo
-	(*RestoreRunRequest)(nil),          // 49: limpet.v1.RestoreRunRequest
-	(*RestoreRunResponse)(nil),         // 50: limpet.v1.RestoreRunResponse
-	(*ReleaseKeyRequest)(nil),          // 51: limpet.v1.ReleaseKeyRequest
-	(*ReleaseKeyResponse)(nil),         // 52: limpet.v1.ReleaseKeyResponse
-	(*ListPinsRequest)(nil),            // 53: limpet.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),           // 54: limpet.v1.ListPinsResponse
-	(*PinInfo)(nil),                    // 55: limpet.v1.PinInfo
-	(*ReleaseRunPinRequest)(nil),       // 56: limpet.v1.ReleaseRunPinRequest
-	(*ReleaseRunPinResponse)(nil),      // 57: limpet.v1.ReleaseRunPinResponse
-	(*MoveRunPinRequest)(nil),          // 58: limpet.v1.MoveRunPinRequest
-	(*MoveRunPinResponse)(nil),         // 59: limpet.v1.MoveRunPinResponse
-	(*ListStickyKeysRequest)(nil),      // 60: limpet.v1.ListStickyKeysRequest
-	(*ListStickyKeysResponse)(nil),     // 61: limpet.v1.ListStickyKeysResponse
-	(*StickyKeyInfo)(nil),              // 62: limpet.v1.StickyKeyInfo
-	(*KeySpaceCount)(nil),              // 63: limpet.v1.KeySpaceCount
-	(*WorkerKeySpace)(nil),             // 64: limpet.v1.WorkerKeySpace
-	(*GetStickyKeyRequest)(nil),        // 65: limpet.v1.GetStickyKeyRequest
-	(*GetStickyKeyResponse)(nil),       // 66: limpet.v1.GetStickyKeyResponse
-	(*ReleaseStickyKeyRequest)(nil),    // 67: limpet.v1.ReleaseStickyKeyRequest
-	(*ReleaseStickyKeyResponse)(nil),   // 68: limpet.v1.ReleaseStickyKeyResponse
-	(*ListFiltersRequest)(nil),         // 69: limpet.v1.ListFiltersRequest
-	(*ListFiltersResponse)(nil),        // 70: limpet.v1.ListFiltersResponse
-	(*FilterInfo)(nil),                 // 71: limpet.v1.FilterInfo
-	(*CreateFilterRequest)(nil),        // 72: limpet.v1.CreateFilterRequest
-	(*CreateFilterResponse)(nil),       // 73: limpet.v1.CreateFilterResponse
-	(*DeleteFilterRequest)(nil),        // 74: limpet.v1.DeleteFilterRequest
-	(*DeleteFilterResponse)(nil),       // 75: limpet.v1.DeleteFilterResponse
-	(*ListWebhooksRequest)(nil),        // 76: limpet.v1.ListWebhooksRequest
-	(*ListWebhooksResponse)(nil),       // 77: limpet.v1.ListWebhooksResponse
-	(*WebhookInfo)(nil),                // 78: limpet.v1.WebhookInfo
-	(*CreateWebhookRequest)(nil),       // 79: limpet.v1.CreateWebhookRequest
-	(*CreateWebhookResponse)(nil),      // 80: limpet.v1.CreateWebhookResponse
-	(*DeleteWebhookRequest)(nil),       // 81: limpet.v1.DeleteWebhookRequest
-	(*DeleteWebhookResponse)(nil),      // 82: limpet.v1.DeleteWebhookResponse
-	(*ListSchedulesRequest)(nil),       // 83: limpet.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 84: limpet.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),               // 85: limpet.v1.ScheduleInfo
-	(*CreateScheduleRequest)(nil),      // 86: limpet.v1.CreateScheduleRequest
-	(*CreateScheduleResponse)(nil),     // 87: limpet.v1.CreateScheduleResponse
-	(*SetScheduleRequest)(nil),         // 88: limpet.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),        // 89: limpet.v1.SetScheduleResponse
-	(*DeleteScheduleRequest)(nil),      // 90: limpet.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),     // 91: limpet.v1.DeleteScheduleResponse
-	(*ListRateLimitsRequest)(nil),      // 92: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 93: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 94: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 95: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 96: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 97: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 98: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 99: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 100: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 101: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 102: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 103: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 104: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 105: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 106: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 107: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 108: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 109: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 110: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 111: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 112: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 113: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 114: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 115: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 116: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 117: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 118: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 119: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 120: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 121: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 122: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 123: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 124: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 125: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 126: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 127: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 128: limpet.v1.RestoreSnapshotResponse
-	(*DrainInfo)(nil),                  // 129: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 130: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 131: limpet.v1.DrainKeys
-	(*TenantLimits)(nil),               // 132: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 133: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 134: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 135: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 136: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 137: limpet.v1.ListLogsRequest
-	(*ExplainRequest)(nil),             // 138: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 139: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 140: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 141: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 142: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 143: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 144: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 145: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 146: limpet.v1.ListLogsResponse
-	(*Explanation)(nil),                // 147: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 148: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 149: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 150: limpet.v1.PlanRunResponse
+	(*WorkflowProblem)(nil),            // 2: limpet.v1.WorkflowProblem
+	(*LimitUse)(nil),                   // 3: limpet.v1.LimitUse
+	(*NodeInfo)(nil),                   // 4: limpet.v1.NodeInfo
+	(*RemoveNodeRequest)(nil),          // 5: limpet.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 6: limpet.v1.RemoveNodeResponse
+	(*LeaveClusterRequest)(nil),        // 7: limpet.v1.LeaveClusterRequest
+	(*LeaveClusterResponse)(nil),       // 8: limpet.v1.LeaveClusterResponse
+	(*TransferLeadershipRequest)(nil),  // 9: limpet.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 10: limpet.v1.TransferLeadershipResponse
+	(*ListWorkersRequest)(nil),         // 11: limpet.v1.ListWorkersRequest
+	(*ListWorkersResponse)(nil),        // 12: limpet.v1.ListWorkersResponse
+	(*WorkerInfo)(nil),                 // 13: limpet.v1.WorkerInfo
+	(*GetWorkerRequest)(nil),           // 14: limpet.v1.GetWorkerRequest
+	(*GetWorkerResponse)(nil),          // 15: limpet.v1.GetWorkerResponse
+	(*SlotInfo)(nil),                   // 16: limpet.v1.SlotInfo
+	(*SetModeRequest)(nil),             // 17: limpet.v1.SetModeRequest
+	(*SetModeResponse)(nil),            // 18: limpet.v1.SetModeResponse
+	(*ListWorkflowsRequest)(nil),       // 19: limpet.v1.ListWorkflowsRequest
+	(*ListWorkflowsResponse)(nil),      // 20: limpet.v1.ListWorkflowsResponse
+	(*WorkflowInfo)(nil),               // 21: limpet.v1.WorkflowInfo
+	(*WorkflowKey)(nil),                // 22: limpet.v1.WorkflowKey
+	(*WorkflowTask)(nil),               // 23: limpet.v1.WorkflowTask
+	(*WorkflowVersion)(nil),            // 24: limpet.v1.WorkflowVersion
+	(*WorkflowPause)(nil),              // 25: limpet.v1.WorkflowPause
+	(*PauseWorkflowRequest)(nil),       // 26: limpet.v1.PauseWorkflowRequest
+	(*PauseWorkflowResponse)(nil),      // 27: limpet.v1.PauseWorkflowResponse
+	(*UnpauseWorkflowRequest)(nil),     // 28: limpet.v1.UnpauseWorkflowRequest
+	(*UnpauseWorkflowResponse)(nil),    // 29: limpet.v1.UnpauseWorkflowResponse
+	(*SetWorkflowPolicyRequest)(nil),   // 30: limpet.v1.SetWorkflowPolicyRequest
+	(*SetWorkflowPolicyResponse)(nil),  // 31: limpet.v1.SetWorkflowPolicyResponse
+	(*DeleteWorkflowRequest)(nil),      // 32: limpet.v1.DeleteWorkflowRequest
+	(*DeleteWorkflowResponse)(nil),     // 33: limpet.v1.DeleteWorkflowResponse
+	(*ListRunsRequest)(nil),            // 34: limpet.v1.ListRunsRequest
+	(*ListRunsResponse)(nil),           // 35: limpet.v1.ListRunsResponse
+	(*RunInfo)(nil),                    // 36: limpet.v1.RunInfo
+	(*GetRunRequest)(nil),              // 37: limpet.v1.GetRunRequest
+	(*GetRunResponse)(nil),             // 38: limpet.v1.GetRunResponse
+	(*TaskRunInfo)(nil),                // 39: limpet.v1.TaskRunInfo
+	(*TaskEventInfo)(nil),              // 40: limpet.v1.TaskEventInfo
+	(*TriggerRunRequest)(nil),          // 41: limpet.v1.TriggerRunRequest
+	(*TriggerRunResponse)(nil),         // 42: limpet.v1.TriggerRunResponse
+	(*CancelRunRequest)(nil),           // 43: limpet.v1.CancelRunRequest
+	(*CancelRunResponse)(nil),          // 44: limpet.v1.CancelRunResponse
+	(*ReplayRunRequest)(nil),           // 45: limpet.v1.ReplayRunRequest
+	(*ReplayRunResponse)(nil),          // 46: limpet.v1.ReplayRunResponse
+	(*ListStepsRequest)(nil),           // 47: limpet.v1.ListStepsRequest
+	(*ListStepsResponse)(nil),          // 48: limpet.v1.ListStepsResponse
+	(*StepInfo)(nil),                   // 49: limpet.v1.StepInfo
+	(*RestoreRunRequest)(nil),          // 50: limpet.v1.RestoreRunRequest
+	(*RestoreRunResponse)(nil),         // 51: limpet.v1.RestoreRunResponse
+	(*ReleaseKeyRequest)(nil),          // 52: limpet.v1.ReleaseKeyRequest
+	(*ReleaseKeyResponse)(nil),         // 53: limpet.v1.ReleaseKeyResponse
+	(*ListPinsRequest)(nil),            // 54: limpet.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),           // 55: limpet.v1.ListPinsResponse
+	(*PinInfo)(nil),                    // 56: limpet.v1.PinInfo
+	(*ReleaseRunPinRequest)(nil),       // 57: limpet.v1.ReleaseRunPinRequest
+	(*ReleaseRunPinResponse)(nil),      // 58: limpet.v1.ReleaseRunPinResponse
+	(*MoveRunPinRequest)(nil),          // 59: limpet.v1.MoveRunPinRequest
+	(*MoveRunPinResponse)(nil),         // 60: limpet.v1.MoveRunPinResponse
+	(*ListStickyKeysRequest)(nil),      // 61: limpet.v1.ListStickyKeysRequest
+	(*ListStickyKeysResponse)(nil),     // 62: limpet.v1.ListStickyKeysResponse
+	(*StickyKeyInfo)(nil),              // 63: limpet.v1.StickyKeyInfo
+	(*KeySpaceCount)(nil),              // 64: limpet.v1.KeySpaceCount
+	(*WorkerKeySpace)(nil),             // 65: limpet.v1.WorkerKeySpace
+	(*GetStickyKeyRequest)(nil),        // 66: limpet.v1.GetStickyKeyRequest
+	(*GetStickyKeyResponse)(nil),       // 67: limpet.v1.GetStickyKeyResponse
+	(*ReleaseStickyKeyRequest)(nil),    // 68: limpet.v1.ReleaseStickyKeyRequest
+	(*ReleaseStickyKeyResponse)(nil),   // 69: limpet.v1.ReleaseStickyKeyResponse
+	(*ListFiltersRequest)(nil),         // 70: limpet.v1.ListFiltersRequest
+	(*ListFiltersResponse)(nil),        // 71: limpet.v1.ListFiltersResponse
+	(*FilterInfo)(nil),                 // 72: limpet.v1.FilterInfo
+	(*CreateFilterRequest)(nil),        // 73: limpet.v1.CreateFilterRequest
+	(*CreateFilterResponse)(nil),       // 74: limpet.v1.CreateFilterResponse
+	(*DeleteFilterRequest)(nil),        // 75: limpet.v1.DeleteFilterRequest
+	(*DeleteFilterResponse)(nil),       // 76: limpet.v1.DeleteFilterResponse
+	(*ListWebhooksRequest)(nil),        // 77: limpet.v1.ListWebhooksRequest
+	(*ListWebhooksResponse)(nil),       // 78: limpet.v1.ListWebhooksResponse
+	(*WebhookInfo)(nil),                // 79: limpet.v1.WebhookInfo
+	(*CreateWebhookRequest)(nil),       // 80: limpet.v1.CreateWebhookRequest
+	(*CreateWebhookResponse)(nil),      // 81: limpet.v1.CreateWebhookResponse
+	(*DeleteWebhookRequest)(nil),       // 82: limpet.v1.DeleteWebhookRequest
+	(*DeleteWebhookResponse)(nil),      // 83: limpet.v1.DeleteWebhookResponse
+	(*ListSchedulesRequest)(nil),       // 84: limpet.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 85: limpet.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),               // 86: limpet.v1.ScheduleInfo
+	(*CreateScheduleRequest)(nil),      // 87: limpet.v1.CreateScheduleRequest
+	(*CreateScheduleResponse)(nil),     // 88: limpet.v1.CreateScheduleResponse
+	(*SetScheduleRequest)(nil),         // 89: limpet.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),        // 90: limpet.v1.SetScheduleResponse
+	(*DeleteScheduleRequest)(nil),      // 91: limpet.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 92: limpet.v1.DeleteScheduleResponse
+	(*ListRateLimitsRequest)(nil),      // 93: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 94: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 95: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 96: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 97: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 98: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 99: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 100: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 101: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 102: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 103: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 104: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 105: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 106: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 107: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 108: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 109: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 110: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 111: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 112: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 113: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 114: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 115: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 116: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 117: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 118: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 119: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 120: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 121: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 122: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 123: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 124: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 125: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 126: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 127: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 128: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 129: limpet.v1.RestoreSnapshotResponse
+	(*DrainInfo)(nil),                  // 130: limpet.v1.DrainInfo
+	(WorkerMode)(0),                    // 131: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 132: limpet.v1.DrainKeys
+	(*TenantLimits)(nil),               // 133: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 134: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 135: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 136: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 137: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 138: limpet.v1.ListLogsRequest
+	(*ExplainRequest)(nil),             // 139: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 140: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 141: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 142: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 143: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 144: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 145: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 146: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 147: limpet.v1.ListLogsResponse
+	(*Explanation)(nil),                // 148: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 149: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 150: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 151: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
-	3,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
-	2,   // 1: limpet.v1.GetClusterStatusResponse.limits:type_name -> limpet.v1.LimitUse
-	12,  // 2: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
-	15,  // 3: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
-	64,  // 4: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
-	12,  // 5: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	129, // 6: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	55,  // 7: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	130, // 8: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	131, // 9: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	129, // 10: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
-	20,  // 11: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
-	24,  // 12: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
-	22,  // 13: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
-	23,  // 14: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
-	21,  // 15: limpet.v1.WorkflowInfo.sticky_key:type_name -> limpet.v1.WorkflowKey
-	20,  // 16: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	20,  // 17: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	20,  // 18: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	20,  // 19: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	35,  // 20: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
-	35,  // 21: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
-	55,  // 22: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
-	38,  // 23: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
-	39,  // 24: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
-	35,  // 25: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
-	48,  // 26: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	55,  // 27: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	62,  // 28: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
-	63,  // 29: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
-	64,  // 30: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
-	62,  // 31: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	35,  // 32: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
-	62,  // 33: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	71,  // 34: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	71,  // 35: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	71,  // 36: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	78,  // 37: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	78,  // 38: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	78,  // 39: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	85,  // 40: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	85,  // 41: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	85,  // 42: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	85,  // 43: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	94,  // 44: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	94,  // 45: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	94,  // 46: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	94,  // 47: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	103, // 48: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	110, // 49: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	110, // 50: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	115, // 51: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	132, // 52: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	132, // 53: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	115, // 54: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	132, // 55: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	115, // 56: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	115, // 57: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	124, // 58: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	124, // 59: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 60: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	4,   // 61: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	6,   // 62: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	8,   // 63: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	133, // 64: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	134, // 65: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	135, // 66: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	136, // 67: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	10,  // 68: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	13,  // 69: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	16,  // 70: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	18,  // 71: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	29,  // 72: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	31,  // 73: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	25,  // 74: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	27,  // 75: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	33,  // 76: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	36,  // 77: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	36,  // 78: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	137, // 79: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	40,  // 80: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	42,  // 81: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	44,  // 82: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	46,  // 83: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	49,  // 84: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	51,  // 85: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	53,  // 86: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	56,  // 87: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	58,  // 88: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	60,  // 89: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	65,  // 90: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	67,  // 91: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	138, // 92: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	139, // 93: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	140, // 94: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	141, // 95: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	83,  // 96: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	86,  // 97: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	88,  // 98: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	90,  // 99: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	69,  // 100: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	72,  // 101: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	74,  // 102: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	76,  // 103: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	79,  // 104: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	81,  // 105: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	92,  // 106: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	95,  // 107: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	97,  // 108: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	99,  // 109: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	101, // 110: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	104, // 111: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	106, // 112: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	113, // 113: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	116, // 114: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	118, // 115: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	120, // 116: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	108, // 117: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	111, // 118: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	122, // 119: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	125, // 120: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	127, // 121: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 122: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	5,   // 123: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	7,   // 124: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	9,   // 125: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	142, // 126: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	143, // 127: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	144, // 128: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	145, // 129: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	11,  // 130: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	14,  // 131: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	17,  // 132: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	19,  // 133: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	30,  // 134: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	32,  // 135: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	26,  // 136: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	28,  // 137: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	34,  // 138: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	37,  // 139: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	37,  // 140: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	146, // 141: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	41,  // 142: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	43,  // 143: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	45,  // 144: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	47,  // 145: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	50,  // 146: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	52,  // 147: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	54,  // 148: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	57,  // 149: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	59,  // 150: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	61,  // 151: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	66,  // 152: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	68,  // 153: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	147, // 154: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	148, // 155: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	149, // 156: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	150, // 157: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	84,  // 158: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	87,  // 159: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	89,  // 160: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	91,  // 161: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	70,  // 162: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	73,  // 163: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	75,  // 164: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	77,  // 165: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	80,  // 166: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	82,  // 167: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	93,  // 168: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	96,  // 169: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	98,  // 170: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	100, // 171: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	102, // 172: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	105, // 173: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	107, // 174: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	114, // 175: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	117, // 176: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	119, // 177: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	121, // 178: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	109, // 179: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	112, // 180: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	123, // 181: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	126, // 182: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	128, // 183: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	122, // [122:184] is the sub-list for method output_type
-	60,  // [60:122] is the sub-list for method input_type
-	60,  // [60:60] is the sub-list for extension type_name
-	60,  // [60:60] is the sub-list for extension extendee
-	0,   // [0:60] is the sub-list for field type_name
+	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
+	3,   // 1: limpet.v1.GetClusterStatusResponse.limits:type_name -> limpet.v1.LimitUse
+	2,   // 2: limpet.v1.GetClusterStatusResponse.problems:type_name -> limpet.v1.WorkflowProblem
+	13,  // 3: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
+	16,  // 4: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
+	65,  // 5: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
+	13,  // 6: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
+	130, // 7: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	56,  // 8: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
+	131, // 9: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	132, // 10: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	130, // 11: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	21,  // 12: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
+	25,  // 13: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
+	23,  // 14: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
+	24,  // 15: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
+	22,  // 16: limpet.v1.WorkflowInfo.sticky_key:type_name -> limpet.v1.WorkflowKey
+	21,  // 17: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	21,  // 18: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	21,  // 19: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	21,  // 20: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	36,  // 21: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
+	36,  // 22: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
+	56,  // 23: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
+	39,  // 24: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
+	40,  // 25: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
+	36,  // 26: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
+	49,  // 27: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
+	56,  // 28: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	63,  // 29: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
+	64,  // 30: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
+	65,  // 31: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
+	63,  // 32: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	36,  // 33: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
+	63,  // 34: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	72,  // 35: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	72,  // 36: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	72,  // 37: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	79,  // 38: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	79,  // 39: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	79,  // 40: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	86,  // 41: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	86,  // 42: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	86,  // 43: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	86,  // 44: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	95,  // 45: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	95,  // 46: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	95,  // 47: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	95,  // 48: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	104, // 49: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	111, // 50: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	111, // 51: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	116, // 52: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	133, // 53: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	133, // 54: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	116, // 55: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	133, // 56: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	116, // 57: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	116, // 58: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	125, // 59: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	125, // 60: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 61: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	5,   // 62: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	7,   // 63: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	9,   // 64: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	134, // 65: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	135, // 66: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	136, // 67: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	137, // 68: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	11,  // 69: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	14,  // 70: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	17,  // 71: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	19,  // 72: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	30,  // 73: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	32,  // 74: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	26,  // 75: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	28,  // 76: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	34,  // 77: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	37,  // 78: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	37,  // 79: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	138, // 80: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	41,  // 81: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	43,  // 82: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	45,  // 83: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	47,  // 84: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	50,  // 85: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	52,  // 86: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	54,  // 87: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	57,  // 88: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	59,  // 89: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	61,  // 90: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	66,  // 91: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	68,  // 92: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	139, // 93: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	140, // 94: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	141, // 95: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	142, // 96: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	84,  // 97: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	87,  // 98: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	89,  // 99: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	91,  // 100: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	70,  // 101: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	73,  // 102: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	75,  // 103: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	77,  // 104: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	80,  // 105: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	82,  // 106: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	93,  // 107: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	96,  // 108: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	98,  // 109: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	100, // 110: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	102, // 111: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	105, // 112: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	107, // 113: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	114, // 114: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	117, // 115: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	119, // 116: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	121, // 117: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	109, // 118: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	112, // 119: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	123, // 120: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	126, // 121: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	128, // 122: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 123: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	6,   // 124: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	8,   // 125: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	10,  // 126: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	143, // 127: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	144, // 128: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	145, // 129: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	146, // 130: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	12,  // 131: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	15,  // 132: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	18,  // 133: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	20,  // 134: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	31,  // 135: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	33,  // 136: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	27,  // 137: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	29,  // 138: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	35,  // 139: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	38,  // 140: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	38,  // 141: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	147, // 142: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	42,  // 143: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	44,  // 144: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	46,  // 145: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	48,  // 146: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	51,  // 147: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	53,  // 148: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	55,  // 149: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	58,  // 150: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	60,  // 151: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	62,  // 152: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	67,  // 153: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	69,  // 154: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	148, // 155: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	149, // 156: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	150, // 157: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	151, // 158: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	85,  // 159: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	88,  // 160: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	90,  // 161: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	92,  // 162: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	71,  // 163: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	74,  // 164: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	76,  // 165: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	78,  // 166: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	81,  // 167: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	83,  // 168: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	94,  // 169: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	97,  // 170: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	99,  // 171: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	101, // 172: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	103, // 173: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	106, // 174: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	108, // 175: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	115, // 176: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	118, // 177: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	120, // 178: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	122, // 179: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	110, // 180: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	113, // 181: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	124, // 182: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	127, // 183: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	129, // 184: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	123, // [123:185] is the sub-list for method output_type
+	61,  // [61:123] is the sub-list for method input_type
+	61,  // [61:61] is the sub-list for extension type_name
+	61,  // [61:61] is the sub-list for extension extendee
+	0,   // [0:61] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -10403,15 +10536,15 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_member_proto_init()
 	file_limpet_v1_overview_proto_init()
 	file_limpet_v1_settings_proto_init()
-	file_limpet_v1_admin_proto_msgTypes[29].OneofWrappers = []any{}
-	file_limpet_v1_admin_proto_msgTypes[88].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[30].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[89].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   129,
+			NumMessages:   130,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -61,6 +61,9 @@ const MetadataResumed = "limpet.resumed"
 // gives runs their sticky key. It is also the name of the label with a worker's options for this space.
 const StickyKeyPrefix = "limpet.key."
 
+// ProblemPlainKeyLimit is a code of [WorkflowProblem].
+const ProblemPlainKeyLimit = "PLAIN_KEY_LIMIT"
+
 // Keys in the metadata of a trigger that concern sticky keys. Tasks and child runs don't receive them.
 const (
 	// MetadataKey gives a run a sticky key, written like "chat/17", unless its workflow has one.

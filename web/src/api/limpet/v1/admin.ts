@@ -37,6 +37,8 @@ import type {
 export interface GetClusterStatusRequest {
   /** Leave out the state hashes. Set it for frequent calls, because each node reads its whole state for the hash. */
   withoutHashes: boolean;
+  /** Look for problems of workflows and schedules. This can take up to a second. */
+  withProblems: boolean;
 }
 
 export interface GetClusterStatusResponse {
@@ -67,6 +69,24 @@ export interface GetClusterStatusResponse {
    * tenant or node that is closest to it, and up to nine more that have used at least half of it.
    */
   limits: LimitUse[];
+  /** Up to ten workflows that have a problem; only with with_problems. */
+  problems: WorkflowProblem[];
+  /** True if more workflows have a problem. */
+  moreProblems: boolean;
+}
+
+/** WorkflowProblem is a fault of a workflow that no caller notices. */
+export interface WorkflowProblem {
+  /** Names of the tenant and the workflow. */
+  tenant: string;
+  workflow: string;
+  /**
+   * UNSERVED, NO_KEY or NO_STICKY_KEY if a schedule can't start its next run; see ScheduleInfo.last_result.
+   * PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
+   */
+  code: string;
+  /** ID of such a schedule; empty for PLAIN_KEY_LIMIT. */
+  schedule: string;
 }
 
 /** LimitUse says how much of a limit is in use. */
@@ -1071,11 +1091,19 @@ export interface ScheduleInfo {
   enabled: boolean;
   /** Time of the next run; 0 if there is none, or if the leader has not calculated it yet. */
   nextMs: string;
-  /** Time and ID of the latest run that the schedule has started. */
+  /** Latest time at which the schedule was due, and the ID of its run. The ID is empty if no run has started. */
   lastMs: string;
   run: string;
   /** Number of ticks that started no run, because the cluster was not available at that time. */
   missed: string;
+  /**
+   * Result at last_ms, or empty before the first time: STARTED, KEY_TAKEN (run had the idempotency key already), DROPPED
+   * (the workflow was paused), UNSERVED (the cluster lacks a feature of the workflow), NO_KEY (no idempotency key) or
+   * NO_STICKY_KEY.
+   */
+  lastResult: string;
+  /** Why the next run can't start with the present version of the workflow; empty if it can. Only lists have this field. */
+  problem: string;
 }
 
 export interface CreateScheduleRequest {

@@ -1,0 +1,38 @@
+package main
+
+import (
+	"fmt"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+)
+
+// checkWorkflows returns a finding for each problem of a workflow. These findings are never critical, because the cluster
+// continues to serve the other workflows.
+func checkWorkflows(st *limpetv1.GetClusterStatusResponse) (out []finding) {
+	for _, p := range st.GetProblems() {
+		out = append(out, finding{gradeWarning, fmt.Sprintf("workflow %q of tenant %s %s", p.GetWorkflow(), p.GetTenant(), describeWorkflowProblem(p))})
+	}
+	if st.GetMoreProblems() {
+		out = append(out, finding{gradeWarning, "more workflows have problems"})
+	}
+	return out
+}
+
+func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
+	var why string
+	switch p.GetCode() {
+	case limpetv1.ProblemPlainKeyLimit:
+		return "declares a sticky key, but a node of an older release has stored it as a plain limit; restart its workers after the upgrade"
+	case cause.Unserved.String():
+		why = "the cluster lacks a feature of the workflow"
+	case cause.NoKey.String():
+		why = "its runs get no idempotency key"
+	case cause.NoStickyKey.String():
+		why = "its runs get no valid sticky key"
+	default:
+		return "has the problem " + p.GetCode()
+	}
+	return fmt.Sprintf("has a schedule that can't start runs (%s), because %s; see `%s`",
+		p.GetSchedule(), why, commandWithValue("limpet schedule list --workflow {}", p.GetWorkflow()))
+}

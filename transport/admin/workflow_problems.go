@@ -1,0 +1,79 @@
+package admin
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/triggerexpr"
+)
+
+const (
+	maxProblems = 10
+	// maxCheckedSchedules and maxScheduleCheckTime limit one search for schedules that can't start runs. The expensive
+	// expressions of a tenant must not make the health check of the cluster time out.
+	maxCheckedSchedules  = 1000
+	maxScheduleCheckTime = time.Second
+)
+
+// findWorkflowProblems returns up to maxProblems problems of all tenants, one for each workflow, and whether there are
+// more. The problems contain no texts of errors, because these can quote the inputs of other tenants.
+func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out []*limpetv1.WorkflowProblem, more bool) {
+	isReported := map[state.WorkflowID]bool{}
+	add := func(w *state.Workflow, code string, schedule state.ScheduleID) {
+		if t, ok := v.LiveTenant(w.Tenant); ok {
+			isReported[w.ID] = true
+			out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: w.Name, Code: code, Schedule: string(schedule)})
+		}
+	}
+	for _, t := range v.Tenants() {
+		for w := range v.Workflows(t.ID) {
+			if latest, ok := v.Version(w.Latest); ok && hasPlainKeyLimit(latest) {
+				add(w, limpetv1.ProblemPlainKeyLimit, "")
+			}
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxScheduleCheckTime)
+	defer cancel()
+	checked := 0
+	for _, x := range schedulesThatMayFail(v) {
+		if isReported[x.Workflow] {
+			continue
+		}
+		fault, err := s.calls.CheckSchedule(ctx, v, x)
+		if fault != nil {
+			add(v.MustWorkflow(x.Workflow), fault.Result.String(), x.ID)
+		}
+		if checked++; err != nil || checked == maxCheckedSchedules || len(out) > maxProblems {
+			break
+		}
+	}
+	return out[:min(len(out), maxProblems)], len(out) > maxProblems
+}
+
+// schedulesThatMayFail returns the active schedules that can have a fault. Schedules that have failed come first.
+func schedulesThatMayFail(v state.View) []*state.Schedule {
+	var failed, others []*state.Schedule
+	for _, x := range v.Schedules("") {
+		switch {
+		case !x.WillFire() || !triggerexpr.MayFail(v, x):
+		case x.HasFailed():
+			failed = append(failed, x)
+		default:
+			others = append(others, x)
+		}
+	}
+	return append(failed, others...)
+}
+
+// hasPlainKeyLimit reports whether the code of a version declares a sticky key, but a node of an older release has stored
+// it as a plain concurrency limit.
+func hasPlainKeyLimit(v *state.Version) bool {
+	return v.KeyExpression == "" && slices.ContainsFunc(v.Shared(), func(l definition.Limit) bool {
+		return strings.HasPrefix(l.Name, limpetv1.StickyKeyPrefix)
+	})
+}
