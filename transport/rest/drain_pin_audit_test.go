@@ -91,9 +91,13 @@ func TestDrainCanKeepKeysUntilIdle(t *testing.T) {
 		stream.Completed(t, stream.Next(t), `{}`)
 		b.token = b.node.Token(t, auth.RoleAdmin)
 		for _, step := range []struct {
-			body string
-			keys int
-		}{{`{"keepKeysUntilIdle":true}`, 1}, {`{}`, 0}} {
+			body       string
+			isNewDrain bool
+			keys       int
+		}{{`{"keepKeysUntilIdle":true}`, false, 1}, {`{}`, false, 1}, {`{}`, true, 0}} {
+			if step.isNewDrain {
+				b.read(http.MethodPost, "/api/v1/workers/"+string(id)+"/resume", `{}`, new(any))
+			}
 			var d struct {
 				Drained    bool
 				StickyKeys int
