@@ -4,7 +4,8 @@ import "github.com/limpet-dev/limpet/faults/history"
 
 // Slots checks invariant I10: the assigned task runs of a worker don't need more slots than the worker has. It checks
 // each type of slots separately. A child that uses the slots of its parent counts, but the parent doesn't. A task run
-// that has released its slots doesn't count either.
+// that has released its slots doesn't count either. If a child ends after it has lent the slots on, its borrower owes them
+// to the parent.
 func Slots(h history.History) []Violation {
 	c := slotChecker{
 		violationList: violationList{invariant: "I10"}, slotCounts: map[string]map[string]int{}, assignments: map[string]map[string]history.Event{},
@@ -36,6 +37,12 @@ func (c *slotChecker) record(e history.Event) {
 		c.checkWorker(e)
 	case history.Ended, history.SlotsReleased:
 		for _, held := range c.assignments {
+			for id, a := range held {
+				if a.Lender == e.TaskRun {
+					a.Lender = held[e.TaskRun].Lender
+					held[id] = a
+				}
+			}
 			delete(held, e.TaskRun)
 		}
 	case history.TaskBegin:

@@ -1,6 +1,10 @@
 package check_test
 
-import "github.com/limpet-dev/limpet/faults/history"
+import (
+	"slices"
+
+	"github.com/limpet-dev/limpet/faults/history"
+)
 
 func boundEvent(key, worker string) ev {
 	return ev{Kind: history.KeyBound, Key: key, Worker: worker, Slots: 2, Task: "forget"}
@@ -50,7 +54,14 @@ func plantedKeyHistories() []plantedHistory {
 		follows  = ev{Kind: history.Unpinned, Run: "r", Worker: "a", Key: "k", Cause: history.FollowsKey, Strategy: history.Hard}
 		repinned = ev{Kind: history.Unpinned, Run: "r", Worker: "a", Key: "k", Cause: history.FollowsKey, Strategy: history.Hard, Mode: history.OnLost}
 	)
+	borrows := func(task, lender string) ev {
+		return ev{Kind: history.Assigned, Worker: "a", TaskRun: task, Lender: lender}
+	}
+	chain := history.History{{Kind: history.WorkerStart, Worker: "a", Slots: 1}, borrows("p", ""), borrows("t", "p"), borrows("g", "t"), ended}
 	return []plantedHistory{
+		{"a grandchild keeps a borrowed slot", "I10", "", slices.Concat(chain, history.History{began})},
+		{"a grandchild doesn't return a borrowed slot", "I10", "assignments take 2", slices.Concat(chain, history.History{{Kind: history.Ended, TaskRun: "g"}, borrows("u", "")})},
+
 		{"a waiting run follows its key", "I2", "", inEntries(follows)},
 		{"a started run follows its key from a lost worker", "I2", "", inEntries(cold, began, lost, follows, hardRunEvent(history.TaskBegin, "b"))},
 		{"a started run follows its key from a live worker", "I2", "which is not lost", inEntries(cold, lost, returned, follows)},

@@ -118,10 +118,15 @@ func (d *entryDiff) withKeyOfPin(e history.Event) history.Event {
 }
 
 // keyLimitName returns the name of the concurrency limit of a run's sticky key. It returns "" for a child that has the key
-// of its parent, because such a child uses the parent's place.
+// of an ancestor, because such a child uses the ancestor's place.
 func keyLimitName(v state.View, r *state.Run) string {
-	if parent, ok := v.Run(r.ParentRun); !r.UsesKey() || ok && parent.UsesKey() && parent.Sticky.ID == r.Sticky.ID {
+	if !r.UsesKey() {
 		return ""
+	}
+	for above, ok := v.Run(r.ParentRun); ok; above, ok = v.Run(above.ParentRun) {
+		if above.UsesKey() && above.Sticky.ID == r.Sticky.ID {
+			return ""
+		}
 	}
 	return "runs of the key " + r.Sticky.ID.Name()
 }

@@ -37,6 +37,7 @@ const (
 	oneAtATimeFlow  = "key-one"
 	operatorKeyFlow = "key-by-operator"
 	unlimitedFlow   = "key-unlimited"
+	keyRelayFlow    = "key-relay"
 	keyDurableFlow  = "key-durable"
 	forgetFlow      = "forget"
 	// newestKeyedAction is an action that old versions of the worker program can't execute, so its key must move.
@@ -47,18 +48,19 @@ const (
 // UseStickyKeys, because older builds refuse their runs.
 func keyedWorkflows() []workflow {
 	line := []task{{name: "a"}, {name: "b", parents: []string{"a"}, retries: 1, failureRate: 0.2}}
-	limit := func(n int32) []*limpetv1.Concurrency {
-		l := newLimit(n, definition.GroupRoundRobin)
+	oneAtATime := func() []*limpetv1.Concurrency {
+		l := newLimit(1, definition.GroupRoundRobin)
 		l.Name, l.TenantScoped, l.Expression = limpetv1.StickyKeyPrefix+keySpace, true, stickyKeyExpression
 		return []*limpetv1.Concurrency{l}
 	}
 	return []workflow{
-		{name: oneAtATimeFlow, declaresKey: true, limits: limit(1), tasks: singleTask(0.2), event: keyedEvent},
-		{name: "key-line", declaresKey: true, limits: limit(1), sticky: hard, tasks: line},
-		{name: "key-parent", declaresKey: true, limits: limit(1), tasks: line, child: oneAtATimeFlow},
+		{name: oneAtATimeFlow, declaresKey: true, limits: oneAtATime(), tasks: singleTask(0.2), event: keyedEvent},
+		{name: "key-line", declaresKey: true, limits: oneAtATime(), sticky: hard, tasks: line},
+		{name: "key-parent", declaresKey: true, limits: oneAtATime(), tasks: line, child: oneAtATimeFlow},
+		{name: keyRelayFlow, declaresKey: true, limits: oneAtATime(), tasks: line[:1], child: oneAtATimeFlow},
 		{name: "key-soft", declaresKey: true, sticky: soft, tasks: line},
 		{name: unlimitedFlow, declaresKey: true, tasks: singleTask(0.1)},
-		{name: keyDurableFlow, declaresKey: true, limits: limit(1), tasks: []task{{name: "only", retries: 2, failureRate: 0.1, durable: true}}},
+		{name: keyDurableFlow, declaresKey: true, limits: oneAtATime(), tasks: []task{{name: "only", retries: 2, failureRate: 0.1, durable: true}}},
 		{name: "key-durable-soft", declaresKey: true, sticky: soft, tasks: []task{{name: "only", retries: 2, failureRate: 0.1, durable: true}}},
 		{name: "key-newest", declaresKey: true, tasks: singleTask(0), scheduleTimeout: 6 * time.Second},
 		{name: operatorKeyFlow, tasks: singleTask(0.1), event: keyedEvent},
@@ -289,7 +291,7 @@ func (b *execution) childMetadata() []byte {
 // chooseKeyOfChild gives the child of a durable task the sticky key of its parent, another key, or none. Each attempt makes
 // the same choice.
 func (b *execution) chooseKeyOfChild(spec *limpetv1.RunSpec, code *rand.Rand) {
-	key, flows := b.metadata()[keySpace], []string{oneAtATimeFlow, oneAtATimeFlow, unlimitedFlow}
+	key, flows := b.metadata()[keySpace], []string{oneAtATimeFlow, oneAtATimeFlow, unlimitedFlow, keyRelayFlow}
 	switch code.IntN(5) {
 	case 0:
 		key, flows = "", []string{spec.GetWorkflow()}
