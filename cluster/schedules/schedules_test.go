@@ -128,7 +128,7 @@ func (n *node) setClock(ahead time.Duration) {
 	n.clockAhead = ahead
 }
 
-func (n *node) Propose(_ context.Context, c fsm.Command) (fsm.Result, error) {
+func (n *node) Propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	n.mu.Lock()
 	n.proposalCount++
 	full, tried, hook := n.refusesProposals, n.proposalCount, n.onPropose
@@ -141,7 +141,9 @@ func (n *node) Propose(_ context.Context, c fsm.Command) (fsm.Result, error) {
 			return fsm.Result{}, err
 		}
 	}
-	n.evaluator.Fill(n.View, c)
+	if err := n.evaluator.FillWithin(ctx, n.View, c); err != nil {
+		return fsm.Result{}, err
+	}
 	res := n.apply(c)
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -65,8 +65,10 @@ func TestClusterGrades(t *testing.T) {
 		{"no leader", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{}, gradeCritical},
 		{"saturated", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", Saturated: true}, gradeWarning},
 		{"workflows have problems", [3]func(*limpetv1.NodeInfo){}, &limpetv1.GetClusterStatusResponse{Leader: "a", MoreProblems: true, Problems: []*limpetv1.WorkflowProblem{
-			{Tenant: "shop", Workflow: "say", Code: limpetv1.ProblemPlainKeyLimit}, {Tenant: "shop", Workflow: "a b", Code: "NO_STICKY_KEY", Schedule: "s1"},
-			{Tenant: "shop", Workflow: "pay", Code: "NO_KEY", Schedule: "s2"}, {Tenant: "shop", Workflow: "new", Code: "UNSERVED", Schedule: "s3"},
+			{Tenant: "shop", Workflow: "say", Code: limpetv1.ProblemPlainKeyLimit},
+			{Tenant: "shop", Workflow: "a b", Code: "NO_STICKY_KEY", Schedule: "s1"},
+			{Tenant: "shop", Workflow: "pay", Code: "NO_KEY", Schedule: "s2"},
+			{Tenant: "shop", Workflow: "new", Code: "UNSERVED", Schedule: "s3"},
 		}}, gradeWarning},
 		{"a disk fills up", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 19 }}, nil, gradeWarning},
 		{"a disk is full", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 4 }}, nil, gradeCritical},
