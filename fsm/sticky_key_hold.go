@@ -178,8 +178,8 @@ func (m *Machine) holdReadyRuns(b *state.Binding) {
 	}
 }
 
-// admitAwaitedRuns lets those of the oldest held runs of a key stay with its binding b for which mayCloseCycle has become
-// true.
+// admitAwaitedRuns checks the oldest held runs of a key again, if joinKey has asked for it. A run stays with the binding b
+// if mayCloseCycle has become true for it.
 func (m *Machine) admitAwaitedRuns(b *state.Binding) {
 	s, i := m.st, slices.Index(m.keysWithAwaitedRuns, b.ID)
 	if i < 0 {

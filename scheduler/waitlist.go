@@ -176,7 +176,7 @@ func (l *waitlist) addTaskRunsOfPausedWorkflows() {
 // while it is closing. Their groups are named after the space of the key.
 func (l *waitlist) addTaskRunsHeldByKeys(workers *tenantWorkers) {
 	firstGroup, looks, examined := len(l.groups), 0, 0
-	for id := range l.view.KeysWithRuns(l.tenant) {
+	for id := range l.view.KeysWithRuns(l.tenant, "") {
 		if looks++; looks > maxExaminedKeys || examined > maxExaminedParked {
 			for _, g := range l.groups[firstGroup:] {
 				g.countIsMinimum = true

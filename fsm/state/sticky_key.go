@@ -248,14 +248,14 @@ func (v View) eachKeyRun(id KeyID, stage KeyStage, yield func(*Run) bool) {
 	})
 }
 
-// KeysWithRuns iterates over the keys of a tenant that have unfinished runs, in the order of their names. The state must
-// not change during the iteration.
-func (v View) KeysWithRuns(t TenantID) iter.Seq[KeyID] {
-	return func(yield func(KeyID) bool) { v.eachKeyWithRuns(t, yield) }
+// KeysWithRuns iterates over the keys of a tenant that have unfinished runs, in the order of their names. It begins at
+// the first name that is not less than from. The state must not change during the iteration.
+func (v View) KeysWithRuns(t TenantID, from string) iter.Seq[KeyID] {
+	return func(yield func(KeyID) bool) { v.eachKeyWithRuns(t, from, yield) }
 }
 
-func (v View) eachKeyWithRuns(t TenantID, yield func(KeyID) bool) {
-	k, ok := tablesOf(v).runsOfKeys.First(keyRunEntry{key: KeyID(t + "/")})
+func (v View) eachKeyWithRuns(t TenantID, from string, yield func(KeyID) bool) {
+	k, ok := tablesOf(v).runsOfKeys.First(keyRunEntry{key: KeyID(string(t) + "/" + from)})
 	for ok && k.key.Tenant() == t && yield(k.key) {
 		k, ok = tablesOf(v).runsOfKeys.First(keyRunEntry{key: k.key, stage: KeyFreeing})
 	}

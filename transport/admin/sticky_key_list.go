@@ -129,7 +129,7 @@ func (f keyFilter) matchesWorkerAndState(v state.View, id state.KeyID) bool {
 }
 
 // candidates iterates over keys in the order of their names, using the smallest index that contains all matching keys.
-// Keys with runs can come before from, because their index is always read from its beginning.
+// The keys of a worker can come before from.
 func (f keyFilter) candidates(v state.View, from string, hasUnbound bool) iter.Seq[state.KeyID] {
 	bound := func(yield func(state.KeyID) bool) {
 		for b := range v.Bindings(f.tenant, from) {
@@ -142,7 +142,7 @@ func (f keyFilter) candidates(v state.View, from string, hasUnbound bool) iter.S
 	case f.state == unboundKey && (!hasUnbound || f.worker != nil):
 		return slices.Values([]state.KeyID(nil))
 	case f.state == unboundKey:
-		return v.KeysWithRuns(f.tenant)
+		return v.KeysWithRuns(f.tenant, from)
 	case f.worker != nil && countKeysOn(v, f.worker.ID) <= maxSortedKeys:
 		var ids []state.KeyID
 		for b := range v.BindingsOn(f.worker.ID, state.BindingIdle) {
@@ -153,7 +153,7 @@ func (f keyFilter) candidates(v state.View, from string, hasUnbound bool) iter.S
 	case f.worker != nil || f.state != "" || !hasUnbound:
 		return bound
 	}
-	return mergeKeys(bound, v.KeysWithRuns(f.tenant))
+	return mergeKeys(bound, v.KeysWithRuns(f.tenant, from))
 }
 
 // mergeKeys merges two sorted sequences. A key that is in both comes once.
@@ -179,13 +179,9 @@ func mergeKeys(a, b iter.Seq[state.KeyID]) iter.Seq[state.KeyID] {
 }
 
 func (f keyFilter) countUnboundInSpace(ctx context.Context, v state.View) (n int, err error) {
-	first := state.NewKeyID(f.tenant, f.space, "")
-	for id := range v.KeysWithRuns(f.tenant) {
+	for id := range v.KeysWithRuns(f.tenant, f.space+"/") {
 		if err := cpubudget.Yield(ctx); err != nil {
 			return 0, err
-		}
-		if id < first {
-			continue
 		}
 		if id.Space() != f.space {
 			break

@@ -185,7 +185,7 @@ func (c *workloadStats) countHeldByKeys(v state.View) {
 		if !c.includesTenant(tenant.ID) {
 			continue
 		}
-		for id := range v.KeysWithRuns(tenant.ID) {
+		for id := range v.KeysWithRuns(tenant.ID, "") {
 			if reads++; reads > maxObjectReads {
 				return
 			}
