@@ -280,7 +280,7 @@ export const answers = {
   ListSchedules: () => ({ schedules: [
     ['nightly', 'nightly-report', 'CRON_TZ=Europe/Berlin 0 6 * * *', true, true, 9e6, 77e6, 0], ['reindex', 'transcribe', '*/15 * * * *', false, true, 4e5, 5e5, 2],
     ['cleanup', 'nightly-report', '0 0 * * SUN', false, false, 0, 3e8, 0], ['', 'train-model', '', false, true, 4.2e6, 0, 0],
-  ].map(([name, workflow, cron, declared, enabled, next, last, missed], n) => ({ id: id(1000 + n), name, workflow, cron, declared, enabled, nextMs: String(next && now() + next), lastMs: String(last && now() - last), run: last ? id(n) : '', missed: String(missed) })), more: false }),
+  ].map(([name, workflow, cron, declared, enabled, next, last, missed], n) => ({ id: id(1000 + n), name, workflow, cron, declared, enabled, nextMs: String(next && now() + next), lastMs: String(last && now() - last), run: last ? id(n) : '', missed: String(missed), problem: name === 'reindex' ? 'sticky_key.expression "input.chat" can\'t be evaluated: no such key: chat' : '' })), more: false }),
   ListFilters: () => ({ filters: [
     ['transcribe', 'uploads', "input.kind == 'audio' && input.seconds < payload.longest", '{"longest":3600}', true], ['render-scene', 'studio-4', 'true', '{}', false],
   ].map(([workflow, scope, expression, payload, declared], n) => ({ id: id(1100 + n), workflow, scope, expression, payload, declared })), more: false }),

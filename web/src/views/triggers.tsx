@@ -28,7 +28,7 @@ export function Triggers() {
 interface ViewProps { workflow?: string; children: ComponentChildren }
 
 const scheduleColumns: Column<ScheduleInfo>[] = [
-  { title: 'Schedule', class: 'main', cell: (s) => <>{s.name || shortId(s.id)}<small class="muted">{s.declared ? 'declared by the workflow' : 'created by API or CLI'}</small></> },
+  { title: 'Schedule', class: 'main', cell: (s) => <>{s.name || shortId(s.id)}<small class="muted">{s.declared ? 'declared by the workflow' : 'created by API or CLI'}</small>{s.problem && <small><span class="status bad">Can't start runs:</span> {s.problem}</small>}</> },
   { title: 'Workflow', from: 'medium', class: 'text', cell: (s) => <a href={href(['workflows', s.workflow])}>{s.workflow}</a> },
   { title: 'When', from: 'medium', class: 'text', cell: (s) => <When cron={s.cron} /> },
   { title: 'Next run', right: true, cell: (s) => <Next s={s} /> },
