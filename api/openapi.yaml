@@ -1607,6 +1607,7 @@ components:
         etaSeconds: {type: number, description: Until the last blocker ends at the latest; left out if nobody can say.}
         blockers: {type: array, items: {$ref: "#/components/schemas/DrainBlocker"}}
         stickyKeys: {type: integer, description: Number of sticky keys that the drain still waits for; left out if there are none.}
+        unsavedKeys: {type: integer, description: Number of sticky keys that have left the worker during the drain without a completed free run; left out if there are none.}
     DrainBlocker:
       type: object
       description: What a draining worker waits for. Without a task it is a run that is pinned HARD.

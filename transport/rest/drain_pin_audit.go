@@ -36,6 +36,8 @@ type drainAnswer struct {
 	Blockers []drainBlockerItem `json:"blockers"`
 	// StickyKeys is the number of sticky keys that the drain still waits for.
 	StickyKeys int64 `json:"stickyKeys,omitempty"`
+	// UnsavedKeys is the number of sticky keys that have left the worker without a completed free run.
+	UnsavedKeys int64 `json:"unsavedKeys,omitempty"`
 }
 
 // drainBlockerItem describes a run or task run that a draining worker waits for. A run that is pinned HARD but has no task
@@ -149,7 +151,7 @@ func (s *server) getDrainState(r *http.Request, tenant state.TenantID) (any, err
 	}
 	d := call.DrainInfo(s.Backend.View(), w, maxBlockers)
 	out.Drained, out.Deadline, out.ETA = d.GetDrained(), optionalSeconds(d.GetDeadlineSeconds()), optionalSeconds(d.GetEtaSeconds())
-	out.StickyKeys = d.GetKeys()
+	out.StickyKeys, out.UnsavedKeys = d.GetKeys(), d.GetUnsavedKeys()
 	for _, b := range d.GetBlockers() {
 		out.Blockers = append(out.Blockers, drainBlockerItem{
 			Run: b.GetRunId(), Workflow: b.GetWorkflow(), TaskRun: b.GetTaskRunId(), Task: b.GetTask(), Status: b.GetStatus(), EndsIn: optionalSeconds(b.GetEndsInSeconds()),

@@ -245,3 +245,22 @@ func TestDeleteWorkflowNeedsOperatorRole(t *testing.T) {
 		wantError(t, b.do(http.MethodGet, path, ""), notFound("workflow"))
 	})
 }
+
+func TestDrainCountsUnsavedKeys(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		client.PutWorkflow(t, oneTaskWorkflow())
+		worker := workerRequest("browser", "w:w")
+		worker.Labels = map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("free=unregistered")}}
+		id := client.Register(t, worker)
+		stream := client.Listen(t, id)
+		client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w", AdditionalMetadata: new(`{"limpet.key":"chat/1"}`)})
+		stream.Completed(t, stream.Next(t), `{}`)
+		b.token = b.node.Token(t, auth.RoleAdmin)
+		var d struct{ UnsavedKeys int }
+		if b.read(http.MethodPost, "/api/v1/workers/"+string(id)+"/drain", `{}`, &d); d.UnsavedKeys != 1 {
+			t.Errorf("got %d unsaved keys, want 1", d.UnsavedKeys)
+		}
+	})
+}
