@@ -1,0 +1,51 @@
+package devcluster
+
+import (
+	"os"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"syscall"
+	"testing"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
+)
+
+// runOnEndingThread calls f on a thread that ends afterwards, and waits until the thread has ended.
+func runOnEndingThread(t *testing.T, f func()) {
+	t.Helper()
+	thread := make(chan int)
+	go func() {
+		runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
+		if syscall.Gettid() == os.Getpid() {
+			// Go never ends the main thread. Keep it locked, so that the next goroutine gets another thread.
+			defer runtime.UnlockOSThread()
+			runOnEndingThread(t, f)
+			close(thread)
+			return
+		}
+		f()
+		thread <- syscall.Gettid()
+	}()
+	if id, ok := <-thread; ok {
+		testkit.WaitFor(t, "the end of the thread", func() bool {
+			_, err := os.Stat("/proc/self/task/" + strconv.Itoa(id))
+			return err != nil
+		})
+	}
+}
+
+// Any thread can end while this process continues, for example after package agent has used it.
+func TestChildOutlivesTheThreadOfItsCaller(t *testing.T) {
+	c := Command{Name: "child", Args: []string{"sleep", "600"}, Log: filepath.Join(t.TempDir(), "log")}
+	var p *Process
+	var err error
+	runOnEndingThread(t, func() { p, err = c.Start() })
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.Kill() // an earlier SIGTERM would have decided the status already
+	if status, _ := p.cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signal() != syscall.SIGKILL {
+		t.Errorf("the child has ended with %q, want SIGKILL", p.describeEnd())
+	}
+}
