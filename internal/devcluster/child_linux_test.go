@@ -2,6 +2,7 @@ package devcluster
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strconv"
@@ -47,5 +48,26 @@ func TestChildOutlivesTheThreadOfItsCaller(t *testing.T) {
 	p.Kill() // an earlier SIGTERM would have decided the status already
 	if status, _ := p.cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signal() != syscall.SIGKILL {
 		t.Errorf("the child has ended with %q, want SIGKILL", p.describeEnd())
+	}
+}
+
+// A process can disappear between two system calls of isRunningWith. If it then counted as running again,
+// [Cluster.Restart] would try to kill it a second time, and fail.
+func TestEndedProcessNeverCountsAsRunning(t *testing.T) {
+	for range 100 {
+		cmd := exec.CommandContext(t.Context(), "true")
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		pid, removed := cmd.Process.Pid, make(chan error, 1)
+		go func() { removed <- cmd.Wait() }()
+		for len(removed) == 0 {
+			if isRunningWith(pid, "not in the command line") {
+				t.Fatalf("process %d counts as running, although its command line doesn't contain the mark", pid)
+			}
+		}
+		if err := <-removed; err != nil {
+			t.Fatal(err)
+		}
 	}
 }

@@ -24,6 +24,9 @@ func commandLine(pid int) (args string, known, exists bool) {
 		return "", false, false
 	}
 	text, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "cmdline"))
+	if errors.Is(err, syscall.ESRCH) { // the process has disappeared while its file was opened or read
+		return "", false, false
+	}
 	if errors.Is(err, os.ErrNotExist) {
 		_, err := os.Stat("/proc/self")
 		return "", false, err != nil
