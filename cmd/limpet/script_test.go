@@ -49,7 +49,33 @@ func prepareTestCluster(t *testing.T, d *devcluster.Cluster) *devcluster.Cluster
 		t.Fatal(err)
 	}
 	t.Cleanup(d.Stop)
+	t.Cleanup(func() {
+		if t.Failed() {
+			logEndedNodes(t, d)
+		}
+	})
 	return d
+}
+
+// logEndedNodes prints how nodes have ended, and the logs of the nodes that are not running. The logs are removed with the
+// test's directory. They are printed in full, because the reason for a crash is followed by long stack traces.
+func logEndedNodes(t *testing.T, d *devcluster.Cluster) {
+	t.Helper()
+	for len(d.Exits()) > 0 {
+		e := <-d.Exits()
+		t.Logf("%s has ended: %s", e.Name, e.How)
+	}
+	for n := range d.Nodes {
+		if d.PID(n) != 0 {
+			continue
+		}
+		log, err := os.ReadFile(d.Path(d.Name(n), "log"))
+		if err != nil {
+			t.Logf("%s is not running: %v", d.Name(n), err)
+			continue
+		}
+		t.Logf("%s is not running; its log:\n%s", d.Name(n), log)
+	}
 }
 
 // startTestCluster starts a cluster whose nodes have the given environment variables.
