@@ -106,7 +106,7 @@ func (c *client) showPlannedKeys(k *limpetv1.PlannedKeys, untilIdle bool) {
 		c.printWrapped(6, "    caution: the deadline is shorter than this idle time, so keys that are in use would leave without a free run")
 	}
 	if !k.GetSaved() && !untilIdle {
-		c.printLine("    to serve them until they are idle, drain with --keep-keys-until-idle")
+		c.printLine("    to serve them until their idle time is over, drain with --keep-keys-until-idle")
 	}
 	var names []string
 	for _, key := range k.GetKeys() {

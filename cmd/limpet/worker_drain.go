@@ -31,7 +31,7 @@ that are pinned SOFT continue on other workers. The command lists the unfinished
 
 The worker also hands over its sticky keys: the started runs of a key finish, a free run saves its state, and its other runs
 continue on another worker. For state that can't be saved, such as a browser, use --keep-keys-until-idle. A second
-call without this flag keeps this choice; to hand the keys over after all, resume the worker and drain it again.
+call without this flag keeps this choice; to hand the keys over after all, pause the worker and drain it again.
 
 At the deadline, the worker counts as drained even if tasks are unfinished. SOFT tasks are queued for other workers. HARD runs
 wait, fail or move to another worker, as the on_lost setting of their workflow says. Sticky keys that are left move
@@ -85,6 +85,7 @@ func (c *client) drain(ctx context.Context, req *limpetv1.SetModeRequest, wait b
 			return err
 		}
 		id, drain := res.GetWorkerId(), res.GetDrain()
+		c.reportKeptKeys(req, id, drain)
 		for last := [2]int64{-1, -1}; wait && !drain.GetDrained(); {
 			if left := [2]int64{int64(len(drain.GetBlockers())), drain.GetKeys()}; left != last && !c.isForPrograms() {
 				c.reportDrainProgress(drain)
@@ -116,6 +117,20 @@ func (c *client) drain(ctx context.Context, req *limpetv1.SetModeRequest, wait b
 	})
 }
 
+// reportKeptKeys prints to standard error that a worker keeps its sticky keys because of an earlier drain, if req has
+// asked to hand them over.
+func (c *client) reportKeptKeys(req *limpetv1.SetModeRequest, id string, d *limpetv1.DrainInfo) {
+	const untilIdle = limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE
+	if req.GetKeys() == untilIdle || d.GetKeyMode() != untilIdle || d.GetKeys() == 0 {
+		return
+	}
+	_, _ = fmt.Fprintf(c.io.err, "the worker keeps its %d sticky key(s), because an earlier drain had --keep-keys-until-idle; "+
+		"to hand them over, run `limpet worker pause %s`, and drain it again\n", d.GetKeys(), id)
+	if d.GetDeadlineSeconds() >= 0 {
+		_, _ = fmt.Fprintln(c.io.err, "warning: keys that are left at the deadline get no free run, so their state is not saved")
+	}
+}
+
 // reportDrainProgress prints to standard error what a drain waits for, and names the first runs and keys.
 func (c *client) reportDrainProgress(d *limpetv1.DrainInfo) {
 	_, _ = fmt.Fprintln(c.io.err, "waiting for "+describeDrain(d))
@@ -132,10 +147,11 @@ func describeDrain(d *limpetv1.DrainInfo) string {
 	if d.GetKeys() > 0 {
 		text += fmt.Sprintf(", and %d sticky key(s)", d.GetKeys())
 		if d.GetKeyMode() == limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE {
-			text += " that the worker serves until they are idle"
+			text += " that the worker serves until their idle time is over"
 		}
 	}
-	if d.GetEtaSeconds() >= 0 {
+	// No timeout ends a key, so the estimate of a drain that waits for keys only repeats its deadline.
+	if d.GetEtaSeconds() >= 0 && d.GetKeys() == 0 {
 		text += ", which end within " + formatSeconds(d.GetEtaSeconds())
 	}
 	if d.GetDeadlineSeconds() >= 0 {
