@@ -195,9 +195,11 @@ func (a *Agent) superviseProgram(ctx context.Context, p *process) (stopped bool)
 	case <-a.proxy.fenced:
 		a.log.Error("a newer process has replaced the program, stopping it")
 	case <-ctx.Done():
+		defer a.warnOfKeptKeys(ctx)
 		a.drain(context.WithoutCancel(ctx), p)
 	case s := <-a.cfg.Signals:
 		a.log.Info("stopping; a second signal stops at once", "signal", fmt.Sprint(s))
+		defer a.warnOfKeptKeys(ctx)
 		a.drain(ctx, p)
 		if s, ok := s.(syscall.Signal); ok {
 			by = s

@@ -76,6 +76,8 @@ type proxy struct {
 type localWorker struct {
 	id           string
 	unsubscribed bool
+	// hasServedKeys is true if the worker has received a task with a sticky key.
+	hasServedKeys bool
 	// name and number determine the identity of the worker.
 	name   string
 	number int

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"strings"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -178,7 +179,8 @@ func (l *assignmentStream) forwardAssignmentsFromNode(ctx context.Context, conn 
 	}
 }
 
-// isDuplicate reports whether the program has already received this assignment. It also records the assignment.
+// isDuplicate reports whether the program has already received this assignment. It also records the assignment, and
+// whether it has a sticky key.
 func (l *assignmentStream) isDuplicate(f *rawMessage) bool {
 	var a compat.AssignedAction
 	if proto.Unmarshal(f.data, &a) != nil || a.GetActionType() != compat.ActionType_START_STEP_RUN {
@@ -188,6 +190,9 @@ func (l *assignmentStream) isDuplicate(f *rawMessage) bool {
 	if l.forwarded.Add(o) {
 		l.proxy.log.Debug("ignoring duplicate assignment", "task_run", o.taskRun, "attempt", o.attempt)
 		return true
+	}
+	if strings.Contains(a.GetAdditionalMetadata(), `"`+limpetv1.MetadataPinKey+`"`) {
+		l.proxy.markServedKeys(l.worker)
 	}
 	return false
 }
