@@ -90,10 +90,10 @@ func (Explainer) WhyNotSaved(v state.View, b *state.Binding) string {
 	switch {
 	case !ok:
 		return "its worker no longer exists"
+	case w.Status() == state.WorkerStopped: // includes a worker that has drained itself in order to stop
+		return "the program of its worker has stopped"
 	case w.Drained:
 		return "its worker has drained"
-	case w.Status() == state.WorkerStopped:
-		return "its worker has stopped"
 	case w.Lease.State == state.LeaseLost:
 		return "its worker is lost"
 	case b.FreeRun != "":

@@ -67,7 +67,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.KeyMaxOutOfRange:      {"has {1q}, but max must be a whole number from 1 to {2}", "leave it out for no limit"},
 	cause.KeyTimeOutOfRange:     {"has {1q}, but this time must be from 1s to {2}", "write it with a unit, as in 30m"},
 	cause.DrainKeysUnknown:      {text: "is not a known way to drain sticky keys"},
-	cause.FreeRunNotRepeated:    {"has freed the sticky key {1q}, and can't be replayed, because the key may be in use again", "`limpet key release` frees a key"},
+	cause.FreeRunNotRepeated:    {"is the free run of the sticky key {1q}, and can't be replayed, because the key may be in use again", "`limpet key release` frees a key"},
 	cause.NoRoomForStickyKeys:   {"would add sticky keys, but the cluster has {1} of at most {2}, and keeps room for other tenants", "shorten the idle time of keys, or release some"},
 	cause.TenantStickyKeysLimit: {"would add sticky keys, but the tenant {3q} has {1} of at most {2}", "shorten the idle time of keys, or raise the limit with `limpet tenant set`"},
 

@@ -409,3 +409,20 @@ func TestRunsOfAKeyInTheHistory(t *testing.T) {
 		transporttest.WantError(t, err, refusalFor(codes.FailedPrecondition, "id", cause.FreeRunNotRepeated))
 	})
 }
+
+// An agent drains its worker in order to stop the program. No operator has asked for that drain.
+func TestKeyOfStoppedProgramNamesNoDrain(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newKeyCluster(t)
+		id, worker := k.addWorker("a", "free=forget")
+		k.warmUp(worker, "chat/1")
+		w, _ := k.cluster.View().Worker(id)
+		k.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
+			TenantId: string(k.cluster.Tenant), WorkerId: string(id), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, Keys: limpetv1.DrainKeys_DRAIN_KEYS_KEEP,
+			ByWorker: true, Token: w.Token,
+		}}})
+		if got := k.key("chat/1").GetNotSaved(); !strings.Contains(got, "has stopped") {
+			t.Errorf("the key is not saved because %q", got)
+		}
+	})
+}

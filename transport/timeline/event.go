@@ -74,10 +74,18 @@ func eventFromNews(n *fsm.News) Event {
 		e.Text = fmt.Sprintf("a run was released from worker %s; its next task can go to any worker", workerNameOrID(n.FromName, n.From))
 	case fsm.KeyFreed:
 		e.Type, e.Code, e.Kind, e.Subject = Keys, "KEY_NOT_SAVED", "key", n.Key.Name()
-		e.Text = fmt.Sprintf("the key %q left worker %s (%s), but its free run did not complete", n.Key.Name(), workerNameOrID(n.Name, n.Worker), n.KeyEnd)
+		e.Text = fmt.Sprintf("the key %q left worker %s without a completed free run (%s)", n.Key.Name(), workerNameOrID(n.Name, n.Worker), describeKeyEnd(n.KeyEnd))
 	case fsm.KeyTaskAssigned: // see [Timeline.RecordEntry]
 	}
 	return e
+}
+
+// describeKeyEnd returns why a key has left its worker. [state.KeyLost] is also the end of keys whose worker was not lost.
+func describeKeyEnd(end state.KeyEnd) string {
+	if end == state.KeyLost {
+		return "the worker was lost, had stopped, or had reached the deadline of its drain"
+	}
+	return end.String()
 }
 
 // workerNameOrID returns the name of a worker, or its ID if the name is no longer known.

@@ -94,8 +94,8 @@ func (t *Timeline) RecordEntry(at state.Stamp, waited []time.Duration, news []fs
 		}
 		t.addEvent(eventFromNews(n))
 		if n.FreeFailed && !old {
-			t.log.Warn("a sticky key left its worker, but its free run did not complete",
-				"key", input.Line(n.Key.Name()), "worker", input.Line(workerNameOrID(n.Name, n.Worker)), "reason", n.KeyEnd.String(), "tenant", n.Tenant)
+			t.log.Warn("a sticky key left its worker without a completed free run",
+				"key", input.Line(n.Key.Name()), "worker", input.Line(workerNameOrID(n.Name, n.Worker)), "reason", describeKeyEnd(n.KeyEnd), "tenant", n.Tenant)
 		}
 	}
 	if old {

@@ -254,11 +254,11 @@ func TestFailedFreeRunIsAnEventAndIsLoggedOnce(t *testing.T) {
 		line, log := New(time.Now), &strings.Builder{}
 		line.SetLogger(hclog.New(&hclog.LoggerOptions{Output: log}))
 		line.RecordEntry(stamp(time.Now().Add(-time.Second)), nil, []fsm.News{{Kind: fsm.KeyFreed, Key: "t/chat/replayed", FreeFailed: true}})
-		line.RecordEntry(stamp(time.Now()), nil, []fsm.News{{Kind: fsm.KeyFreed, Key: "t/chat/saved"}, {Kind: fsm.KeyFreed, Key: "t/chat/17", FreeFailed: true}})
+		line.RecordEntry(stamp(time.Now()), nil, []fsm.News{{Kind: fsm.KeyFreed, Key: "t/chat/saved"}, {Kind: fsm.KeyFreed, Key: "t/chat/17", KeyEnd: state.KeyLost, FreeFailed: true}})
 		if got := eventTexts(line, Keys); got != "KEY_NOT_SAVED chat/17, KEY_NOT_SAVED chat/replayed" {
 			t.Errorf("the events are %s", got)
 		}
-		if got := log.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "key=chat/17") {
+		if got := log.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "key=chat/17") || !strings.Contains(got, "deadline") {
 			t.Errorf("the log is %q", got)
 		}
 	})
