@@ -18,7 +18,7 @@ func (a *Agent) warnOfKeptKeys(ctx context.Context) {
 	if a.cfg.State == StateMemory {
 		return
 	}
-	const text = "sticky keys stay with the stopped worker, and get no free runs; if their state is in memory, use --state memory"
+	const keptKeysWarning = "sticky keys stay with the stopped worker, and get no free runs; if their state is in memory, use --state memory"
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), keyCountTimeout)
 	defer cancel()
 	var keys int64
@@ -30,12 +30,12 @@ func (a *Agent) warnOfKeptKeys(ctx context.Context) {
 		})
 		if err != nil {
 			a.log.Debug("could not count sticky keys", "worker", worker, "error", err)
-			a.log.Warn("any remaining " + text)
+			a.log.Warn("any remaining " + keptKeysWarning)
 			return
 		}
 	}
 	if keys > 0 {
-		a.log.Warn(text, "keys", keys)
+		a.log.Warn(keptKeysWarning, "keys", keys)
 	}
 }
 
