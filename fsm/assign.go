@@ -16,7 +16,7 @@ func NewAssign(t *state.TaskRun, w *state.Worker, reason string, move bool) Comm
 }
 
 // NewBorrow returns the command that assigns a task run to the worker of its parent task run. The task run takes over
-// the slots of its parent. For a free run, the caller must also name the lender.
+// the slots of its parent. For a run with a sticky key, the caller can name another lender.
 func NewBorrow(t *state.TaskRun, w *state.Worker, reason string) Command {
 	c := NewAssign(t, w, reason, false)
 	c.GetAssign().Borrow = true
@@ -44,11 +44,8 @@ func (m *Machine) assign(c *limpetv1.Assign) (Result, *Refusal) {
 	}
 	a := assignment{worker: w, workerAfterLoan: w, reason: c.GetReason(), mustMovePin: c.GetMovePin()}
 	if c.GetBorrow() {
-		a.lender = findSlotLender(s.View, t, w)
-		if s.MustRun(t.Run).FreesKey() {
-			a.lender = findLenderOfFreeRun(s.View, t, state.TaskRunID(c.GetLenderTaskRunId()))
-		}
-		if a.lender == nil || a.lender.Worker != w.ID {
+		a.lender = lenderOfAssignment(s.View, t, w, state.TaskRunID(c.GetLenderTaskRunId()))
+		if a.lender == nil {
 			return Result{}, refuse(CodeStale, "borrow", string(t.ID), cause.NothingToLend)
 		}
 		a.workerAfterLoan = w.WithSlots(s.Task(a.lender).Slots, -1)

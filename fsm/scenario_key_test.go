@@ -75,7 +75,11 @@ func (b *testCluster) stickyKeyVerdict(workflow, name string, release bool) *lim
 	v := b.m.Peek()
 	flow, _ := v.Workflow(testTenant, workflow)
 	space, key, _ := strings.Cut(name, "/")
-	return &limpetv1.Verdict{VersionId: string(flow.Latest), StickyKey: &limpetv1.StickyKeyVerdict{
+	var limits []string
+	if latest := v.MustVersion(flow.Latest); latest.KeyExpression != "" && len(latest.Limits) == 1 {
+		limits = []string{key} // a key in the code has a limit of its own
+	}
+	return &limpetv1.Verdict{VersionId: string(flow.Latest), Limits: limits, StickyKey: &limpetv1.StickyKeyVerdict{
 		Expression: flow.KeyRule(v.MustVersion(flow.Latest)).Expression, Space: space, Key: key, Release: release,
 	}}
 }

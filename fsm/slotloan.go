@@ -14,7 +14,7 @@ import (
 // of a worker are never exceeded.
 //
 // A child with a sticky key may first need a free run: of its own key, or of a key that makes room for it. Then the parent
-// lends its slots to this free run.
+// lends its slots to this free run. scheduler/break_deadlock.go has the loans for children whose key is on another worker.
 
 // rubySDK is the name of the Ruby SDK. Its workers have a lock for each slot, and a task run without a free lock would
 // block the whole worker. So their task runs lend no slots.
@@ -55,7 +55,7 @@ func FindBorrower(v state.View, parent *state.TaskRun, after state.Requirements)
 			break
 		}
 		isOlder := found == nil || child.QueueSeq < found.QueueSeq
-		if !isOlder || findSlotLender(v, child, w) == nil || RejectReason(v, room, child) != "" || RejectReason(v, w, child) == "" {
+		if !isOlder || WouldOvertake(v, child) || findSlotLender(v, child, w) == nil || RejectReason(v, room, child) != "" || RejectReason(v, w, child) == "" {
 			continue
 		}
 		// Check the pin last, because this may check all tasks of a workflow.
@@ -67,6 +67,16 @@ func FindBorrower(v state.View, parent *state.TaskRun, after state.Requirements)
 		return found, state.Requirements{}
 	}
 	return nil, after
+}
+
+// WouldOvertake reports whether a loan would let a task run start before an older run of its sticky key, although the key
+// promises an order. A limit admits several pinned runs at once, and leaves their order to the queue of the worker.
+func WouldOvertake(v state.View, t *state.TaskRun) bool {
+	r := v.MustRun(t.Run)
+	if !r.UsesKey() || r.Sticky.Stage != state.KeyReady || len(v.MustVersion(r.Version).Limits) == 0 {
+		return false
+	}
+	return v.OldestKeyRun(r.Sticky.ID, state.KeyReady).ID != r.ID && !hasStartedAncestor(v, r)
 }
 
 // FindAwaitedFreeRun returns a queued task run of a free run that can take over the slots of parent, and for which a child
@@ -119,12 +129,32 @@ func bindingsAwaitedByChildren(v state.View, parent *state.TaskRun, w *state.Wor
 	}
 }
 
-// findLenderOfFreeRun returns the task run with the given ID if it can lend its slots to the task run t of a free run, or nil.
-func findLenderOfFreeRun(s state.View, t *state.TaskRun, id state.TaskRunID) *state.TaskRun {
-	if parent, ok := s.TaskRun(id); ok {
-		if awaited, _ := FindAwaitedFreeRun(s, parent); awaited != nil && awaited.ID == t.ID {
-			return parent
+// FindLender returns a task run with whose slots worker w can accept the task run t, which has a sticky key, or nil. It
+// prefers the ancestors of t to the others.
+func FindLender(v state.View, w *state.Worker, t *state.TaskRun, others []*state.TaskRun) *state.TaskRun {
+	var candidates []*state.TaskRun
+	for parent := range waitingAncestors(v, v.MustRun(t.Run)) {
+		candidates = append(candidates, parent)
+	}
+	for _, lender := range append(candidates, others...) {
+		if canLend(lender, w) && RejectReason(v, w.WithSlots(v.Task(lender).Slots, -1), t) == "" {
+			if _, refusal := pinAfterAssignment(v, w, t, false); refusal != nil {
+				return nil
+			}
+			return lender
 		}
+	}
+	return nil
+}
+
+// lenderOfAssignment returns the task run whose slots the task run t borrows at worker w, or nil if it can't. For a run
+// with a sticky key, the scheduler can name another one than the parent.
+func lenderOfAssignment(s state.View, t *state.TaskRun, w *state.Worker, named state.TaskRunID) *state.TaskRun {
+	if named == "" || s.MustRun(t.Run).Sticky == nil {
+		return findSlotLender(s, t, w)
+	}
+	if lender, ok := s.TaskRun(named); ok && canLend(lender, w) {
+		return lender
 	}
 	return nil
 }

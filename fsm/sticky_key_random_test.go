@@ -176,12 +176,18 @@ func playRandomKeyScenario(t *testing.T, seed uint64) {
 // still, so no timeout can end a cycle of waits.
 func TestParentsAndChildrenWithKeysDontDeadlock(t *testing.T) {
 	for seed := range *keySeeds {
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { playCallsBetweenKeys(t, seed) })
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { playCallsBetweenKeys(t, seed, true) })
+		t.Run(fmt.Sprint("few slots, seed ", seed), func(t *testing.T) { playCallsBetweenKeys(t, seed, false) })
 	}
 }
 
-func playCallsBetweenKeys(t *testing.T, seed uint64) {
+// If calls aren't nested, parents and children have different spaces, and there is little room for tasks and keys.
+func playCallsBetweenKeys(t *testing.T, seed uint64, isNested bool) {
 	t.Helper()
+	room, parentSpace := "100 keys.c=free=forget", "c/"
+	if !isNested {
+		room, parentSpace = "2 keys.c=free=forget,max=2", "room/"
+	}
 	p, random := &scenarioPlayer{testCluster: newTestCluster(t)}, rand.New(rand.NewPCG(seed, 0))
 	pick := func(words ...string) string { return words[random.IntN(len(words))] }
 	play := func(line string) {
@@ -191,7 +197,7 @@ func playCallsBetweenKeys(t *testing.T, seed uint64) {
 	restartDrainedWorkers := func() {
 		for _, name := range disturbedWorkers {
 			if p.names[name] == "" || p.worker(name).Drained {
-				play(fmt.Sprintf("worker %s 100 say forget keys.c=free=forget identity=%[1]s generation=g incarnation=%s", name, p.nextID()))
+				play(fmt.Sprintf("worker %s %s say each forget identity=%[1]s generation=g incarnation=%[3]s", name, room, p.nextID()))
 				play("resume " + name)
 			}
 		}
@@ -210,13 +216,20 @@ func playCallsBetweenKeys(t *testing.T, seed uint64) {
 	p.playText(chatWorkflows)
 	restartDrainedWorkers()
 	for i := range 80 {
-		key, free := "c/"+pick("1", "2", "3", "4", "5"), taskRunsThatCanEnd()
+		number, free := pick("1", "2", "3", "4", "5", "6", "7"), taskRunsThatCanEnd()
+		key, child := "c/"+number, "say"
+		if !isNested {
+			child = "each"
+		}
 		switch n := random.IntN(12); {
 		case n < 2 || len(free) == 0:
-			play(fmt.Sprintf("trigger run%d say %s", i, pick("sticky="+key, "sticky="+key, "")))
+			play(fmt.Sprintf("trigger run%d say %s", i, pick("sticky="+parentSpace+number, "sticky="+parentSpace+number, "")))
+			if !isNested {
+				play(fmt.Sprintf("trigger direct%d each sticky=%s", i, key))
+			}
 		case n < 6:
-			if r := p.m.Peek().MustRun(free[random.IntN(len(free))].Run); !r.Cleanup {
-				play(fmt.Sprintf("trigger run%d say sticky=%s parent=%s.a key=%[1]d", i, key, p.nameOf(string(r.ID))))
+			if r := p.m.Peek().MustRun(free[random.IntN(len(free))].Run); !r.Cleanup && (isNested || !r.UsesKey() || r.Sticky.ID.Space() != "c") {
+				play(fmt.Sprintf("trigger run%d %s sticky=%s parent=%s.a key=%[1]d", i, child, key, p.nameOf(string(r.ID))))
 			}
 		case n < 9:
 			task := free[random.IntN(len(free))]

@@ -13,6 +13,7 @@ import (
 const chatWorkflows = `
 	workflow say NONE a:timeout=1h;schedule=1h
 	workflow turn NONE a:runlimit=1;retries=1;backoff=2;timeout=1h
+	workflow each NONE a:runlimit=1;key=input.chat;timeout=1h
 	workflow pair NONE a b<a
 	workflow forget NONE a:timeout=1h
 `
@@ -695,8 +696,16 @@ func TestParentLendsItsSlotForKeyOfChild(t *testing.T) {
 			trigger child say sticky=c/1 parent=parent.a
 			free c/1
 			? gets child.a => one cold 3`},
-		{"but not for a space without room", given("max=1") + `
+		{"if a busy key must first become idle", given("max=1") + `
 			trigger busy say sticky=c/1
+			trigger child say sticky=c/2 parent=r.a
+			complete busy.a
+			free c/1
+			? gets child.a => one cold 2`},
+		{"but not for a space without room", `
+			worker one 2 say keys.c=max=1
+			trigger busy say sticky=c/1
+			trigger r say
 			trigger first say sticky=c/2 parent=r.a key=x
 			? first.a => QUEUED attempt=0
 			trigger second say sticky=d/2 parent=r.a key=y
@@ -874,4 +883,63 @@ func TestSlotReturnsThroughChainOfLoans(t *testing.T) {
 		? other.a => QUEUED attempt=0
 		complete parent.a
 		? other.a => ASSIGNED...`}})
+}
+
+func TestCallsBetweenFullWorkersDontDeadlock(t *testing.T) {
+	// Each worker has one key in both spaces, and its only slot belongs to a parent.
+	const full = `
+		worker one 1 say each
+		trigger u1 say sticky=c/1
+		complete u1.a
+		trigger left say sticky=room/1
+		worker two 1 say each
+		trigger u2 say sticky=c/2
+		complete u2.a
+		trigger right say sticky=room/2
+		start left.a
+		start right.a
+	`
+	playChats(t, []scenario{
+		{"a parent lends nothing while the other worker works", full + `
+			trigger toTwo say sticky=c/2 parent=left.a
+			trigger plain say sticky=c/1
+			? toTwo.a => QUEUED attempt=0
+			? plain.a => QUEUED attempt=0`},
+		{"but it does when both are stalled", full + `
+			trigger plain say sticky=c/1
+			trigger toTwo say sticky=c/2 parent=left.a
+			trigger toOne say sticky=c/1 parent=right.a
+			? gets toOne.a => one warm 1
+			? plain.a => QUEUED attempt=0
+			? toTwo.a => QUEUED attempt=0
+			complete toOne.a
+			complete right.a
+			? gets toTwo.a => two warm 3`},
+		{"also to the run before the child at a limit", full + `
+			trigger before1 each sticky=c/1
+			trigger before2 each sticky=c/2
+			trigger toTwo each sticky=c/2 parent=left.a
+			trigger toOne each sticky=c/1 parent=right.a
+			? gets before1.a => one warm 1
+			complete before1.a
+			? gets toOne.a => one warm 1`},
+		{"a parent's own child doesn't overtake at a limit either", `
+			worker one 2 say each
+			trigger first each sticky=c/1
+			complete first.a
+			trigger parent say
+			trigger other say
+			trigger older each sticky=c/1
+			trigger child each sticky=c/1 parent=parent.a
+			? child.a => QUEUED attempt=0
+			complete other.a
+			complete older.a
+			? gets child.a => one warm 1`},
+		{"an ancestor lends to a call that returns to its worker", full + `
+			complete right.a
+			trigger middle say sticky=c/2 parent=left.a
+			start middle.a
+			trigger back say sticky=c/1 parent=middle.a
+			? gets back.a => one warm 1`},
+	})
 }

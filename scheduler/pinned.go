@@ -135,6 +135,7 @@ func (d *decider) lendSlots(id state.WorkerID, at state.VisitPosition) (next sta
 		}
 		d.lendSlotsToFreeRun(parent.ID)
 	}
+	d.breakDeadlock(id)
 	return at, true
 }
 
@@ -142,14 +143,14 @@ func (d *decider) lendSlots(id state.WorkerID, at state.VisitPosition) (next sta
 func (d *decider) lendSlotsToFreeRun(id state.TaskRunID) {
 	parent := d.view.MustTaskRun(id)
 	t, examined := fsm.FindAwaitedFreeRun(d.view, parent)
-	d.spend(2 * examined) // the state machine repeats the search
+	d.spend(examined)
 	if t != nil && !d.reachedMaxAssignments() {
 		d.borrowSlots(t, parent)
 	}
 }
 
-// borrowSlots assigns a task run to the worker of parent, with the slots of parent.
-func (d *decider) borrowSlots(child, parent *state.TaskRun) {
+// borrowSlots assigns a task run to the worker of parent, with the slots of parent. It reports whether it has.
+func (d *decider) borrowSlots(child, parent *state.TaskRun) bool {
 	w, run := d.view.MustWorker(parent.Worker), d.view.MustRun(child.Run)
 	reason := ReasonParent
 	if _, pinned := d.view.Pin(run.ID); pinned {
@@ -158,20 +159,21 @@ func (d *decider) borrowSlots(child, parent *state.TaskRun) {
 		// A key outlasts the run, so it goes to a full worker only if no other one can take it.
 		if other, _ := d.chooseWorkerForKey(run, child); other != nil {
 			d.incomplete = true // an older task run may get this worker instead
-			return
+			return false
 		}
 	}
 	borrow := fsm.NewBorrow(child, w, reason)
-	if run.FreesKey() {
+	if run.Sticky != nil {
 		borrow.GetAssign().LenderTaskRunId = string(parent.ID)
 	}
 	if !d.tryCommand(borrow) {
-		return
+		return false
 	}
 	if !slices.Equal(d.view.Task(child).Slots, d.view.Task(parent).Slots) {
 		d.incomplete = true // other task runs can use the slots that the child leaves free
 	}
 	d.assignSiblings(child)
+	return true
 }
 
 // assignSiblings is called after the first assignment of a run has pinned the run. It assigns the other queued task

@@ -52,8 +52,8 @@ func (c *checker) checkTaskRuns() {
 			c.timers++
 			checkTaskIndexed(c, t, "timers", tablesOf(s).timers, Timer{TaskTimer, t.Deadline, string(t.ID)})
 		}
-		if _, ok := s.slotBorrowerKeyOf(t); ok && t.Status == Queued {
-			borrowing++
+		if _, n := s.slotBorrowerKeysOf(t); t.Status == Queued {
+			borrowing += n
 		}
 		switch {
 		case t.Status.Held():

@@ -11,33 +11,36 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
-// slotBorrowerKeyOf returns the index entry of a queued task run that may use the slots of its parent task run. The
-// worker in the entry is the pinned worker of the run, or the worker that it prefers for its first assignment. It
-// returns false if the run has no parent task run or no such worker.
+// slotBorrowerKeysOf returns the n index entries of a queued task run of a child run. The worker in the first one is the
+// pinned worker of the run, or the worker that it prefers for its first assignment. There, the task run may use the slots
+// of its parent task run.
 //
-// The entry of a task run that its sticky key holds has no requirements, so [View.NextBorrower] skips it. It only shows
-// that the parent waits, and can lend its slots to a free run.
-func (v View) slotBorrowerKeyOf(t *TaskRun) (slotBorrowerKey, bool) {
+// [View.NextBorrower] skips entries without requirements, which only show that the parent waits. A task run with a sticky
+// key has such an entry while its key or a limit holds it back, and at its parent's worker if its key is on another one.
+func (v View) slotBorrowerKeysOf(t *TaskRun) (keys [2]slotBorrowerKey, n int) {
 	r, ok := v.Run(t.Run)
-	if !ok || r.ParentTaskRun == "" {
-		return slotBorrowerKey{}, false
+	if !ok || r.ParentTaskRun == "" || !t.IsAssignable() && (t.Paused || !r.UsesKey()) {
+		return keys, 0
 	}
-	at := r.PreferredWorker
+	k := slotBorrowerKey{r.PreferredWorker, r.ParentTaskRun, Requirements{}, t.QueueSeq, t.ID}
+	keys = [2]slotBorrowerKey{k, k}
 	p, isPinned := v.Pin(t.Run)
 	if isPinned {
-		at = p.Worker
+		keys[0].worker = p.Worker
 	}
-	if at == "" {
-		return slotBorrowerKey{}, false
+	if t.IsAssignable() {
+		keys[0].needs = v.requirementsOf(t, isPinned)
 	}
-	var needs Requirements
-	if !t.HeldByKey {
-		needs = v.requirementsOf(t, isPinned)
+	if t.IsAssignable() && !isPinned && r.UsesKey() {
+		keys[0].needs.labels += "/" + r.Sticky.ID.Space() // the worker may have room for the keys of only some spaces
 	}
-	if !t.HeldByKey && !isPinned && r.UsesKey() {
-		needs.labels += "/" + r.Sticky.ID.Space() // the worker may have room for the keys of only some spaces
+	switch {
+	case keys[0].worker == "":
+		return keys, 0
+	case r.UsesKey() && k.worker != "" && k.worker != keys[0].worker:
+		return keys, 2
 	}
-	return slotBorrowerKey{at, r.ParentTaskRun, needs, t.QueueSeq, t.ID}, t.IsAssignable() || t.HeldByKey
+	return keys, 1
 }
 
 // indexTask sets the timer of a task run, and adds the task run to the indexes for its status.
@@ -64,7 +67,8 @@ func (s *State) enterQueue(t *TaskRun) {
 	if t.Paused {
 		tablesOf(s.View).pausedTasks.Set(s.pausedKeyOf(t))
 	}
-	if k, ok := s.slotBorrowerKeyOf(t); ok {
+	keys, n := s.slotBorrowerKeysOf(t)
+	for _, k := range keys[:n] {
 		tablesOf(s.View).slotBorrowers.Set(k)
 		s.updateSchedulerAttentionOf(k.worker)
 	}
@@ -92,7 +96,8 @@ func (s *State) leaveQueue(t *TaskRun) {
 	if t.Paused {
 		tablesOf(s.View).pausedTasks.Delete(s.pausedKeyOf(t))
 	}
-	if k, ok := s.slotBorrowerKeyOf(t); ok {
+	keys, n := s.slotBorrowerKeysOf(t)
+	for _, k := range keys[:n] {
 		tablesOf(s.View).slotBorrowers.Delete(k)
 		s.updateSchedulerAttentionOf(k.worker)
 	}
@@ -333,15 +338,34 @@ func (v View) AnyAffectedByLoss() bool { return tablesOf(v).affectedByLoss.Len()
 // SlotLender returns the worker on which a queued task run may use the slots of its parent task run, and the ID of the
 // parent. The worker is empty if the task run cannot use such slots.
 func (v View) SlotLender(t *TaskRun) (WorkerID, TaskRunID) {
-	k, _ := v.slotBorrowerKeyOf(t)
-	return k.worker, k.parent
+	keys, _ := v.slotBorrowerKeysOf(t)
+	return keys[0].worker, keys[0].parent
 }
 
-// QueuedChildren returns up to limit task runs that wait for a worker or a sticky key, and whose runs are children of
-// parent. It returns those that a key holds first, and then those without a pin.
-func (v View) QueuedChildren(parent *TaskRun, limit int) (out []*TaskRun) {
-	tablesOf(v).slotBorrowers.Ascend(slotBorrowerKey{worker: parent.Worker, parent: parent.ID}, func(k slotBorrowerKey) bool {
-		if k.worker != parent.Worker || k.parent != parent.ID {
+// QueuedChildren returns up to limit queued task runs whose runs are children of parent, and have a sticky strategy or
+// key. Those that can't use the slots of parent come first.
+func (v View) QueuedChildren(parent *TaskRun, limit int) []*TaskRun {
+	return v.appendQueuedChildren(nil, parent.Worker, parent.ID, limit)
+}
+
+// ChildrenWaitingAt returns queued task runs of child runs that wait for a worker, or whose parents are there. It returns
+// up to each children of up to parents parents.
+func (v View) ChildrenWaitingAt(w WorkerID, parents, each int) (out []*TaskRun) {
+	at := slotBorrowerKey{worker: w}
+	for range parents {
+		k, ok := tablesOf(v).slotBorrowers.First(at)
+		if !ok || k.worker != w {
+			break
+		}
+		out, at.parent = v.appendQueuedChildren(out, w, k.parent, each), k.parent+"\x00"
+	}
+	return out
+}
+
+func (v View) appendQueuedChildren(out []*TaskRun, w WorkerID, parent TaskRunID, limit int) []*TaskRun {
+	limit += len(out)
+	tablesOf(v).slotBorrowers.Ascend(slotBorrowerKey{worker: w, parent: parent}, func(k slotBorrowerKey) bool {
+		if k.worker != w || k.parent != parent {
 			return false
 		}
 		out = append(out, v.MustTaskRun(k.task))

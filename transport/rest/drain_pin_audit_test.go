@@ -252,12 +252,14 @@ func TestDrainCountsUnsavedKeys(t *testing.T) {
 		client := b.node.Client(t)
 		client.PutWorkflow(t, oneTaskWorkflow())
 		worker := workerRequest("browser", "w:w")
-		worker.Labels = map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("free=unregistered")}}
+		worker.Labels = map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("free=w")}}
 		id := client.Register(t, worker)
 		stream := client.Listen(t, id)
 		client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w", AdditionalMetadata: new(`{"limpet.key":"chat/1"}`)})
 		stream.Completed(t, stream.Next(t), `{}`)
 		b.token = b.node.Token(t, auth.RoleAdmin)
+		b.read(http.MethodPost, "/api/v1/workers/"+string(id)+"/drain", `{}`, new(any))
+		stream.Failed(t, stream.Next(t), "the disk is full")
 		var d struct{ UnsavedKeys int }
 		if b.read(http.MethodPost, "/api/v1/workers/"+string(id)+"/drain", `{}`, &d); d.UnsavedKeys != 1 {
 			t.Errorf("got %d unsaved keys, want 1", d.UnsavedKeys)

@@ -7317,7 +7317,7 @@ type Assign struct {
 	MovePin bool `protobuf:"varint,6,opt,name=move_pin,json=movePin,proto3" json:"move_pin,omitempty"`
 	// Let the task run use the slots of its parent task run, which waits for it on the same worker.
 	Borrow bool `protobuf:"varint,7,opt,name=borrow,proto3" json:"borrow,omitempty"`
-	// With borrow, for a free run: the task run that lends its slots, because its child waits for the free run. Since level 7.
+	// With borrow, for a run with a sticky key or a free run: the task run that lends its slots. Since level 7.
 	LenderTaskRunId string `protobuf:"bytes,8,opt,name=lender_task_run_id,json=lenderTaskRunId,proto3" json:"lender_task_run_id,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache

@@ -1281,7 +1281,7 @@ export interface Assign {
   movePin: boolean;
   /** Let the task run use the slots of its parent task run, which waits for it on the same worker. */
   borrow: boolean;
-  /** With borrow, for a free run: the task run that lends its slots, because its child waits for the free run. Since level 7. */
+  /** With borrow, for a run with a sticky key or a free run: the task run that lends its slots. Since level 7. */
   lenderTaskRunId: string;
 }
 
