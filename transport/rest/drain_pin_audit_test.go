@@ -255,11 +255,12 @@ func TestDrainCountsUnsavedKeys(t *testing.T) {
 		worker.Labels = map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("free=w")}}
 		id := client.Register(t, worker)
 		stream := client.Listen(t, id)
-		client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w", AdditionalMetadata: new(`{"limpet.key":"chat/1"}`)})
+		client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w", AdditionalMetadata: new(`{"limpet.key":"chat/1","limpet.release":"true"}`)})
 		stream.Completed(t, stream.Next(t), `{}`)
+		free := stream.Next(t)
 		b.token = b.node.Token(t, auth.RoleAdmin)
 		b.read(http.MethodPost, "/api/v1/workers/"+string(id)+"/drain", `{}`, new(any))
-		stream.Failed(t, stream.Next(t), "the disk is full")
+		stream.Failed(t, free, "the disk is full")
 		var d struct{ UnsavedKeys int }
 		if b.read(http.MethodPost, "/api/v1/workers/"+string(id)+"/drain", `{}`, &d); d.UnsavedKeys != 1 {
 			t.Errorf("got %d unsaved keys, want 1", d.UnsavedKeys)
