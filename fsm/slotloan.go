@@ -14,7 +14,8 @@ import (
 // of a worker are never exceeded.
 //
 // A child with a sticky key may first need a free run: of its own key, or of a key that makes room for it. Then the parent
-// lends its slots to this free run. scheduler/break_deadlock.go has the loans for children whose key is on another worker.
+// lends its slots to this free run. With sticky keys, the lender can also be another task run than the parent; see
+// scheduler/break_deadlock.go.
 
 // rubySDK is the name of the Ruby SDK. Its workers have a lock for each slot, and a task run without a free lock would
 // block the whole worker. So their task runs lend no slots.
@@ -102,7 +103,7 @@ func FindAwaitedFreeRun(v state.View, parent *state.TaskRun) (found *state.TaskR
 // bindingsAwaitedByChildren iterates over the bindings on worker w whose free runs delay the first queued children of parent.
 func bindingsAwaitedByChildren(v state.View, parent *state.TaskRun, w *state.Worker) iter.Seq[*state.Binding] {
 	return func(yield func(*state.Binding) bool) {
-		for _, child := range v.QueuedChildren(parent, maxExaminedBorrowers) {
+		for _, child := range v.QueuedChildren(w.ID, parent.ID, maxExaminedBorrowers) {
 			r := v.MustRun(child.Run)
 			if !r.UsesKey() {
 				continue
@@ -129,14 +130,19 @@ func bindingsAwaitedByChildren(v state.View, parent *state.TaskRun, w *state.Wor
 	}
 }
 
-// FindLender returns a task run with whose slots worker w can accept the task run t, which has a sticky key, or nil. It
-// prefers the ancestors of t to the others.
-func FindLender(v state.View, w *state.Worker, t *state.TaskRun, others []*state.TaskRun) *state.TaskRun {
-	var candidates []*state.TaskRun
-	for parent := range waitingAncestors(v, v.MustRun(t.Run)) {
-		candidates = append(candidates, parent)
+// LendingAncestors returns those of a task run and its unfinished ancestors that can lend slots at worker w.
+func LendingAncestors(v state.View, id state.TaskRunID, w *state.Worker) (out []*state.TaskRun) {
+	for t := range taskRunAndAncestors(v, id, w.Tenant) {
+		if canLend(t, w) {
+			out = append(out, t)
+		}
 	}
-	for _, lender := range append(candidates, others...) {
+	return out
+}
+
+// ChooseLender returns the first of some task runs with whose slots worker w can accept the task run t, or nil.
+func ChooseLender(v state.View, w *state.Worker, t *state.TaskRun, lenders []*state.TaskRun) *state.TaskRun {
+	for _, lender := range lenders {
 		if canLend(lender, w) && RejectReason(v, w.WithSlots(v.Task(lender).Slots, -1), t) == "" {
 			if _, refusal := pinAfterAssignment(v, w, t, false); refusal != nil {
 				return nil

@@ -76,16 +76,24 @@ func isHeldByKey(r *state.Run) bool { return r.Sticky != nil && r.Sticky.Stage =
 
 // waitingAncestors iterates over the unfinished task runs that may wait for the run r, and their runs, the parent first.
 func waitingAncestors(s state.View, r *state.Run) iter.Seq2[*state.TaskRun, *state.Run] {
+	return taskRunAndAncestors(s, r.ParentTaskRun, r.Sticky.ID.Tenant())
+}
+
+// taskRunAndAncestors iterates over a task run and its ancestors, and their runs, while they are unfinished and belong to
+// the tenant.
+func taskRunAndAncestors(s state.View, first state.TaskRunID, tenant state.TenantID) iter.Seq2[*state.TaskRun, *state.Run] {
 	return func(yield func(*state.TaskRun, *state.Run) bool) {
-		child := r
+		id := first
 		for range maxKeyAncestors {
-			parent, ok := s.TaskRun(child.ParentTaskRun)
-			if !ok || parent.Status.Final() || parent.Tenant != r.Sticky.ID.Tenant() {
+			t, ok := s.TaskRun(id)
+			if !ok || t.Status.Final() || t.Tenant != tenant {
 				return
 			}
-			if child = s.MustRun(parent.Run); !yield(parent, child) {
+			r := s.MustRun(t.Run)
+			if !yield(t, r) {
 				return
 			}
+			id = r.ParentTaskRun
 		}
 	}
 }

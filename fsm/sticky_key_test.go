@@ -905,6 +905,12 @@ func TestCallsBetweenFullWorkersDontDeadlock(t *testing.T) {
 			trigger plain say sticky=c/1
 			? toTwo.a => QUEUED attempt=0
 			? plain.a => QUEUED attempt=0`},
+		{"nor while a new key waits for a worker that works", full + `
+			worker three 1 pair
+			trigger busy pair
+			trigger child pair sticky=c/9 parent=left.a
+			trigger toOne say sticky=c/1 parent=right.a
+			? toOne.a => QUEUED attempt=0`},
 		{"but it does when both are stalled", full + `
 			trigger plain say sticky=c/1
 			trigger toTwo say sticky=c/2 parent=left.a
@@ -932,7 +938,7 @@ func TestCallsBetweenFullWorkersDontDeadlock(t *testing.T) {
 			trigger older each sticky=c/1
 			trigger child each sticky=c/1 parent=parent.a
 			? child.a => QUEUED attempt=0
-			complete other.a
+			? gets older.a => one warm 1
 			complete older.a
 			? gets child.a => one warm 1`},
 		{"an ancestor lends to a call that returns to its worker", full + `

@@ -167,7 +167,10 @@ func (m *Machine) planPin(tenant state.TenantID, p *runPlan) *Refusal {
 	s := m.st
 	want := p.spec.GetDesiredWorker()
 	if p.stickyKey != nil && want != "" {
-		return checkDesiredWorkerOfKey(s.View, p)
+		if refusal := checkDesiredWorkerOfKey(s.View, p); refusal != nil {
+			return refusal
+		}
+		want = "" // the key pins the run
 	}
 	if want == "" {
 		parent := state.TaskRunID(p.spec.GetParentTaskRunId())

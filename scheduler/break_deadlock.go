@@ -11,10 +11,13 @@ import (
 // have all slots there, and their own children are in the same situation, no task would ever end. So two more kinds of
 // task runs lend their slots:
 //
-//   - An ancestor of the child lends at once, because it waits for the child.
-//   - If a worker is stalled, any parent on it lends whose own child can't start either. A worker is stalled if each task
-//     run that occupies its slots has a queued child. This loan is the last resort, because the lender's child might end
-//     before the borrower, and then both would work.
+//   - An ancestor of the child lends at once, because it waits for the child. It also lends to the runs of the key that
+//     must come before the child.
+//   - If a worker is stalled, any parent on it lends whose own child needs a stalled worker too. A worker is stalled if each
+//     task run that occupies its slots has a queued child. This loan is the last resort, because the lender's child might
+//     end before the borrower, and then both would work.
+//
+// The search has limits but no cursor. In a deadlock, almost any loan helps, so the first candidates are enough.
 
 const (
 	// maxExaminedCallers limits the parents whose children one search checks on a worker.
@@ -28,53 +31,70 @@ func (d *decider) breakDeadlock(id state.WorkerID) {
 	if d.view.CountStickyKeys() == 0 || d.reachedMaxAssignments() {
 		return
 	}
-	w := d.view.MustWorker(id)
-	stuck := d.stuckParents(w)
+	parents := d.view.ParentsWaitingAt(id, maxExaminedCallers)
+	if len(parents) == 0 {
+		return
+	}
+	w, stalled := d.view.MustWorker(id), stalledWorkers{}
+	stuck := d.stuckParents(w, stalled)
 	var unbound *state.TaskRun
-	for _, child := range d.view.ChildrenWaitingAt(id, maxExaminedCallers, maxExaminedCalls) {
-		// The search has no cursor, so it may use one more budget, even if the visit has used up the first one.
-		if d.spend(2); d.remainingSteps <= -maxDecideSteps {
+	for _, parent := range parents {
+		if d.spend(2); d.hasUsedTwoBudgets() {
 			return
 		}
-		r := d.view.MustRun(child.Run)
-		if !r.UsesKey() {
+		lenders := append(fsm.LendingAncestors(d.view, parent, w), stuck...)
+		if len(lenders) == 0 {
 			continue
 		}
-		switch b, isBound := d.view.Binding(r.Sticky.ID); {
-		case isBound && b.Worker != id:
-		case len(stuck) == 0:
-			if !fsm.WouldOvertake(d.view, child) && d.lendToFirst(w, nil, child) {
+		for _, child := range d.childPerKey(id, parent) {
+			b, isBound := d.view.Binding(d.view.MustRun(child.Run).Sticky.ID)
+			if (!isBound || b.Worker == id) && d.lendToFirst(w, lenders, d.awaitedTaskRuns(child, w, len(stuck) > 0)) {
 				return
 			}
-		case d.lendToFirst(w, stuck, d.awaitedTaskRuns(child, w)...):
-			return
-		case !isBound && unbound == nil:
-			unbound = child
+			if !isBound && unbound == nil {
+				unbound = child
+			}
 		}
 	}
-	if len(stuck) == 0 || d.lendToFirst(w, stuck, d.queuedFreeRuns(id)...) || unbound == nil {
+	if len(stuck) == 0 || d.lendToFirst(w, stuck, d.queuedFreeRuns(id)) || unbound == nil {
 		return
 	}
 	// This worker can't take the new key, for example because it is draining.
 	for _, other := range slices.Collect(d.view.ServingWorkers(w.Tenant)) {
-		if d.spend(1); other.ID == id {
-			continue
+		if d.spend(1); d.hasUsedTwoBudgets() {
+			return
 		}
-		if stuck := d.stuckParents(other); len(stuck) > 0 && d.lendToFirst(other, stuck, d.awaitedTaskRuns(unbound, other)...) {
+		if stuck := d.stuckParents(other, stalled); len(stuck) > 0 && d.lendToFirst(other, stuck, d.awaitedTaskRuns(unbound, other, true)) {
 			return
 		}
 	}
 }
 
-// lendToFirst assigns the first of some task runs that needs a loan at worker w, and gets one from an ancestor or from one
-// of the task runs in stuck. It reports whether it has assigned one.
-func (d *decider) lendToFirst(w *state.Worker, stuck []*state.TaskRun, tasks ...*state.TaskRun) bool {
+// hasUsedTwoBudgets reports whether breakDeadlock must stop. It has no cursor, so it may use one more budget after the
+// visit of its worker.
+func (d *decider) hasUsedTwoBudgets() bool { return d.remainingSteps <= -maxDecideSteps }
+
+// childPerKey returns one queued child of a parent for each of the first sticky keys that its children have.
+func (d *decider) childPerKey(at state.WorkerID, parent state.TaskRunID) (out []*state.TaskRun) {
+	var keys []state.KeyID
+	for _, child := range d.view.QueuedChildren(at, parent, maxExaminedCalls) {
+		d.spend(2)
+		if r := d.view.MustRun(child.Run); r.UsesKey() && !slices.Contains(keys, r.Sticky.ID) {
+			keys, out = append(keys, r.Sticky.ID), append(out, child)
+		}
+	}
+	return out
+}
+
+// lendToFirst assigns the first of some task runs that needs a loan at worker w, and gets one from one of the lenders. It
+// reports whether it has assigned one.
+func (d *decider) lendToFirst(w *state.Worker, lenders, tasks []*state.TaskRun) bool {
 	for _, t := range tasks {
 		if !t.IsAssignable() || w.Fits(d.view.Task(t).Slots) {
 			continue
 		}
 		d.spend(taskRunCost)
-		if lender := fsm.FindLender(d.view, w, t, stuck); lender != nil && d.borrowSlots(t, lender) {
+		if lender := fsm.ChooseLender(d.view, w, t, lenders); lender != nil && d.borrowSlots(t, lender) {
 			d.incomplete = true // other children may have ancestors here too
 			return true
 		}
@@ -83,18 +103,22 @@ func (d *decider) lendToFirst(w *state.Worker, stuck []*state.TaskRun, tasks ...
 }
 
 // awaitedTaskRuns returns the queued task runs that must run on worker w, so that a child with a sticky key can end. They
-// belong to the child, to the runs before it, or to the keys that must become idle and make room.
-func (d *decider) awaitedTaskRuns(child *state.TaskRun, w *state.Worker) (out []*state.TaskRun) {
+// belong to the child, or to the runs before it. If the worker isStalled, they can also belong to the keys that must become
+// idle and make room.
+func (d *decider) awaitedTaskRuns(child *state.TaskRun, w *state.Worker, isStalled bool) (out []*state.TaskRun) {
 	key := d.view.MustRun(child.Run).Sticky.ID
 	if _, isBound := d.view.Binding(key); isBound || d.view.HasRoomForKey(w, key.Space()) {
 		if child.IsAssignable() && !fsm.WouldOvertake(d.view, child) {
 			return []*state.TaskRun{child}
 		}
-		return append(d.firstTaskRunsOfKey(key), child)
+		return d.firstTaskRunsOfKey(key)
+	}
+	if !isStalled {
+		return nil
 	}
 	for _, phase := range []state.BindingPhase{state.BindingFinishing, state.BindingBusy} {
 		for b := range d.view.BindingsInPhase(w.ID, phase, key.Space()) {
-			if out = append(out, d.firstTaskRunsOfKey(b.ID)...); len(out) >= maxExaminedCalls || d.remainingSteps <= -maxDecideSteps {
+			if out = append(out, d.firstTaskRunsOfKey(b.ID)...); len(out) >= maxExaminedCalls || d.hasUsedTwoBudgets() {
 				return out
 			}
 		}
@@ -134,56 +158,56 @@ func (d *decider) queuedTaskRuns(r *state.Run) (out []*state.TaskRun) {
 	return out
 }
 
-// stuckParents returns some task runs on a stalled worker with a child that can't start, or nil if the worker isn't stalled.
-func (d *decider) stuckParents(w *state.Worker) (out []*state.TaskRun) {
-	if !d.isStalled(w.ID) {
+// stalledWorkers caches the results of isStalled until the next assignment. It is never iterated.
+type stalledWorkers map[state.WorkerID]bool
+
+// stuckParents returns some task runs on a stalled worker whose children need stalled workers. It returns nil if the worker
+// isn't stalled.
+func (d *decider) stuckParents(w *state.Worker, stalled stalledWorkers) (out []*state.TaskRun) {
+	if !d.isStalled(w.ID, stalled) {
 		return nil
 	}
-	stalled := map[state.WorkerID]bool{w.ID: true} // never iterated, because the order of a map is random
-	isStuck := func(child *state.TaskRun) bool {
-		r := d.view.MustRun(child.Run)
-		if !r.UsesKey() {
-			return false
-		}
-		b, isBound := d.view.Binding(r.Sticky.ID)
-		if !isBound {
-			other, _ := d.chooseWorkerForKey(r, child)
-			return other == nil
-		}
-		if _, isKnown := stalled[b.Worker]; !isKnown {
-			stalled[b.Worker] = d.isStalled(b.Worker)
-		}
-		return stalled[b.Worker]
-	}
+	isStuck := func(child *state.TaskRun) bool { return d.needsStalledWorker(child, stalled) }
 	for parent := range d.view.Lenders(w.ID, "") {
-		if !parent.TakesSlots() {
-			continue
+		if parent.TakesSlots() && slices.ContainsFunc(d.childPerKey(w.ID, parent.ID), isStuck) {
+			out = append(out, parent)
 		}
-		for _, child := range d.view.QueuedChildren(parent, maxExaminedCalls) {
-			d.spend(2)
-			if isStuck(child) {
-				out = append(out, parent)
-				break
-			}
-		}
-		if len(out) == maxExaminedCalls {
+		if len(out) == maxExaminedCalls || d.hasUsedTwoBudgets() {
 			break
 		}
 	}
 	return out
 }
 
-// isStalled reports whether task runs occupy slots of a worker, and each of them has a queued child. Durable tasks don't
-// count, because they have their own slots, and give them up when they wait.
-func (d *decider) isStalled(id state.WorkerID) (isStalled bool) {
-	for t := range d.view.Assignments(id) {
-		d.spend(2)
-		if !t.TakesSlots() || d.view.Task(t).Durable {
-			continue
-		}
-		if isStalled = len(d.view.QueuedChildren(t, 1)) > 0; !isStalled {
+// needsStalledWorker reports whether all workers that could run a task run with a sticky key are stalled.
+func (d *decider) needsStalledWorker(t *state.TaskRun, stalled stalledWorkers) bool {
+	r := d.view.MustRun(t.Run)
+	if b, isBound := d.view.Binding(r.Sticky.ID); isBound {
+		return d.isStalled(b.Worker, stalled)
+	}
+	for w := range d.view.ServingWorkers(t.Tenant) {
+		if d.spend(1 + len(w.Labels)); d.hasUsedTwoBudgets() || d.suitsRun(w, r, t) && !d.isStalled(w.ID, stalled) {
 			return false
 		}
 	}
+	return true
+}
+
+// isStalled reports whether task runs occupy slots of a worker, and each of them has a queued child with a sticky key or
+// strategy. Durable tasks don't count, because they have their own slots, and give them up when they wait.
+func (d *decider) isStalled(id state.WorkerID, stalled stalledWorkers) bool {
+	isStalled, isKnown := stalled[id]
+	if isKnown {
+		return isStalled
+	}
+	for t := range d.view.Assignments(id) {
+		if d.spend(2); !t.TakesSlots() || d.view.Task(t).Durable {
+			continue
+		}
+		if isStalled = len(d.view.QueuedChildren(id, t.ID, 1)) > 0; !isStalled {
+			break
+		}
+	}
+	stalled[id] = isStalled
 	return isStalled
 }

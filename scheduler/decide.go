@@ -103,6 +103,7 @@ func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 //   - A zero cursor as the result means that nothing else can be assigned. The pass can miss one case: an assignment
 //     admits a task run at a limit, and holds back others. The next log entry then assigns this task run.
 //   - A search that stops at a limit can continue there. Task runs that can't start never hide a task run that can.
+//     Only the searches for loans to other runs than a parent's own children have fixed limits; see break_deadlock.go.
 //   - Workers only get fuller during a pass. The caches below rely on that, so they last for one pass. The exception
 //     is a child that leaves some of its parent's slots free; borrowSlots then asks for another pass.
 //

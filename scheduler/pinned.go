@@ -139,7 +139,7 @@ func (d *decider) lendSlots(id state.WorkerID, at state.VisitPosition) (next sta
 	return at, true
 }
 
-// lendSlotsToFreeRun gives the slots of a parent task run to a free run for which its child waits, unless it has lent them.
+// lendSlotsToFreeRun assigns a free run for which the child of a task run waits, with the slots of this task run.
 func (d *decider) lendSlotsToFreeRun(id state.TaskRunID) {
 	parent := d.view.MustTaskRun(id)
 	t, examined := fsm.FindAwaitedFreeRun(d.view, parent)
@@ -160,6 +160,9 @@ func (d *decider) borrowSlots(child, parent *state.TaskRun) bool {
 		if other, _ := d.chooseWorkerForKey(run, child); other != nil {
 			d.incomplete = true // an older task run may get this worker instead
 			return false
+		}
+		if run.PreferredWorker != w.ID {
+			reason = ReasonLeastLoaded
 		}
 	}
 	borrow := fsm.NewBorrow(child, w, reason)

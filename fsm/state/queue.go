@@ -19,7 +19,7 @@ import (
 // key has such an entry while its key or a limit holds it back, and at its parent's worker if its key is on another one.
 func (v View) slotBorrowerKeysOf(t *TaskRun) (keys [2]slotBorrowerKey, n int) {
 	r, ok := v.Run(t.Run)
-	if !ok || r.ParentTaskRun == "" || !t.IsAssignable() && (t.Paused || !r.UsesKey()) {
+	if !ok || r.ParentTaskRun == "" {
 		return keys, 0
 	}
 	k := slotBorrowerKey{r.PreferredWorker, r.ParentTaskRun, Requirements{}, t.QueueSeq, t.ID}
@@ -35,7 +35,7 @@ func (v View) slotBorrowerKeysOf(t *TaskRun) (keys [2]slotBorrowerKey, n int) {
 		keys[0].needs.labels += "/" + r.Sticky.ID.Space() // the worker may have room for the keys of only some spaces
 	}
 	switch {
-	case keys[0].worker == "":
+	case keys[0].worker == "", !t.IsAssignable() && (t.Paused || !r.UsesKey()):
 		return keys, 0
 	case r.UsesKey() && k.worker != "" && k.worker != keys[0].worker:
 		return keys, 2
@@ -342,28 +342,22 @@ func (v View) SlotLender(t *TaskRun) (WorkerID, TaskRunID) {
 	return keys[0].worker, keys[0].parent
 }
 
-// QueuedChildren returns up to limit queued task runs whose runs are children of parent, and have a sticky strategy or
-// key. Those that can't use the slots of parent come first.
-func (v View) QueuedChildren(parent *TaskRun, limit int) []*TaskRun {
-	return v.appendQueuedChildren(nil, parent.Worker, parent.ID, limit)
-}
-
-// ChildrenWaitingAt returns queued task runs of child runs that wait for a worker, or whose parents are there. It returns
-// up to each children of up to parents parents.
-func (v View) ChildrenWaitingAt(w WorkerID, parents, each int) (out []*TaskRun) {
-	at := slotBorrowerKey{worker: w}
-	for range parents {
+// ParentsWaitingAt returns up to limit task runs with queued children that have a sticky strategy or key. Either the task
+// run is on worker w, or a child waits for w.
+func (v View) ParentsWaitingAt(w WorkerID, limit int) (out []TaskRunID) {
+	for at := (slotBorrowerKey{worker: w}); len(out) < limit; {
 		k, ok := tablesOf(v).slotBorrowers.First(at)
 		if !ok || k.worker != w {
 			break
 		}
-		out, at.parent = v.appendQueuedChildren(out, w, k.parent, each), k.parent+"\x00"
+		out, at.parent = append(out, k.parent), k.parent+"\x00"
 	}
 	return out
 }
 
-func (v View) appendQueuedChildren(out []*TaskRun, w WorkerID, parent TaskRunID, limit int) []*TaskRun {
-	limit += len(out)
+// QueuedChildren returns up to limit of the queued task runs because of which [View.ParentsWaitingAt] returns parent for
+// worker w. Those that can't use the slots of parent come first.
+func (v View) QueuedChildren(w WorkerID, parent TaskRunID, limit int) (out []*TaskRun) {
 	tablesOf(v).slotBorrowers.Ascend(slotBorrowerKey{worker: w, parent: parent}, func(k slotBorrowerKey) bool {
 		if k.worker != w || k.parent != parent {
 			return false
