@@ -137,7 +137,9 @@ func (c *workloadStats) countQueue(v state.View) {
 		if !c.includesTenant(l.First[0].Tenant) {
 			continue
 		}
-		addQueued(c.queued, queueKey{l.Workflow.Name, string(cause.WorkflowPaused)}, queuedTasks{l.Count, l.First[0].QueuedWall})
+		// A task run of an old run comes first, but may have been queued after the others.
+		oldest := slices.MinFunc(l.First, func(a, b *state.TaskRun) int { return cmp.Compare(a.QueuedWall, b.QueuedWall) })
+		addQueued(c.queued, queueKey{l.Workflow.Name, string(cause.WorkflowPaused)}, queuedTasks{l.Count, oldest.QueuedWall})
 	}
 	reasons := map[bool]int{} // how many task runs have needed a search of all workers so far: those of pinned runs (true), and others (false)
 	for l := range v.QueueSummaries(few) {
