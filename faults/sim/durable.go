@@ -194,15 +194,19 @@ func (b directSteps) await(open []position) stepOutcome {
 		if t, ok := v.TaskRun(id); ok && t.Attempt > b.key.number {
 			return attemptOver
 		}
+		isBehind := false
 		open = slices.DeleteFunc(open, func(at position) bool {
 			x, ok := v.DurableStep(id, at.branch, at.node)
+			isBehind = isBehind || !ok || x.Attempt != b.key.number
 			// A node that is behind can still have a withdrawn step at this position.
 			if ok = ok && x.State != state.StepOpen && x.State != state.StepWithdrawn && x.Attempt == b.key.number; ok {
 				b.recordStep(history.StepTaken, at, describeResult(x))
 			}
 			return ok
 		})
-		if l, ok := v.DurableLog(id); ok && len(open) > 0 && b.wantsEviction(began) {
+		// The request says how many results the task has received. A node that hasn't seen this attempt repeat a step counts
+		// its result, although the task has not taken it.
+		if l, ok := v.DurableLog(id); ok && len(open) > 0 && !isBehind && b.wantsEviction(began) {
 			b.evict(l.Ended)
 			return attemptOver
 		}
