@@ -130,7 +130,7 @@ func bindingsAwaitedByChildren(v state.View, parent *state.TaskRun, w *state.Wor
 	}
 }
 
-// LendingAncestors returns those of a task run and its unfinished ancestors that can lend slots at worker w.
+// LendingAncestors returns the task runs that can lend slots at worker w, among the task run id and its unfinished ancestors.
 func LendingAncestors(v state.View, id state.TaskRunID, w *state.Worker) (out []*state.TaskRun) {
 	for t := range taskRunAndAncestors(v, id, w.Tenant) {
 		if canLend(t, w) {

@@ -245,7 +245,7 @@ func (m *Machine) pauseTask(t *state.TaskRun, p *state.Pause) {
 // assignment describes the assignment of a task run, or of a batch, to a worker.
 type assignment struct {
 	worker *state.Worker
-	// lender is the parent task run that lends its slots, or nil. If it is set, workerAfterLoan is a copy of the worker
+	// lender is the waiting task run that lends its slots, or nil. If it is set, workerAfterLoan is a copy of the worker
 	// in which these slots are free. Otherwise, it is the worker itself.
 	lender          *state.TaskRun
 	workerAfterLoan *state.Worker

@@ -8,8 +8,8 @@ import (
 	"github.com/limpet-dev/limpet/faults/history"
 )
 
-// useSchedules creates two schedules for a workflow: a cron schedule, and one that fires once. It deletes the cron
-// schedule after the time stay. Before that, it disables the schedule for some time, and pauses the workflow for some
+// useSchedules creates two schedules for a workflow: a cron schedule, and one that fires once. The cron schedule
+// exists for the duration stay. Meanwhile, useSchedules disables it for some time, and pauses the workflow for some
 // time. The runs get metadata, which may be nil.
 func (w *world) useSchedules(host, workflow string, metadata []byte, stay time.Duration) {
 	call := func(op string, cmd *limpetv1.Command) bool {

@@ -83,8 +83,8 @@ type TaskRun struct {
 
 	// Conds contains the states of the task's conditions, in the same order. It is empty until the parents have ended.
 	Conds []Cond
-	// LentTo is the child task run that uses the slots of this task run. Lender is the parent task run whose slots
-	// this task run uses. Both are usually empty.
+	// LentTo is the task run that uses the slots of this task run. Lender is the task run whose slots this task run uses:
+	// its parent, or with sticky keys any waiting task run. Both are usually empty.
 	LentTo TaskRunID
 	Lender TaskRunID
 	// Past contains the events of earlier attempts. It also contains events of the latest attempt, unless the other
