@@ -23,7 +23,7 @@ own_ts=$top/tests/conformance/typescript
 own_py=$top/tests/conformance/python
 durable=$top/tests/conformance/durable/driver.py
 keys=$top/tests/conformance/keys/driver.py
-python=$cache/venv/bin/python
+python=$cache/venv-1/bin/python
 step_seconds=360
 
 parts=("$@")
@@ -50,34 +50,14 @@ end_driver() {
 trap end_driver EXIT
 trap 'exit 130' INT TERM HUP
 
-# fresh STAMP FILE...: succeeds if the files have not changed since the stamp was written.
-# sdk-test.sh uses the same stamps, so that only one of the scripts installs the packages.
-fresh() {
-	[ -e "$1" ] && [ "$(cat "${@:2}" | sha256sum)" = "$(cat "$1")" ]
-}
-
-# The drivers use the packages that are installed in tests/sdk/typescript.
-set_up_node() {
-	local files=("$sdk_ts/package.json" "$sdk_ts/package-lock.json") stamp=$sdk_ts/node_modules/.limpet-stamp name
-	if ! fresh "$stamp" "${files[@]}"; then
-		say "npm ci in ${sdk_ts#"$top"/}"
-		(cd "$sdk_ts" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error)
-		cat "${files[@]}" | sha256sum >"$stamp"
-	fi
+# The TypeScript drivers use the packages that are installed in tests/sdk/typescript.
+set_up() {
+	local name
+	scripts/install-sdks.sh "$sdk_ts"
 	mkdir -p "$own_ts/node_modules"
 	for name in @hatchet-dev @types tsx typescript; do
 		ln -sfn "../../../sdk/typescript/node_modules/$name" "$own_ts/node_modules/$name"
 	done
-}
-
-set_up_python() {
-	local files=("$sdk_py/requirements.txt" "$top/examples/python/requirements.txt") stamp=$cache/venv/.limpet-stamp
-	fresh "$stamp" "${files[@]}" && return 0
-	say "python environment in .cache/venv"
-	rm -rf "$cache/venv"
-	python3 -m venv "$cache/venv"
-	"$python" -m pip install -q --disable-pip-version-check -r "${files[0]}" -r "${files[1]}"
-	cat "${files[@]}" | sha256sum >"$stamp"
 }
 
 # step SDK MODE COMMAND...: runs a driver and saves its rows. If the driver fails
@@ -114,8 +94,7 @@ main() {
 	fi
 	mkdir -p "$logs"
 	: >"$rows"
-	set_up_node
-	set_up_python
+	set_up
 	for mode in calm kills; do
 		step typescript "$mode" env -C "$own_ts" node --import tsx main.ts
 		step durable-typescript "$mode" env -C "$own_ts" "$durable" typescript "$mode" node --import tsx durableworker.ts

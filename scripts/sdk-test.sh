@@ -20,7 +20,7 @@ root=$PWD
 cache=$PWD/.cache
 logs=$cache/sdk
 binary=${LIMPET_BIN:-$PWD/bin/limpet}
-python=$cache/venv/bin/python
+python=$cache/venv-1/bin/python
 storm_ts=$PWD/tests/sdk/typescript
 storm_py=$PWD/tests/sdk/python
 generated=$PWD/tests/sdk/programs
@@ -131,32 +131,6 @@ collect() {
 step() {
 	launch "$@"
 	collect
-}
-
-# fresh STAMP FILE...: succeeds if the files have not changed since the stamp was written.
-fresh() {
-	[ -e "$1" ] && [ "$(cat "${@:2}" | sha256sum)" = "$(cat "$1")" ]
-}
-
-set_up_node() {
-	local dir=$1 stamp=$1/node_modules/.limpet-stamp
-	fresh "$stamp" "$dir/package.json" "$dir/package-lock.json" && return 0
-	say "npm ci in ${dir#"$PWD"/}"
-	(cd "$dir" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error) || return
-	cat "$dir/package.json" "$dir/package-lock.json" | sha256sum >"$stamp"
-}
-
-set_up_python() {
-	local stamp=$cache/venv/.limpet-stamp
-	fresh "$stamp" "$storm_py/requirements.txt" "$example_py/requirements.txt" && return 0
-	if ! python3 -c 'import ensurepip, venv' 2>/dev/null && [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null; then
-		apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends python3-venv
-	fi
-	say "python environment in .cache/venv"
-	rm -rf "$cache/venv"
-	python3 -m venv "$cache/venv" || return
-	"$python" -m pip install -q --disable-pip-version-check -r "$storm_py/requirements.txt" -r "$example_py/requirements.txt" || return
-	cat "$storm_py/requirements.txt" "$example_py/requirements.txt" | sha256sum >"$stamp"
 }
 
 # start_example_cluster NAME FLAG...: starts the cluster for the examples, and exports the environment variables for its
@@ -334,8 +308,7 @@ set_up() {
 		mkdir -p "$programs_go"
 		CGO_ENABLED=0 go build -C "$example_go" -o "$programs_go/" ./worker ./run & pids+=("$!")
 	fi
-	(set_up_node "$example_ts" && set_up_node "$storm_ts") & pids+=("$!")
-	set_up_python & pids+=("$!")
+	scripts/install-sdks.sh "$example_ts" "$storm_ts" & pids+=("$!")
 	started+=("${pids[@]}")
 	for pid in "${pids[@]}"; do
 		wait "$pid" || failed=1

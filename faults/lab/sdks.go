@@ -25,7 +25,7 @@ import (
 const (
 	typeScriptDir = "tests/sdk/typescript"
 	pythonDir     = "tests/sdk/python"
-	pythonProgram = ".cache/venv/bin/python"
+	pythonProgram = ".cache/venv-1/bin/python"
 )
 
 // startSDKWorkers starts a worker with each SDK, and returns the workers by name.

@@ -16,7 +16,7 @@ var (
 
 // TestPythonWorkers starts each complete Python worker that README.md and docs/workers.md show, and runs its workflow.
 func TestPythonWorkers(t *testing.T) {
-	python, err := filepath.Abs(filepath.Join(root, ".cache/venv/bin/python"))
+	python, err := filepath.Abs(filepath.Join(root, ".cache/venv-1/bin/python"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,56 @@
+#!/usr/bin/env bash
+# Installs the published SDKs that tests use, all at the same time, unless they are up to date.
+#
+#	scripts/install-sdks.sh [DIRECTORY ...]
+#
+# The Python SDK 2 goes into .cache/venv, and the Python SDK 1 into .cache/venv-1. In each DIRECTORY, the script also
+# installs the npm packages of its lock file.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+requirements=tests/sdk/python
+
+# fresh STAMP FILE...: succeeds if the files have not changed since the stamp was written.
+fresh() {
+	[ -e "$1" ] && [ "$(cat "${@:2}" | sha256sum)" = "$(cat "$1")" ]
+}
+
+# install_node DIRECTORY
+install_node() {
+	local files=("$1/package.json" "$1/package-lock.json") stamp=$1/node_modules/.limpet-stamp
+	fresh "$stamp" "${files[@]}" && return 0
+	echo "npm ci in ${1#"$PWD"/}"
+	(cd "$1" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error)
+	cat "${files[@]}" | sha256sum >"$stamp"
+}
+
+# install_python DIRECTORY REQUIREMENTS...: creates a virtual environment. pip fails if the files name different versions.
+install_python() {
+	local files=("${@:2}") stamp=$1/.limpet-stamp
+	fresh "$stamp" "${files[@]}" && return 0
+	echo "python environment in $1"
+	rm -rf "$1"
+	python3 -m venv "$1"
+	"$1/bin/python" -m pip install -q --disable-pip-version-check "${files[@]/#/--requirement=}"
+	cat "${files[@]}" | sha256sum >"$stamp"
+}
+
+if ! python3 -c 'import ensurepip, venv' 2>/dev/null && [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null; then
+	apt-get update -qq
+	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends python3-venv
+fi
+
+pids=()
+trap 'kill "${pids[@]}" 2>/dev/null; exit 130' INT TERM HUP
+install_python .cache/venv "$requirements/requirements.txt" "$requirements/requirements-2.txt" &
+pids+=("$!")
+install_python .cache/venv-1 "$requirements/requirements.txt" "$requirements/requirements-1.txt" &
+pids+=("$!")
+for directory in "$@"; do
+	install_node "$directory" &
+	pids+=("$!")
+done
+
+status=0
+for pid in "${pids[@]}"; do wait "$pid" || status=1; done
+exit "$status"
