@@ -118,6 +118,8 @@ paths:
       parameters:
         - {name: limit, in: query, description: How many rows to give., schema: {type: integer, minimum: 1, maximum: 10000, default: 10000}}
         - {$ref: "#/components/parameters/offset"}
+        - {name: statuses, in: query, description: Only workers with one of these statuses., schema: {type: array, items: {type: string, enum: [ACTIVE, INACTIVE, PAUSED]}}}
+        - {name: labels, in: query, description: "Only workers with all these labels, each as key:value.", schema: {type: array, items: {type: string}}}
       responses:
         "200":
           description: The workers.
@@ -476,7 +478,7 @@ paths:
         - {$ref: "#/components/parameters/offset"}
         - {name: search, in: query, description: Only those whose key has this in it., schema: {type: string}}
         - {name: orderByField, in: query, description: By what they are ordered., schema: {type: string, enum: [key, value, limitValue], default: key}}
-        - {name: orderByDirection, in: query, description: DESC for the greatest first., schema: {type: string, enum: [ASC, DESC], default: ASC}}
+        - {name: orderByDirection, in: query, description: DESC for the greatest first., schema: {type: string, enum: [ASC, DESC, asc, desc], default: ASC}}
       responses:
         "200":
           description: The rate limits.
@@ -572,7 +574,7 @@ paths:
         - {name: orderByDirection, in: query, description: ASC for the oldest first., schema: {type: string, enum: [ASC, DESC], default: DESC}}
         - {name: parentWorkflowRunId, in: query, description: Only those that a task of this run asked for., schema: {type: string, format: uuid}}
         - {name: parentStepRunId, in: query, description: Only those that this task run asked for., schema: {type: string, format: uuid}}
-        - {name: statuses, in: query, description: "Of their runs, also in the history; SCHEDULED for those that wait.", schema: {type: array, items: {type: string}}}
+        - {name: statuses, in: query, description: "Of their runs, also in the history; SCHEDULED for those that wait.", schema: {type: array, items: {type: string, enum: [SCHEDULED, PENDING, QUEUED, RUNNING, SUCCEEDED, FAILED, CANCELLED]}}}
         - {name: orderByField, in: query, description: By what they are ordered., schema: {type: string, enum: [triggerAt, createdAt], default: triggerAt}}
       responses:
         "200":
@@ -623,7 +625,7 @@ paths:
       responses:
         "200":
           description: What was done.
-          content: {application/json: {schema: {$ref: "#/components/schemas/BulkScheduled"}}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/DeletedScheduled"}}}
         default: {$ref: "#/components/responses/Error"}
 
   /api/v1/tenants/{tenant}/workflows/scheduled/bulk-update:
@@ -638,7 +640,7 @@ paths:
       responses:
         "200":
           description: What was done.
-          content: {application/json: {schema: {$ref: "#/components/schemas/BulkScheduled"}}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/UpdatedScheduled"}}}
         default: {$ref: "#/components/responses/Error"}
 
   /api/v1/tenants/{tenant}/workflows/{workflow}/{schedule}:
@@ -1339,7 +1341,7 @@ paths:
     get:
       operationId: getTaskMetrics
       tags: [tasks]
-      summary: Counts task runs by state.
+      summary: Counts runs by status, including the history. A run with several tasks counts once.
       parameters:
         - {$ref: "#/components/parameters/since"}
         - {$ref: "#/components/parameters/until"}
@@ -1694,7 +1696,7 @@ components:
         pagination: {$ref: "#/components/schemas/Pagination"}
     Worker:
       type: object
-      required: [metadata, name, type, status, actions, labels, slots, slotConfig, maxRuns, availableRuns]
+      required: [metadata, name, type, status, actions, labels, slots, slotConfig, maxRuns, availableRuns, runtimeInfo]
       properties:
         metadata: {$ref: "#/components/schemas/Metadata"}
         name: {type: string}
@@ -1712,6 +1714,24 @@ components:
           additionalProperties: {$ref: "#/components/schemas/SlotUnits"}
         maxRuns: {type: integer, description: The slots of the type "default".}
         availableRuns: {type: integer, description: Those of them that are free.}
+        runtimeInfo:
+          type: object
+          description: The details that the worker's SDK sent when it registered.
+          properties:
+            language: {type: string, enum: [GOLANG, PYTHON, TYPESCRIPT, RUBY]}
+            languageVersion: {type: string}
+            sdkVersion: {type: string}
+            os: {type: string}
+        lastListenerEstablished: {type: string, format: date-time, description: When the worker opened its current stream.}
+        registeredWorkflows:
+          type: array
+          description: The workflows of which the worker can run a task. Only the answer to getWorker contains them.
+          items:
+            type: object
+            required: [id, name]
+            properties:
+              id: {$ref: "#/components/schemas/ID"}
+              name: {type: string}
     WorkerLabel:
       type: object
       required: [metadata, key, value]
@@ -1722,11 +1742,12 @@ components:
     HeldTask:
       type: object
       description: A task run that the worker holds.
-      required: [stepRunId, workflowRunId, actionId]
+      required: [stepRunId, workflowRunId, actionId, status]
       properties:
         stepRunId: {$ref: "#/components/schemas/ID"}
         workflowRunId: {$ref: "#/components/schemas/ID"}
         actionId: {type: string}
+        status: {type: string, enum: [ASSIGNED, RUNNING]}
         startedAt: {type: string, format: date-time}
     SlotUnits:
       type: object
@@ -1807,7 +1828,7 @@ components:
         triggerAt: {type: string, format: date-time}
         workflowRunId: {$ref: "#/components/schemas/ID"}
         workflowRunName: {type: string}
-        workflowRunStatus: {$ref: "#/components/schemas/Status"}
+        workflowRunStatus: {type: string, enum: [QUEUED, RUNNING, SUCCEEDED, FAILED, CANCELLED]}
         workflowRunCreatedAt: {type: string, format: date-time}
     ScheduledList:
       type: object
@@ -1830,8 +1851,16 @@ components:
         triggerAt: {type: string, format: date-time}
     DeleteManyScheduled:
       type: object
-      required: [scheduledWorkflowRunIds]
+      description: Contains either IDs or a filter.
       properties:
+        filter:
+          type: object
+          description: Selects the scheduled runs that meet all conditions, also if they have started their run. At least one condition is required.
+          properties:
+            workflowId: {$ref: "#/components/schemas/ID"}
+            parentWorkflowRunId: {$ref: "#/components/schemas/ID"}
+            parentStepRunId: {$ref: "#/components/schemas/ID"}
+            additionalMetadata: {type: array, items: {type: string}, description: Each as key:value.}
         scheduledWorkflowRunIds: {type: array, minItems: 1, maxItems: 500, items: {$ref: "#/components/schemas/ID"}}
     UpdateManyScheduled:
       type: object
@@ -1844,11 +1873,16 @@ components:
       properties:
         id: {$ref: "#/components/schemas/ID"}
         triggerAt: {type: string, format: date-time}
-    BulkScheduled:
+    DeletedScheduled:
       type: object
-      required: [errors]
+      required: [deletedIds, errors]
       properties:
         deletedIds: {type: array, items: {$ref: "#/components/schemas/ID"}}
+        errors: {type: array, items: {$ref: "#/components/schemas/ScheduledError"}}
+    UpdatedScheduled:
+      type: object
+      required: [updatedIds, errors]
+      properties:
         updatedIds: {type: array, items: {$ref: "#/components/schemas/ID"}}
         errors: {type: array, items: {$ref: "#/components/schemas/ScheduledError"}}
     ScheduledError:
@@ -1908,6 +1942,31 @@ components:
           type: array
           description: The latest version.
           items: {$ref: "#/components/schemas/WorkflowVersionMeta"}
+        triggers: {$ref: "#/components/schemas/Triggers"}
+    Triggers:
+      type: object
+      description: The events and crons that a version declares. A workflow has the triggers of its latest version.
+      required: [metadata, workflow_version_id, tenant_id, events, crons]
+      properties:
+        metadata: {$ref: "#/components/schemas/Metadata"}
+        workflow_version_id: {$ref: "#/components/schemas/ID"}
+        tenant_id: {$ref: "#/components/schemas/ID"}
+        events:
+          type: array
+          items:
+            type: object
+            required: [parent_id, event_key]
+            properties:
+              parent_id: {$ref: "#/components/schemas/ID"}
+              event_key: {type: string}
+        crons:
+          type: array
+          items:
+            type: object
+            required: [parent_id, cron]
+            properties:
+              parent_id: {$ref: "#/components/schemas/ID"}
+              cron: {type: string}
     PauseBehavior:
       type: string
       enum: [QUEUE, DROP]
@@ -1967,7 +2026,7 @@ components:
         workflowId: {$ref: "#/components/schemas/ID"}
     WorkflowVersion:
       type: object
-      required: [metadata, version, order, workflowId, sticky, defaultPriority, workflow, jobs, inputJsonSchema, v1Concurrency]
+      required: [metadata, version, order, workflowId, sticky, defaultPriority, workflow, jobs, inputJsonSchema, v1Concurrency, triggers]
       properties:
         metadata: {$ref: "#/components/schemas/Metadata"}
         version: {type: string, description: What the registration says; may be empty.}
@@ -1978,16 +2037,19 @@ components:
         workflow: {$ref: "#/components/schemas/Workflow"}
         jobs: {type: array, minItems: 1, maxItems: 1, items: {$ref: "#/components/schemas/Job"}}
         inputJsonSchema: {$ref: "#/components/schemas/Object"}
+        triggers: {$ref: "#/components/schemas/Triggers"}
         v1Concurrency:
           type: array
-          description: Its concurrency limits. Those whose strategy the SDKs have no name for are left out.
+          description: >-
+            The concurrency limits. The Ruby SDK gets only limits with CANCEL_IN_PROGRESS or GROUP_ROUND_ROBIN, and so do the
+            Python SDKs if the tenant has a worker of the Python SDK 1.
           items: {$ref: "#/components/schemas/ConcurrencyLimit"}
     ConcurrencyLimit:
       type: object
       required: [maxRuns, limitStrategy, expression, scope]
       properties:
         maxRuns: {type: integer, minimum: 1}
-        limitStrategy: {type: string, enum: [CANCEL_IN_PROGRESS, GROUP_ROUND_ROBIN]}
+        limitStrategy: {type: string, enum: [CANCEL_IN_PROGRESS, GROUP_ROUND_ROBIN, CANCEL_NEWEST, CANCEL_QUEUED_EXCEPT_NEWEST, CANCEL_QUEUED_EXCEPT_OLDEST]}
         expression: {type: string, description: CEL; its value is the key.}
         scope: {type: string, enum: [WORKFLOW, TASK]}
         stepReadableId: {type: string, description: The task of a limit that is one task's.}
@@ -2011,6 +2073,7 @@ components:
         jobId: {$ref: "#/components/schemas/ID"}
         action: {type: string}
         timeout: {type: string, description: How long an attempt may take, if the definition says.}
+        isDurable: {type: boolean}
         slotRequests:
           type: object
           description: Units by slot type.
@@ -2026,6 +2089,7 @@ components:
         input: {$ref: "#/components/schemas/Object"}
         additionalMetadata: {$ref: "#/components/schemas/Object"}
         priority: {type: integer, minimum: 1, maximum: 3, description: 1 is low; the workflow's default if left out.}
+        return_only_id: {type: boolean, description: "Has no effect, because the whole answer contains the ID too."}
         desiredWorkerId: {$ref: "#/components/schemas/ID", description: The worker to pin the run to. The workflow must have a sticky strategy.}
     RunDetails:
       type: object
@@ -2403,6 +2467,7 @@ components:
         workflowRunExternalId: {$ref: "#/components/schemas/ID"}
         workflowVersionId: {$ref: "#/components/schemas/ID"}
         parentTaskExternalId: {$ref: "#/components/schemas/ID"}
+        idempotencyKey: {type: string}
         isDurable: {type: boolean}
         isEvicted: {type: boolean, description: "A durable task waits without a worker. Its status is RUNNING."}
         children:
@@ -2526,10 +2591,10 @@ components:
         count: {type: integer, minimum: 0}
         runningDetailCount:
           type: object
-          description: Divides the task runs with the status RUNNING.
+          description: Divides the runs with the status RUNNING.
           required: [evicted, onWorker]
           properties:
-            evicted: {type: integer, minimum: 0, description: Durable tasks that wait without a worker.}
+            evicted: {type: integer, minimum: 0, description: Runs with a durable task that waits without a worker.}
             onWorker: {type: integer, minimum: 0}
     Restored:
       type: object
@@ -2570,4 +2635,11 @@ components:
         sleepDurationMs: {type: integer, minimum: 0}
         eventKey: {type: string}
         workflowName: {type: string}
-        or: {type: array, items: {$ref: "#/components/schemas/WaitItem"}}
+        or: {type: array, items: {$ref: "#/components/schemas/WaitAlternative"}}
+    WaitAlternative:
+      type: object
+      required: [kind]
+      properties:
+        kind: {type: string, enum: [SLEEP, USER_EVENT]}
+        sleepDurationMs: {type: integer, minimum: 0}
+        eventKey: {type: string}

@@ -10,6 +10,8 @@ import (
 
 	"github.com/google/uuid"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -62,6 +64,80 @@ func TestBulkCallsForSchedulesContinueAfterAnError(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestBulkDeletionOfSchedulesByFilter(t *testing.T) {
+	for _, c := range []struct{ filter, query string }{
+		{`"workflowId":"HARD"`, "workflowId=HARD"},
+		{`"parentWorkflowRunId":"PARENT"`, "parentWorkflowRunId=PARENT"},
+		{`"parentStepRunId":"PARENT"`, "parentStepRunId=PARENT"},
+		{`"additionalMetadata":["team:red","size:large"]`, "additionalMetadata=team:red&additionalMetadata=size:large"},
+		{`"workflowId":"HARD","additionalMetadata":["size:large"]`, "workflowId=HARD&additionalMetadata=size:large"},
+	} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			s := newSampleCluster(t)
+			fill := strings.NewReplacer("HARD", s.workflowID("hard"), "PARENT", string(s.Parent)).Replace
+			path := s.pathOf(tenantRoute + "/workflows/scheduled")
+			var matches struct{ Rows []row }
+			s.get(path+"?"+fill(c.query), &matches)
+			want, before := transporttest.Column(matches.Rows, "metadata.id"), len(s.cluster.View().Schedules(s.cluster.Tenant))
+			for range 2 { // the second call finds nothing, and the contract requires the empty list
+				var got struct{ DeletedIDs []string }
+				s.read(http.MethodPost, path+"/bulk-delete", `{"filter":{`+fill(c.filter)+`}}`, &got)
+				if slices.Sort(want); !slices.Equal(slices.Sorted(slices.Values(got.DeletedIDs)), want) {
+					t.Errorf("%s: deleted %q, want %q", c.filter, got.DeletedIDs, want)
+				}
+				want = nil
+			}
+			if gone := before - len(s.cluster.View().Schedules(s.cluster.Tenant)); gone == 0 || gone != len(matches.Rows) {
+				t.Errorf("%s: %d schedules are gone, want %d and at least one", c.filter, gone, len(matches.Rows))
+			}
+		})
+	}
+}
+
+func TestBulkDeletionByFilterFindsAllSchedulesAtALaggingNode(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestClusterAt(t, 1, nil)
+		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+		b.node.Lag()
+		for _, n := range []int{fsm.MaxSchedulesAtOnce, 1} {
+			put := &limpetv1.PutSchedules{TenantId: string(b.cluster.Tenant)}
+			for range n {
+				put.Schedules = append(put.Schedules, &limpetv1.ScheduleSpec{Id: uuid.NewString(), Workflow: "w", Due: 4e18})
+			}
+			b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSchedules{PutSchedules: put}})
+		}
+		var got struct{ DeletedIDs []string }
+		b.read(http.MethodPost, "/api/v1/tenants/"+string(b.cluster.Tenant)+"/workflows/scheduled/bulk-delete", `{"filter":{"workflowId":"`+b.workflowID("w")+`"}}`, &got)
+		if left := b.cluster.View().Schedules(b.cluster.Tenant); len(got.DeletedIDs) != fsm.MaxSchedulesAtOnce+1 || len(left) > 0 {
+			t.Errorf("deleted %d schedules and left %d, want all deleted", len(got.DeletedIDs), len(left))
+		}
+	})
+}
+
+func TestBulkDeletionOfSchedulesRefusesUnclearFilters(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.node.Client(t).PutWorkflow(t, oneTaskWorkflow())
+		id := scheduleRun(t, b.node.Client(t), "w")
+		for body, want := range map[string]apiError{
+			`{}`:                                   invalid("scheduledWorkflowRunIds.length"),
+			`{"filter":{}}`:                        invalid("filter"),
+			`{"filter":{"additionalMetadata":[]}}`: invalid("filter"),
+			`{"filter":{"additionalMetadata":["team"]}}`:                                         invalidValue("filter.additionalMetadata[0]", "team"),
+			`{"filter":{"workflowId":"w"}}`:                                                      invalidValue("filter.workflowId", "w"),
+			`{"filter":{"parentWorkflowRunId":"1"}}`:                                             invalidValue("filter.parentWorkflowRunId", "1"),
+			`{"filter":{"parentStepRunId":"1"}}`:                                                 invalidValue("filter.parentStepRunId", "1"),
+			`{"filter":{"workflowId":"` + b.workflowID("w") + `","statuses":["FAILED"]}}`:        withStatus(http.StatusBadRequest).naming("statuses"),
+			`{"filter":{"additionalMetadata":["a:b"]},"scheduledWorkflowRunIds":["` + id + `"]}`: invalid("filter"),
+		} {
+			wantError(t, b.do(http.MethodPost, "/api/v1/tenants/"+string(b.cluster.Tenant)+"/workflows/scheduled/bulk-delete", body), want)
+		}
+		if b.scheduleTimes([]string{id})[0] == "" {
+			t.Error("a refused call has deleted the schedule")
+		}
+	})
 }
 
 func TestBulkCallsForEventsHandleEachEvent(t *testing.T) {

@@ -62,7 +62,8 @@ func TestPartsOfRequestsWithoutEffectCauseWarnings(t *testing.T) {
 			{runs + "?status=FAILED", "", []string{"statuses"}},
 			{runs + "?limit=1&limit=2", "", []string{`"limit"`}},
 			{runs + "?additional_metadata_operator=XOR", "", []string{"additional_metadata_operator"}},
-			{tenant + "/worker?labels=a:b", "", []string{`"labels"`}},
+			{tenant + "/worker?tags=a:b", "", []string{`"tags"`}},
+			{tenant + "/worker?statuses=idle", "", []string{`"idle"`}},
 		} {
 			w := b.do(map[bool]string{true: http.MethodGet, false: http.MethodPost}[c.body == ""], c.path, c.body)
 			var answer struct{ Warnings []string }

@@ -132,7 +132,10 @@ func (s *sampleCluster) lists() []list {
 	return []list{
 		{route: stableRoute + "/workflow-runs", key: "taskExternalId", rows: 27, filters: s.runFilters(), checkSummaries: s.checkCountAndIDs},
 		{route: stableRoute + "/workflow-runs", options: "only_tasks=true&include_payloads=false", key: "taskExternalId", rows: 30, filters: s.runFilters(), checkSummaries: s.checkTaskCounts},
-		{route: tenantRoute + "/worker", key: "metadata.id", rows: 11},
+		{route: tenantRoute + "/worker", key: "metadata.id", rows: 11, filters: []filter{
+			where("labels=zone:1", "name", "gpu-idle-1", "gpu-idle-3", "cpu-5", "cpu-7"), where("labels=zone:1&labels=disk:ssd", "name", "gpu-idle-3", "cpu-5"),
+			where("statuses=PAUSED", "status", "PAUSED"), where("statuses=active&statuses=INACTIVE", "status", "ACTIVE", "INACTIVE"),
+		}},
 		{route: tenantRoute + "/workflows", key: "metadata.id", rows: 6, filters: []filter{where("name=SOFT", "name", "soft")}},
 		{route: tenantRoute + "/audit", key: "id", rows: rounds + 5, hasNoPageCount: true},
 		{route: "/api/v1/stable/workflow-runs/{run}/task-events", key: "id", rows: 8},
@@ -203,9 +206,10 @@ func (s *sampleCluster) checkCount(query string, want int) {
 func (s *sampleCluster) checkCountAndIDs(query string, want []row) {
 	s.tb.Helper()
 	s.checkCount(query, len(want))
-	if strings.Contains(query, "worker_id") { // the other route doesn't have this filter
+	if strings.Contains(query, "worker_id") { // the other routes don't have this filter
 		return
 	}
+	s.checkCountsByStatus(query, want)
 	var got []string
 	s.get(s.tenantPath("workflow-runs/external-ids?"+query), &got)
 	if ids := transporttest.Column(s.rowsInMemory(want), "workflowRunExternalId"); !slices.Equal(got, ids) {
@@ -216,17 +220,18 @@ func (s *sampleCluster) checkCountAndIDs(query string, want []row) {
 func (s *sampleCluster) checkTaskCounts(query string, want []row) {
 	s.tb.Helper()
 	s.checkCount("only_tasks=true&"+query, len(want))
-	if strings.Contains(query, "worker_id") { // the other route doesn't have this filter
-		return
-	}
+}
+
+func (s *sampleCluster) checkCountsByStatus(query string, want []row) {
+	s.tb.Helper()
 	var got []struct {
 		Status string
 		Count  int
 	}
 	s.get(s.tenantPath("task-metrics?"+query), &got)
 	for _, x := range got {
-		if n := len(transporttest.Where("", "status", x.Status).Select(s.rowsInMemory(want))); x.Count != n {
-			s.tb.Errorf("the metrics for %q count %d task runs as %s, want %d", query, x.Count, x.Status, n)
+		if n := len(transporttest.Where("", "status", x.Status).Select(want)); x.Count != n {
+			s.tb.Errorf("the metrics for %q count %d runs as %s, want %d", query, x.Count, x.Status, n)
 		}
 	}
 }

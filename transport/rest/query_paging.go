@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -42,11 +44,13 @@ func parseQuery(r *http.Request) *query {
 	if err != nil {
 		return &query{err: input.Invalid("query", r.URL.RawQuery, "must be a valid query: "+err.Error(), ""), isList: map[string]bool{}}
 	}
-	if strings.HasSuffix(r.UserAgent(), "/ruby") {
+	if isRubySDK(r) {
 		extendUntil(values)
 	}
 	return &query{values: values, isList: map[string]bool{}}
 }
+
+func isRubySDK(r *http.Request) bool { return strings.HasSuffix(r.UserAgent(), "/ruby") }
 
 // extendUntil moves the parameter until to the end of its second, if it has no fraction. The Ruby SDK sends the current
 // time without its fraction, so its lists would miss the objects that were created in the current second.
@@ -109,6 +113,19 @@ func (q *query) oneOf(name string, words ...string) string {
 		q.addError(input.Invalid(name, text, "must be "+strings.Join(words, " or "), ""))
 	}
 	return strings.ToUpper(text)
+}
+
+// words returns the values of a parameter that can be repeated, in capitals. It warns about values that are not among
+// the known words. They don't fail the request, because earlier releases accepted them.
+func (q *query) words(name string, known ...string) []string {
+	values := q.list(name)
+	if i := slices.IndexFunc(values, func(v string) bool { return !slices.Contains(known, strings.ToUpper(v)) }); i >= 0 {
+		q.warnings = append(q.warnings, fmt.Sprintf("the value %q of %s matches nothing; use %s", input.Cut(values[i], longestNameInWarning), name, choice.Or(known)))
+	}
+	for i := range values {
+		values[i] = strings.ToUpper(values[i])
+	}
+	return values
 }
 
 // id returns the value of a parameter, which must be an ID, in lower case. If the parameter is missing, it returns "".

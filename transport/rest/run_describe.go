@@ -49,6 +49,7 @@ type taskSummary struct {
 	Run          string          `json:"workflowRunExternalId"`
 	Version      string          `json:"workflowVersionId"`
 	Parent       string          `json:"parentTaskExternalId,omitempty"`
+	Key          string          `json:"idempotencyKey,omitempty"`
 	Durable      bool            `json:"isDurable,omitempty"`
 	// Evicted means that a durable task waits without a worker. Its status is RUNNING.
 	Evicted bool `json:"isEvicted,omitempty"`
@@ -119,7 +120,7 @@ func (d *describer) newSummary(run *state.Run, id string, index int) taskSummary
 	return taskSummary{
 		ID: id, Number: numericID(run, index), CreatedAt: created, InsertedAt: created, Tenant: string(run.Tenant),
 		Workflow: string(run.Workflow), WorkflowName: d.workflowName(run), Run: string(run.ID), Version: string(run.Version),
-		Parent: string(run.ParentTaskRun), Extra: jsonObject(run.Metadata), Input: jsonObject(nil), Output: jsonObject(nil),
+		Parent: string(run.ParentTaskRun), Key: run.Key, Extra: jsonObject(run.Metadata), Input: jsonObject(nil), Output: jsonObject(nil),
 	}
 }
 

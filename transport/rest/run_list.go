@@ -5,6 +5,7 @@ import (
 	"context"
 	"iter"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -24,7 +25,7 @@ type statusCount struct {
 	Running *runningCount `json:"runningDetailCount,omitempty"`
 }
 
-// runningCount divides the running task runs into evicted ones and those on a worker.
+// runningCount divides the running runs into runs with an evicted task, and all others.
 type runningCount struct {
 	Evicted  int `json:"evicted"`
 	OnWorker int `json:"onWorker"`
@@ -206,22 +207,34 @@ func (s *server) listRunIDs(r *http.Request, tenant state.TenantID) (any, error)
 	return ids, f.Search.CheckLimits(ctx)
 }
 
-// getTaskMetrics counts the task runs that match the filter of the request, by status.
+// getTaskMetrics counts the runs that match the filter of the request, by status. Despite the name of the route, a run
+// with several tasks counts once, as in the published engine. The counts include the history, as the list of runs does.
 func (s *server) getTaskMetrics(r *http.Request, tenant state.TenantID) (any, error) {
 	q := newQuery(r)
 	f := q.readRunFilter(tenant)
 	if q.err != nil {
 		return nil, q.err
 	}
-	ctx, counts, evicted := r.Context(), map[string]int{}, 0
-	for at := range taskRows(ctx, s.Backend.View(), f) {
-		counts[sdkStatusName(at.task.Status)]++
-		if at.task.Status == state.Evicted {
-			evicted++
+	ctx, view, counts, evicted := r.Context(), s.Backend.View(), map[string]int{}, 0
+	count := func(v state.View) {
+		for run := range f.Runs(ctx, v) {
+			counts[sdkStatusName(run.Status)]++
+			if run.Status.Simple() == state.Running && hasEvictedTask(v, run) {
+				evicted++
+			}
 		}
 	}
-	if err := f.Search.CheckLimits(ctx); err != nil {
+	count(view)
+	more, err := s.eachPastRun(ctx, view, f, func(past state.View, a *state.Archived) bool {
+		count(past)
+		// The history is ordered by the end of the runs, so all further runs were created too early.
+		return a.Run.FinishedWall >= f.Since
+	})
+	if err != nil {
 		return nil, err
+	}
+	if more {
+		s.warn(r, "the counts lack the oldest runs of the history; use a later time for since")
 	}
 	out := []statusCount{}
 	for _, status := range runfilter.AllStatuses() {
@@ -232,6 +245,13 @@ func (s *server) getTaskMetrics(r *http.Request, tenant state.TenantID) (any, er
 		out = append(out, x)
 	}
 	return out, nil
+}
+
+func hasEvictedTask(view state.View, run *state.Run) bool {
+	return slices.ContainsFunc(run.Tasks, func(id state.TaskRunID) bool {
+		t, ok := view.TaskRun(id)
+		return ok && t.Status == state.Evicted
+	})
 }
 
 // runRows iterates over the runs in the view that match f, with one row for each.

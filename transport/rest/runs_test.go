@@ -318,11 +318,11 @@ func TestListRunsAndTaskRuns(t *testing.T) {
 	})
 }
 
-func TestTaskMetrics(t *testing.T) {
+func TestTaskMetricsCountRuns(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		h := newClusterWithRuns(t)
 		for query, want := range map[string]string{
-			"":                                  "QUEUED 2 RUNNING 0 COMPLETED 4 FAILED 2 CANCELLED 2",
+			"":                                  "QUEUED 1 RUNNING 1 COMPLETED 2 FAILED 1 CANCELLED 1",
 			"workflow_ids=" + h.workflowID("w"): "QUEUED 1 RUNNING 0 COMPLETED 1 FAILED 1 CANCELLED 1",
 			"since=" + url.QueryEscape(h.timeAfter(60)):                     "QUEUED 0 RUNNING 0 COMPLETED 0 FAILED 0 CANCELLED 0",
 			"parent_task_external_id=" + h.taskRunID(h.failedOrder, "pack"): "QUEUED 1 RUNNING 0 COMPLETED 0 FAILED 0 CANCELLED 0",

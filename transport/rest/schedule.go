@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -78,14 +77,23 @@ func (s *server) describeOneTimeSchedule(ctx context.Context, search *runfilter.
 	out := oneTimeScheduleItem{scheduleItem: describeSchedule(view, x), TriggerAt: time.Unix(0, cmp.Or(x.Last, x.Due)).UTC(), Run: string(x.Run)}
 	switch runView, run, _ := s.runOfSchedule(ctx, search, view, x); {
 	case run != nil:
-		d := describeRun(runView, run).Run
-		out.RunName, out.RunStatus, out.RunCreated = d.DisplayName, d.Status, new(time.Unix(0, run.CreatedWall).UTC())
+		out.RunName = displayName(newDescriber(runView, false).workflowName(run), run)
+		out.RunStatus, out.RunCreated = scheduledRunStatus(run), new(time.Unix(0, run.CreatedWall).UTC())
 	case x.Run == "" && x.LastResult == cause.Dropped:
 		out.RunStatus = "CANCELLED" // it started no run, because its workflow was paused
 	case x.HasFailed():
 		out.RunStatus = "FAILED" // its run could not start
 	}
 	return out
+}
+
+// scheduledRunStatus returns the status of a schedule's run. The SDKs' models of schedules have an older name for
+// COMPLETED, and reject the whole answer if it contains the new name.
+func scheduledRunStatus(run *state.Run) string {
+	if run.Status.Simple() == state.Completed {
+		return "SUCCEEDED"
+	}
+	return sdkStatusName(run.Status)
 }
 
 // runOfSchedule returns the run that a one-time schedule has started, from the state or the history, and a view in which
@@ -125,7 +133,7 @@ func (s *server) statusFilter(ctx context.Context, search *runfilter.Search, vie
 			return false, nil
 		}
 		_, run, err := s.runOfSchedule(ctx, search, view, x)
-		return run != nil && slices.Contains(statuses, strings.Replace(sdkStatusName(run.Status), "COMPLETED", "SUCCEEDED", 1)), err
+		return run != nil && slices.Contains(statuses, scheduledRunStatus(run)), err
 	}
 }
 
@@ -234,15 +242,12 @@ func (q *query) readScheduleFilter(orders ...string) scheduleFilter {
 	return f
 }
 
-// selectPage returns one page of the tenant's matching schedules, and the number of all matches. If cron is true, it selects
-// only crons, and otherwise only one-time schedules. key returns the text by which a schedule is sorted. Schedules with
-// equal keys are sorted by age.
-func (f *scheduleFilter) selectPage(
-	ctx context.Context, v state.View, tenant state.TenantID, cron bool, key func(*state.Schedule) string,
-) (rows []*state.Schedule, total int, err error) {
+// selectAll returns the tenant's matching schedules. If cron is true, it selects only crons, and otherwise only one-time
+// schedules.
+func (f *scheduleFilter) selectAll(ctx context.Context, v state.View, tenant state.TenantID, cron bool) (rows []*state.Schedule, err error) {
 	for _, x := range v.Schedules(tenant) {
 		if err = f.search.CheckLimits(ctx); err != nil {
-			return nil, 0, err
+			return nil, err
 		}
 		w, _ := v.WorkflowByID(x.Workflow)
 		if (x.Cron != "") != cron || f.workflow != "" && x.Workflow != f.workflow || f.name != "" && (w == nil || !v.IsSameWorkflow(tenant, w.Name, f.name)) ||
@@ -252,12 +257,23 @@ func (f *scheduleFilter) selectPage(
 		matches := f.cronName == "" || x.Name == f.cronName
 		if matches && f.matchesStatus != nil {
 			if matches, err = f.matchesStatus(x); err != nil {
-				return nil, 0, err
+				return nil, err
 			}
 		}
 		if matches {
 			rows = append(rows, x)
 		}
+	}
+	return rows, f.search.CheckLimits(ctx)
+}
+
+// selectPage returns one page of the result of selectAll, and the number of all matches. key returns the text by which a
+// schedule is sorted. Schedules with equal keys are sorted by age.
+func (f *scheduleFilter) selectPage(
+	ctx context.Context, v state.View, tenant state.TenantID, cron bool, key func(*state.Schedule) string,
+) (rows []*state.Schedule, total int, err error) {
+	if rows, err = f.selectAll(ctx, v, tenant, cron); err != nil {
+		return nil, 0, err
 	}
 	slices.SortStableFunc(rows, func(a, b *state.Schedule) int {
 		order := cmp.Or(cmp.Compare(key(a), key(b)), cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.ID, b.ID))
@@ -274,7 +290,8 @@ func (f *scheduleFilter) selectPage(
 func (s *server) listOneTimeSchedules(r *http.Request, tenant state.TenantID) (any, error) {
 	q := newQuery(r)
 	f := q.readScheduleFilter("triggerAt", "createdAt")
-	statuses := q.list("statuses")
+	// SDKs ask for PENDING together with QUEUED. No run has this status.
+	statuses := q.words("statuses", "SCHEDULED", "PENDING", "QUEUED", "RUNNING", "SUCCEEDED", "FAILED", "CANCELLED")
 	if q.err != nil {
 		return nil, q.err
 	}
@@ -360,9 +377,6 @@ func (s *server) deleteSchedule(r *http.Request, tenant state.TenantID, cron boo
 	return emptyAnswer{}, s.calls.DeleteSchedules(r.Context(), tenant, operatorName(r), string(x.ID))
 }
 
-// maxBulkSchedules limits how many schedules one call can change or delete.
-const maxBulkSchedules = fsm.MaxSchedulesAtOnce
-
 type startedRunAnswer struct {
 	ID string `json:"externalId"`
 }
@@ -418,72 +432,4 @@ func (s *server) startScheduledRunNow(r *http.Request, tenant state.TenantID) (a
 		return nil, err
 	}
 	return startedRunAnswer{res.IDs[len(res.IDs)-1]}, nil
-}
-
-type bulkScheduleRequest struct {
-	IDs     []string `json:"scheduledWorkflowRunIds"`
-	Updates []struct {
-		ID        string `json:"id"`
-		TriggerAt string `json:"triggerAt"`
-	} `json:"updates"`
-}
-
-type bulkScheduleError struct {
-	ID    string `json:"id"`
-	Error string `json:"error"`
-}
-
-type bulkScheduleAnswer struct {
-	Deleted []string            `json:"deletedIds,omitempty"`
-	Updated []string            `json:"updatedIds,omitempty"`
-	Errors  []bulkScheduleError `json:"errors"`
-}
-
-// deleteOneTimeSchedules deletes one-time schedules one by one, so that a missing schedule does not prevent the deletion of the
-// others.
-func (s *server) deleteOneTimeSchedules(r *http.Request, tenant state.TenantID) (any, error) {
-	var in bulkScheduleRequest
-	if err := s.decodeStrict(r, &in); err != nil {
-		return nil, err
-	}
-	if err := input.Range("scheduledWorkflowRunIds.length", len(in.IDs), 1, maxBulkSchedules); err != nil {
-		return nil, err
-	}
-	out := bulkScheduleAnswer{Deleted: []string{}, Errors: []bulkScheduleError{}}
-	for _, id := range in.IDs {
-		_, err := s.findScheduleByID(r.Context(), tenant, id, false)
-		if err == nil {
-			err = s.calls.DeleteSchedules(r.Context(), tenant, operatorName(r), id)
-		}
-		if err != nil {
-			out.Errors = append(out.Errors, bulkScheduleError{id, err.Error()})
-			continue
-		}
-		out.Deleted = append(out.Deleted, id)
-	}
-	return out, nil
-}
-
-// updateOneTimeSchedules changes the time of one-time schedules, one by one.
-func (s *server) updateOneTimeSchedules(r *http.Request, tenant state.TenantID) (any, error) {
-	var in bulkScheduleRequest
-	if err := s.decodeStrict(r, &in); err != nil {
-		return nil, err
-	}
-	if err := input.Range("updates.length", len(in.Updates), 1, maxBulkSchedules); err != nil {
-		return nil, err
-	}
-	out := bulkScheduleAnswer{Updated: []string{}, Errors: []bulkScheduleError{}}
-	for i, u := range in.Updates {
-		due, err := parseDueTime(fmt.Sprintf("updates[%d].triggerAt", i), u.TriggerAt)
-		if err == nil {
-			err = s.calls.SetSchedules(r.Context(), tenant, operatorName(r), &limpetv1.ScheduleChange{Id: u.ID, Due: due})
-		}
-		if err != nil {
-			out.Errors = append(out.Errors, bulkScheduleError{u.ID, err.Error()})
-			continue
-		}
-		out.Updated = append(out.Updated, u.ID)
-	}
-	return out, nil
 }

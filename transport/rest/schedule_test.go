@@ -252,8 +252,8 @@ func TestScheduleKeepsItsStatusWhenItsRunMovesToHistory(t *testing.T) {
 		var one struct{ WorkflowRunStatus string }
 		h.get(path, &list)
 		h.get(path+"/"+list.Rows[0].Metadata.ID, &one)
-		if list.Rows[0].WorkflowRunStatus != "COMPLETED" || one.WorkflowRunStatus != "COMPLETED" {
-			t.Errorf("the run is %q in the list and %q in the schedule, want COMPLETED", list.Rows[0].WorkflowRunStatus, one.WorkflowRunStatus)
+		if list.Rows[0].WorkflowRunStatus != "SUCCEEDED" || one.WorkflowRunStatus != "SUCCEEDED" {
+			t.Errorf("the run is %q in the list and %q in the schedule, want SUCCEEDED", list.Rows[0].WorkflowRunStatus, one.WorkflowRunStatus)
 		}
 	})
 }

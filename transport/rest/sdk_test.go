@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -72,6 +73,49 @@ func TestListWorkers(t *testing.T) {
 		}
 		if second := list.Rows[1]; second.Status != "INACTIVE" || second.Labels == nil || second.Slots == nil {
 			t.Errorf("the quiet worker is %+v, want it inactive, with empty lists of labels and slots", second)
+		}
+	})
+}
+
+func TestWorkerHasRuntimeAndWorkflows(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		client := b.node.Client(t)
+		renamed := oneTaskWorkflow()
+		renamed.Tasks[0].Action = "w:newer"
+		for _, flow := range []*compatv1.CreateWorkflowVersionRequest{oneTaskWorkflow(), renamed, orderWorkflow()} {
+			client.PutWorkflow(t, flow)
+		}
+		for _, c := range []struct {
+			sdk                 compat.SDKS
+			actions             []string
+			language, workflows string
+		}{
+			{compat.SDKS_GO, []string{"w:w"}, "GOLANG", "w"}, // only the earlier version has this action
+			{compat.SDKS_PYTHON, []string{"w:w", "w:newer", "order:ship"}, "PYTHON", "Order w"},
+			{compat.SDKS_TYPESCRIPT, []string{"order:ship"}, "TYPESCRIPT", "Order"},
+			{compat.SDKS_RUBY, []string{"other:other"}, "RUBY", ""},
+			{compat.SDKS_UNKNOWN, nil, "", ""},
+		} {
+			r := workerRequest("w", c.actions...)
+			r.RuntimeInfo = &compat.RuntimeInfo{Language: &c.sdk, SdkVersion: new("2.1"), LanguageVersion: new("3.13"), Os: new("linux")}
+			var got struct {
+				RuntimeInfo         struct{ Language, SDKVersion, LanguageVersion, OS string }
+				RegisteredWorkflows []row
+			}
+			b.get("/api/v1/workers/"+string(client.Register(t, r)), &got)
+			if want := "{" + c.language + " 2.1 3.13 linux}"; fmt.Sprint(got.RuntimeInfo) != want {
+				t.Errorf("%s: the runtime is %v, want %s", c.sdk, got.RuntimeInfo, want)
+			}
+			names := slices.Sorted(slices.Values(transporttest.Column(got.RegisteredWorkflows, "name")))
+			if got.RegisteredWorkflows == nil || strings.Join(names, " ") != c.workflows {
+				t.Errorf("%s: the workflows are %v, want %q", c.sdk, got.RegisteredWorkflows, c.workflows)
+			}
+			for _, w := range got.RegisteredWorkflows {
+				if w.Text("id") != b.workflowID(w.Text("name")) {
+					t.Errorf("%s: the workflow %v has a wrong ID", c.sdk, w)
+				}
+			}
 		}
 	})
 }

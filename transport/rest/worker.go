@@ -1,17 +1,22 @@
 package rest
 
 import (
+	"context"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/google/uuid"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/request"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
 // defaultSlotType is the slot type that SDKs use by default.
@@ -34,6 +39,25 @@ type workerAnswer struct {
 	Units     map[string]slotUnitsItem `json:"slotConfig"`
 	Max       int32                    `json:"maxRuns"`
 	Available int32                    `json:"availableRuns"`
+
+	Runtime runtimeInfo `json:"runtimeInfo"`
+	// Connected is when the worker opened its current stream. It is nil without a live lease.
+	Connected *time.Time `json:"lastListenerEstablished,omitempty"`
+	// Workflows is set only in the answer to getWorker, because the search reads all workflows of the tenant.
+	Workflows []registeredWorkflow `json:"registeredWorkflows,omitzero"`
+}
+
+// runtimeInfo contains the details that the worker's SDK sent when it registered.
+type runtimeInfo struct {
+	Language        string `json:"language,omitempty"`
+	LanguageVersion string `json:"languageVersion,omitempty"`
+	SDKVersion      string `json:"sdkVersion,omitempty"`
+	OS              string `json:"os,omitempty"`
+}
+
+type registeredWorkflow struct {
+	ID   string `json:"id"`
+	Name string `json:"name"`
 }
 
 type labelItem struct {
@@ -47,6 +71,7 @@ type heldTaskItem struct {
 	TaskRun string     `json:"stepRunId"`
 	Run     string     `json:"workflowRunId"`
 	Action  string     `json:"actionId"`
+	Status  string     `json:"status"` // ASSIGNED or RUNNING
 	Started *time.Time `json:"startedAt,omitempty"`
 }
 
@@ -63,14 +88,19 @@ type workerPatch struct {
 func (s *server) listWorkers(r *http.Request, tenant state.TenantID) (any, error) {
 	q := newQuery(r)
 	limit, offset := q.limitAndOffset(maxRows)
-	if q.err != nil {
+	statuses := q.words("statuses", "ACTIVE", "INACTIVE", "PAUSED")
+	labels, err := runfilter.ParsePairs("labels", q.list("labels"))
+	if q.addError(err); q.err != nil {
 		return nil, q.err
 	}
 	view := s.Backend.View()
 	var live, others []*state.Worker
 	for w := range view.Workers() {
+		if err := cpubudget.Yield(r.Context()); err != nil {
+			return nil, err
+		}
 		switch {
-		case w.Tenant != tenant:
+		case w.Tenant != tenant, len(statuses) > 0 && !slices.Contains(statuses, workerStatus(w)), !hasLabels(w, labels):
 		case w.Lease.State == state.LeaseLive:
 			live = append(live, w)
 		default:
@@ -85,12 +115,44 @@ func (s *server) listWorkers(r *http.Request, tenant state.TenantID) (any, error
 	return out, nil
 }
 
+// hasLabels reports whether a worker has all the labels.
+func hasLabels(w *state.Worker, labels []runfilter.Pair) bool {
+	for _, want := range labels {
+		if !slices.ContainsFunc(w.Labels, func(l state.Label) bool { return l.Key == want.Key && l.Value() == want.Value }) {
+			return false
+		}
+	}
+	return true
+}
+
 func (s *server) getWorker(r *http.Request, tenant state.TenantID) (any, error) {
 	w, err := s.findWorker(r, tenant)
 	if err != nil {
 		return nil, err
 	}
-	return describeWorker(s.Backend.View(), w), nil
+	view := s.Backend.View()
+	out := describeWorker(view, w)
+	out.Workflows, err = registeredWorkflows(r.Context(), view, w)
+	return out, err
+}
+
+// registeredWorkflows returns the workflows of which the worker can run a task. Earlier versions count too, because the
+// worker may be older than the latest version.
+func registeredWorkflows(ctx context.Context, view state.View, w *state.Worker) ([]registeredWorkflow, error) {
+	out := []registeredWorkflow{}
+	for workflow := range view.Workflows(w.Tenant) {
+		versions, _ := view.VersionsOf(workflow.ID)
+		for _, v := range versions {
+			if err := cpubudget.Yield(ctx); err != nil {
+				return nil, err
+			}
+			if slices.ContainsFunc(v.Tasks, func(t definition.Task) bool { return w.HasAction(t.Action) }) {
+				out = append(out, registeredWorkflow{string(workflow.ID), workflow.Name})
+				break
+			}
+		}
+	}
+	return out, nil
 }
 
 // patchWorker pauses or resumes a worker. SDKs pause their own worker when they stop.
@@ -138,7 +200,10 @@ func (s *server) patchWorker(r *http.Request, tenant state.TenantID) (any, error
 	}}); err != nil {
 		return nil, err
 	}
-	return s.getWorker(r, tenant)
+	if w, err = s.findWorker(r, tenant); err != nil {
+		return nil, err
+	}
+	return describeWorker(s.Backend.View(), w), nil
 }
 
 // findWorker returns the worker in the path of a request.
@@ -155,6 +220,10 @@ func describeWorker(view state.View, w *state.Worker) workerAnswer {
 		Metadata: newResourceMeta(string(w.ID), w.RegisteredWall, w.Lease.SinceWall),
 		Name:     w.Name, Type: "SELFHOSTED", Status: workerStatus(w),
 		Actions: append([]string{}, w.Actions...), Labels: []labelItem{}, Held: []heldTaskItem{}, Units: map[string]slotUnitsItem{},
+		Runtime: runtimeInfo{Language: languageName(w.SDK), LanguageVersion: w.LanguageVersion, SDKVersion: w.SDKVersion, OS: w.OS},
+	}
+	if w.Lease.State == state.LeaseLive {
+		out.Connected = wallTime(w.Lease.SinceWall)
 	}
 	for i := range w.Labels {
 		l := &w.Labels[i]
@@ -168,13 +237,25 @@ func describeWorker(view state.View, w *state.Worker) workerAnswer {
 		}
 	}
 	for t := range view.Assignments(w.ID) {
-		item := heldTaskItem{TaskRun: string(t.ID), Run: string(t.Run), Action: view.Task(t).Action}
+		item := heldTaskItem{TaskRun: string(t.ID), Run: string(t.Run), Action: view.Task(t).Action, Status: "ASSIGNED"}
 		if t.Status == state.Running {
-			item.Started = new(time.Unix(0, t.StartedWall).UTC())
+			item.Status, item.Started = "RUNNING", new(time.Unix(0, t.StartedWall).UTC())
 		}
 		out.Held = append(out.Held, item)
 	}
 	return out
+}
+
+// languageName converts the language in a registration to its name in the SDKs' HTTP models. It returns "" for a language
+// that these models lack.
+func languageName(sdk string) string {
+	switch sdk {
+	case "GO":
+		return "GOLANG"
+	case "PYTHON", "TYPESCRIPT", "RUBY":
+		return sdk
+	}
+	return ""
 }
 
 // workerStatus converts the lease and the mode of a worker to one of the three statuses that SDKs know. A worker

@@ -3,9 +3,12 @@ package rest
 import (
 	"encoding/json"
 	"net/http"
+	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -36,7 +39,27 @@ type workflowAnswer struct {
 	Tenant          string `json:"tenantId"`
 	// OnLost is the policy for HARD runs whose worker is lost.
 	OnLost   string           `json:"onLost"`
-	Versions []versionSummary `json:"versions"` // only the latest
+	Versions []versionSummary `json:"versions"`           // only the latest
+	Triggers *triggersAnswer  `json:"triggers,omitempty"` // of the latest version
+}
+
+// triggersAnswer lists the events and crons that start runs of a version.
+type triggersAnswer struct {
+	Metadata resourceMeta   `json:"metadata"`
+	Version  string         `json:"workflow_version_id"`
+	Tenant   string         `json:"tenant_id"`
+	Events   []eventTrigger `json:"events"`
+	Crons    []cronTrigger  `json:"crons"`
+}
+
+type eventTrigger struct {
+	Parent string `json:"parent_id"` // ID of the version
+	Key    string `json:"event_key"`
+}
+
+type cronTrigger struct {
+	Parent string `json:"parent_id"` // ID of the version
+	Cron   string `json:"cron"`
 }
 
 // versionSummary describes a version briefly, as part of its workflow.
@@ -55,6 +78,7 @@ type versionAnswer struct {
 	Jobs     []jobAnswer              `json:"jobs"`
 	Schema   json.RawMessage          `json:"inputJsonSchema"`
 	Limits   []concurrencyLimitAnswer `json:"v1Concurrency"`
+	Triggers *triggersAnswer          `json:"triggers"`
 }
 
 // concurrencyLimitAnswer describes a concurrency limit of a version.
@@ -82,6 +106,7 @@ type taskAnswer struct {
 	Job      string           `json:"jobId"`
 	Action   string           `json:"action"`
 	Timeout  string           `json:"timeout,omitempty"`
+	Durable  bool             `json:"isDurable"`
 	Slots    map[string]int32 `json:"slotRequests"`
 	Children []string         `json:"children"`
 	Parents  []string         `json:"parents"`
@@ -291,7 +316,33 @@ func (s *server) getVersion(r *http.Request, tenant state.TenantID) (any, error)
 	if !ok {
 		return nil, newRefusal(fsm.CodeNotFound, "version", string(id), "workflow "+w.Name+" has no such version", "omit it for the latest version")
 	}
-	return describeVersion(s.Backend.View(), w, v), nil
+	view := s.Backend.View()
+	out := describeVersion(view, w, v)
+	if slices.ContainsFunc(out.Limits, hasNewerStrategy) && mayRejectNewerStrategies(r, view, tenant) {
+		out.Limits = slices.DeleteFunc(out.Limits, hasNewerStrategy)
+		s.warn(r, "v1Concurrency lacks the limits whose strategy the Ruby SDK and the Python SDK 1 can't read")
+	}
+	return out, nil
+}
+
+// hasNewerStrategy reports whether the strategy of a limit is missing from the HTTP models of older SDKs.
+func hasNewerStrategy(l concurrencyLimitAnswer) bool {
+	return l.Strategy != definition.CancelInProgress.String() && l.Strategy != definition.GroupRoundRobin.String()
+}
+
+// mayRejectNewerStrategies reports whether a request may come from the Ruby SDK or the Python SDK 1. They reject the whole
+// answer if it contains a strategy that their models lack. Both Python SDKs send the same request, so the workers of the
+// tenant are the only sign of the version.
+func mayRejectNewerStrategies(r *http.Request, view state.View, tenant state.TenantID) bool {
+	if !strings.HasSuffix(r.UserAgent(), "/python") {
+		return isRubySDK(r)
+	}
+	for w := range view.Workers() {
+		if w.Tenant == tenant && w.SDK == compat.SDKS_PYTHON.String() && strings.HasPrefix(w.SDKVersion, "1.") {
+			return true
+		}
+	}
+	return false
 }
 
 // findWorkflow returns the workflow in the path of a request.
@@ -329,6 +380,7 @@ func describeWorkflow(view state.View, w *state.Workflow) workflowAnswer {
 		out.Metadata = newResourceMeta(string(w.ID), w.CreatedWall, v.CreatedWall)
 		out.Description = def.GetDescription()
 		out.Versions = append(out.Versions, describeVersionMeta(v, def))
+		out.Triggers = describeTriggers(v)
 	}
 	return out
 }
@@ -352,16 +404,31 @@ func describeVersion(view state.View, w *state.Workflow, v *state.Version) versi
 	return versionAnswer{
 		versionSummary: describeVersionMeta(v, def), Sticky: v.Sticky.String(), Priority: max(1, v.DefaultPriority),
 		Of: describeWorkflow(view, w), Jobs: []jobAnswer{describeJob(v)}, Schema: jsonObject(def.GetInputJsonSchema()), Limits: describeLimits(v),
+		Triggers: describeTriggers(v),
 	}
 }
 
-// describeLimits leaves out limits whose strategy the SDKs' models do not know. An unknown strategy would make them
-// reject the whole answer.
+// describeTriggers returns the triggers that a version declares. Crons that a call has created belong to no version.
+func describeTriggers(v *state.Version) *triggersAnswer {
+	id := string(v.ID)
+	out := &triggersAnswer{
+		Metadata: newResourceMeta(id, v.CreatedWall, v.CreatedWall), Version: id, Tenant: string(v.Tenant), Events: []eventTrigger{}, Crons: []cronTrigger{},
+	}
+	for _, key := range v.EventTriggers {
+		out.Events = append(out.Events, eventTrigger{id, key})
+	}
+	for _, cron := range v.Crons {
+		out.Crons = append(out.Crons, cronTrigger{id, cron})
+	}
+	return out
+}
+
+// describeLimits returns the concurrency limits of a version and of its tasks.
 func describeLimits(v *state.Version) []concurrencyLimitAnswer {
 	out := []concurrencyLimitAnswer{}
 	add := func(all []definition.Limit, scope, task string) {
 		for _, l := range all {
-			if l.Strategy == definition.CancelInProgress || l.Strategy == definition.GroupRoundRobin {
+			if l.Strategy.Supported() { // false for rate limits and for the groups of batches
 				out = append(out, concurrencyLimitAnswer{l.Max, l.Strategy.String(), l.Expression, scope, task})
 			}
 		}
@@ -398,7 +465,7 @@ func describeJob(v *state.Version) jobAnswer {
 		t := &v.Tasks[i]
 		item := taskAnswer{
 			Metadata: newResourceMeta(definitionID(v.ID, t.Name), v.CreatedWall, v.CreatedWall), Name: t.Name, Tenant: string(v.Tenant),
-			Job: job.Metadata.ID, Action: t.Action, Slots: map[string]int32{}, Children: ids(t.Children), Parents: ids(t.Parents),
+			Job: job.Metadata.ID, Action: t.Action, Durable: t.Durable, Slots: map[string]int32{}, Children: ids(t.Children), Parents: ids(t.Parents),
 		}
 		if t.ExecutionTimeout != 0 {
 			item.Timeout = t.ExecutionTimeout.String()

@@ -5,17 +5,20 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/uuid"
 
+	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 type sdkWorkflow struct {
@@ -111,8 +114,7 @@ func TestGetVersion(t *testing.T) {
 			string(latest.InputJSONSchema) != `{"type":"object"}` || latest.Metadata.ID == old.Metadata.ID {
 			t.Errorf("the latest version is %+v, want a later version of Order without a sticky strategy, and with priority 2", latest)
 		}
-		// The models of the SDKs reject an answer with a strategy that they do not know.
-		if l := latest.V1Concurrency; len(l) != 1 || l[0].MaxRuns != 3 || l[0].LimitStrategy != "CANCEL_IN_PROGRESS" || l[0].Expression != "input.user" || l[0].Scope != "WORKFLOW" {
+		if l := latest.V1Concurrency; len(l) != 2 || l[0].MaxRuns != 3 || l[0].LimitStrategy != "CANCEL_IN_PROGRESS" || l[0].Expression != "input.user" || l[0].Scope != "WORKFLOW" {
 			t.Errorf("its concurrency limits are %+v", l)
 		}
 		tasks := old.Jobs[0].Steps
@@ -124,6 +126,80 @@ func TestGetVersion(t *testing.T) {
 		wantError(t, b.do(http.MethodGet, path+"?version="+uuid.NewString(), ""), notFound("version"))
 		wantError(t, b.do(http.MethodGet, path+"?version=7", ""), invalidValue("version", "7"))
 	})
+}
+
+func TestVersionHasItsOwnTriggers(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		flow := oneTaskWorkflow()
+		b.node.Client(t).PutWorkflow(t, flow)
+		first, _ := b.cluster.View().Workflow(b.cluster.Tenant, "w")
+		flow.EventTriggers, flow.CronTriggers = []string{"paid", "sent"}, []string{"0 1 * * *"}
+		b.node.Client(t).PutWorkflow(t, flow)
+		b.read(http.MethodPost, "/api/v1/tenants/"+string(b.cluster.Tenant)+"/workflows/w/crons", `{"cronName":"extra","cronExpression":"0 2 * * *"}`, new(row))
+		for suffix, want := range map[string]string{
+			"": "{[{paid} {sent}] [{0 1 * * *}]}", "/versions": "{[{paid} {sent}] [{0 1 * * *}]}", "/versions?version=" + string(first.Latest): "{[] []}",
+		} {
+			var got struct {
+				Triggers struct {
+					Events []struct {
+						Key string `json:"event_key"`
+					}
+					Crons []struct{ Cron string }
+				}
+			}
+			if b.get("/api/v1/workflows/"+string(first.ID)+suffix, &got); fmt.Sprint(got.Triggers) != want {
+				t.Errorf("%q: the triggers are %v, want %s", suffix, got.Triggers, want)
+			}
+		}
+	})
+}
+
+func TestVersionHasTheStrategiesThatTheCallerCanRead(t *testing.T) {
+	const (
+		python, ruby = "OpenAPI-Generator/1.0.0/python", "OpenAPI-Generator/0.0.1/ruby"
+		older        = "CANCEL_IN_PROGRESS GROUP_ROUND_ROBIN"
+		all          = older + " CANCEL_NEWEST CANCEL_QUEUED_EXCEPT_NEWEST CANCEL_QUEUED_EXCEPT_OLDEST"
+	)
+	for _, c := range []struct {
+		agent         string
+		workerSDK     compat.SDKS
+		workerVersion string
+		want          string
+	}{
+		{python, compat.SDKS_PYTHON, "2.0.3", all},
+		{python, compat.SDKS_TYPESCRIPT, "1.33.2", all},
+		{python, compat.SDKS_PYTHON, "1.43.1", older},
+		{"axios/1.7.0", compat.SDKS_PYTHON, "1.43.1", all},
+		{ruby, compat.SDKS_PYTHON, "2.0.3", older},
+	} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b := newTestCluster(t)
+			flow, worker := oneTaskWorkflow(), workerRequest("w", "w:w")
+			for name := range strings.FieldsSeq(all) {
+				strategy := compatv1.ConcurrencyLimitStrategy(compatv1.ConcurrencyLimitStrategy_value[name])
+				flow.Tasks[0].Concurrency = append(flow.Tasks[0].Concurrency, &compatv1.Concurrency{Expression: "input.user", LimitStrategy: &strategy})
+			}
+			flow.Tasks[0].RateLimits = []*compatv1.CreateTaskRateLimit{{Key: "api", Units: new(int32(1))}} // is no concurrency limit
+			worker.RuntimeInfo = &compat.RuntimeInfo{Language: &c.workerSDK, SdkVersion: &c.workerVersion}
+			b.node.Client(t).PutWorkflow(t, flow)
+			b.node.Client(t).Register(t, worker)
+
+			r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/api/v1/workflows/"+b.workflowID("w")+"/versions", http.NoBody)
+			r.Header.Set("User-Agent", c.agent)
+			var got struct {
+				V1Concurrency []row
+				Warnings      []string
+			}
+			if err := json.Unmarshal(b.serve(r).Body.Bytes(), &got); err != nil {
+				t.Fatal(err)
+			}
+			names := strings.Join(transporttest.Column(got.V1Concurrency, "limitStrategy"), " ")
+			if names != c.want || (len(got.Warnings) > 0) != (c.want == older) {
+				t.Errorf("%+v: got %s and the warnings %q", c, names, got.Warnings)
+			}
+		})
+	}
 }
 
 func TestRunShapeHasResults(t *testing.T) {

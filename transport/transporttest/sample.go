@@ -262,7 +262,10 @@ func (s *Sample) addOtherObjects(tb testing.TB, round int) {
 func (s *Sample) addIdleWorkers(tb testing.TB) {
 	tb.Helper()
 	for i := range 8 {
-		id := s.client.Register(tb, &compat.WorkerRegisterRequest{WorkerName: fmt.Sprint(cycle(i/4, "gpu-idle-", "cpu-"), i), Actions: []string{"idle:idle"}})
+		id := s.client.Register(tb, &compat.WorkerRegisterRequest{
+			WorkerName: fmt.Sprint(cycle(i/4, "gpu-idle-", "cpu-"), i), Actions: []string{"idle:idle"},
+			Labels: map[string]*compat.WorkerLabels{"zone": {IntValue: new(cycle[int32](i, 0, 1))}, "disk": {StrValue: new(cycle(i, "ssd", "hdd", "ssd"))}},
+		})
 		if mode := cycle(i, limpetv1.WorkerMode_WORKER_MODE_PAUSED, limpetv1.WorkerMode_WORKER_MODE_DRAINING, 0, 0); mode != 0 {
 			s.client.Listen(tb, id)
 			s.cluster.accept(tb, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{TenantId: string(s.tenant), WorkerId: string(id), Mode: mode}}})
