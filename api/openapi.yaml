@@ -2170,7 +2170,7 @@ components:
             properties:
               workflowId: {$ref: "#/components/schemas/ID"}
               workflowName: {type: string}
-              outcome: {type: string, enum: [STARTED, UNSERVED, FILTERED, WITHHELD, KEY_TAKEN, NO_KEY, NO_SCOPE, OTHER_SCOPE, NO_MATCH, FILTER_BROKEN, NO_STICKY_KEY]}
+              outcome: {type: string, enum: [STARTED, UNSERVED, FILTERED, WITHHELD, KEY_TAKEN, NO_KEY, NO_SCOPE, OTHER_SCOPE, NO_MATCH, FILTER_BROKEN, NO_STICKY_KEY, NO_WORKER]}
               message: {type: string}
               workflowRunId: {$ref: "#/components/schemas/ID"}
               filterId: {$ref: "#/components/schemas/ID"}

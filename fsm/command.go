@@ -221,6 +221,9 @@ func FeatureOf(c Command) feature.Feature {
 	if usesStickyKeys(c) {
 		return feature.StickyKeys
 	}
+	if namesWorker(c) {
+		return feature.NamedWorkers
+	}
 	restarts := func(o limpetv1.OnLost) bool { return o == limpetv1.OnLost_ON_LOST_RESTART }
 	_, specs := RunSpecsOf(c)
 	if restarts(c.GetSetWorkflow().GetOnLost()) ||

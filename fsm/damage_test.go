@@ -292,6 +292,7 @@ func damages() []damage {
 		{"eventsOfTenants", "events by tenant"},
 		{"revocationsOfTenants", "revocations that lapse"},
 		{"workersOfTenants", "workers of tenants"},
+		{"workersByName", "names of workers"},
 		{"pausedTasks", "paused task runs"},
 		{"bindingsOfWorkers", "bindings of workers"},
 		{"runsOfKeys", "runs with keys"},

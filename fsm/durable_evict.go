@@ -132,7 +132,7 @@ func (m *Machine) branchTask(c *limpetv1.BranchTask) (Result, *Refusal) {
 		return Result{}, refusal
 	}
 	m.startNewBranch(&l, l.Branch, c.GetNode())
-	m.replayRun(t.Run, []int{t.Index}, taskevent.Event{Kind: taskevent.Replayed})
+	m.replayRun(t.Run, []int{t.Index}, nil, taskevent.Event{Kind: taskevent.Replayed})
 	res := Result{IDs: []string{string(t.ID), itoa(c.GetNode()), itoa(l.Branch)}}
 	m.addBatchAuditRecord(c.GetTenantId(), c.GetActor(), "task branch", res.IDs[:1], "", res)
 	return res, nil

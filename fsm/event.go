@@ -51,7 +51,7 @@ func (m *Machine) pushEvents(c *limpetv1.PushEvents) (Result, *Refusal) {
 		if s.Has(feature.EventPriority) {
 			x.Priority = e.GetPriority()
 		}
-		x.Starts = m.planEventStarts(x, e.GetVerdicts(), withheld)
+		x.Starts = m.planEventStarts(x, e, withheld)
 		s.AddEvent(x)
 		if e.GetDelivery() && s.Has(feature.DeliveryRecords) {
 			s.AddDelivery(tenant, x.ID, m.maxDeliveriesPerPart())
@@ -136,16 +136,19 @@ func (m *Machine) checkVerdicts(tenant state.TenantID, events []*limpetv1.Event)
 // event starts a run for each filter that it passes, or one run if the workflow has no filters. If several runs would
 // have the same idempotency key, only the first one starts. If noRoomForStarts is true, there is no room for new runs,
 // and none starts.
-func (m *Machine) planEventStarts(e *state.Event, verdicts []*limpetv1.Verdict, noRoomForStarts bool) (out []state.EventStart) {
+func (m *Machine) planEventStarts(e *state.Event, pushed *limpetv1.Event, noRoomForStarts bool) (out []state.EventStart) {
 	s, own := m.st, map[string]state.RunID{} // never iterated, because the order of a map is random
 	s.TriggeredBy(e.Tenant, e.Key, func(v *state.Version) bool {
-		given := m.findVerdict(v, verdicts)
+		given := m.findVerdict(v, pushed.GetVerdicts())
 		for _, x := range m.applyFilters(v, e.Scope, given) {
 			if noRoomForStarts && x.Cause == cause.Started {
 				x.Cause = cause.Withheld
 			}
 			if x.Cause == cause.Started {
 				x.Cause, x.Fault = m.checkStickyKeyOfEvent(v, given.GetStickyKey())
+			}
+			if x.Cause == cause.Started {
+				x.Cause, x.Fault = m.checkWorkerOfEvent(v, pushed.GetNamedWorker(), given.GetStickyKey())
 			}
 			if v.Idempotency != nil && x.Cause == cause.Started {
 				key, refusal := m.idempotencyKey(v, given)
@@ -184,6 +187,20 @@ func (m *Machine) checkStickyKeyOfEvent(v *state.Version, given *limpetv1.Sticky
 	return cause.Started, ""
 }
 
+// checkWorkerOfEvent returns whether the worker that an event names, if any, can take a run of the version v. If not, it
+// also returns the code of the reason.
+func (m *Machine) checkWorkerOfEvent(v *state.Version, worker string, key *limpetv1.StickyKeyVerdict) (cause.Start, string) {
+	if worker == "" {
+		return cause.Started, ""
+	}
+	p := runPlan{version: v, spec: &limpetv1.RunSpec{NamedWorker: worker}}
+	_ = m.planStickyKey(&p, key) // the caller has checked the key
+	if refusal := m.planPin(v.Tenant, &p); refusal != nil {
+		return cause.NoWorker, string(refusal.Why.Code)
+	}
+	return cause.Started, ""
+}
+
 // startEventRuns starts the runs that planEventStarts has planned for an event.
 func (m *Machine) startEventRuns(e *state.Event, pushed *limpetv1.Event) {
 	s := m.st
@@ -195,13 +212,15 @@ func (m *Machine) startEventRuns(e *state.Event, pushed *limpetv1.Event) {
 		w, _ := s.WorkflowByID(x.Workflow)
 		v := s.MustVersion(w.Latest)
 		f, _ := s.Filter(x.Filter)
-		// planEventStarts has checked both keys, so neither is refused.
+		// planEventStarts has checked both keys and the worker, so none of them is refused.
 		given := m.findVerdict(v, pushed.GetVerdicts())
 		key, _ := m.idempotencyKey(v, given)
 		p := runPlan{version: v, event: e, filter: f, idempotencyKey: key, spec: &limpetv1.RunSpec{
 			RunId: string(id), Workflow: v.Name, Input: e.Payload, Metadata: e.Metadata, Priority: pushed.GetPriority(), OnLost: pushed.GetOnLost(),
+			NamedWorker: pushed.GetNamedWorker(),
 		}}
 		_ = m.planStickyKey(&p, given.GetStickyKey())
+		_ = m.planPin(e.Tenant, &p)
 		m.startRun(e.Tenant, &p)
 	}
 }

@@ -213,7 +213,7 @@ func (m *Machine) restartRun(t *state.TaskRun, p *state.Pin, why cause.Reason) {
 			}
 		}
 		event := taskevent.Event{Kind: taskevent.Replayed, Cause: cause.PinLost, Worker: string(p.Worker), Why: &loss}
-		m.replayRun(r.ID, allTaskIndexes(r), event)
+		m.replayRun(r.ID, allTaskIndexes(r), nil, event)
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 
 // replayTasks runs task runs again, together with the task runs that depend on them. If the command names a run, all
 // task runs of the run are replayed. Each starts a new attempt and gets all its retries again. If the run is pinned to
-// a lost worker, its pin is removed.
+// a lost worker, its pin is removed. If it has named its worker, the name is then looked up again.
 func (m *Machine) replayTasks(c *limpetv1.ReplayTasks) (Result, *Refusal) {
 	s := m.st
 	if refusal := m.checkTenantExists(c.GetTenantId()); refusal != nil {
@@ -37,9 +37,16 @@ func (m *Machine) replayTasks(c *limpetv1.ReplayTasks) (Result, *Refusal) {
 	if refusal := m.checkRoomForReplays(state.TenantID(c.GetTenantId()), order); refusal != nil {
 		return Result{}, refusal
 	}
+	workers := make([]*state.Worker, len(order))
+	for i, id := range order {
+		var refusal *Refusal
+		if workers[i], refusal = planWorkerOfReplay(s.View, s.MustRun(id)); refusal != nil {
+			return Result{}, refuseWithReason(CodeConflict, "external_ids", string(id), cause.Because(cause.ReplayLacksWorker, refusal.Got).From(refusal.Why))
+		}
+	}
 	var res Result
-	for _, id := range order {
-		res.IDs = append(res.IDs, m.replayRun(id, chosen[id], taskevent.Event{Kind: taskevent.Replayed})...)
+	for i, id := range order {
+		res.IDs = append(res.IDs, m.replayRun(id, chosen[id], workers[i], taskevent.Event{Kind: taskevent.Replayed})...)
 	}
 	res.Ignored = len(res.IDs) == 0
 	m.addBatchAuditRecord(c.GetTenantId(), c.GetActor(), "run replay", c.GetIds(), "", res)
@@ -86,8 +93,9 @@ func allTaskIndexes(r *state.Run) []int {
 }
 
 // replayRun replays the task runs with the chosen indexes, and all task runs that depend on them. It adds the event why
-// to the history of those that a worker holds or that have ended. It returns the IDs of the replayed task runs.
-func (m *Machine) replayRun(id state.RunID, chosen []int, why taskevent.Event) (replayed []string) {
+// to the history of those that a worker holds or that have ended. It returns the IDs of the replayed task runs. If the
+// replay removes the pin, and pinTo is not nil, the run is pinned to this worker.
+func (m *Machine) replayRun(id state.RunID, chosen []int, pinTo *state.Worker, why taskevent.Event) (replayed []string) {
 	s := m.st
 	r := s.MustRun(id)
 	v := s.MustVersion(r.Version)
@@ -101,6 +109,9 @@ func (m *Machine) replayRun(id state.RunID, chosen []int, why taskevent.Event) (
 		}
 	}
 	needsKeys := m.reopenRun(r, v)
+	if pinTo != nil {
+		m.pinRun(newPin(s.View, s.MustRun(id), pinTo.ID, state.PinDesired))
+	}
 	var ready []state.TaskRunID
 	for _, i := range indexes {
 		t := *s.MustTaskRun(r.Tasks[i])

@@ -259,6 +259,7 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 		in = v.CronInput
 	}
 	p := runPlan{version: v, spec: &limpetv1.RunSpec{RunId: string(id), Workflow: v.Name, Input: in, Metadata: c.GetMetadata(), Priority: x.Priority, Verdict: c.GetVerdict()}}
+	p.spec.NamedWorker = c.GetNamedWorker()
 	if s.Has(feature.ScheduleOnLost) && supportsOnLost(s.View, c.GetOnLost()) {
 		p.spec.OnLost = c.GetOnLost()
 	}
@@ -279,6 +280,9 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 	case refusal != nil:
 		return "", cause.NoStickyKey, nil //nolint:nilerr // as for NoKey
 	}
+	if m.planPin(x.Tenant, &p) != nil {
+		return "", cause.NoWorker, nil //nolint:nilerr // as for NoKey
+	}
 	if refusal := m.checkRoomForRuns(x.Tenant, []runPlan{p}); refusal != nil {
 		return "", cause.Withheld, refusal
 	}
@@ -286,19 +290,23 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 	return id, cause.Started, nil
 }
 
-// CheckScheduledRun returns why a schedule of the workflow w would start no run, if its expressions had the results in
-// given. It reports only faults that last until the workflow or the schedule changes. Without one, the refusal is nil.
-func CheckScheduledRun(s state.View, w *state.Workflow, given *limpetv1.Verdict) (cause.Start, *Refusal) {
-	v := s.MustVersion(w.Latest)
+// CheckScheduledRun returns why a schedule of the workflow w would start no run, if it fired with the command c. It
+// reports only faults that last until the workflow, the schedule or its worker changes. Without one, the refusal is nil.
+func CheckScheduledRun(s state.View, w *state.Workflow, c *limpetv1.FireSchedule) (cause.Start, *Refusal) {
+	v, given := s.MustVersion(w.Latest), c.GetVerdict()
 	if missing := s.Unserved(v); len(missing) > 0 {
 		return cause.Unserved, refuse(CodeUnsupported, "workflow", v.Name, cause.WorkflowNotServed, strings.Join(missing, ", "))
 	}
-	reader := Machine{st: &state.State{View: s}} // the checks of keys change nothing
+	reader := Machine{st: &state.State{View: s}} // these checks change nothing
 	if _, refusal := reader.idempotencyKey(v, given); refusal != nil && refusal.Code != CodeBusy {
 		return cause.NoKey, refusal
 	}
-	if _, refusal := reader.stickyKey(w, v, given.GetStickyKey()); refusal != nil && refusal.Code != CodeBusy {
+	p := runPlan{version: v, spec: &limpetv1.RunSpec{NamedWorker: c.GetNamedWorker()}}
+	if refusal := reader.planStickyKey(&p, given.GetStickyKey()); refusal != nil && refusal.Code != CodeBusy {
 		return cause.NoStickyKey, refusal
+	}
+	if refusal := reader.planPin(w.Tenant, &p); refusal != nil {
+		return cause.NoWorker, refusal
 	}
 	return cause.Started, nil
 }

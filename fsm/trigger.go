@@ -28,6 +28,7 @@ type runPlan struct {
 	filter          *state.Filter // the filter that the event has passed, or nil
 	stickyKey       *state.RunKey // the sticky key, or nil
 	isCleanup       bool          // the run frees the state of its parent run
+	replayed        *state.Run    // the existing run for which a replay plans only the pin, or nil
 }
 
 func (m *Machine) triggerRuns(c *limpetv1.TriggerRuns) (Result, *Refusal) {
@@ -172,6 +173,11 @@ func (m *Machine) planPin(tenant state.TenantID, p *runPlan) *Refusal {
 		}
 		want = "" // the key pins the run
 	}
+	if p.spec.GetNamedWorker() != "" {
+		if refusal := planNamedWorker(s.View, p); refusal != nil || p.stickyKey == nil {
+			return refusal
+		}
+	}
 	if want == "" {
 		parent := state.TaskRunID(p.spec.GetParentTaskRunId())
 		if parent == "" || p.version.Sticky == definition.StrategyNone && p.stickyKey == nil {
@@ -192,16 +198,27 @@ func (m *Machine) planPin(tenant state.TenantID, p *runPlan) *Refusal {
 	if !ok || w.Tenant != tenant {
 		return refuse(CodeInvalid, "desired_worker_id", want, cause.DesiredWorkerUnknown)
 	}
+	return planDesiredWorker(s.View, p, w, "desired_worker_id", want)
+}
+
+// planDesiredWorker plans the pin of a run to w, and chooses a version of the workflow that w can run. If there is none, p
+// is unchanged, and the refusal names the field of the request and its value.
+func planDesiredWorker(s state.View, p *runPlan, w *state.Worker, field, value string) *Refusal {
 	var r *state.Run // nil for SOFT runs: tasks that need other labels or slots can use other workers
-	if p.version.Sticky == definition.StrategyHard {
+	if p.version.Sticky != definition.StrategySoft {
 		r = &state.Run{Labels: label.Wishes(p.spec.GetLabels())}
 	}
-	p.version = versionForWorker(s.View, s.MustWorkflow(p.version.Workflow), w, r)
-	if gaps := runObjections(s.View, w, p.version, r, 1); len(gaps) > 0 {
-		why := cause.Because(cause.DesiredWorkerUnfit, w.Name, p.version.Name).From(gaps[0].reason())
-		return refuseWithReason(CodeInvalid, "desired_worker_id", want, why)
+	v := p.version
+	if p.replayed == nil {
+		v = versionForWorker(s, s.MustWorkflow(v.Workflow), w, r)
+	} else if r != nil {
+		r.Labels = p.replayed.Labels
 	}
-	p.desiredWorker = w
+	if gaps := runObjections(s, w, v, r, 1); len(gaps) > 0 {
+		why := cause.Because(cause.DesiredWorkerUnfit, w.Name, v.Name).From(gaps[0].reason())
+		return refuseWithReason(CodeInvalid, field, value, why)
+	}
+	p.version, p.desiredWorker = v, w
 	return nil
 }
 
@@ -214,7 +231,7 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 		Input: spec.GetInput(), Metadata: spec.GetMetadata(),
 		ParentRun: state.RunID(spec.GetParentRunId()), ParentTaskRun: state.TaskRunID(spec.GetParentTaskRunId()),
 		ChildKey: p.childKey, ChildIndex: spec.GetChildIndex(), Labels: label.Wishes(spec.GetLabels()),
-		PreferredWorker: p.preferredWorker, OnLost: definition.OnLost(spec.GetOnLost()),
+		PreferredWorker: p.preferredWorker, NamedWorker: spec.GetNamedWorker(), OnLost: definition.OnLost(spec.GetOnLost()),
 		Open: int32(len(v.Tasks)), CreatedAt: s.Now(), CreatedWall: s.Wall(),
 	}
 	r.Key, r.Cleanup, r.Sticky = p.idempotencyKey, p.isCleanup, p.stickyKey

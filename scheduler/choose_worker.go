@@ -45,14 +45,14 @@ func (d *decider) chooseWorker(t *state.TaskRun) (*state.Worker, string) {
 	if !ok {
 		return nil, ""
 	}
-	version, ok := d.view.Version(t.Version)
-	if !ok {
+	if _, ok := d.view.Version(t.Version); !ok {
 		return nil, ""
 	}
 	if run.UsesKey() {
 		return d.chooseWorkerForKey(run, t)
 	}
-	isHard := version.Sticky == definition.StrategyHard
+	strategy := d.view.StrategyOf(run)
+	isHard := strategy == definition.StrategyHard
 	if preferred, ok := d.view.Worker(run.PreferredWorker); ok {
 		if fsm.RejectReason(d.view, preferred, t) == "" && (!isHard || fsm.CanRunAll(d.view, preferred, t)) {
 			return preferred, ReasonParent
@@ -63,7 +63,7 @@ func (d *decider) chooseWorker(t *state.TaskRun) (*state.Worker, string) {
 	if len(taskCandidates.profiles) == 0 {
 		return nil, ""
 	}
-	if version.Sticky == definition.StrategyNone {
+	if strategy == definition.StrategyNone {
 		return d.bestWorker(t, taskCandidates, slots)
 	}
 	// The first assignment pins the run. Choose a worker with room for all queued task runs of the run, so that they

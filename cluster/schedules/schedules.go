@@ -159,7 +159,7 @@ func (t *scheduleRunner) warnAboutFailures(cmds []fsm.Command) {
 		}
 		t.warnedAbout[x.Workflow] = true
 		fields := []any{"tenant", tenant.Name, "workflow", w.Name, "schedule", x.ID, "result", x.LastResult}
-		if _, no := fsm.CheckScheduledRun(view, w, c.GetVerdict()); no != nil { // the node has added the verdict to the command
+		if _, no := fsm.CheckScheduledRun(view, w, c); no != nil { // the node has added the verdict to the command
 			fields = append(fields, "reason", no.Reason(), no.Field, no.Got) // the full text can quote the input
 		}
 		t.log.Warn("a schedule was due, but its run could not start; see `limpet schedule list`", fields...)

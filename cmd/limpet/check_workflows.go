@@ -30,6 +30,8 @@ func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
 		why = "its runs get no idempotency key"
 	case cause.NoStickyKey.String():
 		why = "its runs get no valid sticky key"
+	case cause.NoWorker.String():
+		why = "the worker in its metadata can't take them"
 	default:
 		return "has the problem " + p.GetCode()
 	}

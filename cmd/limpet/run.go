@@ -29,6 +29,7 @@ func newRun(c *client) *cobra.Command {
 		Use: "trigger WORKFLOW", Short: "Start a run", Args: cobra.ExactArgs(1),
 		Annotations: map[string]string{
 			"name": "WORKFLOW", "desired_worker_id": "--worker", "metadata." + limpetv1.MetadataOnLost: "--on-lost",
+			"additional_metadata." + limpetv1.MetadataWorker: limpetv1.MetadataWorker + " in --metadata",
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Workflow = args[0]

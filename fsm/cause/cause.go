@@ -157,6 +157,8 @@ const (
 	Dropped
 	// NoStickyKey means that the run would have no valid sticky key.
 	NoStickyKey
+	// NoWorker means that the worker in the metadata limpet.worker can't take the run.
+	NoWorker
 )
 
 // Intended reports whether the result is what the workflow's author intended: a run, or no run because of a filter or a
@@ -167,7 +169,7 @@ func (c Start) Intended() bool {
 
 var startCauseNames = [...]string{ //nolint:gochecknoglobals // a table that is never changed
 	"NONE", "STARTED", "UNSERVED", "FILTERED", "WITHHELD", "KEY_TAKEN", "NO_KEY", "NO_SCOPE", "OTHER_SCOPE", "NO_MATCH", "FILTER_BROKEN", "DROPPED",
-	"NO_STICKY_KEY",
+	"NO_STICKY_KEY", "NO_WORKER",
 }
 
 // String returns the name in capitals, such as "STARTED".

@@ -73,14 +73,14 @@ func TestEndNumbers(t *testing.T) {
 }
 
 func TestStartNumbers(t *testing.T) {
-	for i, want := range []string{0: "NONE", Started: "STARTED", Unserved: "UNSERVED", Filtered: "FILTERED", Withheld: "WITHHELD", KeyTaken: "KEY_TAKEN", NoKey: "NO_KEY", NoScope: "NO_SCOPE", OtherScope: "OTHER_SCOPE", NoMatch: "NO_MATCH", FilterBroken: "FILTER_BROKEN", Dropped: "DROPPED", NoStickyKey: "NO_STICKY_KEY", 13: "UNKNOWN"} {
+	for i, want := range []string{0: "NONE", Started: "STARTED", Unserved: "UNSERVED", Filtered: "FILTERED", Withheld: "WITHHELD", KeyTaken: "KEY_TAKEN", NoKey: "NO_KEY", NoScope: "NO_SCOPE", OtherScope: "OTHER_SCOPE", NoMatch: "NO_MATCH", FilterBroken: "FILTER_BROKEN", Dropped: "DROPPED", NoStickyKey: "NO_STICKY_KEY", NoWorker: "NO_WORKER", 14: "UNKNOWN"} {
 		if got := Start(i).String(); got != want {
 			t.Errorf("Start(%d) is %s, want %s", i, got, want)
 		}
 		if got, want := Start(i).Intended(), strings.Contains("STARTED OTHER_SCOPE NO_MATCH DROPPED", want); got != want {
 			t.Errorf("%s.Intended() = %t", Start(i), got)
 		}
-		if got := ParseStart(want); got != Start(i%13) {
+		if got := ParseStart(want); got != Start(i%14) {
 			t.Errorf("ParseStart(%s) = %s", want, got)
 		}
 	}

@@ -247,6 +247,16 @@ const (
 	PinMissing           Code = "PIN_MISSING"
 )
 
+// Codes for runs that can't start on the worker that their metadata names.
+const (
+	NamedWorkerUnknown      Code = "WORKER_UNKNOWN/NAMED"
+	NamedWorkerAmbiguous    Code = "WORKER_AMBIGUOUS"
+	NamedWorkerEnded        Code = "NAMED_WORKER_ENDED"
+	NamedWorkerDraining     Code = "NAMED_WORKER_DRAINING"
+	NamedWorkerContradicted Code = "TWO_DESIRED_WORKERS"
+	ReplayLacksWorker       Code = "REPLAY_LACKS_WORKER"
+)
+
 // Codes for calls that are refused because of the present state of an object. For example, the run has already ended.
 const (
 	RunOver              Code = "RUN_OVER"

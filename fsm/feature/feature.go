@@ -170,6 +170,8 @@ var (
 	StickyKeys = Feature{7, "sticky keys"}
 	// WorkerVersions gives a run for a chosen worker the newest version of its workflow that this worker can run.
 	WorkerVersions = Feature{7, "earlier versions for chosen workers"}
+	// NamedWorkers pins a run to the worker that its metadata names.
+	NamedWorkers = Feature{7, "the metadata limpet.worker"}
 	// LoanChains returns a lent slot to its task run even if the child has lent it on, and ends before its own child.
 	LoanChains = Feature{7, "slots that return through several loans"}
 

@@ -108,6 +108,19 @@ func Missing(unserved string, crons, filtered bool) (out []string) {
 	return out
 }
 
+// NoWorker explains the result [cause.NoWorker] of an event, which stores only the code of the reason.
+func NoWorker(why cause.Code) string {
+	phrases := map[cause.Code]string{
+		cause.NamedWorkerUnknown:   "there is no such worker",
+		cause.NamedWorkerAmbiguous: "several workers have this name",
+		cause.NamedWorkerEnded:     "the worker has ended",
+		cause.NamedWorkerDraining:  "the worker is draining",
+		cause.DesiredWorkerUnfit:   "the worker lacks an action, a label or slots for the workflow",
+		cause.StickyKeyDecides:     "the worker doesn't have the sticky key of the run",
+	}
+	return cmp.Or(phrases[why], string(why))
+}
+
 // ScheduleStart returns the result of a schedule that was due.
 func ScheduleStart(c cause.Start) string {
 	if c == cause.NoStickyKey {
@@ -132,6 +145,8 @@ func EventStart(c cause.Start, unserved string) string {
 		return "started no run: the idempotency expression of the workflow has no value for this input"
 	case cause.NoStickyKey:
 		return "started no run: the event gives the run no valid sticky key"
+	case cause.NoWorker:
+		return "started no run: the worker in the metadata limpet.worker can't take it"
 	case cause.NoScope:
 		return "started no run: the workflow has filters, and the event has no scope"
 	case cause.OtherScope:

@@ -94,20 +94,21 @@ func TestTaskEventCauses(t *testing.T) {
 
 func TestEventStartTexts(t *testing.T) {
 	for start, want := range map[cause.Start]string{
-		cause.Started:         "started a run",
-		cause.Unserved:        "started no run: this version does not support concurrency, batch tasks",
-		cause.Filtered:        "started no run: the workflow has filters, which work only when all nodes are upgraded",
-		cause.Withheld:        "started no run: a limit of the tenant or the cluster was reached; trigger the workflow again when some runs have finished",
-		0:                     "unknown result of a newer version",
-		cause.KeyTaken:        "started no run: another run has the same idempotency key",
-		cause.NoKey:           "started no run: the idempotency expression of the workflow has no value for this input",
-		cause.NoScope:         "started no run: the workflow has filters, and the event has no scope",
-		cause.OtherScope:      "started no run: no filter of the workflow has the scope of the event",
-		cause.NoMatch:         "started no run: no filter of the workflow matches the event",
-		cause.FilterBroken:    "a filter of the workflow could not be evaluated",
-		cause.Dropped:         "started no run: the workflow was paused",
-		cause.NoStickyKey:     "started no run: the event gives the run no valid sticky key",
-		cause.NoStickyKey + 1: "unknown result of a newer version",
+		cause.Started:      "started a run",
+		cause.Unserved:     "started no run: this version does not support concurrency, batch tasks",
+		cause.Filtered:     "started no run: the workflow has filters, which work only when all nodes are upgraded",
+		cause.Withheld:     "started no run: a limit of the tenant or the cluster was reached; trigger the workflow again when some runs have finished",
+		0:                  "unknown result of a newer version",
+		cause.KeyTaken:     "started no run: another run has the same idempotency key",
+		cause.NoKey:        "started no run: the idempotency expression of the workflow has no value for this input",
+		cause.NoScope:      "started no run: the workflow has filters, and the event has no scope",
+		cause.OtherScope:   "started no run: no filter of the workflow has the scope of the event",
+		cause.NoMatch:      "started no run: no filter of the workflow matches the event",
+		cause.FilterBroken: "a filter of the workflow could not be evaluated",
+		cause.Dropped:      "started no run: the workflow was paused",
+		cause.NoStickyKey:  "started no run: the event gives the run no valid sticky key",
+		cause.NoWorker:     "started no run: the worker in the metadata limpet.worker can't take it",
+		cause.NoWorker + 1: "unknown result of a newer version",
 	} {
 		if got := say.EventStart(start, say.Unserved([]string{"concurrency", "batch tasks"}, false)); got != want {
 			t.Errorf("%s: got %q, want %q", start, got, want)

@@ -171,8 +171,12 @@ func (c *checker) checkTenants() {
 		used[w.Tenant] = u
 		workers++
 		checkWorkerIndexed(c, w, "workersOfTenants", tablesOf(s).workersOfTenants, tenantWorkerKey{w.Tenant, id})
+		checkWorkerIndexed(c, w, "workersByName", tablesOf(s).workersByName, w.nameKey())
 		return true
 	})
+	if workers != tablesOf(s).workersByName.Len() {
+		c.addProblem("indexes: names of workers %d/%d (true/indexed)", workers, tablesOf(s).workersByName.Len())
+	}
 	if workers != tablesOf(s).workersOfTenants.Len() {
 		c.addProblem("indexes: workers of tenants %d/%d (true/indexed)", workers, tablesOf(s).workersOfTenants.Len())
 	}

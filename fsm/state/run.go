@@ -82,6 +82,8 @@ type Run struct {
 	// PreferredWorker is the worker that the scheduler tries first for the first assignment of the run. The run
 	// doesn't wait for this worker. A run with a sticky key uses this worker only to borrow its parent's slots.
 	PreferredWorker WorkerID
+	// NamedWorker is the value of the metadata limpet.worker, or empty.
+	NamedWorker string
 
 	// EventID and EventKey belong to the event that started the run. They are empty if no event did.
 	EventID  string
@@ -126,7 +128,7 @@ type Run struct {
 
 // runPayloadBytes returns the total size of the run's fields of variable length, in bytes.
 func (r *Run) runPayloadBytes() int {
-	n := len(r.Input) + len(r.Metadata) + len(r.ChildKey) + len(r.EventKey) + len(r.Key) + len(r.FilterPayload)
+	n := len(r.Input) + len(r.Metadata) + len(r.ChildKey) + len(r.EventKey) + len(r.Key) + len(r.FilterPayload) + len(r.NamedWorker)
 	if r.Sticky != nil {
 		n += len(r.Sticky.ID)
 	}
@@ -174,6 +176,7 @@ func (r *Run) Fields(c *codec.Codec) {
 	codec.Str(c, 71, &r.CleanupRun)
 	codec.Name(c, 72, &r.ReleasedFrom)
 	codec.Opt(c, 80, &r.Sticky)
+	codec.Name(c, 81, &r.NamedWorker)
 }
 
 // RequirementsKey returns two texts that are equal for runs with the same requirements. A worker that can run all

@@ -68,6 +68,7 @@ type tables struct {
 	timers               table.Index[Timer]
 	workersByIdentity    table.Map[string, WorkerID]
 	workersOfTenants     table.Index[tenantWorkerKey] // workers by tenant
+	workersByName        table.Index[workerNameKey]
 	heldTasks            table.Index[heldTaskKey]
 	pinnedRuns           table.Index[pinKey]
 	waiting              table.Index[classQueueKey]

@@ -112,12 +112,16 @@ func (r *Run) UsesKey() bool { return r.Sticky != nil && r.Sticky.Stage != KeyFr
 func (r *Run) FreesKey() bool { return r.Sticky != nil && r.Sticky.Stage == KeyFreeing }
 
 // StrategyOf returns the sticky strategy of a run: that of its key, or else that of its workflow.
+// A run that names its worker is HARD if its workflow has no strategy.
 func (v View) StrategyOf(r *Run) definition.Strategy {
 	if r.Sticky != nil {
 		return r.Sticky.Strategy
 	}
-	if version, ok := v.Version(r.Version); ok {
+	if version, ok := v.Version(r.Version); ok && version.Sticky != definition.StrategyNone {
 		return version.Sticky
+	}
+	if r.NamedWorker != "" {
+		return definition.StrategyHard
 	}
 	return definition.StrategyNone
 }

@@ -281,14 +281,36 @@ func lessTenantWorker(a, b tenantWorkerKey) bool {
 	return cmp.Or(cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.worker, b.worker)) < 0
 }
 
-// addWorkerToTenant adds a worker to the index and the usage of its tenant.
+// workerNameKey orders the workers of each tenant by name.
+type workerNameKey struct {
+	tenant TenantID
+	name   string
+	worker WorkerID
+}
+
+func lessWorkerName(a, b workerNameKey) bool {
+	return cmp.Or(cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.name, b.name), cmp.Compare(a.worker, b.worker)) < 0
+}
+
+func (w *Worker) nameKey() workerNameKey { return workerNameKey{w.Tenant, w.Name, w.ID} }
+
+// WorkersWithName calls visit for the workers of a tenant that have a name, ordered by ID, until visit returns false.
+func (v View) WorkersWithName(t TenantID, name string, visit func(*Worker) bool) {
+	tablesOf(v).workersByName.Ascend(workerNameKey{tenant: t, name: name}, func(k workerNameKey) bool {
+		return k.tenant == t && k.name == name && visit(v.MustWorker(k.worker))
+	})
+}
+
+// addWorkerToTenant adds a worker to the indexes and the usage of its tenant.
 func (s *State) addWorkerToTenant(w *Worker) {
 	tablesOf(s.View).workersOfTenants.Set(tenantWorkerKey{w.Tenant, w.ID})
+	tablesOf(s.View).workersByName.Set(w.nameKey())
 	s.addUsage(w.Tenant, Usage{Workers: 1, WorkerBytes: w.tenantCost()})
 }
 
 func (s *State) removeWorkerFromTenant(w *Worker) {
 	tablesOf(s.View).workersOfTenants.Delete(tenantWorkerKey{w.Tenant, w.ID})
+	tablesOf(s.View).workersByName.Delete(w.nameKey())
 	s.addUsage(w.Tenant, Usage{Workers: -1, WorkerBytes: -w.tenantCost()})
 }
 

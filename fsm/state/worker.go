@@ -359,6 +359,9 @@ func (s *State) SetWorker(w *Worker) {
 	}
 	if !had {
 		s.addWorkerToTenant(w)
+	} else if old.Name != w.Name { // a new process with the same identity
+		tablesOf(s.View).workersByName.Delete(old.nameKey())
+		tablesOf(s.View).workersByName.Set(w.nameKey())
 	}
 	if !had || old.profile != w.profile || old.isServing() != w.isServing() {
 		s.joinProfile(w) // must come before leaveProfile, which would delete the profile of a single worker

@@ -37,7 +37,8 @@ type Start struct {
 	// Run is the run that already has the idempotency key, if Cause is KeyTaken.
 	Run ids.Run
 	// Filter is the filter that matched the event. If the evaluation of a filter failed, it is this filter, and Fault
-	// is the error. If Cause is NoKey, Fault is the error of the idempotency expression.
+	// is the error. If Cause is NoKey, Fault is the error of the idempotency expression. If it is NoWorker, Fault is the
+	// code of the reason.
 	Filter FilterID
 	Fault  string
 }

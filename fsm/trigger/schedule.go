@@ -92,10 +92,10 @@ func (x *Schedule) Paused() bool { return x.Disabled && !x.Exhausted }
 // WillFire reports whether the schedule will fire again.
 func (x *Schedule) WillFire() bool { return !x.Disabled && x.Fired == 0 }
 
-// HasFailed reports whether the schedule started no run at its latest time, because of a fault in the schedule or its
-// workflow.
+// HasFailed reports whether the schedule started no run at its latest time, because of a fault in the schedule, its
+// workflow or its worker.
 func (x *Schedule) HasFailed() bool {
-	return x.LastResult == cause.Unserved || x.LastResult == cause.NoKey || x.LastResult == cause.NoStickyKey
+	return x.LastResult == cause.Unserved || x.LastResult == cause.NoKey || x.LastResult == cause.NoStickyKey || x.LastResult == cause.NoWorker
 }
 
 // HasRun reports whether the schedule was already processed for the time tick, because tick is between First and Last.

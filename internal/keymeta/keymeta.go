@@ -1,4 +1,4 @@
-// Package keymeta reads and removes the entries in the metadata of a run that concern sticky keys.
+// Package keymeta reads and removes the entries in the metadata of a run that concern its sticky key or its worker.
 package keymeta
 
 import (
@@ -19,17 +19,20 @@ const PinPrefix = "limpet.pin."
 type Request struct {
 	Space, Key string
 	Release    bool
+	// Worker is the value of [limpetv1.MetadataWorker], or empty.
+	Worker string
 }
 
-// IsEntry reports whether the entry with this name concerns the sticky key of one run, so that other runs must not get it.
+// IsEntry reports whether the entry with this name concerns the sticky key or the worker of one run, so that other runs must
+// not get it.
 func IsEntry(name string) bool {
-	return name == limpetv1.MetadataKey || name == limpetv1.MetadataRelease || strings.HasPrefix(name, PinPrefix)
+	return name == limpetv1.MetadataKey || name == limpetv1.MetadataRelease || name == limpetv1.MetadataWorker || strings.HasPrefix(name, PinPrefix)
 }
 
 // MayHaveEntry returns false if the JSON object has no entry for which [IsEntry] is true. It doesn't allocate.
 func MayHaveEntry(metadata []byte) bool {
 	has := func(text string) bool { return bytes.Contains(metadata, []byte(text)) }
-	return has("limpet.") && (has(limpetv1.MetadataKey) || has(limpetv1.MetadataRelease) || has(PinPrefix)) ||
+	return has("limpet.") && (has(limpetv1.MetadataKey) || has(limpetv1.MetadataRelease) || has(limpetv1.MetadataWorker) || has(PinPrefix)) ||
 		has(`\u00`) && (has(`\u006`) || has(`\u007`) || has(`\u002e`) || has(`\u002E`)) // an escaped letter or dot
 }
 
@@ -46,6 +49,10 @@ func Read(field string, metadata []byte) (Request, error) {
 // Parse is like [Read], for decoded metadata.
 func Parse(field string, entries map[string]json.RawMessage) (Request, error) {
 	var r Request
+	var err error
+	if r.Worker, err = parseWorker(field, entries); err != nil {
+		return Request{}, err
+	}
 	switch raw := string(entries[limpetv1.MetadataRelease]); raw {
 	case `"true"`, "true":
 		r.Release = true
@@ -76,6 +83,26 @@ func Parse(field string, entries map[string]json.RawMessage) (Request, error) {
 		return Request{}, refusal.New(refusal.Invalid, field, text, *why)
 	}
 	return r, nil
+}
+
+func parseWorker(field string, entries map[string]json.RawMessage) (string, error) {
+	raw, ok := entries[limpetv1.MetadataWorker]
+	if !ok {
+		return "", nil
+	}
+	field += "." + limpetv1.MetadataWorker
+	var name string
+	if json.Unmarshal(raw, &name) != nil || name == "" {
+		return "", input.Invalid(field, strings.Trim(string(raw), `"`), "must be a string with the ID or the name of a worker", "omit it to let the cluster choose the worker")
+	}
+	return name, input.Name(field, name)
+}
+
+// Worker returns the worker that the metadata names, or an empty string. It ignores metadata with invalid entries, which
+// only an older build can have stored.
+func Worker(metadata []byte) string {
+	r, _ := Read("", metadata)
+	return r.Worker
 }
 
 // Replace returns the metadata without the entries for which [IsEntry] is true, and with the given entries. The values of

@@ -33,6 +33,9 @@ func (ev *Evaluator) evaluateSchedule(ctx context.Context, v state.View, x *stat
 	if v.Has(feature.StickyKeys) { // until then, a schedule that an older build has stored starts its runs as before
 		c.Verdict = ev.addStickyKey(b, v, w, c.GetVerdict(), expression.Event{ID: string(x.RunOf(c.GetTick())), Payload: in, Metadata: c.GetMetadata()})
 	}
+	if v.Has(feature.NamedWorkers) {
+		c.NamedWorker = keymeta.Worker(c.GetMetadata())
+	}
 	return b.err
 }
 
@@ -53,6 +56,6 @@ func (ev *Evaluator) CheckSchedule(ctx context.Context, v state.View, x *state.S
 	if err := ev.evaluateSchedule(ctx, v, x, c); err != nil {
 		return 0, nil, err
 	}
-	result, no := fsm.CheckScheduledRun(v, v.MustWorkflow(x.Workflow), c.GetVerdict())
+	result, no := fsm.CheckScheduledRun(v, v.MustWorkflow(x.Workflow), c)
 	return result, no, nil
 }

@@ -1,5 +1,5 @@
 // Package triggerexpr evaluates the expressions that decide whether a run starts: idempotency keys, sticky keys, the
-// keys of concurrency limits, and filters on events.
+// keys of concurrency limits, and filters on events. It also reads the worker that the metadata names.
 //
 // The state machine evaluates no expressions. The node that receives a call evaluates them, and
 // adds the results to the command, together with the version of the workflow. If a newer version
@@ -19,6 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
+	"github.com/limpet-dev/limpet/internal/keymeta"
 )
 
 const (
@@ -118,6 +119,7 @@ func (ev *Evaluator) evaluateRuns(
 			break
 		}
 		spec.Verdict, b.stepsLeft = nil, maxSteps
+		spec.NamedWorker = keymeta.Worker(spec.GetMetadata())
 		if w, ok := v.Workflow(tenant, spec.GetWorkflow()); ok {
 			spec.Verdict = ev.evaluateIdempotencyKey(b, v, w, spec.GetInput(), spec.GetMetadata())
 			if spec.Verdict != nil { // the answer must be stored: if the same command arrives again after the key is free, it must not start another run
@@ -169,7 +171,7 @@ func (ev *Evaluator) evaluateEvents(ctx context.Context, v state.View, c *limpet
 	defer ev.finish(b)
 	for _, e := range c.GetEvents() {
 		b.stepsLeft = maxEventSteps + eventSteps(e)
-		e.Verdicts = nil
+		e.Verdicts, e.NamedWorker = nil, keymeta.Worker(e.GetMetadata())
 		v.TriggeredBy(state.TenantID(c.GetTenantId()), e.GetKey(), func(x *state.Version) bool {
 			w, ok := v.WorkflowByID(x.Workflow)
 			if !ok {

@@ -67,10 +67,12 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.RestartOnLost, errorOf(a.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: "W", Metadata: restart}))},
 			{feature.RestartOnLost, errorOf(a.PlanRun(ctx, &limpetv1.PlanRunRequest{Workflow: "W", Metadata: restart}))},
 			{feature.StickyKeys, errorOf(a.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: "W", Metadata: keyed}))},
+			{feature.NamedWorkers, errorOf(a.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: "W", Metadata: `{"limpet.worker":"w"}`}))},
 			{feature.StickyKeys, errorOf(a.PlanRun(ctx, &limpetv1.PlanRunRequest{Workflow: "W", Metadata: keyed}))},
 
 			// The handler requires the feature.
 			{feature.StickyKeys, errorOf(a.CreateSchedule(ctx, &limpetv1.CreateScheduleRequest{Workflow: "W", Name: "s", Cron: "* * * * *", Metadata: keyed}))},
+			{feature.NamedWorkers, errorOf(a.CreateSchedule(ctx, &limpetv1.CreateScheduleRequest{Workflow: "W", Name: "s", Cron: "* * * * *", Metadata: `{"limpet.worker":"w"}`}))},
 			{feature.TokenRecords, errorOf(a.ListTokens(ctx, &limpetv1.ListTokensRequest{}))},
 			{feature.TokenRecords, errorOf(a.RevokeToken(ctx, &limpetv1.RevokeTokenRequest{Token: tokenID, WithMade: true}))},
 			{feature.TokenRoles, errorOf(a.CreateToken(ctx, &limpetv1.CreateTokenRequest{Role: string(auth.RoleRead)}))},

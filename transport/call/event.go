@@ -217,6 +217,9 @@ func DescribeEventStart(view state.View, x *state.EventStart) string {
 	if x.Fault == "" {
 		return text
 	}
+	if x.Cause == cause.NoWorker {
+		return text + ": " + say.NoWorker(cause.Code(x.Fault))
+	}
 	if f, ok := view.Filter(x.Filter); ok && x.Cause == cause.FilterBroken {
 		text += fmt.Sprintf(": filter %s with the scope %q and the expression %q", f.ID, f.Scope, f.Expression)
 	}

@@ -20,7 +20,7 @@ import (
 
 // ScheduleFault is the reason why the next run of a schedule can't start.
 type ScheduleFault struct {
-	// Result is [cause.Unserved], [cause.NoKey] or [cause.NoStickyKey].
+	// Result is [cause.Unserved], [cause.NoKey], [cause.NoStickyKey] or [cause.NoWorker].
 	Result cause.Start
 	// Err is the error that a trigger of the same run would get. It can quote the input.
 	Err error
@@ -46,19 +46,25 @@ func (d *Cluster) CheckSchedule(ctx context.Context, v state.View, x *state.Sche
 		return nil, err
 	}
 	fault := &ScheduleFault{Result: result, Err: d.refusalError(no)}
-	if fault.warning = fault.Err.Error(); result != cause.Unserved {
+	if fault.warning = fault.Err.Error(); result == cause.NoKey || result == cause.NoStickyKey {
 		fault.warning = fmt.Sprintf("%s %q gives no valid key for the input; see `limpet schedule list`", no.Field, no.Got)
 	}
 	return fault, nil
 }
 
 // checkNewSchedules returns an error if the runs of a new schedule would not get their sticky key. For other faults, it
-// returns a warning, because earlier releases accept such schedules. The schedules must have their ids.
+// returns a warning, because earlier releases accept such schedules, and a named worker may start later. The schedules must
+// have their ids.
 func (d *Cluster) checkNewSchedules(ctx context.Context, t state.TenantID, specs []*limpetv1.ScheduleSpec) (warnings []string, err error) {
 	v := d.Backend.View()
 	for _, x := range specs[:min(len(specs), fsm.MaxSchedulesAtOnce)] { // the state machine refuses more
 		if asked, _ := keymeta.Read("", x.GetMetadata()); asked.Key != "" { // callers have checked the metadata
 			if err := d.Require(feature.StickyKeys); err != nil {
+				return nil, err
+			}
+		}
+		if keymeta.Worker(x.GetMetadata()) != "" {
+			if err := d.Require(feature.NamedWorkers); err != nil {
 				return nil, err
 			}
 		}

@@ -49,7 +49,7 @@ type Metrics struct {
 	CommitTime, ApplyTime, DispatchTime clusterapi.Observer
 
 	refusals      [fsm.CodeDenied + 1]prometheus.Counter
-	eventStarts   [cause.NoStickyKey + 1]prometheus.Counter
+	eventStarts   [cause.NoWorker + 1]prometheus.Counter
 	assignments   map[string]prometheus.Counter // by the scheduler's reason for the choice of the worker
 	webhooks      map[string]prometheus.Counter // requests to webhooks that were answered with an error, by reason
 	stateObserver *stateObserver
@@ -88,7 +88,7 @@ func New(version string) *Metrics {
 		m.refusals[code] = refusals.WithLabelValues(code.String())
 	}
 	starts := m.newCounterVec("limpet_event_starts_total", "Workflows triggered by events, by outcome: STARTED, or the reason why no run started.", "outcome")
-	for outcome := cause.Started; outcome <= cause.NoStickyKey; outcome++ {
+	for outcome := cause.Started; outcome <= cause.NoWorker; outcome++ {
 		if outcome != cause.Dropped { // only schedules have this outcome
 			m.eventStarts[outcome] = starts.WithLabelValues(outcome.String())
 		}

@@ -141,7 +141,7 @@ func TestSeriesStartAtZero(t *testing.T) {
 		"limpet_invariant_breaches_total":  {[]string{"I10", "I13", "I2", "I4", "I7"}, false},
 		"limpet_assignments_total":         {[]string{"LABEL_WEIGHT", "LEAST_LOADED", "OTHER", "OVERFLOW", "PARENT_WORKER", "PINNED", "PIN_MOVED"}, false},
 		"limpet_webhook_refusals_total":    {slices.Sorted(slices.Values(WebhookReasons())), false},
-		"limpet_event_starts_total":        {[]string{"FILTERED", "FILTER_BROKEN", "KEY_TAKEN", "NO_KEY", "NO_MATCH", "NO_SCOPE", "NO_STICKY_KEY", "OTHER_SCOPE", "STARTED", "UNSERVED", "WITHHELD"}, false},
+		"limpet_event_starts_total":        {[]string{"FILTERED", "FILTER_BROKEN", "KEY_TAKEN", "NO_KEY", "NO_MATCH", "NO_SCOPE", "NO_STICKY_KEY", "NO_WORKER", "OTHER_SCOPE", "STARTED", "UNSERVED", "WITHHELD"}, false},
 		"limpet_calls_total":               {[]string{"OK " + testStream, "OK " + testMethod}, false},
 		"limpet_call_duration_seconds":     {[]string{"OK " + testMethod}, false},
 		"limpet_request_duration_seconds":  {[]string{"200 " + testRoute, "404 unregistered"}, false},
@@ -207,7 +207,7 @@ func TestLabelValuesAreLimited(t *testing.T) {
 	}
 	for name, most := range map[string]int{
 		"limpet_calls_total": 2 * 17, "limpet_call_duration_seconds": 17, "limpet_request_duration_seconds": len(measuredHTTPStatuses) + 1,
-		"limpet_refusals_total": 9, "limpet_event_starts_total": 11, "limpet_webhook_refusals_total": 12,
+		"limpet_refusals_total": 9, "limpet_event_starts_total": 12, "limpet_webhook_refusals_total": 12,
 	} {
 		if n := len(own[name].series); n > most {
 			t.Errorf("%s has %d series, want %d at most", name, n, most)

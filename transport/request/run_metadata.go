@@ -31,7 +31,8 @@ var eventSourceKeys = []string{ReservedPrefix + "source_workflow_run_id", Reserv
 
 // Metadata returns the metadata of a call without the reserved keys, which SDKs copy from the run that makes the call.
 // Only the keys in eventSourceKeys stay. The metadata must be empty or a JSON object. Metadata also returns the policy in
-// the key limpet.on_lost, and checks limpet.key and limpet.release. Errors use field as the name of the metadata.
+// the key limpet.on_lost, and checks limpet.key, limpet.release and limpet.worker. Errors use field as the name of the
+// metadata.
 func Metadata(field string, metadata []byte) ([]byte, limpetv1.OnLost, error) {
 	m, ok := decodeMetadataWithReservedKeys(metadata)
 	if !ok {

@@ -33,9 +33,12 @@ type MetadataUse struct {
 }
 
 // strategy returns the sticky strategy of the runs. Version must be set.
-func (use MetadataUse) strategy(hasStickyKey bool) definition.Strategy {
+func (use MetadataUse) strategy(hasStickyKey, namesWorker bool) definition.Strategy {
 	if hasStickyKey {
 		return use.KeyRule.Strategy
+	}
+	if namesWorker && use.Version.Sticky == definition.StrategyNone {
+		return definition.StrategyHard
 	}
 	return use.Version.Sticky
 }
@@ -62,7 +65,7 @@ func MetadataWarnings(metadata []byte, use MetadataUse) (out []string) {
 		}
 		switch key {
 		case limpetv1.MetadataOnLost:
-			if !isCopied && !isFromEvent && use.Version != nil && use.strategy(hasStickyKey) != definition.StrategyHard {
+			if !isCopied && !isFromEvent && use.Version != nil && use.strategy(hasStickyKey, m[limpetv1.MetadataWorker] != nil) != definition.StrategyHard {
 				out = append(out, fmt.Sprintf("the metadata key %q has no effect, because the sticky strategy of workflow %q is not HARD", key, use.Version.Name))
 			}
 		case cronexpr.MissedKey:
@@ -77,9 +80,9 @@ func MetadataWarnings(metadata []byte, use MetadataUse) (out []string) {
 			if use.Version != nil && !hasStickyKey {
 				out = append(out, fmt.Sprintf("the metadata key %q has no effect on workflow %q, because the run has no sticky key", key, use.Version.Name))
 			}
-		case ResumedKey:
+		case ResumedKey, limpetv1.MetadataWorker:
 		default:
-			out = appendUnknownKey(out, "metadata key", key, limpetv1.MetadataOnLost, cronexpr.MissedKey, limpetv1.MetadataKey, limpetv1.MetadataRelease)
+			out = appendUnknownKey(out, "metadata key", key, limpetv1.MetadataOnLost, cronexpr.MissedKey, limpetv1.MetadataKey, limpetv1.MetadataRelease, limpetv1.MetadataWorker)
 		}
 	}
 	return out

@@ -54,6 +54,8 @@ func (s *server) trigger(r *http.Request, tenant state.TenantID) (any, error) {
 	id, err := s.calls.Trigger(r.Context(), tenant, spec)
 	if no, ok := apierror.RefusalOf(err); ok && no.Field == "desired_worker_id" {
 		return nil, renameErrorFields(err, no.Field, "desiredWorkerId")
+	} else if ok && no.Field == "additional_metadata."+limpetv1.MetadataWorker {
+		return nil, renameErrorFields(err, no.Field, "additionalMetadata."+limpetv1.MetadataWorker)
 	}
 	if err != nil {
 		return nil, err

@@ -127,8 +127,8 @@ func newTaskMessage(run *state.Run, task *definition.Task, t *state.TaskRun) *co
 	return a
 }
 
-// taskMetadata returns the metadata of the run, with the sticky key, its state and its fence. It leaves out limpet.key and
-// limpet.release, because some SDKs copy the metadata to the children of the task.
+// taskMetadata returns the metadata of the run, with the sticky key, its state and its fence. It leaves out limpet.key,
+// limpet.release and limpet.worker, because some SDKs copy the metadata to the children of the task.
 func taskMetadata(run *state.Run, t *state.TaskRun) []byte {
 	var pin map[string]string
 	if run.UsesKey() && t.KeyState != 0 {

@@ -254,7 +254,7 @@ type WorkflowProblem struct {
 	// Names of the tenant and the workflow.
 	Tenant   string `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	Workflow string `protobuf:"bytes,2,opt,name=workflow,proto3" json:"workflow,omitempty"`
-	// UNSERVED, NO_KEY or NO_STICKY_KEY if a schedule can't start its next run; see ScheduleInfo.last_result.
+	// UNSERVED, NO_KEY, NO_STICKY_KEY or NO_WORKER if a schedule can't start its next run; see ScheduleInfo.last_result.
 	// PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
 	Code string `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`
 	// ID of such a schedule; empty for PLAIN_KEY_LIMIT.
@@ -6699,8 +6699,8 @@ type ScheduleInfo struct {
 	// Number of ticks that started no run, because the cluster was not available at that time.
 	Missed int64 `protobuf:"varint,10,opt,name=missed,proto3" json:"missed,omitempty"`
 	// Result at last_ms, or empty before the first time: STARTED, KEY_TAKEN (run had the idempotency key already), DROPPED
-	// (the workflow was paused), UNSERVED (the cluster lacks a feature of the workflow), NO_KEY (no idempotency key) or
-	// NO_STICKY_KEY.
+	// (the workflow was paused), UNSERVED (the cluster lacks a feature of the workflow), NO_KEY (no idempotency key),
+	// NO_STICKY_KEY or NO_WORKER (the worker in the metadata limpet.worker can't take the run).
 	LastResult string `protobuf:"bytes,11,opt,name=last_result,json=lastResult,proto3" json:"last_result,omitempty"`
 	// Why the next run can't start with the present version of the workflow; empty if it can. Only lists have this field.
 	Problem       string `protobuf:"bytes,12,opt,name=problem,proto3" json:"problem,omitempty"`

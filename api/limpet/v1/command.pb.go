@@ -5690,6 +5690,8 @@ type RunSpec struct {
 	// Earlier run that this run repeats. If the earlier run still holds its idempotency key, this run gets the key. Since
 	// level 6.
 	Repeats string `protobuf:"bytes,13,opt,name=repeats,proto3" json:"repeats,omitempty"`
+	// ID, name or identity of the worker, from the metadata limpet.worker. Since level 7.
+	NamedWorker string `protobuf:"bytes,14,opt,name=named_worker,json=namedWorker,proto3" json:"named_worker,omitempty"`
 	// Values of the workflow's expressions that must be evaluated before the run starts. Since level 5.
 	Verdict       *Verdict `protobuf:"bytes,50,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5813,6 +5815,13 @@ func (x *RunSpec) GetOnLost() OnLost {
 func (x *RunSpec) GetRepeats() string {
 	if x != nil {
 		return x.Repeats
+	}
+	return ""
+}
+
+func (x *RunSpec) GetNamedWorker() string {
+	if x != nil {
+		return x.NamedWorker
 	}
 	return ""
 }
@@ -6180,6 +6189,8 @@ type Event struct {
 	Wall int64 `protobuf:"varint,7,opt,name=wall,proto3" json:"wall,omitempty"`
 	// Setting for the runs that the event starts.
 	OnLost OnLost `protobuf:"varint,8,opt,name=on_lost,json=onLost,proto3,enum=limpet.v1.OnLost" json:"on_lost,omitempty"`
+	// Worker of these runs; see RunSpec.named_worker. Since level 7.
+	NamedWorker string `protobuf:"bytes,9,opt,name=named_worker,json=namedWorker,proto3" json:"named_worker,omitempty"`
 	// Values of the expressions of each workflow that the event may start. Workflows without such expressions are
 	// omitted. Since level 5.
 	Verdicts []*Verdict `protobuf:"bytes,50,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
@@ -6275,6 +6286,13 @@ func (x *Event) GetOnLost() OnLost {
 		return x.OnLost
 	}
 	return OnLost_ON_LOST_UNSET
+}
+
+func (x *Event) GetNamedWorker() string {
+	if x != nil {
+		return x.NamedWorker
+	}
+	return ""
 }
 
 func (x *Event) GetVerdicts() []*Verdict {
@@ -6871,7 +6889,9 @@ type FireSchedule struct {
 	// Metadata of the run: the metadata of the schedule, and the time of the tick.
 	Metadata []byte `protobuf:"bytes,6,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	// Policy from the metadata, for the loss of the run's worker. Since level 7.
-	OnLost        OnLost   `protobuf:"varint,7,opt,name=on_lost,json=onLost,proto3,enum=limpet.v1.OnLost" json:"on_lost,omitempty"`
+	OnLost OnLost `protobuf:"varint,7,opt,name=on_lost,json=onLost,proto3,enum=limpet.v1.OnLost" json:"on_lost,omitempty"`
+	// Worker of the run; see RunSpec.named_worker. Since level 7.
+	NamedWorker   string   `protobuf:"bytes,8,opt,name=named_worker,json=namedWorker,proto3" json:"named_worker,omitempty"`
 	Verdict       *Verdict `protobuf:"bytes,50,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6954,6 +6974,13 @@ func (x *FireSchedule) GetOnLost() OnLost {
 		return x.OnLost
 	}
 	return OnLost_ON_LOST_UNSET
+}
+
+func (x *FireSchedule) GetNamedWorker() string {
+	if x != nil {
+		return x.NamedWorker
+	}
+	return ""
 }
 
 func (x *FireSchedule) GetVerdict() *Verdict {
@@ -9583,7 +9610,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\"R\n" +
 	"\vTriggerRuns\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12&\n" +
-	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\"\xe2\x03\n" +
+	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\"\x85\x04\n" +
 	"\aRunSpec\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x14\n" +
@@ -9599,7 +9626,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	" \x01(\tR\rdesiredWorker\x12,\n" +
 	"\x06labels\x18\v \x03(\v2\x14.limpet.v1.LabelWishR\x06labels\x12*\n" +
 	"\aon_lost\x18\f \x01(\x0e2\x11.limpet.v1.OnLostR\x06onLost\x12\x18\n" +
-	"\arepeats\x18\r \x01(\tR\arepeats\x12,\n" +
+	"\arepeats\x18\r \x01(\tR\arepeats\x12!\n" +
+	"\fnamed_worker\x18\x0e \x01(\tR\vnamedWorker\x12,\n" +
 	"\averdict\x182 \x01(\v2\x12.limpet.v1.VerdictR\averdict\"\xa0\x02\n" +
 	"\aVerdict\x12\x1d\n" +
 	"\n" +
@@ -9630,7 +9658,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\vReplayTasks\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x14\n" +
-	"\x05actor\x18\x03 \x01(\tR\x05actor\"\x9d\x02\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\"\xc0\x02\n" +
 	"\x05Event\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
@@ -9639,7 +9667,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05scope\x18\x05 \x01(\tR\x05scope\x12\x1a\n" +
 	"\bpriority\x18\x06 \x01(\x05R\bpriority\x12\x12\n" +
 	"\x04wall\x18\a \x01(\x03R\x04wall\x12*\n" +
-	"\aon_lost\x18\b \x01(\x0e2\x11.limpet.v1.OnLostR\x06onLost\x12.\n" +
+	"\aon_lost\x18\b \x01(\x0e2\x11.limpet.v1.OnLostR\x06onLost\x12!\n" +
+	"\fnamed_worker\x18\t \x01(\tR\vnamedWorker\x12.\n" +
 	"\bverdicts\x182 \x03(\v2\x12.limpet.v1.VerdictR\bverdicts\x12\x1a\n" +
 	"\bdelivery\x183 \x01(\bR\bdelivery\"\x8c\x01\n" +
 	"\n" +
@@ -9688,7 +9717,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x0fDeleteSchedules\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x14\n" +
-	"\x05actor\x18\x03 \x01(\tR\x05actor\"\xf7\x01\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\"\x9a\x02\n" +
 	"\fFireSchedule\x12\x1f\n" +
 	"\vschedule_id\x18\x01 \x01(\tR\n" +
 	"scheduleId\x12\x10\n" +
@@ -9697,7 +9726,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x04next\x18\x04 \x01(\x03R\x04next\x12\x16\n" +
 	"\x06missed\x18\x05 \x01(\x03R\x06missed\x12\x1a\n" +
 	"\bmetadata\x18\x06 \x01(\fR\bmetadata\x12*\n" +
-	"\aon_lost\x18\a \x01(\x0e2\x11.limpet.v1.OnLostR\x06onLost\x12,\n" +
+	"\aon_lost\x18\a \x01(\x0e2\x11.limpet.v1.OnLostR\x06onLost\x12!\n" +
+	"\fnamed_worker\x18\b \x01(\tR\vnamedWorker\x12,\n" +
 	"\averdict\x182 \x01(\v2\x12.limpet.v1.VerdictR\averdict\"\x81\x01\n" +
 	"\fPutRateLimit\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +

@@ -52,6 +52,10 @@ const (
 // worker is lost. It is a value of [OnLost], written like "wait".
 const MetadataOnLost = "limpet.on_lost"
 
+// MetadataWorker is a key in the metadata of a trigger. Its value is the ID, the name or the identity of the worker to which
+// the run is pinned. Tasks and child runs don't receive it.
+const MetadataWorker = "limpet.worker"
+
 // MetadataResumed is a key in the metadata that a durable task receives if an earlier attempt has already taken steps. Its
 // value is "warm" if the worker of that attempt continues the task, so that it may still have the local state of the run.
 // Otherwise, it is "cold".

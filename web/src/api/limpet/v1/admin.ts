@@ -81,7 +81,7 @@ export interface WorkflowProblem {
   tenant: string;
   workflow: string;
   /**
-   * UNSERVED, NO_KEY or NO_STICKY_KEY if a schedule can't start its next run; see ScheduleInfo.last_result.
+   * UNSERVED, NO_KEY, NO_STICKY_KEY or NO_WORKER if a schedule can't start its next run; see ScheduleInfo.last_result.
    * PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
    */
   code: string;
@@ -1098,8 +1098,8 @@ export interface ScheduleInfo {
   missed: string;
   /**
    * Result at last_ms, or empty before the first time: STARTED, KEY_TAKEN (run had the idempotency key already), DROPPED
-   * (the workflow was paused), UNSERVED (the cluster lacks a feature of the workflow), NO_KEY (no idempotency key) or
-   * NO_STICKY_KEY.
+   * (the workflow was paused), UNSERVED (the cluster lacks a feature of the workflow), NO_KEY (no idempotency key),
+   * NO_STICKY_KEY or NO_WORKER (the worker in the metadata limpet.worker can't take the run).
    */
   lastResult: string;
   /** Why the next run can't start with the present version of the workflow; empty if it can. Only lists have this field. */

@@ -1003,6 +1003,8 @@ export interface RunSpec {
    * level 6.
    */
   repeats: string;
+  /** ID, name or identity of the worker, from the metadata limpet.worker. Since level 7. */
+  namedWorker: string;
   /** Values of the workflow's expressions that must be evaluated before the run starts. Since level 5. */
   verdict?: Verdict | undefined;
 }
@@ -1080,6 +1082,8 @@ export interface Event {
   wall: string;
   /** Setting for the runs that the event starts. */
   onLost: OnLost;
+  /** Worker of these runs; see RunSpec.named_worker. Since level 7. */
+  namedWorker: string;
   /**
    * Values of the expressions of each workflow that the event may start. Workflows without such expressions are
    * omitted. Since level 5.
@@ -1221,6 +1225,8 @@ export interface FireSchedule {
   metadata: Uint8Array;
   /** Policy from the metadata, for the loss of the run's worker. Since level 7. */
   onLost: OnLost;
+  /** Worker of the run; see RunSpec.named_worker. Since level 7. */
+  namedWorker: string;
   verdict?: Verdict | undefined;
 }
 
