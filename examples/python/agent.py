@@ -7,7 +7,7 @@ import asyncio
 import sys
 from datetime import timedelta
 
-from hatchet_sdk import Context, DurableContext, Hatchet, StickyStrategy
+from hatchet_sdk import Context, DurableContext, Hatchet
 from pydantic import BaseModel
 
 LONG = timedelta(minutes=10)
@@ -40,7 +40,7 @@ async def load(chat: str, question: str) -> Model:
     return models[chat]
 
 
-@hatchet.task(name="find-order", input_validator=Question, retries=5, backoff_factor=2, backoff_max_seconds=30)
+@hatchet.task(name="find-order", input_validator=Question, retries=5, backoff_factor=2, backoff_max=timedelta(seconds=30))
 async def find_order(input: Question, ctx: Context) -> dict[str, str]:
     if ctx.attempt_number == 1:
         raise ConnectionError("the shop does not answer")
@@ -48,7 +48,7 @@ async def find_order(input: Question, ctx: Context) -> dict[str, str]:
     return {"order": "a lamp for 40 euros"}
 
 
-agent = hatchet.workflow(name="agent", input_validator=Question, sticky=StickyStrategy.SOFT)
+agent = hatchet.workflow(name="agent", input_validator=Question, sticky="SOFT")
 
 
 @agent.task(execution_timeout=LONG)
@@ -68,16 +68,16 @@ async def refund(input: Question, ctx: DurableContext) -> dict[str, str]:
     decision = await ctx.aio_wait_for_event("plan:decided", scope=chat, lookback_window=LONG)
     model = await load(chat, input.question)
     del models[chat]
-    return {"mail": model.write("We have refunded your order." if decision["ok"] else "We can't refund your order.")}
+    return {"mail": model.write("We have refunded your order." if decision.payload["ok"] else "We can't refund your order.")}
 
 
 async def main() -> None:
     run = await agent.aio_run(Question(question="Can I return my lamp?"), wait_for_result=False)
-    async for text in hatchet.runs.subscribe_to_stream(run.workflow_run_id):
+    async for text in hatchet.runs.aio_subscribe_to_stream(run.workflow_run_id):
         print(text, end="", flush=True)
         if text.endswith(PROMPT):
             break
-    hatchet.event.push("plan:decided", {"ok": input() == "y"}, scope=run.workflow_run_id)
+    hatchet.events.push("plan:decided", {"ok": input() == "y"}, scope=run.workflow_run_id)
     print("mail:", (await run.aio_result())["refund"]["mail"])
 
 

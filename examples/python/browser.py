@@ -6,7 +6,7 @@
 import sys
 import uuid
 
-from hatchet_sdk import ConcurrencyExpression, ConcurrencyLimitStrategy, Context, Hatchet
+from hatchet_sdk import ConcurrencyStrategy, Context, Hatchet, WorkerLabel
 from pydantic import BaseModel
 
 
@@ -30,12 +30,12 @@ class Browser:
 hatchet = Hatchet()
 browsers: dict[str, Browser] = {}  # in the memory of this worker, by session
 
-BY_SESSION = ConcurrencyExpression(
+BY_SESSION = ConcurrencyStrategy(
     name="limpet.key.browser",  # the space of the keys is "browser"
     is_tenant_scoped=True,
     expression="input.session",  # the key
     max_runs=1,
-    limit_strategy=ConcurrencyLimitStrategy.GROUP_ROUND_ROBIN,
+    strategy="GROUP_ROUND_ROBIN",
 )
 
 
@@ -64,7 +64,7 @@ def main() -> None:
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["worker"]:
-        labels: dict[str, str | int] = {"limpet.key.browser": "max=20 idle=1h free=browser-free"}
+        labels = [WorkerLabel(key="limpet.key.browser", value="max=20 idle=1h free=browser-free")]
         hatchet.worker(sys.argv[2], workflows=[visit, free], labels=labels).start()
     else:
         main()

@@ -10,7 +10,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 
-from hatchet_sdk import ConcurrencyExpression, ConcurrencyLimitStrategy, Context, Hatchet, NonRetryableException
+from hatchet_sdk import ConcurrencyStrategy, Context, Hatchet, NonRetryableError, WorkerLabel
 from pydantic import BaseModel
 
 
@@ -32,12 +32,12 @@ class Chat:
 hatchet = Hatchet()
 chats: dict[str, Chat] = {}  # in the memory of this worker, by key
 
-BY_CHAT = ConcurrencyExpression(
+BY_CHAT = ConcurrencyStrategy(
     name="limpet.key.chat",
     is_tenant_scoped=True,
     expression="input.chat",
     max_runs=1,
-    limit_strategy=ConcurrencyLimitStrategy.GROUP_ROUND_ROBIN,
+    strategy="GROUP_ROUND_ROBIN",
 )
 
 
@@ -55,7 +55,7 @@ def load(key: str, fence: int) -> Chat:
         key=key, fence=fence,
     )
     if not rows:
-        raise NonRetryableException(f"another process has the chat {key}")
+        raise NonRetryableError(f"another process has the chat {key}")
     return Chat(fence, json.loads(rows[0][0]))
 
 
@@ -65,7 +65,7 @@ def save(key: str, chat: Chat) -> None:
         key=key, fence=chat.fence, lines=json.dumps(chat.lines),
     )
     if not rows:
-        raise NonRetryableException(f"another process has the chat {key}")
+        raise NonRetryableError(f"another process has the chat {key}")
 
 
 @hatchet.task(name="say", concurrency=BY_CHAT, input_validator=Message)
@@ -88,7 +88,8 @@ def forget(input: FreedKey, ctx: Context) -> dict[str, int]:
 
 def start_worker(name: str) -> None:
     sql("CREATE TABLE IF NOT EXISTS chats (id TEXT PRIMARY KEY, fence BIGINT NOT NULL, lines TEXT NOT NULL)")
-    hatchet.worker(name, workflows=[say, forget], labels={"limpet.key.chat": "max=100 free=forget"}).start()
+    labels = [WorkerLabel(key="limpet.key.chat", value="max=100 free=forget")]
+    hatchet.worker(name, workflows=[say, forget], labels=labels).start()
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@
 
 import sys
 
-from hatchet_sdk import Context, EmptyModel, Hatchet, StickyStrategy
+from hatchet_sdk import Context, Hatchet
 from pydantic import BaseModel
 
 
@@ -17,22 +17,22 @@ class EndedRun(BaseModel):
 hatchet = Hatchet()
 models: dict[str, bytearray] = {}  # in the memory of this worker, by run
 
-answer = hatchet.workflow(name="answer", sticky=StickyStrategy.HARD)
+answer = hatchet.workflow(name="answer", sticky="HARD")
 
 
 @answer.task()
-def load(input: EmptyModel, ctx: Context) -> dict[str, int]:
+def load(input: None, ctx: Context) -> dict[str, int]:
     models[ctx.workflow_run_id] = bytearray(20_000_000)
     return {"megabytes": 20}
 
 
 @answer.task(parents=[load])
-def ask(input: EmptyModel, ctx: Context) -> dict[str, str]:
+def ask(input: None, ctx: Context) -> dict[str, str]:
     size = len(models[ctx.workflow_run_id]) // 1_000_000
     return {"text": f"a model of {size} MB was here"}
 
 
-@hatchet.task(name="free", sticky=StickyStrategy.HARD, input_validator=EndedRun)
+@hatchet.task(name="free", sticky="HARD", input_validator=EndedRun)
 def free(input: EndedRun, ctx: Context) -> dict[str, int]:
     models.pop(input.run_id, None)  # the run can be unknown, for example after a restart of the worker
     return {"models": len(models)}

@@ -25,7 +25,7 @@ def reserve(input: Order, ctx: Context) -> dict[str, str]:
     return {"shelf": f"A7 ({input.item})"}
 
 
-@order.task(retries=3, backoff_factor=2, backoff_max_seconds=60)
+@order.task(retries=3, backoff_factor=2, backoff_max=timedelta(seconds=60))
 def charge(input: Order, ctx: Context) -> dict[str, int]:
     if ctx.attempt_number == 1:
         raise ConnectionError("the bank does not answer")
@@ -43,7 +43,7 @@ async def ship(input: Order, ctx: Context) -> dict[str, str]:
 
 async def main() -> None:
     run = await order.aio_run(Order(item="lamp", price=40), wait_for_result=False)
-    async for step in hatchet.runs.subscribe_to_stream(run.workflow_run_id):
+    async for step in hatchet.runs.aio_subscribe_to_stream(run.workflow_run_id):
         print(step)
     result = await run.aio_result()
     print("parcel", result["ship"]["parcel"])

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from hatchet_sdk import Context, EmptyModel, Hatchet, StickyStrategy
+from hatchet_sdk import Context, Hatchet
 from pydantic import BaseModel
 
 # The client reads the token, the address and the TLS strategy from the environment variables HATCHET_CLIENT_*.
@@ -11,27 +11,25 @@ hatchet = Hatchet()
 sticky_workflow = hatchet.workflow(
     name="StickyWorkflow",
     # With SOFT, all tasks of a run use the same worker as long as it is available.
-    sticky=StickyStrategy.SOFT,
+    sticky="SOFT",
 )
 
 # The child needs a sticky strategy too. Otherwise, it can't start on the worker of its parent.
-sticky_child_workflow = hatchet.workflow(
-    name="StickyChildWorkflow", sticky=StickyStrategy.SOFT
-)
+sticky_child_workflow = hatchet.workflow(name="StickyChildWorkflow", sticky="SOFT")
 
 
 @sticky_workflow.task()
-def step1a(input: EmptyModel, ctx: Context) -> dict[str, str | None]:
+def step1a(input: None, ctx: Context) -> dict[str, str | None]:
     return {"worker": ctx.worker_id}
 
 
 @sticky_workflow.task()
-def step1b(input: EmptyModel, ctx: Context) -> dict[str, str | None]:
+def step1b(input: None, ctx: Context) -> dict[str, str | None]:
     return {"worker": ctx.worker_id}
 
 
 @sticky_workflow.task(parents=[step1a, step1b])
-async def step2(input: EmptyModel, ctx: Context) -> dict[str, str | None]:
+async def step2(input: None, ctx: Context) -> dict[str, str | None]:
     ref = await sticky_child_workflow.aio_run(
         sticky=True,
         wait_for_result=False,
@@ -43,7 +41,7 @@ async def step2(input: EmptyModel, ctx: Context) -> dict[str, str | None]:
 
 
 @sticky_child_workflow.task()
-def child(input: EmptyModel, ctx: Context) -> dict[str, str | None]:
+def child(input: None, ctx: Context) -> dict[str, str | None]:
     return {"worker": ctx.worker_id}
 
 
@@ -56,7 +54,7 @@ class HardInput(BaseModel):
 # With HARD, a run never moves to another worker. If its worker stops, the run waits for it.
 hard_workflow = hatchet.workflow(
     name="StickyHardWorkflow",
-    sticky=StickyStrategy.HARD,
+    sticky="HARD",
     input_validator=HardInput,
 )
 

@@ -53,7 +53,7 @@ func TestExamples(t *testing.T) {
 		t.Fatal(err)
 	}
 	languages := []struct{ name, dir, command, sdk string }{
-		{"python", "examples/python", repository + "/.cache/venv-1/bin/python $program.py", ".cache/venv-1/bin/python"},
+		{"python", "examples/python", repository + "/.cache/venv/bin/python $program.py", ".cache/venv/bin/python"},
 		{"typescript", "examples/typescript", "node --import tsx src/$program.ts", "examples/typescript/node_modules/tsx"},
 		{"go", "examples/go-client", "go run ./$program", "client"},
 	}

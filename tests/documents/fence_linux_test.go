@@ -21,7 +21,7 @@ func TestFrozenWorkerCannotOverwriteTheRow(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	python := filepath.Join(repository, ".cache/venv-1/bin/python")
+	python := filepath.Join(repository, ".cache/venv/bin/python")
 	if _, err := os.Stat(python); err != nil {
 		t.Skip("needs the SDK that `scripts/sdk-test.sh --set-up` installs")
 	}

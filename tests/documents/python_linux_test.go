@@ -4,47 +4,152 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
+
+	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
-var (
-	pythonBlock  = regexp.MustCompile("(?ms)^```python\n(.*?)^```")
-	workflowName = regexp.MustCompile(`hatchet\.workflow\(name="([^"]+)"`)
-)
+// pythonProgram describes how to test a Python block of a page.
+type pythonProgram struct {
+	page  string
+	block int // index among the Python blocks of the page
+	// continuation is the index of a later block that uses the names of this block, or 0. It is saved as continuation.py.
+	continuation int
+	// use is a shell script that runs when the program's worker is live. If the program has no worker, the script runs
+	// when the program has ended.
+	use string
+	// want is part of the output of use.
+	want string
+}
 
-// TestPythonWorkers starts each complete Python worker that README.md and docs/workers.md show, and runs its workflow.
-func TestPythonWorkers(t *testing.T) {
-	python, err := filepath.Abs(filepath.Join(root, ".cache/venv-1/bin/python"))
+// pythonPrograms lists the Python blocks that TestExamples doesn't run. The slowest come first.
+var pythonPrograms = []pythonProgram{
+	{page: "docs/quickstart.md", use: `limpet run trigger translate --wait`, want: "a loaded model"},
+	{page: "docs/durable-tasks.md", want: "Limpet 1.0 is here", use: `
+		run=$(limpet run trigger publish)
+		limpet event push decided --scope $run --payload '{"ok": true}'
+		result $run`},
+	{page: "docs/durable-tasks.md", block: 1, want: "hello", use: `
+		run=$(limpet run trigger chat)
+		for text in hello bye; do limpet event push message --scope $run --payload '{"text": "'$text'"}' > /dev/null; done
+		result $run`},
+	{page: "docs/durable-tasks.md", block: 2, want: "released", use: `
+		paid=$(limpet run trigger payment)
+		limpet event push paid --scope $paid --payload '{"card": "visa"}'
+		result $paid | grep visa
+		run=$(limpet run trigger booking)
+		limpet run cancel $(await_run --workflow payment --status RUNNING)
+		result $run`},
+	{page: "README.md", use: `limpet run trigger chat --wait`, want: "a loaded model"},
+	{page: "docs/workers.md", use: `limpet run trigger chat --wait`, want: "a loaded model"},
+	{page: "docs/batch.md", use: `limpet run trigger embed --input '{"model": "small", "words": "four"}' --wait`, want: "length"},
+	{page: "docs/concurrency.md", use: `limpet run trigger answer --input '{"user_id": "a", "text": "why"}' --wait`, want: "You asked: why"},
+	{page: "docs/events.md", want: "minimum", use: `
+		limpet event push order:placed --payload '{"amount": 250}' --scope eu > /dev/null
+		result $(await_run --workflow invoice)`},
+	{page: "docs/idempotency.md", want: "paid", use: `
+		result $(python -c 'from program import pay_once; (run,) = {pay_once("17"), pay_once("17")}; print(run)')`},
+	{page: "docs/rate-limits.md", continuation: 1, want: "42", use: `
+		limpet run trigger ask --input '{"user_id": "a", "tokens": 1, "paid": false}' --wait
+		python -c "from program import *; $(cat continuation.py)"`},
+	{page: "docs/schedules.md", use: `limpet run trigger report --wait`, want: "scheduled_at"},
+	{page: "docs/sdk-compatibility.md", want: "the API is busy", use: `
+		run=$(limpet run trigger sync)
+		until limpet run get $run --events | grep busy; do sleep 0.1; done`},
+	{page: "docs/webhooks.md", use: `limpet webhook list`, want: "STRIPE"},
+}
+
+// pythonShell is shell code at the beginning of each script of TestPythonPrograms.
+const pythonShell = `set -a; . ./.limpet-dev/env; set +a
+await_run() { # FLAG...: prints the ID of the first run that the flags select
+	until limpet run list --no-headers "$@" | grep -o -m 1 '^[0-9a-f-]\{8,\}'; do sleep 0.1; done
+}
+result() { # RUN: waits for the end of a run, and prints its outputs and errors
+	limpet run trace $1 --watch=1s > /dev/null
+	limpet run get $1 -o json
+}
+`
+
+// TestEveryPythonBlockIsTested finds Python blocks that neither TestPythonPrograms nor TestExamples runs.
+func TestEveryPythonBlockIsTested(t *testing.T) {
+	hasExample := map[string]bool{}
+	for _, e := range examples {
+		hasExample[e.page] = true // TestPagesShowTheExamples compares all blocks of the page with the files
+	}
+	for _, page := range userDocuments(t) {
+		for i := range programBlocks(readPage(t, page), "python") {
+			isListed := slices.ContainsFunc(pythonPrograms, func(p pythonProgram) bool {
+				return p.page == page && (p.block == i || p.continuation == i && i > 0)
+			})
+			if !isListed && !hasExample[page] {
+				t.Errorf("no test runs the Python block %d of %s: add it to pythonPrograms", i, page)
+			}
+		}
+	}
+}
+
+// TestPythonPrograms runs the Python programs of the pages with the SDK 2. Each has its own node, because several pages
+// use the same names for workflows.
+func TestPythonPrograms(t *testing.T) {
+	venv, err := filepath.Abs(filepath.Join(root, ".cache/venv/bin"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := os.Stat(python); err != nil {
+	if _, err := os.Stat(venv); err != nil {
 		t.Skip("needs the SDK that `scripts/sdk-test.sh --set-up` installs")
 	}
-	c := newCheckout(t)
-	for _, page := range []string{"README.md", "docs/workers.md"} {
-		t.Run(strings.ReplaceAll(page, "/", "-"), func(t *testing.T) {
-			programs := pythonBlock.FindAllStringSubmatch(readPage(t, page), -1)
-			if len(programs) == 0 {
-				t.Fatal("no Python worker")
-			}
-			for _, program := range programs {
-				name := workflowName.FindStringSubmatch(program[1])
-				if name == nil {
-					t.Fatalf("no workflow in %s", program[1])
-				}
-				c.start(t, plainCluster)
-				if err := os.WriteFile(filepath.Join(c.dir, "worker.py"), []byte(program[1]), 0o600); err != nil {
-					t.Fatal(err)
-				}
-				c.run(t, c.dir, fmt.Sprintf(`set -a; . ./.limpet-dev/env; set +a
-%s worker.py > worker.log 2>&1 & worker=$!
-trap 'kill $worker; wait $worker || true' EXIT
-for _ in $(seq 600); do bin/limpet workflow list | grep -q '^%s ' && break; sleep 0.1; done
-bin/limpet run trigger %[2]s --wait || { cat worker.log; exit 1; }`, python, strings.ToLower(name[1])))
-			}
+	program, err := testkit.BuildProgram(t.Context(), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	bin := t.TempDir()
+	if err := os.Symlink(program, filepath.Join(bin, "limpet")); err != nil {
+		t.Fatal(err)
+	}
+	env := append(environmentWithoutSettings(), "PATH="+bin+":"+venv+":"+os.Getenv("PATH"), "STRIPE_SECRET=s3cret")
+
+	// The programs mostly wait, so more of them run at a time than t.Parallel would allow.
+	slots := make(chan struct{}, 4)
+	var wg sync.WaitGroup
+	for _, p := range pythonPrograms {
+		slots <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-slots }()
+			t.Run(fmt.Sprint(strings.ReplaceAll(p.page, "/", "-"), "-", p.block), func(t *testing.T) {
+				p.run(scriptDir{t: t, path: t.TempDir(), env: env})
+			})
 		})
+	}
+	wg.Wait()
+}
+
+// run starts a node and the program in dir, and uses the program.
+func (p pythonProgram) run(dir scriptDir) {
+	t := dir.t
+	blocks := programBlocks(readPage(t, p.page), "python")
+	if max(p.block, p.continuation) >= len(blocks) {
+		t.Fatalf("%s has only %d Python blocks: update pythonPrograms", p.page, len(blocks))
+	}
+	for name, block := range map[string]int{"program.py": p.block, "continuation.py": p.continuation} {
+		if err := os.WriteFile(filepath.Join(dir.path, name), []byte(blocks[block]), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir.start("cluster", syscall.SIGINT, `exec limpet dev --nodes 1 --base-port `+strconv.Itoa(testkit.FreePorts(t)))
+	dir.await(`[ -s .limpet-dev/env ] && limpet cluster status`)
+	if strings.Contains(blocks[p.block], "hatchet.worker(") {
+		dir.start("worker", syscall.SIGKILL, pythonShell+`python program.py worker-1 || true; touch exited`)
+		dir.await(`[ -e exited ] || [ -n "$(limpet worker list --lease live --no-headers)" ]`)
+		dir.run(`[ ! -e exited ]`)
+	} else {
+		dir.run(pythonShell + `python program.py`)
+	}
+	if got := dir.run(pythonShell + p.use); !strings.Contains(got, p.want) {
+		t.Errorf("%s\nprinted:\n%s\nwant %q in it", p.use, got, p.want)
 	}
 }

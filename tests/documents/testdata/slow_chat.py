@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 import chat
-from hatchet_sdk import NonRetryableException
+from hatchet_sdk import NonRetryableError
 
 save = chat.save
 
@@ -21,7 +21,7 @@ def save_after_pause(key: str, state: chat.Chat) -> None:
         time.sleep(0.02)
     try:
         save(key, state)
-    except NonRetryableException:
+    except NonRetryableError:
         Path("rejected").touch()
         raise
     Path("saved").touch()
