@@ -192,13 +192,17 @@ sdk-test: ## test a real cluster with the published SDKs; ARGS="python/calm" for
 	scripts/sdk-test.sh $(ARGS)
 
 .PHONY: durable-programs
-durable-programs: ## run 500 generated durable programs with each of two SDKs under faults (about 5 min); SDK=python SEED=17 COUNT=1 TIMES=30 for others
+durable-programs: ## run 500 generated durable programs with TypeScript and both Python SDKs under faults (about 5 min); SDK=python SEED=17 COUNT=1 TIMES=30 for others
 	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
 	scripts/sdk-test.sh --programs $(SDK:%=--sdk %) $(SEED:%=--seed %) $(COUNT:%=--count %) $(TIMES:%=--times %)
 
 .PHONY: conformance
 conformance: build deps ## test sticky runs and durable tasks with each SDK, also while nodes are killed; TLS=tls or TLS=mtls to connect over TLS
-	@LIMPET_DEV_TLS=$(TLS) scripts/conformance.sh
+	@export LIMPET_DEV_TLS=$(TLS) LIMPET_BIN=$(CURDIR)/bin/limpet
+	status=0
+	scripts/sdk-test.sh python || status=1 # with both versions of the SDK
+	scripts/conformance.sh || status=1
+	exit $$status
 
 .PHONY: proxy-test
 proxy-test: build ## test durable tasks behind HAProxy and nginx while nodes restart (about 15 min)

@@ -3,6 +3,7 @@
 # tasks, with the published SDKs and a cluster of three nodes. Each test runs twice: without
 # faults, and while a node is killed every ten seconds. Usage: scripts/conformance.sh [PART ...].
 # A part selects the steps whose name contains it, for example python, typescript/kills or durable.
+# The Python SDK 2 is called python, and the SDK 1 python-1.
 # The steps with a load balancer run only if a part names it: haproxy or nginx. They don't use TLS.
 #
 # You need Go, Node 20, npm and Python 3.11 with venv. The tests of other SDKs are the
@@ -23,7 +24,7 @@ own_ts=$top/tests/conformance/typescript
 own_py=$top/tests/conformance/python
 durable=$top/tests/conformance/durable/driver.py
 keys=$top/tests/conformance/keys/driver.py
-python=$cache/venv-1/bin/python
+python=$cache/venv/bin/python
 step_seconds=360
 
 parts=("$@")
@@ -77,6 +78,9 @@ step() {
 	say "--- $sdk/$mode: $(cut -f 5 "$out.rows" | sort | uniq -c | tr -s ' \n' ' ')(${SECONDS} s since the start)"
 }
 
+# python_of SDK: prints the path of the interpreter that has the SDK python or python-1.
+python_of() { say "$cache/venv${1#python}/bin/python"; }
+
 main() {
 	local mode script sdk
 	case ${LIMPET_DEV_TLS:=} in
@@ -98,10 +102,12 @@ main() {
 	for mode in calm kills; do
 		step typescript "$mode" env -C "$own_ts" node --import tsx main.ts
 		step durable-typescript "$mode" env -C "$own_ts" "$durable" typescript "$mode" node --import tsx durableworker.ts
-		step python "$mode" "$python" "$own_py/driver.py"
-		step durable-python "$mode" "$durable" python "$mode" "$python" "$own_py/durable_worker.py"
 		step keys-typescript "$mode" env -C "$sdk_ts" "$python" "$keys" typescript "$mode" node --import tsx src/keyworker.ts
-		step keys-python "$mode" "$python" "$keys" python "$mode" "$python" "$own_py/key_worker.py"
+		for sdk in python python-1; do
+			step "$sdk" "$mode" "$(python_of "$sdk")" "$own_py/driver.py"
+			step "durable-$sdk" "$mode" "$durable" "$sdk" "$mode" "$(python_of "$sdk")" "$own_py/durable_worker.py"
+			step "keys-$sdk" "$mode" "$(python_of "$sdk")" "$keys" "$sdk" "$mode" "$(python_of "$sdk")" "$own_py/key_worker.py"
+		done
 		for script in tests/conformance/run-*.sh; do
 			[ -x "$script" ] || continue
 			sdk=${script##*/run-}
@@ -112,7 +118,9 @@ main() {
 	for mode in haproxy haproxy-http nginx; do
 		[[ ${parts[*]} == *"${mode%-http}"* ]] || continue
 		LIMPET_DEV_TLS='' step durable-typescript "$mode" env -C "$own_ts" "$durable" typescript "$mode" node --import tsx durableworker.ts
-		LIMPET_DEV_TLS='' step durable-python "$mode" "$durable" python "$mode" "$python" "$own_py/durable_worker.py"
+		for sdk in python python-1; do
+			LIMPET_DEV_TLS='' step "durable-$sdk" "$mode" "$durable" "$sdk" "$mode" "$(python_of "$sdk")" "$own_py/durable_worker.py"
+		done
 	done
 	say
 	python3 tests/conformance/table.py "$rows" "$cache/conformance.tsv"

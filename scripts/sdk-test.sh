@@ -2,12 +2,15 @@
 # Tests clusters of three nodes on this machine with the published SDKs: the example programs, and tests with many
 # runs while nodes and workers are killed.
 #
-#	scripts/sdk-test.sh             all steps
+#	scripts/sdk-test.sh             the steps of --short and --long
 #	scripts/sdk-test.sh --short     the steps of `make test`: sticky runs in Python and TypeScript while the leader is killed
-#	scripts/sdk-test.sh --long      all other steps
+#	scripts/sdk-test.sh --long      the steps of `make long-test`
 #	scripts/sdk-test.sh PART ...    the steps whose name contains a part, for example typescript or leader-kill
 #	scripts/sdk-test.sh --set-up    only installs the SDKs and builds the programs
 #	scripts/sdk-test.sh --programs FLAG ...    generated durable programs; --help lists the flags
+#
+# In the names of steps, python is the Python SDK 2, and python-1 the SDK 1. Most Python steps run with only one of them,
+# unless a part selects them: the part python runs all Python steps with both versions.
 #
 # You need Go, Node 20, npm and Python 3.11 with venv (Debian: nodejs npm python3-venv). LIMPET_BIN is the program to
 # test; by default, the script builds it. LIMPET_DEV_TLS=tls uses TLS for all tests, and mtls also client certificates.
@@ -20,7 +23,7 @@ root=$PWD
 cache=$PWD/.cache
 logs=$cache/sdk
 binary=${LIMPET_BIN:-$PWD/bin/limpet}
-python=$cache/venv-1/bin/python
+python=$cache/venv/bin/python
 storm_ts=$PWD/tests/sdk/typescript
 storm_py=$PWD/tests/sdk/python
 generated=$PWD/tests/sdk/programs
@@ -34,6 +37,9 @@ storms_ts=(calm burst follower-kill restart-all)
 storms_py=(calm follower-kill)
 quiet=(children hard-timeout) # these need little processor time, so they run at the same time
 step_seconds=300
+pythons=(python python-1)
+# These steps run only if a part selects them. The same step with the other Python SDK runs by default.
+on_request=(failover/python python/{follower-kill,hard-timeout} python-1/{leader-kill,calm,children} {batches,keys}/python-1)
 
 parts=()
 passed=0 failed=0 skipped=0
@@ -47,12 +53,15 @@ say() { printf '%s\n' "$*"; }
 
 wanted() {
 	local part
-	[ "${#parts[@]}" -eq 0 ] && return 0
+	[ "${#parts[@]}" -eq 0 ] && [[ " ${on_request[*]} " != *" $1 "* ]] && return 0
 	for part in "${parts[@]}"; do
 		[[ $1 == *"$part"* ]] && return 0
 	done
 	return 1
 }
+
+# python_of SDK: prints the path of the interpreter that has the SDK python or python-1.
+python_of() { say "$cache/venv${1#python}/bin/python"; }
 
 # Stops all processes that this script has started: first with SIGTERM, and after five seconds with SIGKILL.
 end_all() {
@@ -237,19 +246,20 @@ launch_example() {
 	case $3 in
 	typescript) cd "$example_ts" && launch "$1/$3" bash -c "$2 \"\$@\"" example typescript src/worker.ts src/run.ts node --import tsx ;;
 	python) cd "$example_py" && launch "$1/$3" bash -c "$2 \"\$@\"" example python worker.py run.py "$python" ;;
+	python-1) launch "$1/$3" bash -c "$2 \"\$@\"" example python-1 worker run "$(python_of "$3")" "$root/tests/conformance/python/run_snippet.py" ;;
 	go) launch "$1/$3" bash -c "$2 \"\$@\"" example go worker run bash -c 'go_program "$@"' go ;;
 	esac
 }
 
 run_examples() {
-	local language
-	wanted examples/typescript || wanted examples/python || wanted examples/go || wanted examples/batches || return 0
+	local language sdk
+	wanted examples/typescript || wanted examples/python || wanted examples/go || wanted batches/python || wanted batches/python-1 || return 0
 	start_example_cluster examples || return 0
 	for language in typescript python go; do
 		launch_example examples example "$language"
 		collect
 	done
-	step examples/batches "$python" "$storm_py/batches.py"
+	for sdk in "${pythons[@]}"; do step "batches/$sdk" "$(python_of "$sdk")" "$storm_py/batches.py"; done
 	stop_example_cluster
 }
 
@@ -304,7 +314,7 @@ set_up() {
 	if [[ $* == *liveness* ]]; then
 		CGO_ENABLED=0 go build -o "$cache/liveness-harness" ./tests/liveness & pids+=("$!")
 	fi
-	if [[ $* == *examples* ]]; then
+	if [[ $* == *examples* ]] && { wanted examples/go || wanted mtls/go; }; then
 		mkdir -p "$programs_go"
 		CGO_ENABLED=0 go build -C "$example_go" -o "$programs_go/" ./worker ./run & pids+=("$!")
 	fi
@@ -322,8 +332,11 @@ storm_typescript() {
 }
 
 storm_python() {
+	local sdk
 	cd "$storm_py"
-	"$1" "python/$2" "$python" storm.py "$2" --binary "$binary" --dir "$logs/python"
+	for sdk in "${pythons[@]}"; do
+		"$1" "$sdk/$2" "$(python_of "$sdk")" storm.py "$2" --binary "$binary" --dir "$logs/$sdk"
+	done
 }
 
 # liveness SCENARIO TIMES: kills, restarts and drains workers and nodes. `make liveness` does this more often, and also
@@ -334,9 +347,11 @@ liveness() {
 }
 
 # The sticky workflows of the SDKs' documentation, with their children, run before and after the leader is killed. Then
-# the leader is killed while many HARD and SOFT runs are in progress.
+# the leader is killed while many HARD and SOFT runs are in progress. The Python SDKs get separate clusters, because their
+# workflows have the same names.
 suite_failover() {
-	run_together failover "" leader typescript python
+	run_together failover "" leader typescript python-1
+	run_together failover "" leader python
 	storm_typescript step leader-kill
 	storm_python step leader-kill
 }
@@ -365,10 +380,10 @@ suite_python() {
 	collect
 }
 
-# The generated programs mostly wait, so both SDKs run at the same time.
+# The generated programs mostly wait, so all SDKs run at the same time.
 suite_programs() {
 	local sdk
-	for sdk in python typescript; do
+	for sdk in "${pythons[@]}" typescript; do
 		launch "programs/$sdk" env LIMPET_BIN="$binary" "$python" "$generated/driver.py" --sdk "$sdk" --count 16
 	done
 	collect
@@ -376,9 +391,11 @@ suite_programs() {
 
 # The promises of sticky keys, without faults. `make conformance` also tests them while nodes are killed.
 suite_keys() {
-	local driver=(env -C "$storm_ts" LIMPET_BIN="$binary" "$python" "$root/tests/conformance/keys/driver.py")
-	launch keys/python "${driver[@]}" python calm "$python" "$root/tests/conformance/python/key_worker.py"
-	launch keys/typescript "${driver[@]}" typescript calm node --import tsx src/keyworker.ts
+	local sdk environment=(env -C "$storm_ts" LIMPET_BIN="$binary" PYTHONPATH="$storm_py") driver=$root/tests/conformance/keys/driver.py
+	for sdk in "${pythons[@]}"; do
+		launch "keys/$sdk" "${environment[@]}" "$(python_of "$sdk")" "$driver" "$sdk" calm "$(python_of "$sdk")" "$root/tests/conformance/python/key_worker.py"
+	done
+	launch keys/typescript "${environment[@]}" "$python" "$driver" typescript calm node --import tsx src/keyworker.ts
 	collect
 }
 

@@ -25,13 +25,14 @@ import (
 const (
 	typeScriptDir = "tests/sdk/typescript"
 	pythonDir     = "tests/sdk/python"
-	pythonProgram = ".cache/venv-1/bin/python"
+	sdk2Python    = ".cache/venv/bin/python"
+	sdk1Python    = ".cache/venv-1/bin/python"
 )
 
-// startSDKWorkers starts a worker with each SDK, and returns the workers by name.
+// startSDKWorkers starts a worker with each SDK, in both versions for Python, and returns the workers by name.
 func (l *Lab) startSDKWorkers(ctx context.Context) (map[string]*limpetv1.WorkerInfo, error) {
 	var paths []string
-	for _, p := range []string{filepath.Join(typeScriptDir, "node_modules"), typeScriptDir, pythonDir, pythonProgram} {
+	for _, p := range []string{filepath.Join(typeScriptDir, "node_modules"), typeScriptDir, pythonDir, sdk2Python, sdk1Python} {
 		abs, err := filepath.Abs(p)
 		if err != nil {
 			return nil, fmt.Errorf("find %s: %w", p, err)
@@ -49,6 +50,7 @@ func (l *Lab) startSDKWorkers(ctx context.Context) (map[string]*limpetv1.WorkerI
 			"node", "--import", filepath.Join(paths[0], "tsx/dist/esm/index.mjs"), filepath.Join(paths[1], "src/mixed.ts"), "typescript",
 		}},
 		{WorkerConfig: WorkerConfig{Name: "python"}, program: []string{paths[3], filepath.Join(paths[2], "mixed.py"), "python", l.pythonReportDir()}},
+		{WorkerConfig: WorkerConfig{Name: "python-1"}, program: []string{paths[4], filepath.Join(paths[2], "mixed.py"), "python-1", l.pythonReportDir()}},
 	} {
 		w.token = l.token
 		if err := errors.Join(l.addWorkerProcess(w), l.startWorkerProcess(w)); err != nil {
@@ -140,7 +142,7 @@ func runMixed(ctx context.Context, c *client, ms int64) (worker string, err erro
 	return first, nil
 }
 
-// pythonReport describes what happened to a report that the Python worker sent: a node acknowledged it, or the SDK
+// pythonReport describes what happened to a report that a Python worker sent: a node acknowledged it, or the SDK
 // dropped it. See tests/sdk/python/reports.py.
 type pythonReport struct {
 	Event   string `json:"event"`
@@ -239,7 +241,8 @@ func (l *Lab) sendBadInput(ctx context.Context) (string, error) {
 	}
 	var sent []string
 	for _, sender := range [][]string{
-		{"Python SDK", pythonProgram, pythonDir + "/strangers.py", file},
+		{"Python SDK 2", sdk2Python, pythonDir + "/strangers.py", file},
+		{"Python SDK 1", sdk1Python, pythonDir + "/strangers.py", file},
 		{"TypeScript SDK", "node", "--import", "./" + typeScriptDir + "/node_modules/tsx/dist/esm/index.mjs", typeScriptDir + "/src/strangers.ts", file},
 	} {
 		cmd := exec.CommandContext(ctx, sender[1], sender[2:]...)

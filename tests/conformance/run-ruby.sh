@@ -76,11 +76,11 @@ if ! reason=$(set_up_debian) || ! reason=$(set_up_sdk); then
 	no_rows "$reason"
 	# Make the same calls without the SDK. Only without killed nodes, because this client doesn't reconnect like the
 	# SDK.
-	[ "$mode" = calm ] && [ -z "$part" ] && [ -x "$root/.cache/venv-1/bin/python" ] || exit 0
+	[ "$mode" = calm ] && [ -z "$part" ] && [ -x "$root/.cache/venv/bin/python" ] || exit 0
 	trap end_all EXIT
 	trap 'exit 130' INT TERM HUP
 	start_cluster
-	HATCHET_CLIENT_HOST_PORT=$(nodes_from 2) timeout -k 10 120 "$root/.cache/venv-1/bin/python" \
+	HATCHET_CLIENT_HOST_PORT=$(nodes_from 2) timeout -k 10 120 "$root/.cache/venv/bin/python" \
 		"$root/tests/conformance/ruby/wire.py" "$mode" "$reason" 2>"$work/wire.log" || {
 		tail -n 5 "$work/wire.log" >&2
 		exit 1

@@ -175,7 +175,7 @@ def main() -> int:
     binary = Path(os.environ.get("LIMPET_BIN", TOP / "bin" / "limpet"))
     install_exit_handlers()
     proxy = mode if mode in PROXIES else ""
-    left_out, why_left_out = UNKEEPABLE.get((sdk, mode), (set(), ""))
+    left_out, why_left_out = UNKEEPABLE.get((sdk.removesuffix("-1"), mode), (set(), ""))
     testbed = Testbed(binary, TOP / ".cache" / "conformance" / f"durable-{sdk}" / mode, command, MISSING_STEPS.get(sdk, set()), proxy=proxy)
     driver = Driver(testbed, mode != "calm")
     if driver.has_kills:  # SDKs don't wait until the value of a memo is stored, so it can be lost with their node

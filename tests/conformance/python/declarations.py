@@ -8,21 +8,10 @@ from typing import Any
 
 import snippet
 from evidence import Recorder
-from hatchet_sdk import (
-    ConcurrencyExpression,
-    ConcurrencyLimitStrategy,
-    Context,
-    EmptyModel,
-    Hatchet,
-    RateLimit,
-    RateLimitDuration,
-    StickyStrategy,
-    TTLBasedIdempotencyConfig,
-)
+from hatchet_sdk import Context, Hatchet, RateLimit, TTLBasedIdempotencyConfig
 from hatchet_sdk.runnables.workflow import Workflow
 from pydantic import BaseModel
-
-SOFT, HARD = StickyStrategy.SOFT, StickyStrategy.HARD
+from versions import HARD, SECOND, SOFT, concurrency
 
 # Number of failing attempts of a flaky task before it succeeds.
 FAILURES = 2
@@ -80,12 +69,12 @@ class Workflows:
         self.slot_hard = self._leaf("slot-hard-child", HARD)
         self.soft, self.hard = self._dag("soft", SOFT), self._dag("hard", HARD)
         self.flaky_soft, self.flaky_hard = self._flaky("flaky-soft", SOFT), self._flaky("flaky-hard", HARD)
-        self.limited = self._limited("limited", HARD, ConcurrencyLimitStrategy.GROUP_ROUND_ROBIN, 0.15)
-        self.latest = self._limited("latest", SOFT, ConcurrencyLimitStrategy.CANCEL_IN_PROGRESS, 3.0)
+        self.limited = self._limited("limited", HARD, "GROUP_ROUND_ROBIN", 0.15)
+        self.latest = self._limited("latest", SOFT, "CANCEL_IN_PROGRESS", 3.0)
         self.rate_limited = self._rate_limited()
         self.filtered = self._line("filtered", HARD, 0.02, SizeInput, on_events=[MEASURED])
-        self.called = self._line("called", HARD, 0.02, EmptyModel, on_events=[CALLED])
-        self.timed = self._line("timed", HARD, 0.02, EmptyModel)
+        self.called = self._line("called", HARD, 0.02, None, on_events=[CALLED])
+        self.timed = self._line("timed", HARD, 0.02, None)
         once = TTLBasedIdempotencyConfig(key_expression="'conform-python:' + input.key", ttl=timedelta(minutes=10))
         self.once = self._line("once", HARD, 0.5, LimitInput, idempotency=once)
         self.batched = self._batched()
@@ -114,7 +103,7 @@ class Workflows:
             "faulty": [self.hold, self.move, self.strand],
         }
 
-    def _workflow(self, name: str, sticky: StickyStrategy | None, validator: type[BaseModel] = EmptyModel) -> Any:
+    def _workflow(self, name: str, sticky: Any, validator: type[BaseModel] | None = None) -> Any:
         return self._hatchet.workflow(name=f"conform-python-{name}", sticky=sticky, input_validator=validator)
 
     def _write(self, event: str, task: str, ctx: Context) -> dict[str, str]:
@@ -124,19 +113,19 @@ class Workflows:
         return {"worker": ctx.worker_id}
 
     def _body(self, task: str, seconds: float) -> Any:
-        async def body(input: EmptyModel, ctx: Context) -> dict[str, str]:
+        async def body(input: None, ctx: Context) -> dict[str, str]:
             self._write("begin", task, ctx)
             await asyncio.sleep(seconds)
             return self._write("end", task, ctx)
 
         return body
 
-    def _leaf(self, name: str, sticky: StickyStrategy | None) -> Any:
+    def _leaf(self, name: str, sticky: Any) -> Any:
         workflow = self._workflow(name, sticky)
         workflow.task(name="where", execution_timeout=TASK_TIMEOUT)(self._body(name, 0.01))
         return workflow
 
-    def _dag(self, name: str, sticky: StickyStrategy) -> Any:
+    def _dag(self, name: str, sticky: Any) -> Any:
         """Declares a workflow with two parallel tasks and a third task that needs both."""
         workflow = self._workflow(name, sticky)
         roots = [
@@ -146,7 +135,7 @@ class Workflows:
         workflow.task(name="join", parents=roots, execution_timeout=TASK_TIMEOUT)(self._body("join", 0.02))
         return workflow
 
-    def _chain(self, name: str, sticky: StickyStrategy, timeout: int, bodies: Mapping[str, float]) -> Any:
+    def _chain(self, name: str, sticky: Any, timeout: int, bodies: Mapping[str, float]) -> Any:
         """Declares a workflow with consecutive tasks."""
         workflow = self._workflow(name, sticky)
         before: list[Any] = []
@@ -163,9 +152,9 @@ class Workflows:
     def _line(
         self,
         name: str,
-        sticky: StickyStrategy,
+        sticky: Any,
         seconds: float,
-        given: type[BaseModel],
+        given: type[BaseModel] | None,
         rates: list[RateLimit] | None = None,
         **settings: Any,
     ) -> Any:
@@ -178,14 +167,14 @@ class Workflows:
         workflow.task(name="second", parents=[first], execution_timeout=TASK_TIMEOUT)(self._body("second", 0.02))
         return workflow
 
-    def _limited(self, name: str, sticky: StickyStrategy, strategy: ConcurrencyLimitStrategy, seconds: float) -> Any:
+    def _limited(self, name: str, sticky: Any, strategy: str, seconds: float) -> Any:
         """Declares a workflow with a concurrency limit of one run for each key."""
-        limit = ConcurrencyExpression(expression="input.key", max_runs=1, limit_strategy=strategy)
+        limit = concurrency(strategy, expression="input.key", max_runs=1)
         return self._line(name, sticky, seconds, LimitInput, concurrency=limit)
 
     def _rate_limited(self) -> Any:
         """Declares a workflow with a rate limit for all runs, and one for runs with the same key."""
-        own = RateLimit(dynamic_key="input.key", units=1, limit=UNITS, duration=RateLimitDuration.SECOND)
+        own = RateLimit(dynamic_key="input.key", units=1, limit=UNITS, duration=SECOND)
         return self._line(
             "rate-limited", HARD, 0.02, LimitInput, [RateLimit(static_key="conform-python", units=1), own]
         )
@@ -202,19 +191,19 @@ class Workflows:
             batch_max_interval=timedelta(milliseconds=300),
             execution_timeout=TASK_TIMEOUT,
         )
-        async def together(runs: dict[str, EmptyModel], ctx: Context) -> dict[str, dict[str, Any]]:
+        async def together(runs: dict[str, None], ctx: Context) -> dict[str, dict[str, Any]]:
             return {run: {"worker": ctx.worker_id, "runs": len(runs)} for run in runs}
 
         return workflow
 
-    def _flaky(self, name: str, sticky: StickyStrategy) -> Any:
+    def _flaky(self, name: str, sticky: Any) -> Any:
         """Declares a workflow with a task that pins the run and a task whose first attempts fail."""
         workflow = self._workflow(name, sticky)
         left = workflow.task(name="left", execution_timeout=TASK_TIMEOUT)(self._body("left", 0.02))
         failed: dict[str, int] = defaultdict(int)
 
         @workflow.task(name="flaky", parents=[left], retries=FAILURES + 1, execution_timeout=TASK_TIMEOUT)  # type: ignore[untyped-decorator]
-        async def flaky(input: EmptyModel, ctx: Context) -> dict[str, str]:
+        async def flaky(input: None, ctx: Context) -> dict[str, str]:
             place = self._write("begin", "flaky", ctx)
             if failed[ctx.task_run_id] < FAILURES:
                 failed[ctx.task_run_id] += 1

@@ -14,6 +14,7 @@ from killer import NodeKiller
 from processes import install_exit_handlers
 from results import Results
 from testbed import Testbed, one_line
+from versions import SDK_NAME
 
 KILL_SECONDS = 40.0
 
@@ -63,7 +64,7 @@ def main() -> int:
     calm = mode == "calm"
     install_exit_handlers()
     results = Results(strict=calm)
-    testbed = Testbed(binary, top / ".cache" / "conformance" / "python" / mode, results, 30 if calm else 60)
+    testbed = Testbed(binary, top / ".cache" / "conformance" / SDK_NAME / mode, results, 30 if calm else 60)
     killer = NodeKiller(testbed.cluster)
     trouble = ""
     try:
@@ -76,7 +77,7 @@ def main() -> int:
         testbed.close()
     retried = f"{results.retried} client calls repeated in all" if results.retried else ""
     more = "; ".join(part for part in (killer.note(), retried, killer.fault, trouble) if part)
-    print("\n".join(results.rows(mode, more)))
+    print("\n".join(results.rows(SDK_NAME, mode, more)))
     return 1 if trouble or killer.fault else 0
 
 

@@ -7,8 +7,9 @@ import time
 from datetime import timedelta
 from typing import Any
 
-from hatchet_sdk import Context, DurableContext, EvictionPolicy, Hatchet, StickyStrategy
+from hatchet_sdk import Context, DurableContext, EvictionPolicy, Hatchet
 from pydantic import BaseModel
+from versions import HARD, wait_for_event
 
 SETTINGS = json.loads(os.environ["DURABLE_SETTINGS"])
 
@@ -42,9 +43,9 @@ async def take(ctx: DurableContext, tag: str, step: dict[str, Any]) -> str:
             await asyncio.sleep(0.7)
             return ""
         case "event":
-            return (await ctx.aio_wait_for_event(step["key"]))["value"]
+            return (await wait_for_event(ctx, step["key"]))["value"]
         case "approval":
-            return (await ctx.aio_wait_for_event("approved", scope=tag, lookback_window=timedelta(minutes=5)))["value"]
+            return (await wait_for_event(ctx, "approved", scope=tag, lookback_window=timedelta(minutes=5)))["value"]
         case "memo":
             return (await ctx.aio_now()).isoformat()
         case "child":
@@ -58,7 +59,7 @@ def declare(spec: dict[str, Any]) -> Any:
     @hatchet.durable_task(
         name=spec["name"],
         input_validator=Program,
-        sticky=StickyStrategy.HARD if spec["hard"] else None,
+        sticky=HARD if spec["hard"] else None,
         retries=spec["retries"],
         execution_timeout=timedelta(seconds=spec["timeout"]),
         eviction_policy=EvictionPolicy(ttl=timedelta(seconds=spec["ttl"])),

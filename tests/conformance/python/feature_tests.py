@@ -12,16 +12,12 @@ from typing import Any, TypeVar
 
 from declarations import BATCH, CALLED, MEASURED, UNITS, LimitInput, Workflows
 from evidence import Line
-from hatchet_sdk import RateLimitDuration
-from hatchet_sdk.clients.rest.models.v1_webhook_hmac_algorithm import V1WebhookHMACAlgorithm
-from hatchet_sdk.clients.rest.models.v1_webhook_hmac_auth import V1WebhookHMACAuth
-from hatchet_sdk.clients.rest.models.v1_webhook_hmac_encoding import V1WebhookHMACEncoding
-from hatchet_sdk.clients.rest.models.v1_webhook_source_name import V1WebhookSourceName
 from hatchet_sdk.exceptions import IdempotencyCollisionError
 from processes import until
 from snippet import hatchet
 from sticky_tests import places, together
 from testbed import RunResult, Testbed, one_line
+from versions import SECOND, cron_id, crons, event_id, events, hmac_auth, rows, workflow_id
 
 from cluster import NODES
 
@@ -105,7 +101,7 @@ class FeatureTests:
         """
 
         def put() -> bool:
-            hatchet.rate_limits.put("conform-python", 1000, RateLimitDuration.SECOND)
+            hatchet.rate_limits.put("conform-python", 1000, duration=SECOND)
             return True
 
         await retry("a rate limit", put)
@@ -122,20 +118,20 @@ class FeatureTests:
 
     async def _events(self) -> None:
         scope = unique_text()
-        workflow = await retry("the workflow", lambda: self._workflows.filtered.id)
+        workflow = await retry("the workflow", lambda: workflow_id(self._workflows.filtered))
         for least in (10, 100):
             await retry(
                 "a filter",
                 lambda least=least: hatchet.filters.create(  # type: ignore[misc]
-                    workflow, "input.size > payload.least", scope, {"least": least}
+                    workflow, "input.size > payload.least", scope, payload={"least": least}
                 ),
             )
         # If the answer to a call was lost, there is an additional filter.
-        filters = (await retry("the filters", lambda: hatchet.filters.list(scopes=[scope]))).rows or []
+        filters = rows(await retry("the filters", lambda: hatchet.filters.list(scopes=[scope])))
 
         async def push(size: int) -> None:
-            event = await self._testbed.trigger(lambda: hatchet.event.aio_push(MEASURED, {"size": size}, scope=scope))
-            shown = await retry("the event", lambda: hatchet.event.get(event.event_id))
+            event = await self._testbed.trigger(lambda: events(hatchet).aio_push(MEASURED, {"size": size}, scope=scope))
+            shown = await retry("the event", lambda: events(hatchet).get(event_id(event)))
             runs = [run.workflow_run_id for run in shown.triggered_runs or []]
             through = sum(1 for one in filters if size > one.payload["least"])
             text = f"{through} of {len(filters)} filters let a size of {size} through, and it started {len(runs)} runs"
@@ -150,12 +146,12 @@ class FeatureTests:
 
         def create() -> Any:
             every = f"*/{TICK.seconds} * * * * *"
-            return self._crons(turn) or hatchet.cron.create(name, turn, every, {}, {"turn": turn})
+            return self._crons(turn) or crons(hatchet).create(name, turn, every, input={}, additional_metadata={"turn": turn})
 
         await retry("a cron", create)
         await asyncio.sleep(4 * TICK.seconds)
         runs = await retry("runs of the cron", lambda: self._started(turn) or None)
-        await retry("the end of the cron", lambda: all(hatchet.cron.delete(id) for id in self._crons(turn)))
+        await retry("the end of the cron", lambda: all(crons(hatchet).delete(id) for id in self._crons(turn)))
         ticks = []
         for run in runs:
             self._check_run(CRON, await self._ended(run))
@@ -166,14 +162,14 @@ class FeatureTests:
             self._results.check(CRON, after - before == TICK, f"a tick at {before}, and the next at {after}")
 
     def _crons(self, name: str) -> list[str]:
-        return [cron.metadata.id for cron in hatchet.cron.list(cron_name=name).rows or []]
+        return [cron_id(cron) for cron in rows(crons(hatchet).list(cron_name=name))]
 
     async def _scheduled(self) -> None:
         at = datetime.now(timezone.utc) + TICK
 
         def create() -> str:
             turn = unique_text()  # a call without an answer may have created a run, too
-            hatchet.scheduled.create(self._workflows.timed.name, at, {}, {"turn": turn})
+            hatchet.scheduled.create(self._workflows.timed.name, at, input={}, additional_metadata={"turn": turn})
             return turn
 
         turn = await retry("a scheduled run", create)
@@ -188,16 +184,16 @@ class FeatureTests:
     async def _webhook(self) -> None:
         """Sends the same message to every node, like a sender that got no answer."""
         name, secret = unique_text(), unique_text()
-        proof = V1WebhookHMACAuth(
-            algorithm=V1WebhookHMACAlgorithm.SHA256,
-            encoding=V1WebhookHMACEncoding.HEX,
+        proof = hmac_auth(
+            algorithm="SHA256",
+            encoding="HEX",
             signature_header_name="X-Hub-Signature-256",
             signing_secret=secret,
         )
 
         def made() -> bool:
-            hooks = hatchet.webhooks.list(webhook_names=[name]).rows or []
-            return bool(hooks or hatchet.webhooks.create(V1WebhookSourceName.GITHUB, name, f"'{CALLED}'", proof))
+            hooks = rows(hatchet.webhooks.list(webhook_names=[name]))
+            return bool(hooks or hatchet.webhooks.create("GITHUB", name, event_key_expression=f"'{CALLED}'", auth=proof))
 
         await retry("a webhook", made)
         cluster, body = self._testbed.cluster, b"{}"
@@ -213,10 +209,10 @@ class FeatureTests:
             with urllib.request.urlopen(message, timeout=5, context=cluster.tls()) as answer:
                 return str(json.load(answer)["event"]["metadata"]["id"])
 
-        events = {await retry("an answer to a message", lambda node=node: send(node)) for node in NODES}  # type: ignore[misc]
-        self._results.check(MESSAGE, len(events) == 1, f"one message became the events {sorted(events)}")
-        for event in events:
-            runs = (await retry("the event", lambda event=event: hatchet.event.get(event))).triggered_runs or []  # type: ignore[misc]
+        made_events = {await retry("an answer to a message", lambda node=node: send(node)) for node in NODES}  # type: ignore[misc]
+        self._results.check(MESSAGE, len(made_events) == 1, f"one message became the events {sorted(made_events)}")
+        for event in made_events:
+            runs = (await retry("the event", lambda event=event: events(hatchet).get(event))).triggered_runs or []  # type: ignore[misc]
             self._results.check(MESSAGE, len(runs) == 1, f"event {event} started {len(runs)} runs")
             for run in runs:
                 self._check_run(MESSAGE, await self._ended(run.workflow_run_id))

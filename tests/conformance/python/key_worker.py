@@ -10,8 +10,9 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from hatchet_sdk import ConcurrencyExpression, ConcurrencyLimitStrategy, Context, EmptyModel, Hatchet
+from hatchet_sdk import Context, Hatchet
 from pydantic import BaseModel
+from versions import concurrency, worker_labels
 
 
 class Say(BaseModel):
@@ -36,12 +37,12 @@ class Chat:
 hatchet = Hatchet()
 chats: dict[str, Chat] = {}
 
-CHAT = ConcurrencyExpression(
+CHAT = concurrency(
+    "GROUP_ROUND_ROBIN",
     name="limpet.key.chat",
     is_tenant_scoped=True,
     expression="input.chat",
     max_runs=1,
-    limit_strategy=ConcurrencyLimitStrategy.GROUP_ROUND_ROBIN,
 )
 
 # The SDK can lose a completion while a node dies. The task then ends by its timeout.
@@ -49,7 +50,7 @@ TIMEOUT = timedelta(seconds=10)
 
 
 @hatchet.task(name="peek", retries=5, execution_timeout=TIMEOUT)
-async def peek(input: EmptyModel, ctx: Context) -> dict[str, Any]:
+async def peek(input: None, ctx: Context) -> dict[str, Any]:
     metadata = ctx.additional_metadata or {}
     return {"entries": {name: value for name, value in metadata.items() if name.startswith("limpet.")}}
 
@@ -85,5 +86,5 @@ async def forget(input: Freed, ctx: Context) -> None:
 
 
 if __name__ == "__main__":
-    labels: dict[str, str | int] = {"limpet.key.chat": "max=100 idle=30m free=forget"}
+    labels = worker_labels({"limpet.key.chat": "max=100 idle=30m free=forget"})
     hatchet.worker(sys.argv[1], workflows=[say, peek, forget], labels=labels).start()

@@ -87,12 +87,12 @@ class Results:
         plain = re.sub(r"\d+s ago", "some s ago", ID.sub("ID", text))
         notes[plain] = notes.get(plain, 0) + 1
 
-    def rows(self, mode: str, more: str) -> list[str]:
+    def rows(self, sdk: str, mode: str, more: str) -> list[str]:
         rows = []
         for promise in PROMISES:
             verdict, parts = self._verdict(promise)
             note = " ".join("; ".join(part for part in (*parts, more) if part).split())
-            rows.append("\t".join(("ROW", "python", mode, promise, verdict, note)))
+            rows.append("\t".join(("ROW", sdk, mode, promise, verdict, note)))
         return rows
 
     def _verdict(self, promise: str) -> tuple[str, list[str]]:

@@ -32,7 +32,10 @@ from processes import install_exit_handlers, until
 from program import Node, Program
 
 COMMANDS = {
-    "python": [sys.executable, str(HERE / "worker.py")],
+    **{
+        sdk: ["env", f"PYTHONPATH={HERE.parent / 'python'}", str(TOP / ".cache" / venv / "bin" / "python"), str(HERE / "worker.py")]
+        for sdk, venv in (("python", "venv"), ("python-1", "venv-1"))
+    },
     "typescript": ["env", "-C", str(HERE.parent / "typescript"), "node", "--import", "tsx", "src/programworker.ts"],
 }
 STARTED = "worker"  # the tag of the line that a worker writes to the journal when it has loaded its SDK
@@ -234,7 +237,7 @@ def test_sdk(sdk: str, programs: list[Program], directory: Path) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--sdk", choices=list(COMMANDS), help="test only this SDK (default: both at the same time)")
+    parser.add_argument("--sdk", choices=list(COMMANDS), help="test only this SDK (default: all at the same time)")
     parser.add_argument("--seed", type=int, default=1, help="seed of the first program")
     parser.add_argument("--count", type=int, default=500, help="number of programs for each SDK")
     parser.add_argument("--times", type=int, default=1, help="runs of each program, which meet the faults at different steps")

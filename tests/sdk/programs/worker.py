@@ -13,13 +13,13 @@ from hatchet_sdk import (
     DurableContext,
     EvictionPolicy,
     Hatchet,
-    NonRetryableException,
     SleepCondition,
     TTLBasedIdempotencyConfig,
     UserEventCondition,
     or_,
 )
 from pydantic import BaseModel
+from versions import NonRetryableError, wait_for_event, wait_for_group
 
 SETTINGS = json.loads(os.environ["DURABLE_SETTINGS"])
 JOURNAL = os.open(SETTINGS["records"], os.O_WRONLY | os.O_APPEND)
@@ -56,7 +56,7 @@ def declare_child(name: str, idempotency: TTLBasedIdempotencyConfig | None = Non
         record(input.tag, "child", input.node, 0, input.label, ctx.workflow_run_id)
         await asyncio.sleep(input.millis / 1000)
         if input.fails:
-            raise NonRetryableException(PLANNED_FAILURE)
+            raise NonRetryableError(PLANNED_FAILURE)
         return {"label": input.label, "run": ctx.workflow_run_id}
 
     return run
@@ -118,8 +118,8 @@ class Attempt:
                 return "+".join([await self.receive(node, key) for _ in node["delays"]]), ""
             case "either":
                 group = or_(SleepCondition(timedelta(seconds=node["seconds"])), UserEventCondition(key))
-                matches = (await self.ctx.aio_wait_for(key, group))["CREATE"]
-                return "+".join(found[0]["value"] if name == key else "slept" for name, found in matches.items()), ""
+                payloads = await wait_for_group(self.ctx, key, group)
+                return "+".join("slept" if payload is None else payload["value"] for payload in payloads), ""
             case "memo":
                 return "time", (await self.ctx.aio_now()).isoformat()
             case "child" | "keyed" | "bulk" | "missing":
@@ -147,7 +147,7 @@ class Attempt:
 
     async def receive(self, node: Node, key: str) -> str:
         window = {"scope": self.tag, "lookback_window": HOUR} if node["looks_back"] else {}
-        return (await self.ctx.aio_wait_for_event(key, **window)).get("value", "")
+        return (await wait_for_event(self.ctx, key, **window)).get("value", "")
 
     def child_input(self, node: Node, suffix: str = "", can_fail: bool = True) -> ChildInput:
         millis, fails = sum(node["millis"]), node["fails"] and can_fail

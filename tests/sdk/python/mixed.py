@@ -8,11 +8,12 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from hatchet_sdk import Context, Hatchet, StickyStrategy
+from hatchet_sdk import Context, Hatchet
 from pydantic import BaseModel
 
 from evidence import Recorder
 from reports import watch_reports
+from versions import HARD
 
 
 class Hold(BaseModel):
@@ -21,7 +22,7 @@ class Hold(BaseModel):
 
 
 hatchet = Hatchet()
-mixed = hatchet.workflow(name="mixed", input_validator=Hold, sticky=StickyStrategy.HARD)
+mixed = hatchet.workflow(name="mixed", input_validator=Hold, sticky=HARD)
 
 
 async def body(input: Hold, ctx: Context) -> dict[str, Any]:

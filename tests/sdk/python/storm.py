@@ -15,6 +15,7 @@ from children import children
 from processes import install_exit_handlers
 from stage import Config, Report, Stage, all_at_one_follower, one_at_each
 from stranded import hard_timeout
+from versions import SDK_NAME, crons
 from workflows import StormInput, declare
 
 SLOTS = 50
@@ -103,7 +104,7 @@ def http_without_node_1(stage: Stage, run: str, report: Report) -> None:
     stage.cluster.kill(1)
     try:
         stage.hatchet.runs.get(run)
-        stage.hatchet.cron.list()
+        crons(stage.hatchet).list()
         stage.hatchet.filters.list()
         report.parts.append("HTTP calls without node-1")
     except Exception as err:
@@ -130,7 +131,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("mode", choices=MODES)
     parser.add_argument("--binary", type=Path, default=top / "bin" / "limpet")
-    parser.add_argument("--dir", type=Path, default=top / ".cache" / "sdk" / "python")
+    parser.add_argument("--dir", type=Path, default=top / ".cache" / "sdk" / SDK_NAME)
     parser.add_argument("--runs", type=int, default=200)
     parser.add_argument("--sleep", type=float, default=0.2)
     parser.add_argument("--window", type=int, default=24)
@@ -142,7 +143,7 @@ def main() -> int:
     except Exception as err:
         report = Report(faults=[repr(err)])
     verdict = "BROKEN" if report.faults else "kept  "
-    print(f"{verdict}  python      {args.mode}  {', '.join(report.parts)}")
+    print(f"{verdict}  {SDK_NAME:10}  {args.mode}  {', '.join(report.parts)}")
     for fault in report.faults[:SHOWN_FAULTS]:
         print(f"        {fault}")
     if len(report.faults) > SHOWN_FAULTS:

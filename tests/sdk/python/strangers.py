@@ -13,12 +13,14 @@ from pathlib import Path
 from typing import Any, Callable
 
 import grpc
-from hatchet_sdk import Hatchet, TriggerWorkflowOptions
+from hatchet_sdk import Hatchet
+
+from versions import events
 
 OWN_FAULTS = {grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND, grpc.StatusCode.FAILED_PRECONDITION}
 
 hatchet = Hatchet()
-mixed = hatchet.workflow(name="mixed")
+mixed = hatchet.workflow(name="mixed", input_validator=dict[str, Any])
 counts: Counter[str] = Counter()
 
 
@@ -38,9 +40,9 @@ def send(what: str, text: str, call: Callable[[], Any]) -> None:
 
 
 for text in json.loads(Path(sys.argv[1]).read_text()):
-    options = TriggerWorkflowOptions(additional_metadata={"note": text, text: "note"})
-    send("input", text, lambda: mixed.run_no_wait({"FirstMs": text, "AgainMs": text}))
-    send("metadata", text, lambda: mixed.run_no_wait({"FirstMs": 1, "AgainMs": 1}, options))
-    send("workflow", text, lambda: hatchet.workflow(name=text or "?").run_no_wait())
-    send("event", text, lambda: hatchet.event.push(text, {"text": text}))
+    metadata = {"note": text, text: "note"}
+    send("input", text, lambda: mixed.run({"FirstMs": text, "AgainMs": text}, wait_for_result=False))
+    send("metadata", text, lambda: mixed.run({"FirstMs": 1, "AgainMs": 1}, wait_for_result=False, additional_metadata=metadata))
+    send("workflow", text, lambda: hatchet.workflow(name=text or "?").run(wait_for_result=False))
+    send("event", text, lambda: events(hatchet).push(text, {"text": text}))
 print(json.dumps(counts))

@@ -4,11 +4,12 @@ import asyncio
 from datetime import timedelta
 from typing import Any
 
-from hatchet_sdk import Context, EmptyModel, Hatchet, StickyStrategy
+from hatchet_sdk import Context, Hatchet
 from hatchet_sdk.runnables.workflow import Workflow
 from pydantic import BaseModel
 
 from evidence import Recorder
+from versions import HARD, SOFT
 
 STORM_TASKS = ("left", "right", "join")
 
@@ -40,10 +41,9 @@ def _body(recorder: Recorder | None, sleep_seconds: float | None = None) -> Any:
     return body
 
 
-def _storm(hatchet: Hatchet, recorder: Recorder | None, strategy: StickyStrategy) -> Workflow[StormInput]:
+def _storm(hatchet: Hatchet, recorder: Recorder | None, name: str, strategy: Any) -> Workflow[StormInput]:
     """Declares a workflow with two parallel tasks, and a third task that waits for both."""
-    name = f"storm-python-{strategy.name.lower()}"
-    workflow = hatchet.workflow(name=name, input_validator=StormInput, sticky=strategy)
+    workflow = hatchet.workflow(name=f"storm-python-{name}", input_validator=StormInput, sticky=strategy)
     left = workflow.task(name="left", execution_timeout=STORM_TIMEOUT)(_body(recorder))
     right = workflow.task(name="right", execution_timeout=STORM_TIMEOUT)(_body(recorder))
     workflow.task(name="join", parents=[left, right], execution_timeout=STORM_TIMEOUT)(_body(recorder))
@@ -57,7 +57,7 @@ def _stranded(hatchet: Hatchet, recorder: Recorder | None) -> Workflow[StormInpu
     a task that has never started.
     """
     workflow = hatchet.workflow(
-        name="storm-python-stranded", input_validator=StormInput, sticky=StickyStrategy.HARD
+        name="storm-python-stranded", input_validator=StormInput, sticky=HARD
     )
     left = workflow.task(name="left")(_body(recorder, 0.05))
     right = workflow.task(name="right")(_body(recorder, 0.05))
@@ -82,16 +82,16 @@ def _family(hatchet: Hatchet) -> dict[str, Workflow[Any]]:
     doesn't support.
     """
 
-    async def where(input: EmptyModel, ctx: Context) -> dict[str, str]:
+    async def where(input: None, ctx: Context) -> dict[str, str]:
         return {"worker": ctx.worker_id}
 
-    child = hatchet.workflow(name="storm-python-child", sticky=StickyStrategy.SOFT)
+    child = hatchet.workflow(name="storm-python-child", sticky=SOFT)
     plain = hatchet.workflow(name="storm-python-child-plain")
-    absent = hatchet.workflow(name="storm-python-child-absent", sticky=StickyStrategy.SOFT)
+    absent = hatchet.workflow(name="storm-python-child-absent", sticky=SOFT)
     for workflow in (child, plain, absent):
         workflow.task(name="where")(where)
     parent = hatchet.workflow(
-        name="storm-python-parent", input_validator=FamilyInput, sticky=StickyStrategy.HARD
+        name="storm-python-parent", input_validator=FamilyInput, sticky=HARD
     )
 
     async def refusal(workflow: Workflow[Any]) -> str:
@@ -119,8 +119,8 @@ def _family(hatchet: Hatchet) -> dict[str, Workflow[Any]]:
 def declare(hatchet: Hatchet, recorder: Recorder | None = None) -> dict[str, Workflow[Any]]:
     """Declares all workflows. Workers must pass a recorder, test drivers don't need one."""
     return {
-        "hard": _storm(hatchet, recorder, StickyStrategy.HARD),
-        "soft": _storm(hatchet, recorder, StickyStrategy.SOFT),
+        "hard": _storm(hatchet, recorder, "hard", HARD),
+        "soft": _storm(hatchet, recorder, "soft", SOFT),
         "stranded": _stranded(hatchet, recorder),
         **_family(hatchet),
     }
