@@ -46,7 +46,8 @@ var pythonPrograms = []pythonProgram{
 		limpet run cancel $(await_run --workflow payment --status RUNNING)
 		result $run`},
 	{page: "README.md", use: `limpet run trigger chat --wait`, want: "a loaded model"},
-	{page: "docs/workers.md", use: `limpet run trigger chat --wait`, want: "a loaded model"},
+	{page: "docs/workers.md", want: "a loaded model", use: `
+		python -c 'from program import chat; print(chat.run(additional_metadata={"limpet.worker": "gpu-1"}))'`},
 	{page: "docs/batch.md", use: `limpet run trigger embed --input '{"model": "small", "words": "four"}' --wait`, want: "length"},
 	{page: "docs/concurrency.md", use: `limpet run trigger answer --input '{"user_id": "a", "text": "why"}' --wait`, want: "You asked: why"},
 	{page: "docs/events.md", want: "minimum", use: `
