@@ -191,6 +191,11 @@ sdk-test: ## test a real cluster with the published SDKs; ARGS="python/calm" for
 	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
 	scripts/sdk-test.sh $(ARGS)
 
+.PHONY: sdk-check
+sdk-check: build ## list the methods, fields and values of the SDKs that Limpet doesn't serve; PYTHON_SDK=2.1.0 or TYPESCRIPT_SDK=1.34.0 for a new release
+	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
+	PYTHON_SDK=$(PYTHON_SDK) TYPESCRIPT_SDK=$(TYPESCRIPT_SDK) scripts/sdk-check.sh
+
 .PHONY: durable-programs
 durable-programs: ## run 500 generated durable programs with TypeScript and both Python SDKs under faults (about 5 min); SDK=python SEED=17 COUNT=1 TIMES=30 for others
 	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"

@@ -399,6 +399,12 @@ suite_keys() {
 	collect
 }
 
+# All methods of the Python SDK's feature clients, and the comparison of their answers and our contracts with the SDKs.
+suite_features() {
+	cd "$root" # the previous suite has changed the directory
+	step features/contracts env LIMPET_BIN="$binary" scripts/sdk-check.sh
+}
+
 suite_liveness() {
 	local mode
 	for mode in kill identity rolling mixed; do liveness "$mode" 2; done
@@ -456,7 +462,7 @@ summarize() {
 main() {
 	# The long suites have two lanes, because most of their steps wait for timeouts and restarting nodes. More lanes would
 	# need more than two cores.
-	local name=sdk short=(failover) long=("examples python programs keys" "typescript liveness") suites
+	local name=sdk short=(failover) long=("examples python programs keys" "typescript liveness features") suites
 	case ${1:-} in
 	--short) name=sdk-short long=() ;;
 	--long) name=sdk-long short=() ;;
