@@ -20,7 +20,7 @@ type visit struct {
 	direction   direction
 }
 
-// direction says who writes a value: the SDK writes requests, and Limpet writes answers.
+// direction is the kind of message that contains a value. The SDK writes requests, and Limpet writes answers.
 type direction string
 
 const (

@@ -193,7 +193,7 @@ def start_spare_runs(s: Scene, do: str, status: str) -> tuple[list[str], dict[st
 
 
 def selections(in_chunks: Action, bulk: Action, single: Action) -> list[Action]:
-    """Returns functions that apply a cancel or replay to the first two runs of start_spare_runs, each in another way."""
+    """Returns four ways to cancel or replay the first two runs of start_spare_runs."""
     since = datetime.now(UTC) - HOUR
     return [
         lambda ids, _: [single(run_id) for run_id in ids[:2]],
