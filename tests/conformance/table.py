@@ -32,8 +32,13 @@ def main() -> int:
     lines += [(promise, texts.get(promise, promise), sdk, mode, verdict, note) for sdk, mode, promise, verdict, note in rows]
     tsv_file.write_text("".join("\t".join(line) + "\n" for line in lines))
 
-    columns = list(dict.fromkeys((sdk, mode) for sdk, mode, *_ in rows))
-    cells = {(promise, sdk, mode): verdict for sdk, mode, promise, verdict, _ in rows}
+    # The drivers of an SDK share its columns. Each can have the row "driver", and there the verdict broken wins.
+    cells: dict[tuple[str, str, str], str] = {}
+    for driver, mode, promise, verdict, _ in rows:
+        key = (promise, driver.removeprefix("durable-").removeprefix("keys-"), mode)
+        if cells.get(key) != "broken":
+            cells[key] = verdict
+    columns = sorted({(sdk, mode) for _, sdk, mode in cells})
     order = [*texts, *(row[2] for row in rows)]
     promises = [p for p in dict.fromkeys(order) if any(row[2] == p for row in rows)]
     heads = [(sdk, mode, max(len(sdk), len(mode), 6)) for sdk, mode in columns]
