@@ -31,6 +31,7 @@ tags:
   - {name: runs, description: Executions of workflows}
   - {name: tasks, description: Executions of tasks}
   - {name: events, description: "What clients tell of, and filters on that"}
+  - {name: topics, description: Stored sequences of messages}
 
 paths:
   /api/v1/cluster:
@@ -492,6 +493,50 @@ paths:
         - {name: key, in: query, required: true, description: The key of the rate limit., schema: {type: string}}
       responses:
         "204": {description: It is done.}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/stable/tenants/{tenant}/streams/topics:
+    parameters: [{$ref: "#/components/parameters/tenant"}]
+    get:
+      operationId: listTopics
+      tags: [topics]
+      summary: Lists topics, ordered by namespace and name.
+      parameters:
+        - {name: limit, in: query, description: Maximum number of rows., schema: {type: integer, minimum: 1, maximum: 10000, default: 50}}
+        - {$ref: "#/components/parameters/offset"}
+        - {name: search, in: query, description: Only topics whose name or namespace contains this text., schema: {type: string}}
+      responses:
+        "200":
+          description: The topics.
+          content: {application/json: {schema: {$ref: "#/components/schemas/TopicList"}}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/stable/tenants/{tenant}/streams/payloads:
+    parameters: [{$ref: "#/components/parameters/tenant"}]
+    post:
+      operationId: uploadPayload
+      tags: [topics]
+      summary: Stores the payload of a large message, of up to 64 MiB. It is deleted if no message uses it within 15 minutes.
+      requestBody:
+        required: true
+        content:
+          multipart/form-data:
+            schema: {type: object, required: [payload], properties: {payload: {type: string, format: binary}}}
+      responses:
+        "200":
+          description: The reference with which a message is published.
+          content: {application/json: {schema: {type: object, required: [ref], properties: {ref: {$ref: "#/components/schemas/ID"}}}}}
+        default: {$ref: "#/components/responses/Error"}
+    get:
+      operationId: getPayload
+      tags: [topics]
+      summary: Returns an uploaded payload.
+      parameters:
+        - {name: ref, in: query, required: true, description: The payload_ref of a message., schema: {$ref: "#/components/schemas/ID"}}
+      responses:
+        "200":
+          description: The payload.
+          content: {application/octet-stream: {schema: {type: string, format: binary}}}
         default: {$ref: "#/components/responses/Error"}
 
   /api/v1/tenants/{tenant}/workflows/crons:
@@ -1558,6 +1603,8 @@ components:
         liveBytes: {type: integer, minimum: 0, description: "Bytes of inputs, outputs and metadata of the runs that have not ended"}
         newRunsPerSecond: {type: integer, minimum: 0}
         stickyKeys: {type: integer, minimum: 0, description: Sticky keys that a worker holds or that have unfinished runs}
+        topicBytes: {type: integer, minimum: 0, description: Size of all topics}
+        topicSeconds: {type: integer, minimum: 0, maximum: 31536000, description: How long messages of topics are stored; 0 for one day}
     PutTenant:
       type: object
       properties:
@@ -1573,6 +1620,7 @@ components:
         liveRuns: {type: integer, description: Runs that have not ended}
         liveBytes: {type: integer}
         stickyKeys: {type: integer}
+        topicBytes: {type: integer}
         workflows: {type: integer}
         workers: {type: integer}
         operatesCluster: {type: boolean, description: The cluster was founded with it}
@@ -1775,6 +1823,23 @@ components:
         nextRunAt: {type: string, format: date-time}
         missed: {type: integer, description: Ticks that have started no run because nothing could be decided then.}
         warning: {type: string, description: "Only in the answer to createCron, if the workflow has another cron with the same name."}
+    TopicList:
+      type: object
+      required: [rows, pagination, retentionHours]
+      properties:
+        rows: {type: array, items: {$ref: "#/components/schemas/Topic"}}
+        pagination: {$ref: "#/components/schemas/Pagination"}
+        retentionHours: {type: integer, description: "How long messages are stored, rounded up."}
+    Topic:
+      type: object
+      required: [namespace, topic, createdAt, lastPublishedAt, messageCount, startingOffset]
+      properties:
+        namespace: {type: string}
+        topic: {type: string}
+        createdAt: {type: string, format: date-time}
+        lastPublishedAt: {type: string, format: date-time}
+        messageCount: {type: integer, format: int64, description: Messages that have not expired.}
+        startingOffset: {type: integer, format: int64, description: Readers without a cursor begin after the message with this number; 0 without a reset.}
     RateLimitList:
       type: object
       required: [rows, pagination]

@@ -321,6 +321,15 @@ func stateFeatures() []stateFeature {
 				p.playText("complete " + run + ".a\nsleep 4s")
 			}
 		}, nil},
+		{
+			"topics",
+			func(p *scenarioPlayer) {
+				p.applyAll(uploadPart(p.id("used"), 1, "a"), uploadPart(p.id("unused"), 1, "b"), publishAs("p", 0, "chat", "1", "@"+p.id("used")))
+				p.advance(time.Minute)
+				p.applyAll(publish("chat", "3"), resetTopic("chat"), publish("other", "1"))
+			},
+			do(publish("chat", "more")),
+		},
 		{"a long queue of a worker", (*scenarioPlayer).fillLongQueue, nil},
 		{"remembered requests", do(once), do(once)},
 		{"workflows whose names differ only in case", func(p *scenarioPlayer) {

@@ -21,7 +21,7 @@ type Traits struct {
 	// Report is Start or End if the command is a worker's report about an attempt. The worker keeps the slot of the
 	// task occupied until a node has answered the report.
 	Report Report
-	// Output is true for commands with logs and streamed output of tasks. They can be delayed under high load.
+	// Output is true for commands with logs, streamed output or messages of topics. They can be delayed under high load.
 	Output bool
 	// Runs is true for commands that start or replay runs. [DemandOf] returns their number.
 	Runs bool
@@ -108,6 +108,7 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newReportInfo[*limpetv1.Command_ReportCancelled](End, Command.GetReportCancelled, (*Machine).reportCancelled),
 	newCommandInfo[*limpetv1.Command_PutLogs](Traits{Output: true, Remembered: true}, Command.GetPutLogs, (*Machine).putLogs),
 	newCommandInfo[*limpetv1.Command_PutChunks](Traits{Output: true}, Command.GetPutChunks, (*Machine).putChunks),
+	newCommandInfo[*limpetv1.Command_PublishMessages](Traits{Needs: feature.Topics, Output: true}, Command.GetPublishMessages, (*Machine).publishMessages),
 	newCommandInfo[*limpetv1.Command_PushEvents](Traits{Runs: true, Remembered: true}, Command.GetPushEvents, (*Machine).pushEvents),
 	newCommandInfo[*limpetv1.Command_JudgeCondition](Traits{}, Command.GetJudgeCondition, (*Machine).judgeCondition),
 
@@ -168,6 +169,9 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newCommandInfo[*limpetv1.Command_KeepToken](Traits{Needs: feature.TokenRecords, Remembered: true}, Command.GetKeepToken, (*Machine).keepToken),
 	newCommandInfo[*limpetv1.Command_ReleaseStickyKey](Traits{Needs: feature.StickyKeys, Remembered: true}, Command.GetReleaseStickyKey, (*Machine).releaseStickyKey),
 	newCommandInfo[*limpetv1.Command_EvictStickyKey](Traits{Needs: feature.StickyKeys}, Command.GetEvictStickyKey, (*Machine).evictStickyKey),
+	newCommandInfo[*limpetv1.Command_UploadPayload](Traits{Needs: feature.Topics, Output: true}, Command.GetUploadPayload, (*Machine).uploadPayload),
+	newCommandInfo[*limpetv1.Command_ResetTopic](Traits{Needs: feature.Topics, Remembered: true}, Command.GetResetTopic, (*Machine).resetTopic),
+	newCommandInfo[*limpetv1.Command_DeleteTopic](Traits{Needs: feature.Topics, Remembered: true}, Command.GetDeleteTopic, (*Machine).deleteTopic),
 }
 
 // findCommandInfo returns the row of commandTable for a command, or nil if this build doesn't know its kind.
@@ -223,6 +227,9 @@ func FeatureOf(c Command) feature.Feature {
 	}
 	if namesWorker(c) {
 		return feature.NamedWorkers
+	}
+	if l := c.GetPutTenant().GetLimits(); l != nil && (l.TopicBytes != nil || l.TopicSeconds != nil) {
+		return feature.Topics
 	}
 	restarts := func(o limpetv1.OnLost) bool { return o == limpetv1.OnLost_ON_LOST_RESTART }
 	_, specs := RunSpecsOf(c)

@@ -68,7 +68,7 @@ func indexDamages(name, expectedProblem string) []damage {
 	}
 	less := func(v state.View) { index(v).MethodByName("PopMin").Call(nil) }
 	out := []damage{{name + ": one too many", "#" + expectedProblem, more}}
-	if name == "slotBorrowers" || name == "eventConditions" || name == "finishedRuns" || name == "idleVersions" || name == "eventTriggers" || name == "sharedLimits" || name == "expiringRevocations" || name == "revocationsOfTenants" || name == "expiringTokens" || name == "firedSchedules" {
+	if name == "topicsByAge" || name == "slotBorrowers" || name == "eventConditions" || name == "finishedRuns" || name == "idleVersions" || name == "eventTriggers" || name == "sharedLimits" || name == "expiringRevocations" || name == "revocationsOfTenants" || name == "expiringTokens" || name == "firedSchedules" {
 		return append(out, damage{name + ": one too few", "#" + expectedProblem, less})
 	}
 	return append(out, damage{name + ": one that stands elsewhere", ` is not in "` + name + `"`, func(v state.View) {
@@ -215,7 +215,7 @@ func damages() []damage {
 		{"missing usage of a tenant", "#tenants that have something", func(v state.View) {
 			*fsm.TableOf[table.Map[state.TenantID, state.Usage]](v, "usage") = table.New[state.TenantID, state.Usage]()
 		}},
-		{"wrong usage of a tenant", "and counts {Runs:7 Tasks:0 Live:0 Bytes:0 Workers:0 WorkerBytes:0 DefinitionBytes:0 Tokens:0 Revocations:0 Endless:0 Schedules:0 ScheduleBytes:0 Fired:0 Keys:0 KeyBytes:0 Filters:0 FilterBytes:0 Rates:0 Events:0 EventBytes:0 StickyKeys:0}", func(v state.View) {
+		{"wrong usage of a tenant", "and counts {Runs:7 Tasks:0 Live:0 Bytes:0 Workers:0 WorkerBytes:0 DefinitionBytes:0 Tokens:0 Revocations:0 Endless:0 Schedules:0 ScheduleBytes:0 Fired:0 Keys:0 KeyBytes:0 Filters:0 FilterBytes:0 Rates:0 Events:0 EventBytes:0 StickyKeys:0 TopicBytes:0}", func(v state.View) {
 			fsm.TableOf[table.Map[state.TenantID, state.Usage]](v, "usage").Set(testTenant, state.Usage{Runs: 7})
 		}},
 		{"a deletion that does not go on", "which was deleted, is not in", func(v state.View) {
@@ -258,6 +258,7 @@ func damages() []damage {
 		{"payloads", "#payloads", damageCounter("payloadBytes")},
 		{"paused workflows", "#paused workflows", damageCounter("pausedWorkflows")},
 		{"lines", "#lines", damageCounter("outputBytes")},
+		{"topics", "#bytes of topics", damageCounter("topicBytes")},
 		{"definitions", "#definitions", damageCounter("definitionBytes")},
 		{"registrations", "#workers", damageCounter("workerBytes")},
 	}
@@ -296,6 +297,7 @@ func damages() []damage {
 		{"pausedTasks", "paused task runs"},
 		{"bindingsOfWorkers", "bindings of workers"},
 		{"runsOfKeys", "runs with keys"},
+		{"topicsByAge", "published topics"},
 		{"stepEvents", "events of steps"},
 		{"unscopedEvents", "events without a scope"},
 		{"eventsOfGroups", "events in groups"},

@@ -65,6 +65,8 @@ const (
 	RunFinished
 	// Reset means that a snapshot was restored, so all objects may have changed.
 	Reset
+	// TopicChanged means that the topic with this ID has new messages, or was deleted.
+	TopicChanged
 )
 
 // Effect tells other parts of the node that a command has changed an object. It contains only the ID of the object;

@@ -41,6 +41,7 @@ func listCommands(p *scenarioPlayer) []fsm.Command {
 		putLogs(&limpetv1.LogLine{TaskRunId: r, Message: "1"}, &limpetv1.LogLine{TaskRunId: r, Message: "2"}, &limpetv1.LogLine{TaskRunId: s, Message: "3"}),
 		putChunks(&limpetv1.Chunk{TaskRunId: r}, &limpetv1.Chunk{TaskRunId: r}, &limpetv1.Chunk{TaskRunId: s}),
 		putSchedules(schedule("z"), schedule("x"), schedule("zz")),
+		publish("chat", "1", "1", "2"),
 		{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: testTenant, Ids: []string{p.id("r"), p.id("r"), s}}}},
 		{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{TenantId: testTenant, Ids: []string{p.id("r"), string(p.task("r.b").ID), s}}}},
 		{Kind: &limpetv1.Command_DeleteSchedules{DeleteSchedules: &limpetv1.DeleteSchedules{TenantId: testTenant, Ids: []string{p.id("x"), p.id("x"), p.id("y")}}}},
@@ -121,7 +122,7 @@ func splitCommand(whole fsm.Command) []fsm.Command {
 // number of commands.
 func (p *scenarioPlayer) describeObjects() []string {
 	v := p.m.Peek()
-	out := []string{fmt.Sprintf("%+v", v.UsageOf(testTenant)), p.answerQuery([]string{"labels", "one"})}
+	out := []string{fmt.Sprintf("%+v", v.UsageOf(testTenant)), p.answerQuery([]string{"labels", "one"}), p.readTopic("chat")}
 	for r := range v.Runs(false) {
 		for _, id := range r.Tasks {
 			t, _ := v.TaskRun(id)

@@ -34,6 +34,7 @@ type model struct {
 
 	schedules       []*modelSchedule
 	filters         []*modelFilter
+	topic           []string               // the messages of the only topic
 	rateLimit       *limpetv1.PutRateLimit // nil if there is no rate limit
 	ratePausedUntil int64                  // the end of the rate limit's pause
 	webhookKey      *string                // the webhook's expression; nil if there is no webhook

@@ -100,6 +100,7 @@ func ClusterLimits(v state.View) []LimitUse {
 		{Name: "open-conditions", Used: counts.Cases, Max: maxPendingEvaluations},
 		{Name: "sticky-keys", Used: v.CountStickyKeys(), Max: definition.MaxStickyKeys},
 		{Name: "tenants", Used: v.CountTenants(), Max: maxTenants},
+		{Name: "topic-bytes", Used: v.TopicBytes(), Max: maxTopicBytes(v)},
 	}
 	for _, l := range sharedLimits(v) {
 		out = append(out, LimitUse{Name: l.name, Used: l.used, Max: l.max})
@@ -146,6 +147,11 @@ func TenantLimits(v state.View, wall int64, tenants ...*state.Tenant) (out []Lim
 			add("sticky-keys", used.StickyKeys, int(t.Limits.StickyKeys))
 		} else {
 			addShare("sticky-keys", used.StickyKeys, v.CountStickyKeys(), definition.MaxStickyKeys)
+		}
+		if t.Limits.TopicBytes > 0 {
+			add("topic-bytes", used.TopicBytes, int(t.Limits.TopicBytes))
+		} else {
+			addShare("topic-bytes", used.TopicBytes, v.TopicBytes(), maxTopicBytes(v))
 		}
 		for _, l := range shared {
 			addShare(l.name, l.ofTenant(used), l.used, l.max)
@@ -198,6 +204,9 @@ func newRunsPerSecond(v state.View, wall int64) map[state.TenantID]int {
 // OwnLimits is like [TenantLimits] for the callers of one tenant. It returns only the limits that an operator has set for
 // the tenant, because its fair shares would reveal how much other tenants use.
 func OwnLimits(v state.View, wall int64, t *state.Tenant) []LimitUse {
-	own := map[string]int64{"live-runs": t.Limits.LiveRuns, "live-bytes": t.Limits.LiveBytes, "new-runs": t.Limits.NewRuns, "sticky-keys": t.Limits.StickyKeys}
+	own := map[string]int64{
+		"live-runs": t.Limits.LiveRuns, "live-bytes": t.Limits.LiveBytes, "new-runs": t.Limits.NewRuns,
+		"sticky-keys": t.Limits.StickyKeys, "topic-bytes": t.Limits.TopicBytes,
+	}
 	return slices.DeleteFunc(TenantLimits(v, wall, t), func(u LimitUse) bool { return own[u.Name] == 0 })
 }

@@ -26,6 +26,7 @@ const (
 	CodeBusy        = refusal.Busy
 	CodeFenced      = refusal.Fenced
 	CodeDenied      = refusal.Denied
+	CodeExpired     = refusal.Expired
 )
 
 const (

@@ -87,6 +87,9 @@ func setTenantLimits(t *state.Tenant, l *limpetv1.TenantLimits) *Refusal {
 	if l == nil {
 		return nil
 	}
+	if most := int64(MaxTopicAge / time.Second); l.GetTopicSeconds() > most {
+		return refuse(CodeInvalid, "limits.topic_seconds", itoa(l.GetTopicSeconds()), cause.TopicAgeTooLong, itoa(most))
+	}
 	rate := t.Limits.NewRuns
 	for _, x := range []struct {
 		name string
@@ -97,6 +100,8 @@ func setTenantLimits(t *state.Tenant, l *limpetv1.TenantLimits) *Refusal {
 		{"live_bytes", l.LiveBytes, &t.Limits.LiveBytes},
 		{"new_runs", l.NewRuns, &t.Limits.NewRuns},
 		{"sticky_keys", l.StickyKeys, &t.Limits.StickyKeys},
+		{"topic_bytes", l.TopicBytes, &t.Limits.TopicBytes},
+		{"topic_seconds", l.TopicSeconds, &t.Limits.TopicSeconds},
 	} {
 		switch {
 		case x.got == nil:
@@ -118,7 +123,14 @@ func formatTenant(t *state.Tenant) string {
 	for _, x := range []struct {
 		name string
 		is   int64
-	}{{"live-runs", t.Limits.LiveRuns}, {"live-bytes", t.Limits.LiveBytes}, {"new-runs", t.Limits.NewRuns}, {"sticky-keys", t.Limits.StickyKeys}} {
+	}{
+		{"live-runs", t.Limits.LiveRuns},
+		{"live-bytes", t.Limits.LiveBytes},
+		{"new-runs", t.Limits.NewRuns},
+		{"sticky-keys", t.Limits.StickyKeys},
+		{"topic-bytes", t.Limits.TopicBytes},
+		{"topic-seconds", t.Limits.TopicSeconds},
+	} {
 		if x.is != 0 {
 			out = append(out, x.name+"="+itoa(x.is))
 		}
@@ -151,14 +163,14 @@ func (m *Machine) deleteTenant(c *limpetv1.DeleteTenant) (Result, *Refusal) {
 }
 
 // continueTenantDeletion executes one step of the deletion of a tenant. The steps are small, and one entry contains
-// only one, because the other tenants wait for the entry. First, the runs are cancelled, and then the leases of the
-// workers end. Finished runs are removed after the usual time. Finally, all other objects and the tenant itself are
-// deleted.
+// only one, because the other tenants wait for the entry. First, the runs are cancelled, the leases of the workers
+// end, and the topics are deleted. Finished runs are removed after the usual time. Finally, all other objects and the
+// tenant itself are deleted.
 func (m *Machine) continueTenantDeletion(t *state.Tenant) {
 	s, n := m.st, *t
 	n.SweepAt = max(s.Now(), 1)
 	switch {
-	case m.cancelNextRuns(&n), m.endNextLeases(&n):
+	case m.cancelNextRuns(&n), m.endNextLeases(&n), m.deleteNextTopics(t.ID):
 	case s.UsageOf(t.ID).Runs > 0:
 		n.SweepAt, n.SweptWorker = s.Now().Add(tenantDeletionInterval), ""
 	case !m.deleteNextObjects(t.ID):

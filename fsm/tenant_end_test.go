@@ -122,6 +122,7 @@ func TestTenantDeletionRemovesEverything(t *testing.T) {
 		triggerCommand(&limpetv1.RunSpec{RunId: b.nextID(), Workflow: "w", Verdict: &limpetv1.Verdict{StickyKey: &limpetv1.StickyKeyVerdict{Space: "c", Key: "1"}}}),
 		triggerCommand(b.runSpecWithKey(v, "k")), putSchedules(&limpetv1.ScheduleSpec{Id: b.nextID(), Workflow: "w", Cron: "@daily"}, &limpetv1.ScheduleSpec{Id: once, Workflow: "w", Due: 1}),
 		putFilter(b.nextID(), "w", "eu", "true", ""), putRateLimitCommand("mails", 5, long), keepToken(b.nextID(), "t", long), revokeToken(a, b.nextID(), long), revokeToken(a, b.nextID(), 0), pushEvents(&limpetv1.Event{Id: b.nextID(), Key: "k"}),
+		uploadPart(once, 1, "large"), publishAs("p", 0, "chat", "small", "@"+once),
 	} {
 		if res := b.apply(withTenant(a, c)); res.Refusal != nil {
 			t.Fatal(res.Refusal)

@@ -41,6 +41,8 @@ func (m *Machine) fireTimer(t state.Timer) bool {
 			m.continueTenantDeletion(x)
 			return true
 		}
+	case state.ProducerTimer, state.TopicTimer, state.MessageTimer:
+		return m.fireTopicTimer(t)
 	}
 	return false
 }
@@ -59,7 +61,7 @@ func (m *Machine) fireTimers() int {
 		}
 		fired++
 		m.finishCommand()
-		// One entry executes only one step of a pause or a tenant's deletion; these timers come last.
+		// One entry executes only one step of a pause, or of deleting a tenant or messages; these timers come last.
 		if t.Kind >= state.WorkflowTimer {
 			break
 		}

@@ -39,7 +39,7 @@ quiet=(children hard-timeout) # these need little processor time, so they run at
 step_seconds=300
 pythons=(python python-1)
 # These steps run only if a part selects them. The same step with the other Python SDK runs by default.
-on_request=(failover/python python/{follower-kill,hard-timeout} python-1/{leader-kill,calm,children} {batches,keys}/python-1)
+on_request=(failover/python python/{follower-kill,hard-timeout} python-1/{leader-kill,calm,children} {batches,keys,programs}/python-1)
 
 parts=()
 passed=0 failed=0 skipped=0

@@ -44,12 +44,12 @@ func TestTheFactsAreComplete(t *testing.T) {
 		}
 		return lines
 	}
-	if n := count(f.Services); len(f.Services) != 5 || n != 36 {
-		t.Errorf("%d services with %d methods, want 5 with 36", len(f.Services), n)
+	if n := count(f.Services); len(f.Services) != 6 || n != 41 {
+		t.Errorf("%d services with %d methods, want 6 with 41", len(f.Services), n)
 	}
-	// The lines are 417 fields, 9 fields that only newer SDKs have, and 1 reserved number.
-	if n := count(f.Messages); len(f.Messages) != 115 || n != 427 {
-		t.Errorf("%d messages with %d lines, want 115 with 427", len(f.Messages), n)
+	// The lines are 417 fields, 43 fields that only newer SDKs have, and 1 reserved number.
+	if n := count(f.Messages); len(f.Messages) != 127 || n != 461 {
+		t.Errorf("%d messages with %d lines, want 127 with 461", len(f.Messages), n)
 	}
 	if len(f.Enums) != 19 {
 		t.Errorf("%d enums, want 19", len(f.Enums))

@@ -95,7 +95,7 @@ func hasDefinition(v state.View, c *limpetv1.PutWorkflow) bool {
 func StateBytes(v state.View) int {
 	const taskRun = 1100 // average bytes of a task run, including its part of the run
 	c := v.Counts()
-	return v.PayloadBytes() + v.OutputBytes() + c.Definitions + c.Registrations + taskRun*c.TaskRuns
+	return v.PayloadBytes() + v.OutputBytes() + v.TopicBytes() + c.Definitions + c.Registrations + taskRun*c.TaskRuns
 }
 
 // memoryGuard refuses work while a node is short of memory. All nodes apply the same log, so the node with the least
@@ -109,7 +109,7 @@ func StateBytes(v state.View) int {
 //   - Up to 70 % of the limit: new runs, replays, events and schedules that start runs, and new workflow definitions,
 //     schedules, filters and webhooks of 64 KiB or more.
 //   - Up to 80 %: commands that running work needs to finish. These are children of a running task, events that tasks
-//     may wait for, log lines, chunks of streams, and workers.
+//     may wait for, log lines, chunks of streams, messages of topics, and workers.
 //   - Always: reports, cancellations, registrations that the state contains already, and all other commands.
 //
 // Finished runs are removed from the state only when an entry is applied. So while the leader refuses work, it makes an

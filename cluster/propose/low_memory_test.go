@@ -121,6 +121,10 @@ func TestReserveOfEachCommand(t *testing.T) {
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ReleaseStickyKey{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_EvictStickyKey{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_PauseWorkflow{}}, reserveNone, reserveNone},
+		{"", &limpetv1.Command{Kind: &limpetv1.Command_PublishMessages{}}, reserveSmall, reserveSmall},
+		{"", &limpetv1.Command{Kind: &limpetv1.Command_UploadPayload{}}, reserveSmall, reserveSmall},
+		{"", &limpetv1.Command{Kind: &limpetv1.Command_ResetTopic{}}, reserveNone, reserveNone},
+		{"", &limpetv1.Command{Kind: &limpetv1.Command_DeleteTopic{}}, reserveNone, reserveNone},
 	} {
 		r := c.cmd.ProtoReflect()
 		kind := string(r.WhichOneof(r.Descriptor().Oneofs().ByName("kind")).Name())

@@ -43,6 +43,8 @@ func limitAdvice(u *limpetv1.LimitUse) string {
 		return "to raise it, use `" + commandWithValue("limpet tenant set {} --"+name+" N", u.GetTenant()) + "`"
 	case "sticky-keys":
 		return "shorten the idle time of keys, or raise the limit of a tenant with `limpet tenant set TENANT --sticky-keys N`"
+	case "topic-bytes":
+		return "delete topics with `limpet topic delete`, or change the limits of a tenant with `limpet tenant set TENANT --topic-age DURATION --topic-bytes N`"
 	case "memory-bytes":
 		return "give the node more memory, or reduce the unfinished runs"
 	case "max-connections":

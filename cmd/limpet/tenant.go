@@ -2,12 +2,15 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 func newTenant(c *client) *cobra.Command {
@@ -17,14 +20,38 @@ func newTenant(c *client) *cobra.Command {
 }
 
 // tenantLimits contains the flags for limits. Requests include only limits whose flag is set.
-type tenantLimits struct{ runs, bytes, rate, keys int64 }
+type tenantLimits struct {
+	runs, bytes, rate, keys, topicBytes int64
+	topicAge                            wholeSeconds
+}
 
 func (l *tenantLimits) bind(f *pflag.FlagSet) {
 	f.Int64Var(&l.runs, "live-runs", 0, "maximum number of unfinished runs; 0 for no limit")
 	f.Int64Var(&l.bytes, "live-bytes", 0, "maximum size in bytes of the data of unfinished runs; 0 for no limit")
 	f.Int64Var(&l.rate, "new-runs", 0, "maximum number of new runs per second; 0 for no limit")
 	f.Int64Var(&l.keys, "sticky-keys", 0, "maximum number of sticky keys in use; 0 for no limit")
+	f.Int64Var(&l.topicBytes, "topic-bytes", 0, "maximum size in bytes of all topics; 0 for no limit")
+	f.Var(&l.topicAge, "topic-age", "how long messages of topics are stored; 0 for 24h")
 }
+
+// wholeSeconds is the value of a flag for a duration without a fraction of a second.
+type wholeSeconds int64
+
+// Set implements [pflag.Value].
+func (s *wholeSeconds) Set(text string) error {
+	d, err := time.ParseDuration(text)
+	if err != nil || d < 0 || d%time.Second != 0 {
+		return errors.New("must be a duration in whole seconds, such as 90s or 168h")
+	}
+	*s = wholeSeconds(d / time.Second)
+	return nil
+}
+
+// String implements [pflag.Value].
+func (s *wholeSeconds) String() string { return (time.Duration(*s) * time.Second).String() }
+
+// Type implements [pflag.Value].
+func (*wholeSeconds) Type() string { return "duration" }
 
 // changedLimits returns the limits whose flags the user has set.
 func (l *tenantLimits) changedLimits(f *pflag.FlagSet) *limpetv1.TenantLimits {
@@ -32,6 +59,7 @@ func (l *tenantLimits) changedLimits(f *pflag.FlagSet) *limpetv1.TenantLimits {
 	for name, set := range map[string]func(){
 		"live-runs": func() { out.LiveRuns = &l.runs }, "live-bytes": func() { out.LiveBytes = &l.bytes }, "new-runs": func() { out.NewRuns = &l.rate },
 		"sticky-keys": func() { out.StickyKeys = &l.keys },
+		"topic-bytes": func() { out.TopicBytes = &l.topicBytes }, "topic-age": func() { out.TopicSeconds = new(int64(l.topicAge)) },
 	} {
 		if f.Changed(name) {
 			set()
@@ -44,7 +72,7 @@ func (l *tenantLimits) changedLimits(f *pflag.FlagSet) *limpetv1.TenantLimits {
 // field. The command replaces this name with the flag.
 func withLimitAnnotations(more map[string]string) map[string]string {
 	more["limits.live_runs"], more["limits.live_bytes"], more["limits.new_runs"] = "--live-runs", "--live-bytes", "--new-runs"
-	more["limits.sticky_keys"] = "--sticky-keys"
+	more["limits.sticky_keys"], more["limits.topic_bytes"], more["limits.topic_seconds"] = "--sticky-keys", "--topic-bytes", "--topic-age"
 	return more
 }
 
@@ -78,7 +106,8 @@ func newTenantSet(c *client) *cobra.Command {
 
 If a tenant exceeds a limit, new runs are refused. Existing runs continue. A tenant without a limit can use whatever leaves room
 for the other tenants. The size that --live-bytes limits is that of inputs, outputs and metadata. --sticky-keys counts
-the keys that a worker holds or that have unfinished runs, and refuses only runs with new keys.`,
+the keys that a worker holds or that have unfinished runs, and refuses only runs with new keys. --topic-bytes refuses
+only new messages. A shorter --topic-age also deletes stored messages that are older.`,
 		Annotations: withLimitAnnotations(map[string]string{"tenant": "TENANT", "name": "--name"}),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Tenant, req.Limits = args[0], limits.changedLimits(cmd.Flags())
@@ -88,8 +117,9 @@ the keys that a worker holds or that have unfinished runs, and refuses only runs
 					return err
 				}
 				t, l := res.GetTenant(), res.GetTenant().GetLimits()
-				return c.printResult(messageToMap(t), "tenant %s: live-runs %s, live-bytes %s, new-runs %s, sticky-keys %s", t.GetName(),
-					formatLimit(l.GetLiveRuns()), formatLimit(l.GetLiveBytes()), formatLimit(l.GetNewRuns()), formatLimit(l.GetStickyKeys()))
+				return c.printResult(messageToMap(t), "tenant %s: live-runs %s, live-bytes %s, new-runs %s, sticky-keys %s, topic-bytes %s, topic-age %s", t.GetName(),
+					formatLimit(l.GetLiveRuns()), formatLimit(l.GetLiveBytes()), formatLimit(l.GetNewRuns()), formatLimit(l.GetStickyKeys()),
+					formatLimit(l.GetTopicBytes()), formatTopicAge(l))
 			})
 		},
 	}
@@ -133,6 +163,10 @@ func formatLimit(n int64) string {
 	return fmt.Sprint(n)
 }
 
+func formatTopicAge(l *limpetv1.TenantLimits) string {
+	return state.TenantLimits{TopicSeconds: l.GetTopicSeconds()}.TopicAge().String()
+}
+
 func newListTenants(c *client) *cobra.Command {
 	l := list[*limpetv1.TenantInfo]{
 		short: "List tenants with their usage and limits",
@@ -140,7 +174,7 @@ func newListTenants(c *client) *cobra.Command {
 			res, err := a.ListTenants(ctx, &limpetv1.ListTenantsRequest{})
 			return res.GetTenants(), "", err
 		},
-		header: "+ID NAME LIVE-RUNS LIVE-BYTES NEW-RUNS WORKFLOWS WORKERS STICKY-KEYS NOTE",
+		header: "+ID NAME LIVE-RUNS LIVE-BYTES NEW-RUNS WORKFLOWS WORKERS STICKY-KEYS +TOPIC-BYTES +TOPIC-AGE NOTE",
 		row: func(t *limpetv1.TenantInfo) []string {
 			note := "-"
 			switch {
@@ -152,7 +186,8 @@ func newListTenants(c *client) *cobra.Command {
 			l := t.GetLimits()
 			return []string{
 				t.GetId(), t.GetName(), fmt.Sprintf("%d/%s", t.GetLiveRuns(), formatLimit(l.GetLiveRuns())), fmt.Sprintf("%d/%s", t.GetLiveBytes(), formatLimit(l.GetLiveBytes())),
-				formatLimit(l.GetNewRuns()), fmt.Sprint(t.GetWorkflows()), fmt.Sprint(t.GetWorkers()), fmt.Sprintf("%d/%s", t.GetStickyKeys(), formatLimit(l.GetStickyKeys())), note,
+				formatLimit(l.GetNewRuns()), fmt.Sprint(t.GetWorkflows()), fmt.Sprint(t.GetWorkers()), fmt.Sprintf("%d/%s", t.GetStickyKeys(), formatLimit(l.GetStickyKeys())),
+				fmt.Sprintf("%d/%s", t.GetTopicBytes(), formatLimit(l.GetTopicBytes())), formatTopicAge(l), note,
 			}
 		},
 	}

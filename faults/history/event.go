@@ -242,6 +242,10 @@ const (
 	OpDeleteRateLimit  = "delete-rate-limit"
 	OpPauseRateLimit   = "pause-rate-limit"
 	OpResumeRateLimit  = "resume-rate-limit"
+	OpPublish          = "publish"
+	OpUpload           = "upload"
+	OpResetTopic       = "reset-topic"
+	OpDeleteTopic      = "delete-topic"
 	OpReleaseKey       = "release-key"
 	OpReleaseStickyKey = "release-sticky-key"
 	OpRestoreTask      = "restore-task"   // queue a durable task that has left its worker

@@ -68,7 +68,7 @@ func requiredOperations() []string {
 	return []string{
 		history.OpTrigger, history.OpCancel, history.OpCancelAll, history.OpCancelTasks, history.OpReplay, history.OpEvent, history.OpRead, history.OpDrain, history.OpResume,
 		history.OpRelease, history.OpMove, history.OpSetWorkflow, history.OpSettings, history.OpPutKey, history.OpAudit, history.OpRevokeToken, history.OpIssueToken, history.OpBackup, history.OpPutFilter, history.OpDeleteFilter, history.OpPutWebhook, history.OpDeleteWebhook, history.OpCallWebhook, history.OpPutSchedule, history.OpToggleSchedule, history.OpDeleteSchedule, history.OpPutRateLimit, history.OpDeleteRateLimit, history.OpPauseRateLimit, history.OpResumeRateLimit, history.OpReleaseKey, history.OpReleaseStickyKey, history.OpRestoreTask, history.OpPauseWorkflow, history.OpCreateTenant, history.OpSecondTenant, history.OpDeleteTenant, history.OpDeleteWorkflow, history.OpRegisterWorkflow,
-		history.OpLeave, history.OpLabel, history.OpExit,
+		history.OpLeave, history.OpLabel, history.OpExit, history.OpPublish, history.OpUpload, history.OpResetTopic, history.OpDeleteTopic,
 		history.OpStarted, history.OpCompleted, history.OpFailed, history.OpFailedWithoutRetry, history.OpCancelled, history.OpExtend, history.OpReleaseSlots, history.OpLog, history.OpStream,
 	}
 }
@@ -121,6 +121,7 @@ func planWithAllOperations(seed uint64) *sim.Plan {
 		sim.Step{At: 2 * s, Operation: sim.ReplaceWorkflow}, sim.Step{At: 2 * s, Operation: sim.AddKey, Targets: []string{"key-2"}}, sim.Step{At: 2 * s, Operation: sim.AddAudit}, sim.Step{At: 2 * s, Operation: sim.RevokeToken}, sim.Step{At: 2 * s, Operation: sim.IssueToken}, sim.Step{At: 8 * s, Operation: sim.Backup}, sim.Step{At: 2 * s, Operation: sim.UseFilters}, sim.Step{At: 3 * s, Operation: sim.UseWebhook}, sim.Step{At: 13 * s, Operation: sim.Backup},
 		sim.Step{At: 3 * s, For: 8 * s, Operation: sim.UseSchedules, Targets: []string{"soft"}}, sim.Step{At: 4 * s, For: 3 * s, Operation: sim.SecondTenant}, sim.Step{At: 5 * s, Operation: sim.UseRateLimits}, sim.Step{At: 13 * s, Operation: sim.UseRateLimits}, sim.Step{At: 6 * s, Operation: sim.UseDurableTasks}, sim.Step{At: 15 * s, Operation: sim.UseDurableTasks}, sim.Step{At: 4 * s, Operation: sim.RepeatTrigger, Targets: []string{"debounced"}}, sim.Step{At: 12 * s, Operation: sim.RepeatTrigger, Targets: []string{"idempotent"}}, sim.Step{At: 12 * s, For: 3 * s, Operation: sim.SecondTenant},
 		sim.Step{At: s, For: 16 * s, Operation: sim.UseStickyKeys},
+		sim.Step{At: 3 * s, For: 5 * s, Operation: sim.UseTopics},
 		sim.Step{At: 3 * s, For: 2 * s, Operation: sim.Drain, Targets: []string{"w2"}}, sim.Step{At: 5 * s, For: s, Operation: sim.Pause, Targets: []string{"w3"}},
 		sim.Step{At: 6 * s, For: s, Operation: sim.WorkerLeave, Targets: []string{"w2"}}, sim.Step{At: 9 * s, For: s, Operation: sim.WorkerCrash, Targets: []string{"w1"}},
 		sim.Step{At: 11 * s, For: 7 * s, Operation: sim.WorkerCrash, Targets: []string{"w3"}}, sim.Step{At: 14 * s, For: 3 * s, Operation: sim.Crash, Targets: []string{"n1"}},

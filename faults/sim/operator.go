@@ -46,6 +46,7 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 			w.useDurableTasks(host, slices.Repeat([]*limpetv1.RunSpec{{Workflow: durableHardFlow}}, 4))
 		},
 		UseBranches:     func(Step) { w.useParallelBranches(host) },
+		UseTopics:       func(s Step) { w.useTopics(host, s.For) },
 		UseStickyKeys:   func(s Step) { w.useStickyKeys(host, s.For) },
 		Backup:          func(Step) { w.saveAndCheckBackup(host) },
 		ReplaceWorkflow: func(Step) { w.replaceWorkflow(host) },

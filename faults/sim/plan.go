@@ -117,6 +117,7 @@ const (
 	UseRateLimits   Operation = "use-rate-limits"   // start several runs that use the same rate limit
 	UseDurableTasks Operation = "use-durable-tasks" // start durable tasks, and restore or branch them
 	UseBranches     Operation = "use-branches"      // start durable tasks with parallel branches; needs workers with an SDK
+	UseTopics       Operation = "use-topics"        // publish to a topic for the time For, and check its messages
 	UseStickyKeys   Operation = "use-sticky-keys"   // start runs with sticky keys and release keys for the time For
 	Backup          Operation = "backup"            // create a backup and read it
 )
@@ -224,6 +225,7 @@ func NewPlan(seed uint64) *Plan {
 	randomizer{rand.New(rand.NewPCG(seed, 5))}.addLostDisk(p)   //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 4))}.addUpgrades(p)   //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 6))}.addStickyKeys(p) //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 7))}.addTopics(p)     //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
 }

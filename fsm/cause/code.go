@@ -434,6 +434,25 @@ const (
 	NoRoomForRates   Code = "NO_ROOM/RATE_LIMITS"
 )
 
+// Codes for problems with topics.
+const (
+	TopicNameEmpty      Code = "MUST_NOT_BE_EMPTY/TOPIC"
+	TopicUnknown        Code = "TOPIC_UNKNOWN"
+	TopicAgeTooLong     Code = "TOPIC_AGE_TOO_LONG"
+	MessagesMissing     Code = "MUST_NOT_BE_EMPTY/MESSAGES"
+	MessageMalformed    Code = "MESSAGE_MALFORMED"
+	TopicInputTooLarge  Code = "TOPIC_INPUT_TOO_LARGE"
+	ProducerOutOfOrder  Code = "PRODUCER_OUT_OF_ORDER"
+	UploadUnknown       Code = "UPLOAD_UNKNOWN"
+	CursorMalformed     Code = "CURSOR_INVALID/MALFORMED"
+	CursorOfOtherTopic  Code = "CURSOR_INVALID/OTHER_TOPIC"
+	CursorTooOld        Code = "CURSOR_EXPIRED/TOO_OLD"
+	CursorMessageGone   Code = "CURSOR_EXPIRED/MESSAGE_GONE"
+	NoRoomForTopics     Code = "NO_ROOM/TOPICS"
+	TenantTopicBytes    Code = "TENANT_LIMIT/TOPIC_BYTES"
+	TenantShareOfTopics Code = "TENANT_SHARE/TOPICS"
+)
+
 // Codes for problems with schedules.
 const (
 	ScheduleTimeMissing  Code = "MUST_NOT_BE_EMPTY/TIME"

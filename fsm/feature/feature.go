@@ -174,6 +174,8 @@ var (
 	NamedWorkers = Feature{7, "the metadata limpet.worker"}
 	// LoanChains returns a lent slot to its task run even if the child has lent it on, and ends before its own child.
 	LoanChains = Feature{7, "slots that return through several loans"}
+	// Topics store messages that belong to no run, for readers with cursors.
+	Topics = Feature{7, "topics"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

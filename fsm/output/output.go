@@ -1,5 +1,5 @@
 // Package output defines the records of a task's output: log lines, and chunks of a stream that clients can subscribe
-// to.
+// to. The messages of topics are chunks too.
 package output
 
 import (
@@ -40,7 +40,8 @@ func (l *Line) Fields(c *codec.Codec) {
 // Key returns a key that sorts the log lines of a task run in the order in which they arrived.
 func (l *Line) Key() string { return fmt.Sprintf("%s/%016x", l.Task, uint64(l.Seq)) }
 
-// Chunk is a part of a task's output stream.
+// Chunk is a part of a task's output stream, or a message of a topic. A message has no run, and its field Task contains
+// the name of the topic's stream.
 type Chunk struct {
 	Task    ids.TaskRun
 	Run     ids.Run
@@ -60,6 +61,13 @@ type Chunk struct {
 	Hidden bool
 	// Closed means that no later attempt continues the stream, because the task was replayed after this chunk.
 	Closed bool
+
+	// The following fields are only for topics.
+
+	// IsReference means that Message contains the ID of an upload, which has the payload.
+	IsReference bool
+	// At is the cluster time at which the message was stored.
+	At clock.Instant
 }
 
 // BeginsPassage reports whether the task has waited between the chunk before and x: a step has begun, and a step has
@@ -82,6 +90,8 @@ func (x *Chunk) Fields(c *codec.Codec) {
 	codec.Num(c, 10, &x.EndedSteps)
 	codec.Flag(c, 11, &x.Hidden)
 	codec.Flag(c, 12, &x.Closed)
+	codec.Flag(c, 13, &x.IsReference)
+	codec.Num(c, 14, &x.At)
 }
 
 // Key returns a key that sorts the chunks of a task run by attempt, and then by their position in the stream.

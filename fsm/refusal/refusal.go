@@ -37,11 +37,13 @@ const (
 	// Denied means that the caller may not change the object. For example, another worker holds the task run, or the
 	// filter is part of a workflow's definition.
 	Denied
+	// Expired means that a cursor points to data that is no longer stored. Repeating the call does not help.
+	Expired
 )
 
 // String returns the code's name.
 func (c Code) String() string {
-	names := [...]string{"NONE", "INVALID", "NOT_FOUND", "CONFLICT", "STALE", "UNSUPPORTED", "EXHAUSTED", "BUSY", "FENCED", "DENIED"}
+	names := [...]string{"NONE", "INVALID", "NOT_FOUND", "CONFLICT", "STALE", "UNSUPPORTED", "EXHAUSTED", "BUSY", "FENCED", "DENIED", "EXPIRED"}
 	if int(c) < len(names) {
 		return names[c]
 	}

@@ -15,9 +15,9 @@ import (
 func TestCodeNumbersAndNames(t *testing.T) {
 	codes := []refusal.Code{
 		refusal.None, refusal.Invalid, refusal.NotFound, refusal.Conflict, refusal.Stale,
-		refusal.Unsupported, refusal.Exhausted, refusal.Busy, refusal.Fenced, refusal.Denied,
+		refusal.Unsupported, refusal.Exhausted, refusal.Busy, refusal.Fenced, refusal.Denied, refusal.Expired,
 	}
-	for i, want := range strings.Fields("NONE INVALID NOT_FOUND CONFLICT STALE UNSUPPORTED EXHAUSTED BUSY FENCED DENIED CODE_10") {
+	for i, want := range strings.Fields("NONE INVALID NOT_FOUND CONFLICT STALE UNSUPPORTED EXHAUSTED BUSY FENCED DENIED EXPIRED CODE_11") {
 		if i < len(codes) && codes[i] != refusal.Code(i) {
 			t.Errorf("number of %s is %d, want %d", want, codes[i], i)
 		}

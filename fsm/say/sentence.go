@@ -20,6 +20,8 @@ const (
 	stopProcessHint     = "stop this process"
 	changedStepHint     = "the steps must not change while runs continue; deploy the earlier code, start a new run, or run the task again from this step"
 	retryLaterHint      = "try again when some have finished"
+	freeTopicsHint      = "wait until messages expire, or delete topics with `limpet topic delete`"
+	newCursorHint       = "subscribe without a cursor to read the messages that are still stored"
 )
 
 // sentences has a text for every reason. Errors, the dashboard and the command line show these texts, so they can
@@ -212,6 +214,22 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.RateOutOfRange:   {text: "units and limits must be from 0 to {1}"},
 	cause.RateLimitMissing: {"no such rate limit", "see `limpet rate-limit list`"},
 	cause.NoRoomForRates:   {"the tenant already has {1 rate limit}, which is the maximum", "delete some, or let tasks share keys; limits that tasks declare are removed at the end of their window"},
+
+	cause.TopicNameEmpty:      {text: "a topic needs a name"},
+	cause.TopicUnknown:        {"no such topic: nothing was published to it, or all its messages have expired", "see `limpet topic list`"},
+	cause.TopicAgeTooLong:     {text: "messages can be stored for at most {1} seconds, which is 365 days"},
+	cause.MessagesMissing:     {text: "a request needs at least one message"},
+	cause.MessageMalformed:    {text: "a message needs either a payload of at least one byte or a payload_ref, and not both"},
+	cause.TopicInputTooLarge:  {"exceeds the limit of {1}", "publish smaller or fewer messages in one request"},
+	cause.ProducerOutOfOrder:  {"the next message of this producer must have the number {1}", "send the messages again with a new producer_id, and number them from 0"},
+	cause.UploadUnknown:       {"no such uploaded payload", "an upload is deleted with its last message, or if no message uses it within {1}"},
+	cause.CursorMalformed:     {"is not a cursor", "use the cursor of a message exactly as you have received it"},
+	cause.CursorOfOtherTopic:  {"is the cursor of another topic", "check the topic and the namespace"},
+	cause.CursorTooOld:        {"{1 message|messages} after this cursor expired, because messages are stored for {2}", newCursorHint},
+	cause.CursorMessageGone:   {"the message of this cursor no longer exists: the topic has expired, was deleted, or was restored from a backup", newCursorHint},
+	cause.NoRoomForTopics:     {"the topics of all tenants have reached the limit of {1} bytes, which is a quarter of the setting max-live-bytes", freeTopicsHint},
+	cause.TenantTopicBytes:    {"the topics of the tenant use {1} bytes, and its limit topic-bytes is {2}", freeTopicsHint + "; `limpet tenant set {3q} --topic-bytes N` raises the limit"},
+	cause.TenantShareOfTopics: {"the topics of the tenant use {1} bytes, and the remaining room is kept free for other tenants", freeTopicsHint + "; `limpet tenant set {2q} --topic-bytes N` allows this tenant more"},
 
 	cause.Code(cause.DisplacedByLimit.String()): {text: "DISPLACED_BY_LIMIT: the newer run {1} has the same key {2q}, and the concurrency limit keeps the newest run"},
 

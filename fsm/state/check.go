@@ -187,6 +187,7 @@ func (c *checker) checkTenants() {
 	c.checkFilters(used)
 	c.checkRateLimits(used)
 	c.checkEvents(used)
+	c.checkTopics(used)
 	c.durableBytes = c.checkDurable(used)
 	bytes := 0
 	tablesOf(s).usage.Scan(func(id TenantID, got Usage) bool {

@@ -55,6 +55,8 @@ const (
 	kindDurableLog
 	kindDurableStep
 	kindBinding
+	kindTopic
+	kindProducer
 )
 
 type snapshotHeader struct {

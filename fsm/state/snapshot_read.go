@@ -134,9 +134,12 @@ func (s *State) rebuild() {
 		return true
 	})
 	tablesOf(s.View).chunks.Scan(func(_ string, c *Chunk) bool {
-		s.reserveOutput(c.Run, c.Cost())
+		if c.Run != "" {
+			s.reserveOutput(c.Run, c.Cost())
+		}
 		return true
 	})
+	s.rebuildTopics()
 	tablesOf(s.View).pins.Scan(func(id RunID, p *Pin) bool {
 		if r, ok := tablesOf(s.View).runs.Get(id); ok && !r.Status.Final() {
 			tablesOf(s.View).pinnedRuns.Set(pinKey{p.Worker, id})

@@ -48,6 +48,11 @@ type tables struct {
 	durableLogs  table.Map[TaskRunID, *DurableLog]
 	durableSteps table.Map[string, *DurableStep]
 
+	topics      table.Map[TopicID, *Topic]
+	producers   table.Map[string, *Producer]
+	topicsByAge table.Index[topicAgeKey] // published topics, by tenant and by their oldest message
+	topicBytes  int                      // total size of topics, uploads and producers
+
 	bindings          table.Map[KeyID, *Binding]
 	bindingsOfWorkers table.Index[*Binding]    // see lessOnWorker
 	bindingCounts     table.Map[string, int]   // by the ID of a worker or a tenant, and by space

@@ -63,6 +63,8 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	objectTableInfo(kindDurableLog, func(t *tables) *table.Map[TaskRunID, *DurableLog] { return &t.durableLogs }, func(l *DurableLog) TaskRunID { return l.Task }),
 	objectTableInfo(kindDurableStep, func(t *tables) *table.Map[string, *DurableStep] { return &t.durableSteps }, (*DurableStep).key),
 	objectTableInfo(kindBinding, func(t *tables) *table.Map[KeyID, *Binding] { return &t.bindings }, func(b *Binding) KeyID { return b.ID }),
+	objectTableInfo(kindTopic, func(t *tables) *table.Map[TopicID, *Topic] { return &t.topics }, func(x *Topic) TopicID { return x.ID }),
+	objectTableInfo(kindProducer, func(t *tables) *table.Map[string, *Producer] { return &t.producers }, (*Producer).key),
 
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsByName }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsBySpelling }),
@@ -124,6 +126,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[pausedKey] { return &t.pausedTasks }, lessPaused),
 	setTableInfo(func(t *tables) *table.Index[*Binding] { return &t.bindingsOfWorkers }, lessOnWorker),
 	setTableInfo(func(t *tables) *table.Index[keyRunEntry] { return &t.runsOfKeys }, lessKeyRun),
+	setTableInfo(func(t *tables) *table.Index[topicAgeKey] { return &t.topicsByAge }, lessTopicAge),
 	mapTableInfo(func(t *tables) *table.Map[string, int] { return &t.bindingCounts }),
 	{make: func(*tables) {}, clone: func(from, to *tables) { to.batches = from.batches.Clone() }},
 }

@@ -44,6 +44,10 @@ type TenantLimits struct {
 	NewRuns int64
 	// StickyKeys is the maximum number of sticky keys that are bound or have unfinished runs.
 	StickyKeys int64
+	// TopicBytes is the maximum size of all topics, in bytes.
+	TopicBytes int64
+	// TopicSeconds is how long messages of topics are stored. 0 means [DefaultTopicAge].
+	TopicSeconds int64
 }
 
 // Fields implements codec.Object.
@@ -62,6 +66,8 @@ func (t *Tenant) Fields(c *codec.Codec) {
 	codec.Opt(c, 12, &t.Webhooks)
 	codec.Opt(c, 13, &t.EventDrops)
 	codec.Num(c, 14, &t.Limits.StickyKeys)
+	codec.Num(c, 15, &t.Limits.TopicBytes)
+	codec.Num(c, 16, &t.Limits.TopicSeconds)
 }
 
 // First reports whether the tenant was created with the cluster.
@@ -144,9 +150,11 @@ func (v View) CountTenants() int { return tablesOf(v).tenants.Len() }
 //
 //go:noinline
 func (s *State) SetTenant(t *Tenant) {
+	expiry := s.nextMessageExpiry(t.ID)
 	if old, had := tablesOf(s.View).tenants.Set(t.ID, t); had {
 		s.stopTimer(TenantTimer, old.SweepAt, string(t.ID))
 	}
+	s.moveMessageTimer(t.ID, expiry)
 	s.setTimer(TenantTimer, t.SweepAt, string(t.ID))
 }
 
@@ -182,6 +190,8 @@ type Usage struct {
 	Events, EventBytes int
 	// StickyKeys counts the sticky keys that are bound or have unfinished runs.
 	StickyKeys int
+	// TopicBytes is the size of the tenant's topics, uploads and producers.
+	TopicBytes int
 }
 
 // plus returns a Usage in which each field is the sum of this field in u and more.
@@ -194,6 +204,7 @@ func (u Usage) plus(more Usage) Usage {
 		u.Keys + more.Keys, u.KeyBytes + more.KeyBytes,
 		u.Filters + more.Filters, u.FilterBytes + more.FilterBytes, u.Rates + more.Rates,
 		u.Events + more.Events, u.EventBytes + more.EventBytes, u.StickyKeys + more.StickyKeys,
+		u.TopicBytes + more.TopicBytes,
 	}
 }
 

@@ -16,11 +16,17 @@ const (
 	StepTimer
 	// BindingTimer is the time at which a sticky key has been idle or bound for too long, or needs another look.
 	BindingTimer
+	// ProducerTimer is the time at which the record of an idle producer of a topic is deleted.
+	ProducerTimer
 	// WorkflowTimer is the next step in moving task runs out of their queues because their workflow is paused, or back
 	// after the pause.
 	WorkflowTimer
 	// TenantTimer is the next step in deleting the data of a deleted tenant.
 	TenantTimer
+	// TopicTimer is the next step in removing the data of a deleted topic or an unused upload.
+	TopicTimer
+	// MessageTimer is the next step in removing the expired messages of a tenant's topics.
+	MessageTimer
 )
 
 // Timer is a point in cluster time at which the machine must do something with an object.

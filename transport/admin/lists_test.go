@@ -189,6 +189,10 @@ func (s *sampleCluster) lists() []list {
 			{Query: "kind=cron", Matches: isCron}, {Query: "kind=once", Matches: func(r row) bool { return !isCron(r) }}, where("workflow=MAIL", "workflow", "mail"),
 		}},
 		{method: "ListFilters", member: "filters", key: "id", rows: rounds, filters: []filter{where("scope=eu", "scope", "eu"), where("workflow=SOFT", "workflow", "soft")}},
+		{method: "ListTopics", member: "topics", key: "name", rows: rounds, filters: []filter{
+			{Query: "search=at-", Matches: func(r row) bool { return strings.HasPrefix(r.Text("name"), "chat-") }},
+			where("search=eu", "namespace", "eu"),
+		}},
 		{method: "ListRateLimits", member: "rate_limits", key: "key", rows: rounds, filters: []filter{
 			{Query: "search=b-", Matches: func(r row) bool { return strings.HasPrefix(r.Text("key"), "db-") }},
 		}},

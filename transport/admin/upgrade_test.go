@@ -54,6 +54,8 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			err     error
 		}{
 			// The node checks the command.
+			{feature.Topics, errorOf(sdk.Streams.Publish(ctx, &compatv1.PublishStreamMessageRequest{Topic: "t", Payload: []byte("a")}))},
+			{feature.Topics, errorOf(a.SetTenant(ctx, &limpetv1.SetTenantRequest{Tenant: "default", Limits: &limpetv1.TenantLimits{TopicSeconds: new(int64(1))}}))},
 			{feature.Tenants, errorOf(a.CreateTenant(ctx, &limpetv1.CreateTenantRequest{Name: "other"}))},
 			{feature.TokenRevocation, errorOf(a.RevokeToken(ctx, &limpetv1.RevokeTokenRequest{Token: tokenID}))},
 			{feature.Schedules, errorOf(a.CreateSchedule(ctx, &limpetv1.CreateScheduleRequest{Workflow: "W", Name: "s", Cron: "* * * * *"}))},

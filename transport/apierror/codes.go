@@ -46,6 +46,7 @@ var errorTypes = []errorType{ //nolint:gochecknoglobals // a table that is never
 	{fsm.CodeNone, codes.Canceled, http.StatusServiceUnavailable, 1, false},
 	{fsm.CodeUnsupported, codes.Unimplemented, http.StatusUnprocessableEntity, 2, true}, // not HTTP status 501, because SDKs repeat a call that ends with it
 	{fsm.CodeExhausted, codes.ResourceExhausted, http.StatusTooManyRequests, 1, false},
+	{fsm.CodeExpired, codes.OutOfRange, http.StatusGone, 3, true},
 }
 
 // findErrorType returns the first row for which matches returns true. If there is none, it returns the type for

@@ -120,6 +120,13 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/EventsService/PutLog":            {work, Sized},
 	"/EventsService/PutStreamEvent":    {work, Sized},
 
+	// Tasks publish to topics too, so the permission work is enough.
+	"/v1.V1Streams/Publish":          {work | run, Sized},
+	"/v1.V1Streams/PublishBatch":     {work | run, Sized},
+	"/v1.V1Streams/Reset":            {work | run, Cheap},
+	"/v1.V1Streams/Subscribe":        {inspect, Sized},
+	"/v1.V1Streams/GetTopicMetadata": {inspect, Cheap},
+
 	// Workers of all SDKs register their workflows when they start, so PutWorkflow also accepts the permission work. It
 	// is expensive because it compiles the expressions of the workflow.
 	"/WorkflowService/PutWorkflow":         {work | run, Expensive},
@@ -181,6 +188,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Admin/PutRateLimit":       {run, Cheap},
 	"/limpet.v1.Admin/DeleteRateLimit":    {run, Cheap},
 	"/limpet.v1.Admin/PauseRateLimit":     {run, Cheap},
+	"/limpet.v1.Admin/ListTopics":         {inspect, Expensive},
+	"/limpet.v1.Admin/DeleteTopic":        {operate, Cheap},
 	"/limpet.v1.Admin/ListSettings":       {inspect, Cheap},
 	"/limpet.v1.Admin/ChangeSettings":     {operate, Cheap},
 	"/limpet.v1.Admin/RemoveNode":         {operate, Cheap},
@@ -328,6 +337,10 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"PATCH /api/v1/stable/tenants/{tenant}/filters/{filter}":  {run, Expensive},
 	"DELETE /api/v1/stable/tenants/{tenant}/filters/{filter}": {run, Cheap},
 	"POST /api/v1/stable/tenants/{tenant}/cel/debug":          {run, Expensive},
+
+	"GET /api/v1/stable/tenants/{tenant}/streams/topics":    {inspect, Expensive},
+	"GET /api/v1/stable/tenants/{tenant}/streams/payloads":  {inspect, Cheap}, // sends stored bytes without encoding them
+	"POST /api/v1/stable/tenants/{tenant}/streams/payloads": {work | run, Sized},
 
 	"GET /api/v1/stable/tenants/{tenant}/webhooks":              {inspect, Expensive},
 	"POST /api/v1/stable/tenants/{tenant}/webhooks":             {run, Expensive},

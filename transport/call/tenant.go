@@ -135,8 +135,12 @@ func TenantInfo(v state.View, t *state.Tenant) *limpetv1.TenantInfo {
 	used := v.UsageOf(t.ID)
 	out := &limpetv1.TenantInfo{
 		Id: string(t.ID), Name: t.Name, CreatedMs: t.CreatedWall / int64(time.Millisecond),
-		Limits:   &limpetv1.TenantLimits{LiveRuns: &t.Limits.LiveRuns, LiveBytes: &t.Limits.LiveBytes, NewRuns: &t.Limits.NewRuns, StickyKeys: &t.Limits.StickyKeys},
-		LiveRuns: int64(used.Live), LiveBytes: int64(used.Bytes), StickyKeys: int64(used.StickyKeys), Operates: t.First(), Deleted: t.IsDeleted(),
+		Limits: &limpetv1.TenantLimits{
+			LiveRuns: &t.Limits.LiveRuns, LiveBytes: &t.Limits.LiveBytes, NewRuns: &t.Limits.NewRuns, StickyKeys: &t.Limits.StickyKeys,
+			TopicBytes: &t.Limits.TopicBytes, TopicSeconds: &t.Limits.TopicSeconds,
+		},
+		LiveRuns: int64(used.Live), LiveBytes: int64(used.Bytes), StickyKeys: int64(used.StickyKeys), TopicBytes: int64(used.TopicBytes),
+		Operates: t.First(), Deleted: t.IsDeleted(),
 	}
 	for range v.Workflows(t.ID) {
 		out.Workflows++

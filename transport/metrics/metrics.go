@@ -48,7 +48,7 @@ type Metrics struct {
 	// the time from the assignment of a task run until the node has sent it to the worker.
 	CommitTime, ApplyTime, DispatchTime clusterapi.Observer
 
-	refusals      [fsm.CodeDenied + 1]prometheus.Counter
+	refusals      [fsm.CodeExpired + 1]prometheus.Counter
 	eventStarts   [cause.NoWorker + 1]prometheus.Counter
 	assignments   map[string]prometheus.Counter // by the scheduler's reason for the choice of the worker
 	webhooks      map[string]prometheus.Counter // requests to webhooks that were answered with an error, by reason
@@ -84,7 +84,7 @@ func New(version string) *Metrics {
 	m.BackupFailures = m.newCounter("limpet_backup_failures_total", "Failed scheduled backups.")
 
 	refusals := m.newCounterVec("limpet_refusals_total", "Rejected requests by code.", "code")
-	for code := fsm.CodeInvalid; code <= fsm.CodeDenied; code++ {
+	for code := fsm.CodeInvalid; code <= fsm.CodeExpired; code++ {
 		m.refusals[code] = refusals.WithLabelValues(code.String())
 	}
 	starts := m.newCounterVec("limpet_event_starts_total", "Workflows triggered by events, by outcome: STARTED, or the reason why no run started.", "outcome")

@@ -129,7 +129,7 @@ func TestSeriesStartAtZero(t *testing.T) {
 		"limpet_gossip_workers":            {[]string{"alive", "dead", "left"}, false},
 		"limpet_probes_total":              {[]string{"alive", "gone", "unsure"}, false},
 		"limpet_connections":               {[]string{"no", "yes"}, false},
-		"limpet_refusals_total":            {[]string{"BUSY", "CONFLICT", "DENIED", "EXHAUSTED", "FENCED", "INVALID", "NOT_FOUND", "STALE", "UNSUPPORTED"}, false},
+		"limpet_refusals_total":            {[]string{"BUSY", "CONFLICT", "DENIED", "EXHAUSTED", "EXPIRED", "FENCED", "INVALID", "NOT_FOUND", "STALE", "UNSUPPORTED"}, false},
 		"limpet_queue_depth":               {[]string{"SLOTS_FULL other"}, false},
 		"limpet_queue_oldest_wait_seconds": {[]string{"SLOTS_FULL other"}, false},
 		"limpet_slots":                     {[]string{"default"}, false},
@@ -207,7 +207,7 @@ func TestLabelValuesAreLimited(t *testing.T) {
 	}
 	for name, most := range map[string]int{
 		"limpet_calls_total": 2 * 17, "limpet_call_duration_seconds": 17, "limpet_request_duration_seconds": len(measuredHTTPStatuses) + 1,
-		"limpet_refusals_total": 9, "limpet_event_starts_total": 12, "limpet_webhook_refusals_total": 12,
+		"limpet_refusals_total": 10, "limpet_event_starts_total": 12, "limpet_webhook_refusals_total": 12,
 	} {
 		if n := len(own[name].series); n > most {
 			t.Errorf("%s has %d series, want %d at most", name, n, most)

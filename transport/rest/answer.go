@@ -91,6 +91,20 @@ func (s *server) writeText(w http.ResponseWriter, status int, text string) {
 	_, _ = io.WriteString(w, text)
 }
 
+func writeBinary(w http.ResponseWriter, parts [][]byte) {
+	size := 0
+	for _, p := range parts {
+		size += len(p)
+	}
+	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Header().Set("Content-Length", strconv.Itoa(size))
+	for _, p := range parts {
+		if _, err := w.Write(p); err != nil {
+			return
+		}
+	}
+}
+
 // newRefusal returns an error for a request that has the right form, but can't be served. It cuts got to 200 bytes, and
 // replaces invalid UTF-8 in it.
 func newRefusal(code fsm.Code, field, got, want, hint string) error {

@@ -245,13 +245,15 @@ func TestContractListsAllRoutes(t *testing.T) {
 		ids[op.OperationID] = p
 		_, none := op.Responses["204"]
 		_, text := op.Responses["200"].Content["text/plain"]
-		if op.Responses["200"].Content["application/json"].Schema == nil && !none && !text || op.Responses["default"].Ref == "" {
+		_, binary := op.Responses["200"].Content["application/octet-stream"]
+		if op.Responses["200"].Content["application/json"].Schema == nil && !none && !text && !binary || op.Responses["default"].Ref == "" {
 			t.Errorf("%s has no schema for its answer, or no default response", p)
 		}
 		if op.OperationID == "restoreTask" {
 			continue // writes, but the path contains all that it needs
 		}
-		if method, _, _ := strings.Cut(p, " "); (method != http.MethodGet && method != http.MethodDelete) != (op.RequestBody.Content["application/json"].Schema != nil) {
+		hasBody := op.RequestBody.Content["application/json"].Schema != nil || op.RequestBody.Content["multipart/form-data"].Schema != nil
+		if method, _, _ := strings.Cut(p, " "); (method != http.MethodGet && method != http.MethodDelete) != hasBody {
 			t.Errorf("%s: only requests that write must have a body", p)
 		}
 	}

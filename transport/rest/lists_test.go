@@ -147,6 +147,10 @@ func (s *sampleCluster) lists() []list {
 			filters: append(s.timeFilters("createdAt"), where("levels=INFO&levels=ERROR", "level", "INFO", "ERROR"), where("attempt=2", "attempt", "2"),
 				filter{Query: "search=wRote", Matches: func(r row) bool { return strings.HasPrefix(r.Text("message"), "Wrote") }}),
 		},
+		{route: stableRoute + "/streams/topics", key: "topic", rows: rounds, filters: []filter{
+			{Query: "search=at-", Matches: func(r row) bool { return strings.HasPrefix(r.Text("topic"), "chat-") }},
+			where("search=eu", "namespace", "eu"),
+		}},
 		{
 			route: tenantRoute + "/rate-limits", key: "key", rows: rounds, direction: "orderByDirection",
 			orders:  map[string]string{"orderByField=key": "key", "orderByField=value": "value", "orderByField=limitValue": "limitValue"},
@@ -324,6 +328,7 @@ func TestEveryParameterOfAListIsTested(t *testing.T) {
 			tenantRoute + "/task-stats":             {"taskNames"},
 			tenantRoute + "/queue-metrics":          {"workflows", "additionalMetadata"},
 			tenantRoute + "/explain/{id}":           {"kind"},
+			stableRoute + "/streams/payloads": {"ref"},
 		}
 		for _, l := range s.lists() {
 			queries := append(slices.Collect(maps.Keys(l.orders)), "limit&offset", l.options, l.direction)
@@ -406,7 +411,11 @@ func TestEveryAnswerIsTheSameAfterASnapshot(t *testing.T) {
 		var targets []string
 		for pattern := range s.contract.operations {
 			if route, ok := strings.CutPrefix(pattern, "GET "); ok {
-				targets = append(targets, s.pathOf(route))
+				target := s.pathOf(route)
+				if target == s.payloadsPath() {
+					target += "?ref=" + s.upload(t, s.uploadRequest("payload", "large"))
+				}
+				targets = append(targets, target)
 			}
 		}
 		for _, l := range s.lists() {

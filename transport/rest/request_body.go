@@ -85,14 +85,7 @@ func (s *server) decodeUpTo(r *http.Request, limit int64, into any) error {
 func (s *server) readBody(r *http.Request, limit int64) ([]byte, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(nil, r.Body, limit))
 	if err != nil {
-		if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-			s.Metrics.Oversized.Inc()
-			return nil, &httpError{http.StatusRequestEntityTooLarge, fmt.Sprintf("the request body exceeds the limit of %d bytes", limit)}
-		}
-		if errors.Is(err, os.ErrDeadlineExceeded) {
-			return nil, errBodyTooSlow
-		}
-		return nil, &httpError{http.StatusBadRequest, fmt.Sprintf("could not read the request body: %v", err)}
+		return nil, s.bodyError(err, limit)
 	}
 	if len(body) >= cpubudget.LargePayload || auth.CostOf(r.Pattern) == auth.Expensive {
 		if err := cpubudget.Acquire(r.Context()); err != nil {
@@ -106,6 +99,18 @@ func (s *server) readBody(r *http.Request, limit int64) ([]byte, error) {
 		return nil, input.Invalid("body", "", "must be a JSON object, but is empty", "")
 	}
 	return body, nil
+}
+
+// bodyError returns the error for the client after reading a body of up to limit bytes has failed with err.
+func (s *server) bodyError(err error, limit int64) error {
+	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		s.Metrics.Oversized.Inc()
+		return &httpError{http.StatusRequestEntityTooLarge, fmt.Sprintf("the request body exceeds the limit of %d bytes", limit)}
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return errBodyTooSlow
+	}
+	return &httpError{http.StatusBadRequest, fmt.Sprintf("could not read the request body: %v", err)}
 }
 
 func decode(body []byte, into any) error {

@@ -47,6 +47,10 @@ func (s *server) routes() []route {
 		{"GET " + tenant + "/rate-limits", s.listRateLimits},
 		{"DELETE " + tenant + "/rate-limits", s.deleteRateLimit},
 
+		{"GET " + inside + "/streams/topics", s.listTopics},
+		{"GET " + inside + payloadsPath, s.getPayload},
+		{"POST " + inside + payloadsPath, s.uploadPayload},
+
 		{"POST " + tenant + "/workflows/{workflow}/crons", s.createCron},
 		{"GET " + tenant + "/workflows/crons", s.listCrons},
 		{"GET " + tenant + "/workflows/crons/{schedule}", s.getCron},

@@ -151,7 +151,11 @@ func (s *server) registerRoutes(register func(pattern string, h func(http.Respon
 // without a valid token have to wait if there are many of them, so that they can't keep the processors busy.
 func (s *server) limitRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r.Body = http.MaxBytesReader(w, r.Body, maxWebhookBodySize) // most calls have a lower limit of their own
+		limit := int64(maxWebhookBodySize) // most calls have a lower limit of their own
+		if strings.HasSuffix(r.URL.Path, payloadsPath) {
+			limit = maxUploadBodySize
+		}
+		r.Body = http.MaxBytesReader(w, r.Body, limit)
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		w.Header().Set("Cache-Control", "no-store")
 		conn := netlimit.FromContext(r.Context())
@@ -260,15 +264,16 @@ func (s *server) authenticate(h handler) http.HandlerFunc {
 			return
 		}
 		s.Logger.Debug("request", "method", r.Method, "path", r.URL.Path)
-		if out == nil {
+		switch answer := out.(type) {
+		case nil:
 			w.WriteHeader(http.StatusNoContent)
-			return
+		case textAnswer:
+			s.writeText(w, http.StatusOK, string(answer))
+		case binaryAnswer:
+			writeBinary(w, answer)
+		default:
+			s.writeJSON(w, http.StatusOK, addWarnings(out, w.Header()))
 		}
-		if text, ok := out.(textAnswer); ok {
-			s.writeText(w, http.StatusOK, string(text))
-			return
-		}
-		s.writeJSON(w, http.StatusOK, addWarnings(out, w.Header()))
 	}
 }
 
@@ -290,6 +295,9 @@ func (s *server) callHandler(ctx context.Context, w http.ResponseWriter, r *http
 
 // textAnswer is an answer in plain text instead of JSON.
 type textAnswer string
+
+// binaryAnswer is an answer that consists of these parts, instead of JSON.
+type binaryAnswer [][]byte
 
 func (s *server) notFound(w http.ResponseWriter, r *http.Request) {
 	s.sendError(w, r, &httpError{http.StatusNotFound, "no such route: " + r.Method + " " + input.Shorten(r.URL.Path)})

@@ -12,14 +12,19 @@ import (
 // tenant_get.go.
 
 type tenantLimitsRequest struct {
-	LiveRuns   *int64 `json:"liveRuns"`
-	LiveBytes  *int64 `json:"liveBytes"`
-	NewRuns    *int64 `json:"newRunsPerSecond"`
-	StickyKeys *int64 `json:"stickyKeys"`
+	LiveRuns     *int64 `json:"liveRuns"`
+	LiveBytes    *int64 `json:"liveBytes"`
+	NewRuns      *int64 `json:"newRunsPerSecond"`
+	StickyKeys   *int64 `json:"stickyKeys"`
+	TopicBytes   *int64 `json:"topicBytes"`
+	TopicSeconds *int64 `json:"topicSeconds"`
 }
 
 func (l *tenantLimitsRequest) limits() *limpetv1.TenantLimits {
-	return &limpetv1.TenantLimits{LiveRuns: l.LiveRuns, LiveBytes: l.LiveBytes, NewRuns: l.NewRuns, StickyKeys: l.StickyKeys}
+	return &limpetv1.TenantLimits{
+		LiveRuns: l.LiveRuns, LiveBytes: l.LiveBytes, NewRuns: l.NewRuns, StickyKeys: l.StickyKeys,
+		TopicBytes: l.TopicBytes, TopicSeconds: l.TopicSeconds,
+	}
 }
 
 type tenantRequest struct {
@@ -35,6 +40,7 @@ type tenantItem struct {
 	LiveRuns   int64            `json:"liveRuns"`
 	LiveBytes  int64            `json:"liveBytes"`
 	StickyKeys int64            `json:"stickyKeys"`
+	TopicBytes int64            `json:"topicBytes"`
 	Workflows  int64            `json:"workflows"`
 	Workers    int64            `json:"workers"`
 	Operates   bool             `json:"operatesCluster"`
@@ -42,10 +48,12 @@ type tenantItem struct {
 }
 
 type tenantLimitsItem struct {
-	LiveRuns   int64 `json:"liveRuns"`
-	LiveBytes  int64 `json:"liveBytes"`
-	NewRuns    int64 `json:"newRunsPerSecond"`
-	StickyKeys int64 `json:"stickyKeys"`
+	LiveRuns     int64 `json:"liveRuns"`
+	LiveBytes    int64 `json:"liveBytes"`
+	NewRuns      int64 `json:"newRunsPerSecond"`
+	StickyKeys   int64 `json:"stickyKeys"`
+	TopicBytes   int64 `json:"topicBytes"`
+	TopicSeconds int64 `json:"topicSeconds"`
 }
 
 type tenantList struct {
@@ -53,12 +61,12 @@ type tenantList struct {
 }
 
 func describeTenant(t *limpetv1.TenantInfo) tenantItem {
-	created := t.GetCreatedMs() * int64(time.Millisecond)
+	created, l := t.GetCreatedMs()*int64(time.Millisecond), t.GetLimits()
 	return tenantItem{
 		Metadata: newResourceMeta(t.GetId(), created, created), Name: t.GetName(),
-		Limits:   tenantLimitsItem{t.GetLimits().GetLiveRuns(), t.GetLimits().GetLiveBytes(), t.GetLimits().GetNewRuns(), t.GetLimits().GetStickyKeys()},
+		Limits:   tenantLimitsItem{l.GetLiveRuns(), l.GetLiveBytes(), l.GetNewRuns(), l.GetStickyKeys(), l.GetTopicBytes(), l.GetTopicSeconds()},
 		LiveRuns: t.GetLiveRuns(), LiveBytes: t.GetLiveBytes(), StickyKeys: t.GetStickyKeys(), Workflows: t.GetWorkflows(), Workers: t.GetWorkers(),
-		Operates: t.GetOperates(), Deleted: t.GetDeleted(),
+		TopicBytes: t.GetTopicBytes(), Operates: t.GetOperates(), Deleted: t.GetDeleted(),
 	}
 }
 

@@ -90,7 +90,7 @@ func New(cfg Config) *Services {
 	}
 }
 
-// Register adds the SDKs' five services and Limpet's own member service to a server. Methods that Limpet doesn't
+// Register adds the SDKs' six services and Limpet's own member service to a server. Methods that Limpet doesn't
 // implement return Unimplemented with the name of the method.
 func (s *Services) Register(r grpc.ServiceRegistrar) {
 	compat.RegisterDispatcherServer(r, &dispatcherService{Services: s})
@@ -98,6 +98,7 @@ func (s *Services) Register(r grpc.ServiceRegistrar) {
 	compat.RegisterEventsServiceServer(r, &eventService{Services: s})
 	compatv1.RegisterAdminServiceServer(r, &adminService{Services: s})
 	compatv1.RegisterV1DispatcherServer(r, &durableService{Services: s})
+	compatv1.RegisterV1StreamsServer(r, &topicService{Services: s})
 	limpetv1.RegisterMemberServer(r, &memberService{Services: s})
 }
 

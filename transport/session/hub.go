@@ -1,5 +1,5 @@
 // Package session serves the streams through which workers receive their tasks, and notifies subscribers of changed
-// runs.
+// runs and topics.
 //
 // Start with the comments of the types session and [Hub].
 package session
@@ -113,6 +113,10 @@ func (h *Hub) Wake(effects []fsm.Effect) {
 			h.notifyAllLocked()
 		case fsm.RunChanged:
 			h.notifyWatchersLocked(state.RunID(e.ID), false)
+		case fsm.TopicChanged:
+			for w := range h.watchers[watchKeyOf(state.TopicID(e.ID))] {
+				w.signal()
+			}
 		}
 	}
 }

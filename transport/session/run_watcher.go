@@ -47,6 +47,17 @@ func (h *Hub) WatchChanges() *Watcher {
 	return w
 }
 
+// WatchTopic returns a watcher whose channel receives a value when a topic gets messages or is deleted. Read the state
+// after the call.
+func (h *Hub) WatchTopic(id state.TopicID) *Watcher {
+	w := h.Watch()
+	w.Add(watchKeyOf(id))
+	return w
+}
+
+// watchKeyOf returns the key of a topic among the watched runs. No run has this ID, because it is not a UUID.
+func watchKeyOf(id state.TopicID) state.RunID { return state.RunID(id) }
+
 // Add starts watching a run. Read the state after the call, because there is no notification for a run that had already
 // ended.
 func (w *Watcher) Add(run state.RunID) {

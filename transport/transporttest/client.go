@@ -20,6 +20,7 @@ type Client struct {
 	Events     compat.EventsServiceClient
 	Admin      compatv1.AdminServiceClient
 	Durable    compatv1.V1DispatcherClient
+	Streams    compatv1.V1StreamsClient
 	Conn       *grpc.ClientConn
 }
 
@@ -36,7 +37,7 @@ func (n *Node) ClientWith(tb testing.TB, token string, opts ...grpc.DialOption) 
 	return &Client{
 		Dispatcher: compat.NewDispatcherClient(conn), Workflows: compat.NewWorkflowServiceClient(conn),
 		Events: compat.NewEventsServiceClient(conn), Admin: compatv1.NewAdminServiceClient(conn),
-		Durable: compatv1.NewV1DispatcherClient(conn), Conn: conn,
+		Durable: compatv1.NewV1DispatcherClient(conn), Streams: compatv1.NewV1StreamsClient(conn), Conn: conn,
 	}
 }
 

@@ -25,7 +25,7 @@ const SampleRounds = 12
 //
 // The workflow "hard" has one task, and "soft" has two. The events "paid" and "sent" start the workflows "bill" and
 // "mail", which have no worker. Each round adds a run of "hard" or "soft", an event, a cron, a one-time schedule, an
-// event filter, a rate limit, a webhook, a token, an entry in the audit log and a log line. Their fields repeat with
+// event filter, a rate limit, a topic, a webhook, a token, an entry in the audit log and a log line. Their fields repeat with
 // different periods, so that the filters of a list select different rows.
 type Sample struct {
 	// Workers contains the two workers that execute tasks, "gpu-0" and "gpu-1". There are further workers in all other states.
@@ -238,6 +238,9 @@ func (s *Sample) addOtherObjects(tb testing.TB, round int) {
 		}}},
 		{Kind: &limpetv1.Command_PutRateLimit{PutRateLimit: &limpetv1.PutRateLimit{
 			TenantId: tenant, Key: fmt.Sprint(cycle(round, "api-", "db-"), round), Limit: int64(10 + round*5%SampleRounds), Window: int64(time.Hour),
+		}}},
+		{Kind: &limpetv1.Command_PublishMessages{PublishMessages: &limpetv1.PublishMessages{
+			TenantId: tenant, Namespace: cycle(round, "", "eu", "us"), Topic: fmt.Sprint(cycle(round, "chat-", "log-"), round), Messages: []*limpetv1.TopicMessage{{Payload: []byte("hello")}},
 		}}},
 		{Kind: &limpetv1.Command_PutWebhook{PutWebhook: &limpetv1.PutWebhook{
 			TenantId: tenant, Name: fmt.Sprint("hook-", round), WebhookId: uuid.NewString(), EventKey: new("'k'"),

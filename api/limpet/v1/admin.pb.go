@@ -7156,6 +7156,298 @@ func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
 	return nil
 }
 
+type ListTopicsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Return only topics whose name or namespace contains this text.
+	Search string `protobuf:"bytes,1,opt,name=search,proto3" json:"search,omitempty"`
+	// Maximum number of topics, ordered by namespace and name; 0 for 50.
+	Limit         int32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTopicsRequest) Reset() {
+	*x = ListTopicsRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTopicsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTopicsRequest) ProtoMessage() {}
+
+func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
+func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+}
+
+func (x *ListTopicsRequest) GetSearch() string {
+	if x != nil {
+		return x.Search
+	}
+	return ""
+}
+
+func (x *ListTopicsRequest) GetLimit() int32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+type ListTopicsResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Topics []*TopicInfo           `protobuf:"bytes,1,rep,name=topics,proto3" json:"topics,omitempty"`
+	// True if there are more matching topics.
+	More          bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTopicsResponse) Reset() {
+	*x = ListTopicsResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTopicsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTopicsResponse) ProtoMessage() {}
+
+func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
+func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+}
+
+func (x *ListTopicsResponse) GetTopics() []*TopicInfo {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
+func (x *ListTopicsResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+// TopicInfo describes a topic and its stored messages.
+type TopicInfo struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Number of messages that have not expired.
+	Messages int64 `protobuf:"varint,3,opt,name=messages,proto3" json:"messages,omitempty"`
+	// Size of the topic in bytes, without uploaded payloads.
+	Bytes     int64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	CreatedMs int64 `protobuf:"varint,5,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	// Time of the newest message.
+	PublishedMs   int64 `protobuf:"varint,6,opt,name=published_ms,json=publishedMs,proto3" json:"published_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicInfo) Reset() {
+	*x = TopicInfo{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicInfo) ProtoMessage() {}
+
+func (x *TopicInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicInfo.ProtoReflect.Descriptor instead.
+func (*TopicInfo) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+}
+
+func (x *TopicInfo) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *TopicInfo) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TopicInfo) GetMessages() int64 {
+	if x != nil {
+		return x.Messages
+	}
+	return 0
+}
+
+func (x *TopicInfo) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *TopicInfo) GetCreatedMs() int64 {
+	if x != nil {
+		return x.CreatedMs
+	}
+	return 0
+}
+
+func (x *TopicInfo) GetPublishedMs() int64 {
+	if x != nil {
+		return x.PublishedMs
+	}
+	return 0
+}
+
+type DeleteTopicRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Topic         string                 `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteTopicRequest) Reset() {
+	*x = DeleteTopicRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteTopicRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteTopicRequest) ProtoMessage() {}
+
+func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
+func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+}
+
+func (x *DeleteTopicRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *DeleteTopicRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+type DeleteTopicResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The topic before the deletion.
+	Topic         *TopicInfo `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteTopicResponse) Reset() {
+	*x = DeleteTopicResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteTopicResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteTopicResponse) ProtoMessage() {}
+
+func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
+func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+}
+
+func (x *DeleteTopicResponse) GetTopic() *TopicInfo {
+	if x != nil {
+		return x.Topic
+	}
+	return nil
+}
+
 type ListRateLimitsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Return only rate limits whose key contains this text.
@@ -7168,7 +7460,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7180,7 +7472,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7193,7 +7485,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -7221,7 +7513,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7233,7 +7525,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7246,7 +7538,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -7285,7 +7577,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7297,7 +7589,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7310,7 +7602,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -7381,7 +7673,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7393,7 +7685,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7406,7 +7698,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -7439,7 +7731,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7451,7 +7743,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7464,7 +7756,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -7483,7 +7775,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7495,7 +7787,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7508,7 +7800,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -7528,7 +7820,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7540,7 +7832,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7553,7 +7845,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -7574,7 +7866,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7586,7 +7878,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7599,7 +7891,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -7625,7 +7917,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7637,7 +7929,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7650,7 +7942,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -7670,7 +7962,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7682,7 +7974,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7695,7 +7987,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -7714,7 +8006,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7726,7 +8018,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7739,7 +8031,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -7770,7 +8062,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7782,7 +8074,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7795,7 +8087,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -7871,7 +8163,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7883,7 +8175,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7896,7 +8188,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -7945,7 +8237,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7957,7 +8249,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7970,7 +8262,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -8004,7 +8296,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8016,7 +8308,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8029,7 +8321,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -8081,7 +8373,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8093,7 +8385,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8106,7 +8398,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -8140,7 +8432,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8152,7 +8444,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8165,7 +8457,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -8184,7 +8476,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8196,7 +8488,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8209,7 +8501,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -8241,7 +8533,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8253,7 +8545,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8266,7 +8558,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -8347,7 +8639,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8359,7 +8651,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8372,7 +8664,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 type GetCallerResponse struct {
@@ -8387,7 +8679,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8399,7 +8691,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8412,7 +8704,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -8444,7 +8736,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8456,7 +8748,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8469,7 +8761,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 type ListTenantsResponse struct {
@@ -8482,7 +8774,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8494,7 +8786,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8507,7 +8799,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -8536,14 +8828,16 @@ type TenantInfo struct {
 	// True if the tenant was deleted and its last runs are still in memory.
 	Deleted bool `protobuf:"varint,10,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// Sticky keys that a worker holds, or that have unfinished runs.
-	StickyKeys    int64 `protobuf:"varint,11,opt,name=sticky_keys,json=stickyKeys,proto3" json:"sticky_keys,omitempty"`
+	StickyKeys int64 `protobuf:"varint,11,opt,name=sticky_keys,json=stickyKeys,proto3" json:"sticky_keys,omitempty"`
+	// Size of all topics, in bytes.
+	TopicBytes    int64 `protobuf:"varint,12,opt,name=topic_bytes,json=topicBytes,proto3" json:"topic_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8555,7 +8849,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8568,7 +8862,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -8648,6 +8942,13 @@ func (x *TenantInfo) GetStickyKeys() int64 {
 	return 0
 }
 
+func (x *TenantInfo) GetTopicBytes() int64 {
+	if x != nil {
+		return x.TopicBytes
+	}
+	return 0
+}
+
 type CreateTenantRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -8658,7 +8959,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8670,7 +8971,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8683,7 +8984,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -8709,7 +9010,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8721,7 +9022,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8734,7 +9035,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -8758,7 +9059,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8770,7 +9071,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8783,7 +9084,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -8816,7 +9117,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8828,7 +9129,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8841,7 +9142,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -8863,7 +9164,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8875,7 +9176,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8888,7 +9189,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -8915,7 +9216,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8927,7 +9228,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8940,7 +9241,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -8958,7 +9259,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8970,7 +9271,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8983,7 +9284,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 type SaveSnapshotResponse struct {
@@ -8997,7 +9298,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9009,7 +9310,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9022,7 +9323,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -9054,7 +9355,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9066,7 +9367,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9079,7 +9380,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -9133,7 +9434,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9145,7 +9446,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9158,7 +9459,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -9177,7 +9478,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9189,7 +9490,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9202,7 +9503,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -9226,7 +9527,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9238,7 +9539,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9251,7 +9552,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -9288,7 +9589,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9300,7 +9601,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9313,7 +9614,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -9938,7 +10239,26 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x15DeleteScheduleRequest\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\"M\n" +
 	"\x16DeleteScheduleResponse\x123\n" +
-	"\bschedule\x18\x01 \x01(\v2\x17.limpet.v1.ScheduleInfoR\bschedule\"E\n" +
+	"\bschedule\x18\x01 \x01(\v2\x17.limpet.v1.ScheduleInfoR\bschedule\"A\n" +
+	"\x11ListTopicsRequest\x12\x16\n" +
+	"\x06search\x18\x01 \x01(\tR\x06search\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\x05R\x05limit\"V\n" +
+	"\x12ListTopicsResponse\x12,\n" +
+	"\x06topics\x18\x01 \x03(\v2\x14.limpet.v1.TopicInfoR\x06topics\x12\x12\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\xb1\x01\n" +
+	"\tTopicInfo\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
+	"\bmessages\x18\x03 \x01(\x03R\bmessages\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\x12\x1d\n" +
+	"\n" +
+	"created_ms\x18\x05 \x01(\x03R\tcreatedMs\x12!\n" +
+	"\fpublished_ms\x18\x06 \x01(\x03R\vpublishedMs\"H\n" +
+	"\x12DeleteTopicRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
+	"\x05topic\x18\x02 \x01(\tR\x05topic\"A\n" +
+	"\x13DeleteTopicResponse\x12*\n" +
+	"\x05topic\x18\x01 \x01(\v2\x14.limpet.v1.TopicInfoR\x05topic\"E\n" +
 	"\x15ListRateLimitsRequest\x12\x16\n" +
 	"\x06search\x18\x01 \x01(\tR\x06search\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x05R\x05limit\"g\n" +
@@ -10035,7 +10355,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04node\x18\x03 \x01(\tR\x04node\"\x14\n" +
 	"\x12ListTenantsRequest\"F\n" +
 	"\x13ListTenantsResponse\x12/\n" +
-	"\atenants\x18\x01 \x03(\v2\x15.limpet.v1.TenantInfoR\atenants\"\xcb\x02\n" +
+	"\atenants\x18\x01 \x03(\v2\x15.limpet.v1.TenantInfoR\atenants\"\xec\x02\n" +
 	"\n" +
 	"TenantInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -10052,7 +10372,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\adeleted\x18\n" +
 	" \x01(\bR\adeleted\x12\x1f\n" +
 	"\vsticky_keys\x18\v \x01(\x03R\n" +
-	"stickyKeys\"Z\n" +
+	"stickyKeys\x12\x1f\n" +
+	"\vtopic_bytes\x18\f \x01(\x03R\n" +
+	"topicBytes\"Z\n" +
 	"\x13CreateTenantRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x06limits\x18\x02 \x01(\v2\x17.limpet.v1.TenantLimitsR\x06limits\"E\n" +
@@ -10094,7 +10416,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\tlive_runs\x18\x01 \x01(\x03R\bliveRuns\x12\x12\n" +
 	"\x04pins\x18\x02 \x01(\x03R\x04pins\x12\x18\n" +
 	"\aworkers\x18\x03 \x01(\x03R\aworkers\x12\x10\n" +
-	"\x03seq\x18\x04 \x01(\x04R\x03seq2\xbd&\n" +
+	"\x03seq\x18\x04 \x01(\x04R\x03seq2\xd6'\n" +
 	"\x05Admin\x12[\n" +
 	"\x10GetClusterStatus\x12\".limpet.v1.GetClusterStatusRequest\x1a#.limpet.v1.GetClusterStatusResponse\x12I\n" +
 	"\n" +
@@ -10151,7 +10473,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0eListRateLimits\x12 .limpet.v1.ListRateLimitsRequest\x1a!.limpet.v1.ListRateLimitsResponse\x12O\n" +
 	"\fPutRateLimit\x12\x1e.limpet.v1.PutRateLimitRequest\x1a\x1f.limpet.v1.PutRateLimitResponse\x12X\n" +
 	"\x0fDeleteRateLimit\x12!.limpet.v1.DeleteRateLimitRequest\x1a\".limpet.v1.DeleteRateLimitResponse\x12U\n" +
-	"\x0ePauseRateLimit\x12 .limpet.v1.PauseRateLimitRequest\x1a!.limpet.v1.PauseRateLimitResponse\x12F\n" +
+	"\x0ePauseRateLimit\x12 .limpet.v1.PauseRateLimitRequest\x1a!.limpet.v1.PauseRateLimitResponse\x12I\n" +
+	"\n" +
+	"ListTopics\x12\x1c.limpet.v1.ListTopicsRequest\x1a\x1d.limpet.v1.ListTopicsResponse\x12L\n" +
+	"\vDeleteTopic\x12\x1d.limpet.v1.DeleteTopicRequest\x1a\x1e.limpet.v1.DeleteTopicResponse\x12F\n" +
 	"\tListAudit\x12\x1b.limpet.v1.ListAuditRequest\x1a\x1c.limpet.v1.ListAuditResponse\x12L\n" +
 	"\vCreateToken\x12\x1d.limpet.v1.CreateTokenRequest\x1a\x1e.limpet.v1.CreateTokenResponse\x12L\n" +
 	"\vRevokeToken\x12\x1d.limpet.v1.RevokeTokenRequest\x1a\x1e.limpet.v1.RevokeTokenResponse\x12L\n" +
@@ -10178,7 +10503,7 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 130)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 135)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
@@ -10273,65 +10598,70 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*SetScheduleResponse)(nil),        // 90: limpet.v1.SetScheduleResponse
 	(*DeleteScheduleRequest)(nil),      // 91: limpet.v1.DeleteScheduleRequest
 	(*DeleteScheduleResponse)(nil),     // 92: limpet.v1.DeleteScheduleResponse
-	(*ListRateLimitsRequest)(nil),      // 93: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 94: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 95: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 96: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 97: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 98: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 99: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 100: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 101: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 102: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 103: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 104: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 105: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 106: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 107: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 108: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 109: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 110: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 111: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 112: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 113: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 114: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 115: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 116: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 117: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 118: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 119: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 120: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 121: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 122: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 123: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 124: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 125: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 126: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 127: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 128: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 129: limpet.v1.RestoreSnapshotResponse
-	(*DrainInfo)(nil),                  // 130: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 131: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 132: limpet.v1.DrainKeys
-	(*TenantLimits)(nil),               // 133: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 134: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 135: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 136: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 137: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 138: limpet.v1.ListLogsRequest
-	(*ExplainRequest)(nil),             // 139: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 140: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 141: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 142: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 143: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 144: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 145: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 146: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 147: limpet.v1.ListLogsResponse
-	(*Explanation)(nil),                // 148: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 149: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 150: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 151: limpet.v1.PlanRunResponse
+	(*ListTopicsRequest)(nil),          // 93: limpet.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),         // 94: limpet.v1.ListTopicsResponse
+	(*TopicInfo)(nil),                  // 95: limpet.v1.TopicInfo
+	(*DeleteTopicRequest)(nil),         // 96: limpet.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),        // 97: limpet.v1.DeleteTopicResponse
+	(*ListRateLimitsRequest)(nil),      // 98: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 99: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 100: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 101: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 102: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 103: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 104: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 105: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 106: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 107: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 108: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 109: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 110: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 111: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 112: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 113: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 114: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 115: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 116: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 117: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 118: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 119: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 120: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 121: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 122: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 123: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 124: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 125: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 126: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 127: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 128: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 129: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 130: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 131: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 132: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 133: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 134: limpet.v1.RestoreSnapshotResponse
+	(*DrainInfo)(nil),                  // 135: limpet.v1.DrainInfo
+	(WorkerMode)(0),                    // 136: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 137: limpet.v1.DrainKeys
+	(*TenantLimits)(nil),               // 138: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 139: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 140: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 141: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 142: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 143: limpet.v1.ListLogsRequest
+	(*ExplainRequest)(nil),             // 144: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 145: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 146: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 147: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 148: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 149: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 150: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 151: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 152: limpet.v1.ListLogsResponse
+	(*Explanation)(nil),                // 153: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 154: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 155: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 156: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
@@ -10341,11 +10671,11 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	16,  // 4: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
 	65,  // 5: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
 	13,  // 6: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	130, // 7: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	135, // 7: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	56,  // 8: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	131, // 9: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	132, // 10: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	130, // 11: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	136, // 9: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	137, // 10: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	135, // 11: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
 	21,  // 12: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
 	25,  // 13: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
 	23,  // 14: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
@@ -10379,151 +10709,157 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	86,  // 42: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
 	86,  // 43: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
 	86,  // 44: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	95,  // 45: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	95,  // 46: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	95,  // 47: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	95,  // 48: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	104, // 49: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	111, // 50: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	111, // 51: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	116, // 52: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	133, // 53: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	133, // 54: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	116, // 55: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	133, // 56: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	116, // 57: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	116, // 58: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	125, // 59: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	125, // 60: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 61: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	5,   // 62: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	7,   // 63: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	9,   // 64: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	134, // 65: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	135, // 66: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	136, // 67: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	137, // 68: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	11,  // 69: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	14,  // 70: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	17,  // 71: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	19,  // 72: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	30,  // 73: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	32,  // 74: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	26,  // 75: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	28,  // 76: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	34,  // 77: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	37,  // 78: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	37,  // 79: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	138, // 80: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	41,  // 81: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	43,  // 82: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	45,  // 83: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	47,  // 84: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	50,  // 85: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	52,  // 86: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	54,  // 87: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	57,  // 88: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	59,  // 89: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	61,  // 90: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	66,  // 91: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	68,  // 92: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	139, // 93: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	140, // 94: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	141, // 95: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	142, // 96: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	84,  // 97: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	87,  // 98: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	89,  // 99: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	91,  // 100: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	70,  // 101: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	73,  // 102: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	75,  // 103: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	77,  // 104: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	80,  // 105: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	82,  // 106: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	93,  // 107: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	96,  // 108: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	98,  // 109: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	100, // 110: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	102, // 111: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	105, // 112: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	107, // 113: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	114, // 114: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	117, // 115: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	119, // 116: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	121, // 117: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	109, // 118: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	112, // 119: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	123, // 120: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	126, // 121: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	128, // 122: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 123: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	6,   // 124: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	8,   // 125: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	10,  // 126: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	143, // 127: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	144, // 128: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	145, // 129: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	146, // 130: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	12,  // 131: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	15,  // 132: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	18,  // 133: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	20,  // 134: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	31,  // 135: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	33,  // 136: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	27,  // 137: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	29,  // 138: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	35,  // 139: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	38,  // 140: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	38,  // 141: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	147, // 142: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	42,  // 143: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	44,  // 144: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	46,  // 145: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	48,  // 146: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	51,  // 147: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	53,  // 148: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	55,  // 149: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	58,  // 150: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	60,  // 151: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	62,  // 152: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	67,  // 153: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	69,  // 154: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	148, // 155: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	149, // 156: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	150, // 157: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	151, // 158: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	85,  // 159: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	88,  // 160: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	90,  // 161: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	92,  // 162: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	71,  // 163: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	74,  // 164: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	76,  // 165: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	78,  // 166: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	81,  // 167: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	83,  // 168: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	94,  // 169: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	97,  // 170: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	99,  // 171: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	101, // 172: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	103, // 173: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	106, // 174: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	108, // 175: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	115, // 176: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	118, // 177: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	120, // 178: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	122, // 179: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	110, // 180: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	113, // 181: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	124, // 182: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	127, // 183: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	129, // 184: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	123, // [123:185] is the sub-list for method output_type
-	61,  // [61:123] is the sub-list for method input_type
-	61,  // [61:61] is the sub-list for extension type_name
-	61,  // [61:61] is the sub-list for extension extendee
-	0,   // [0:61] is the sub-list for field type_name
+	95,  // 45: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	95,  // 46: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	100, // 47: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	100, // 48: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	100, // 49: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	100, // 50: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	109, // 51: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	116, // 52: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	116, // 53: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	121, // 54: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	138, // 55: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	138, // 56: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	121, // 57: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	138, // 58: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	121, // 59: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	121, // 60: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	130, // 61: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	130, // 62: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 63: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	5,   // 64: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	7,   // 65: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	9,   // 66: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	139, // 67: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	140, // 68: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	141, // 69: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	142, // 70: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	11,  // 71: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	14,  // 72: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	17,  // 73: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	19,  // 74: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	30,  // 75: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	32,  // 76: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	26,  // 77: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	28,  // 78: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	34,  // 79: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	37,  // 80: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	37,  // 81: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	143, // 82: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	41,  // 83: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	43,  // 84: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	45,  // 85: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	47,  // 86: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	50,  // 87: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	52,  // 88: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	54,  // 89: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	57,  // 90: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	59,  // 91: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	61,  // 92: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	66,  // 93: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	68,  // 94: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	144, // 95: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	145, // 96: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	146, // 97: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	147, // 98: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	84,  // 99: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	87,  // 100: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	89,  // 101: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	91,  // 102: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	70,  // 103: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	73,  // 104: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	75,  // 105: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	77,  // 106: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	80,  // 107: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	82,  // 108: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	98,  // 109: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	101, // 110: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	103, // 111: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	105, // 112: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	93,  // 113: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	96,  // 114: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	107, // 115: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	110, // 116: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	112, // 117: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	119, // 118: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	122, // 119: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	124, // 120: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	126, // 121: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	114, // 122: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	117, // 123: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	128, // 124: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	131, // 125: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	133, // 126: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 127: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	6,   // 128: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	8,   // 129: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	10,  // 130: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	148, // 131: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	149, // 132: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	150, // 133: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	151, // 134: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	12,  // 135: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	15,  // 136: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	18,  // 137: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	20,  // 138: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	31,  // 139: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	33,  // 140: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	27,  // 141: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	29,  // 142: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	35,  // 143: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	38,  // 144: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	38,  // 145: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	152, // 146: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	42,  // 147: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	44,  // 148: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	46,  // 149: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	48,  // 150: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	51,  // 151: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	53,  // 152: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	55,  // 153: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	58,  // 154: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	60,  // 155: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	62,  // 156: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	67,  // 157: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	69,  // 158: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	153, // 159: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	154, // 160: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	155, // 161: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	156, // 162: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	85,  // 163: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	88,  // 164: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	90,  // 165: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	92,  // 166: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	71,  // 167: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	74,  // 168: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	76,  // 169: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	78,  // 170: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	81,  // 171: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	83,  // 172: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	99,  // 173: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	102, // 174: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	104, // 175: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	106, // 176: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	94,  // 177: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	97,  // 178: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	108, // 179: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	111, // 180: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	113, // 181: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	120, // 182: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	123, // 183: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	125, // 184: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	127, // 185: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	115, // 186: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	118, // 187: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	129, // 188: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	132, // 189: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	134, // 190: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	127, // [127:191] is the sub-list for method output_type
+	63,  // [63:127] is the sub-list for method input_type
+	63,  // [63:63] is the sub-list for extension type_name
+	63,  // [63:63] is the sub-list for extension extendee
+	0,   // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -10544,7 +10880,7 @@ func file_limpet_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   130,
+			NumMessages:   135,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -930,6 +930,10 @@ type Command struct {
 	//	*Command_MovePin
 	//	*Command_ReleaseStickyKey
 	//	*Command_EvictStickyKey
+	//	*Command_PublishMessages
+	//	*Command_UploadPayload
+	//	*Command_ResetTopic
+	//	*Command_DeleteTopic
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1526,6 +1530,42 @@ func (x *Command) GetEvictStickyKey() *EvictStickyKey {
 	return nil
 }
 
+func (x *Command) GetPublishMessages() *PublishMessages {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_PublishMessages); ok {
+			return x.PublishMessages
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetUploadPayload() *UploadPayload {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_UploadPayload); ok {
+			return x.UploadPayload
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetResetTopic() *ResetTopic {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ResetTopic); ok {
+			return x.ResetTopic
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDeleteTopic() *DeleteTopic {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_DeleteTopic); ok {
+			return x.DeleteTopic
+		}
+	}
+	return nil
+}
+
 type isCommand_Kind interface {
 	isCommand_Kind()
 }
@@ -1770,6 +1810,22 @@ type Command_EvictStickyKey struct {
 	EvictStickyKey *EvictStickyKey `protobuf:"bytes,611,opt,name=evict_sticky_key,json=evictStickyKey,proto3,oneof"`
 }
 
+type Command_PublishMessages struct {
+	PublishMessages *PublishMessages `protobuf:"bytes,700,opt,name=publish_messages,json=publishMessages,proto3,oneof"`
+}
+
+type Command_UploadPayload struct {
+	UploadPayload *UploadPayload `protobuf:"bytes,701,opt,name=upload_payload,json=uploadPayload,proto3,oneof"`
+}
+
+type Command_ResetTopic struct {
+	ResetTopic *ResetTopic `protobuf:"bytes,702,opt,name=reset_topic,json=resetTopic,proto3,oneof"`
+}
+
+type Command_DeleteTopic struct {
+	DeleteTopic *DeleteTopic `protobuf:"bytes,703,opt,name=delete_topic,json=deleteTopic,proto3,oneof"`
+}
+
 func (*Command_Bootstrap) isCommand_Kind() {}
 
 func (*Command_PutSettings) isCommand_Kind() {}
@@ -1889,6 +1945,14 @@ func (*Command_MovePin) isCommand_Kind() {}
 func (*Command_ReleaseStickyKey) isCommand_Kind() {}
 
 func (*Command_EvictStickyKey) isCommand_Kind() {}
+
+func (*Command_PublishMessages) isCommand_Kind() {}
+
+func (*Command_UploadPayload) isCommand_Kind() {}
+
+func (*Command_ResetTopic) isCommand_Kind() {}
+
+func (*Command_DeleteTopic) isCommand_Kind() {}
 
 // Bootstrap creates the first tenant and the key that signs tokens. It does nothing if there is a tenant already.
 type Bootstrap struct {
@@ -2227,7 +2291,11 @@ type TenantLimits struct {
 	// Maximum number of runs that can start per second.
 	NewRuns *int64 `protobuf:"varint,3,opt,name=new_runs,json=newRuns,proto3,oneof" json:"new_runs,omitempty"`
 	// Maximum number of sticky keys that are bound to a worker or have unfinished runs. Since level 7.
-	StickyKeys    *int64 `protobuf:"varint,4,opt,name=sticky_keys,json=stickyKeys,proto3,oneof" json:"sticky_keys,omitempty"`
+	StickyKeys *int64 `protobuf:"varint,4,opt,name=sticky_keys,json=stickyKeys,proto3,oneof" json:"sticky_keys,omitempty"`
+	// Maximum size of all topics, in bytes. Since level 7.
+	TopicBytes *int64 `protobuf:"varint,5,opt,name=topic_bytes,json=topicBytes,proto3,oneof" json:"topic_bytes,omitempty"`
+	// How long messages of topics are stored, in seconds. 0 means one day. Since level 7.
+	TopicSeconds  *int64 `protobuf:"varint,6,opt,name=topic_seconds,json=topicSeconds,proto3,oneof" json:"topic_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2286,6 +2354,20 @@ func (x *TenantLimits) GetNewRuns() int64 {
 func (x *TenantLimits) GetStickyKeys() int64 {
 	if x != nil && x.StickyKeys != nil {
 		return *x.StickyKeys
+	}
+	return 0
+}
+
+func (x *TenantLimits) GetTopicBytes() int64 {
+	if x != nil && x.TopicBytes != nil {
+		return *x.TopicBytes
+	}
+	return 0
+}
+
+func (x *TenantLimits) GetTopicSeconds() int64 {
+	if x != nil && x.TopicSeconds != nil {
+		return *x.TopicSeconds
 	}
 	return 0
 }
@@ -9150,6 +9232,374 @@ func (x *EvictStickyKey) GetKey() string {
 	return ""
 }
 
+// PublishMessages appends messages to a topic, and creates the topic if necessary.
+type PublishMessages struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	TenantId  string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Topic     string                 `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
+	// ID of the sender, who numbers its messages to the topic from 0. Empty if the sender doesn't.
+	Producer string `protobuf:"bytes,4,opt,name=producer,proto3" json:"producer,omitempty"`
+	// The producer's number for the first message.
+	First         int64           `protobuf:"varint,5,opt,name=first,proto3" json:"first,omitempty"`
+	Messages      []*TopicMessage `protobuf:"bytes,6,rep,name=messages,proto3" json:"messages,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PublishMessages) Reset() {
+	*x = PublishMessages{}
+	mi := &file_limpet_v1_command_proto_msgTypes[88]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PublishMessages) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PublishMessages) ProtoMessage() {}
+
+func (x *PublishMessages) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[88]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
+func (*PublishMessages) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{88}
+}
+
+func (x *PublishMessages) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *PublishMessages) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *PublishMessages) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *PublishMessages) GetProducer() string {
+	if x != nil {
+		return x.Producer
+	}
+	return ""
+}
+
+func (x *PublishMessages) GetFirst() int64 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *PublishMessages) GetMessages() []*TopicMessage {
+	if x != nil {
+		return x.Messages
+	}
+	return nil
+}
+
+// TopicMessage has either a payload or the ID of an upload.
+type TopicMessage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Payload       []byte                 `protobuf:"bytes,1,opt,name=payload,proto3" json:"payload,omitempty"`
+	UploadId      string                 `protobuf:"bytes,2,opt,name=upload_id,json=uploadId,proto3" json:"upload_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicMessage) Reset() {
+	*x = TopicMessage{}
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicMessage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicMessage) ProtoMessage() {}
+
+func (x *TopicMessage) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
+func (*TopicMessage) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{89}
+}
+
+func (x *TopicMessage) GetPayload() []byte {
+	if x != nil {
+		return x.Payload
+	}
+	return nil
+}
+
+func (x *TopicMessage) GetUploadId() string {
+	if x != nil {
+		return x.UploadId
+	}
+	return ""
+}
+
+// UploadPayload stores one part of a payload that is too large for one command. The ID of the result is the ID of the
+// upload.
+type UploadPayload struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	UploadId string                 `protobuf:"bytes,2,opt,name=upload_id,json=uploadId,proto3" json:"upload_id,omitempty"`
+	// Number of the part, from 1.
+	Part int64  `protobuf:"varint,3,opt,name=part,proto3" json:"part,omitempty"`
+	Data []byte `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
+	// Expected size of all later parts, in bytes; 0 if it is unknown. An upload that can't fit is refused early.
+	Remaining     int64 `protobuf:"varint,5,opt,name=remaining,proto3" json:"remaining,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UploadPayload) Reset() {
+	*x = UploadPayload{}
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UploadPayload) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UploadPayload) ProtoMessage() {}
+
+func (x *UploadPayload) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
+func (*UploadPayload) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
+}
+
+func (x *UploadPayload) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *UploadPayload) GetUploadId() string {
+	if x != nil {
+		return x.UploadId
+	}
+	return ""
+}
+
+func (x *UploadPayload) GetPart() int64 {
+	if x != nil {
+		return x.Part
+	}
+	return 0
+}
+
+func (x *UploadPayload) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *UploadPayload) GetRemaining() int64 {
+	if x != nil {
+		return x.Remaining
+	}
+	return 0
+}
+
+// ResetTopic sets the position at which readers without a cursor begin.
+type ResetTopic struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	TenantId  string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Topic     string                 `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
+	// The stream of the topic, and the index of the message after which readers begin. If the stream is empty, they begin
+	// after the newest message.
+	Stream        string `protobuf:"bytes,4,opt,name=stream,proto3" json:"stream,omitempty"`
+	After         int64  `protobuf:"varint,5,opt,name=after,proto3" json:"after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResetTopic) Reset() {
+	*x = ResetTopic{}
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResetTopic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResetTopic) ProtoMessage() {}
+
+func (x *ResetTopic) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
+func (*ResetTopic) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
+}
+
+func (x *ResetTopic) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *ResetTopic) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ResetTopic) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *ResetTopic) GetStream() string {
+	if x != nil {
+		return x.Stream
+	}
+	return ""
+}
+
+func (x *ResetTopic) GetAfter() int64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+// DeleteTopic deletes a topic with its messages.
+type DeleteTopic struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TenantId      string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	Namespace     string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Topic         string                 `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
+	Actor         string                 `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteTopic) Reset() {
+	*x = DeleteTopic{}
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteTopic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteTopic) ProtoMessage() {}
+
+func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
+func (*DeleteTopic) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+}
+
+func (x *DeleteTopic) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *DeleteTopic) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *DeleteTopic) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *DeleteTopic) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
 var File_limpet_v1_command_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_command_proto_rawDesc = "" +
@@ -9159,7 +9609,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\x87\x1e\n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\x8e \n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -9237,7 +9687,12 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"releasePin\x120\n" +
 	"\bmove_pin\x18\xd9\x04 \x01(\v2\x12.limpet.v1.MovePinH\x00R\amovePin\x12L\n" +
 	"\x12release_sticky_key\x18\xe2\x04 \x01(\v2\x1b.limpet.v1.ReleaseStickyKeyH\x00R\x10releaseStickyKey\x12F\n" +
-	"\x10evict_sticky_key\x18\xe3\x04 \x01(\v2\x19.limpet.v1.EvictStickyKeyH\x00R\x0eevictStickyKeyB\x06\n" +
+	"\x10evict_sticky_key\x18\xe3\x04 \x01(\v2\x19.limpet.v1.EvictStickyKeyH\x00R\x0eevictStickyKey\x12H\n" +
+	"\x10publish_messages\x18\xbc\x05 \x01(\v2\x1a.limpet.v1.PublishMessagesH\x00R\x0fpublishMessages\x12B\n" +
+	"\x0eupload_payload\x18\xbd\x05 \x01(\v2\x18.limpet.v1.UploadPayloadH\x00R\ruploadPayload\x129\n" +
+	"\vreset_topic\x18\xbe\x05 \x01(\v2\x15.limpet.v1.ResetTopicH\x00R\n" +
+	"resetTopic\x12<\n" +
+	"\fdelete_topic\x18\xbf\x05 \x01(\v2\x16.limpet.v1.DeleteTopicH\x00R\vdeleteTopicB\x06\n" +
 	"\x04kind\"\xf7\x01\n" +
 	"\tBootstrap\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1f\n" +
@@ -9267,19 +9722,24 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06limits\x18\x03 \x01(\v2\x17.limpet.v1.TenantLimitsR\x06limits\x12\x16\n" +
 	"\x06create\x18\x04 \x01(\bR\x06create\x12&\n" +
 	"\x0factor_tenant_id\x18\x05 \x01(\tR\ractorTenantId\x12\x14\n" +
-	"\x05actor\x18\x06 \x01(\tR\x05actor\"\xd4\x01\n" +
+	"\x05actor\x18\x06 \x01(\tR\x05actor\"\xc6\x02\n" +
 	"\fTenantLimits\x12 \n" +
 	"\tlive_runs\x18\x01 \x01(\x03H\x00R\bliveRuns\x88\x01\x01\x12\"\n" +
 	"\n" +
 	"live_bytes\x18\x02 \x01(\x03H\x01R\tliveBytes\x88\x01\x01\x12\x1e\n" +
 	"\bnew_runs\x18\x03 \x01(\x03H\x02R\anewRuns\x88\x01\x01\x12$\n" +
 	"\vsticky_keys\x18\x04 \x01(\x03H\x03R\n" +
-	"stickyKeys\x88\x01\x01B\f\n" +
+	"stickyKeys\x88\x01\x01\x12$\n" +
+	"\vtopic_bytes\x18\x05 \x01(\x03H\x04R\n" +
+	"topicBytes\x88\x01\x01\x12(\n" +
+	"\rtopic_seconds\x18\x06 \x01(\x03H\x05R\ftopicSeconds\x88\x01\x01B\f\n" +
 	"\n" +
 	"_live_runsB\r\n" +
 	"\v_live_bytesB\v\n" +
 	"\t_new_runsB\x0e\n" +
-	"\f_sticky_keys\"\x8a\x01\n" +
+	"\f_sticky_keysB\x0e\n" +
+	"\f_topic_bytesB\x10\n" +
+	"\x0e_topic_seconds\"\x8a\x01\n" +
 	"\fDeleteTenant\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1f\n" +
 	"\vcancel_runs\x18\x02 \x01(\bR\n" +
@@ -9905,7 +10365,35 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05actor\x18\x05 \x01(\tR\x05actor\"B\n" +
 	"\x0eEvictStickyKey\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key*C\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"\xc9\x01\n" +
+	"\x0fPublishMessages\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
+	"\x05topic\x18\x03 \x01(\tR\x05topic\x12\x1a\n" +
+	"\bproducer\x18\x04 \x01(\tR\bproducer\x12\x14\n" +
+	"\x05first\x18\x05 \x01(\x03R\x05first\x123\n" +
+	"\bmessages\x18\x06 \x03(\v2\x17.limpet.v1.TopicMessageR\bmessages\"E\n" +
+	"\fTopicMessage\x12\x18\n" +
+	"\apayload\x18\x01 \x01(\fR\apayload\x12\x1b\n" +
+	"\tupload_id\x18\x02 \x01(\tR\buploadId\"\x8f\x01\n" +
+	"\rUploadPayload\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
+	"\tupload_id\x18\x02 \x01(\tR\buploadId\x12\x12\n" +
+	"\x04part\x18\x03 \x01(\x03R\x04part\x12\x12\n" +
+	"\x04data\x18\x04 \x01(\fR\x04data\x12\x1c\n" +
+	"\tremaining\x18\x05 \x01(\x03R\tremaining\"\x8b\x01\n" +
+	"\n" +
+	"ResetTopic\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
+	"\x05topic\x18\x03 \x01(\tR\x05topic\x12\x16\n" +
+	"\x06stream\x18\x04 \x01(\tR\x06stream\x12\x14\n" +
+	"\x05after\x18\x05 \x01(\x03R\x05after\"t\n" +
+	"\vDeleteTopic\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
+	"\x05topic\x18\x03 \x01(\tR\x05topic\x12\x14\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor*C\n" +
 	"\bStrategy\x12\x11\n" +
 	"\rSTRATEGY_NONE\x10\x00\x12\x11\n" +
 	"\rSTRATEGY_SOFT\x10\x01\x12\x11\n" +
@@ -9994,7 +10482,7 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 14)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 93)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                // 0: limpet.v1.Strategy
 	(ConditionKind)(0),           // 1: limpet.v1.ConditionKind
@@ -10098,6 +10586,11 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*MovePin)(nil),              // 99: limpet.v1.MovePin
 	(*ReleaseStickyKey)(nil),     // 100: limpet.v1.ReleaseStickyKey
 	(*EvictStickyKey)(nil),       // 101: limpet.v1.EvictStickyKey
+	(*PublishMessages)(nil),      // 102: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),         // 103: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),        // 104: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),           // 105: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),          // 106: limpet.v1.DeleteTopic
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	15,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -10161,68 +10654,73 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	99,  // 58: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
 	100, // 59: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
 	101, // 60: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
-	26,  // 61: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	20,  // 62: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	26,  // 63: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	30,  // 64: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	30,  // 65: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 66: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	44,  // 67: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	47,  // 68: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	48,  // 69: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	29,  // 70: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	41,  // 71: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	43,  // 72: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	45,  // 73: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	44,  // 74: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	46,  // 75: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	31,  // 76: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 77: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 78: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 79: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 80: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	33,  // 81: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 82: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 83: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	40,  // 84: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 85: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 86: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 87: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	42,  // 88: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 89: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	41,  // 90: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	42,  // 91: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	52,  // 92: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	52,  // 93: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	52,  // 94: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 95: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	52,  // 96: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	42,  // 97: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 98: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 99: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	60,  // 100: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	43,  // 101: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 102: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	61,  // 103: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	62,  // 104: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	3,   // 105: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	61,  // 106: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	65,  // 107: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	13,  // 108: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	69,  // 109: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	71,  // 110: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 111: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	61,  // 112: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	86,  // 113: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	88,  // 114: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	91,  // 115: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	60,  // 116: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	52,  // 117: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	118, // [118:118] is the sub-list for method output_type
-	118, // [118:118] is the sub-list for method input_type
-	118, // [118:118] is the sub-list for extension type_name
-	118, // [118:118] is the sub-list for extension extendee
-	0,   // [0:118] is the sub-list for field type_name
+	102, // 61: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	104, // 62: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	105, // 63: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	106, // 64: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	26,  // 65: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	20,  // 66: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	26,  // 67: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	30,  // 68: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	30,  // 69: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 70: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	44,  // 71: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	47,  // 72: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	48,  // 73: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	29,  // 74: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	41,  // 75: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	43,  // 76: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	45,  // 77: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	44,  // 78: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	46,  // 79: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	31,  // 80: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 81: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 82: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 83: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 84: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	33,  // 85: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 86: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 87: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	40,  // 88: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 89: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 90: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 91: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	42,  // 92: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 93: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	41,  // 94: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	42,  // 95: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	52,  // 96: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	52,  // 97: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	52,  // 98: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 99: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	52,  // 100: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	42,  // 101: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 102: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 103: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	60,  // 104: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	43,  // 105: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 106: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	61,  // 107: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	62,  // 108: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	3,   // 109: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	61,  // 110: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	65,  // 111: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	13,  // 112: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	69,  // 113: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	71,  // 114: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 115: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	61,  // 116: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	86,  // 117: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	88,  // 118: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	91,  // 119: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	60,  // 120: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	52,  // 121: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	103, // 122: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	123, // [123:123] is the sub-list for method output_type
+	123, // [123:123] is the sub-list for method input_type
+	123, // [123:123] is the sub-list for extension type_name
+	123, // [123:123] is the sub-list for extension extendee
+	0,   // [0:123] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -10291,6 +10789,10 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_MovePin)(nil),
 		(*Command_ReleaseStickyKey)(nil),
 		(*Command_EvictStickyKey)(nil),
+		(*Command_PublishMessages)(nil),
+		(*Command_UploadPayload)(nil),
+		(*Command_ResetTopic)(nil),
+		(*Command_DeleteTopic)(nil),
 	}
 	file_limpet_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[18].OneofWrappers = []any{}
@@ -10307,7 +10809,7 @@ func file_limpet_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      14,
-			NumMessages:   88,
+			NumMessages:   93,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -64,8 +64,7 @@ def run_all(cluster: Cluster, loop: asyncio.Runner, recorder: Recorder) -> tuple
         faults += run_check(recorder.read_other_routes, scene, verified)
 
     recorder.find_unimplemented_methods(hatchet)
-    # Limpet doesn't serve stored topics yet, so their client has no checks.
-    methods = {method for method in public_methods(hatchet) if not method.startswith("streams.")}
+    methods = set(public_methods(hatchet))
     return faults + [f"no check asserts the answers of {method}" for method in sorted(methods - verified)], methods
 
 

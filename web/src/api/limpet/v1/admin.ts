@@ -1144,6 +1144,42 @@ export interface DeleteScheduleResponse {
   schedule?: ScheduleInfo | undefined;
 }
 
+export interface ListTopicsRequest {
+  /** Return only topics whose name or namespace contains this text. */
+  search: string;
+  /** Maximum number of topics, ordered by namespace and name; 0 for 50. */
+  limit: number;
+}
+
+export interface ListTopicsResponse {
+  topics: TopicInfo[];
+  /** True if there are more matching topics. */
+  more: boolean;
+}
+
+/** TopicInfo describes a topic and its stored messages. */
+export interface TopicInfo {
+  namespace: string;
+  name: string;
+  /** Number of messages that have not expired. */
+  messages: string;
+  /** Size of the topic in bytes, without uploaded payloads. */
+  bytes: string;
+  createdMs: string;
+  /** Time of the newest message. */
+  publishedMs: string;
+}
+
+export interface DeleteTopicRequest {
+  namespace: string;
+  topic: string;
+}
+
+export interface DeleteTopicResponse {
+  /** The topic before the deletion. */
+  topic?: TopicInfo | undefined;
+}
+
 export interface ListRateLimitsRequest {
   /** Return only rate limits whose key contains this text. */
   search: string;
@@ -1335,6 +1371,8 @@ export interface TenantInfo {
   deleted: boolean;
   /** Sticky keys that a worker holds, or that have unfinished runs. */
   stickyKeys: string;
+  /** Size of all topics, in bytes. */
+  topicBytes: string;
 }
 
 export interface CreateTenantRequest {
@@ -1506,6 +1544,9 @@ export interface Admin {
   DeleteRateLimit(request: DeleteRateLimitRequest): Promise<DeleteRateLimitResponse>;
   /** Pauses a rate limit until the given time, or ends its pause. */
   PauseRateLimit(request: PauseRateLimitRequest): Promise<PauseRateLimitResponse>;
+  /** Topics are stored sequences of messages, which SDKs publish and read. */
+  ListTopics(request: ListTopicsRequest): Promise<ListTopicsResponse>;
+  DeleteTopic(request: DeleteTopicRequest): Promise<DeleteTopicResponse>;
   /** Returns the actions of operators, newest first. */
   ListAudit(request: ListAuditRequest): Promise<ListAuditResponse>;
   CreateToken(request: CreateTokenRequest): Promise<CreateTokenResponse>;

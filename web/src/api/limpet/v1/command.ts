@@ -351,6 +351,10 @@ export interface Command {
   movePin?: MovePin | undefined;
   releaseStickyKey?: ReleaseStickyKey | undefined;
   evictStickyKey?: EvictStickyKey | undefined;
+  publishMessages?: PublishMessages | undefined;
+  uploadPayload?: UploadPayload | undefined;
+  resetTopic?: ResetTopic | undefined;
+  deleteTopic?: DeleteTopic | undefined;
 }
 
 /** Bootstrap creates the first tenant and the key that signs tokens. It does nothing if there is a tenant already. */
@@ -422,7 +426,15 @@ export interface TenantLimits {
     | string
     | undefined;
   /** Maximum number of sticky keys that are bound to a worker or have unfinished runs. Since level 7. */
-  stickyKeys?: string | undefined;
+  stickyKeys?:
+    | string
+    | undefined;
+  /** Maximum size of all topics, in bytes. Since level 7. */
+  topicBytes?:
+    | string
+    | undefined;
+  /** How long messages of topics are stored, in seconds. 0 means one day. Since level 7. */
+  topicSeconds?: string | undefined;
 }
 
 /**
@@ -1543,4 +1555,57 @@ export interface EvictStickyKey {
   taskRunId: string;
   /** The key is in the space of the task run's key. */
   key: string;
+}
+
+/** PublishMessages appends messages to a topic, and creates the topic if necessary. */
+export interface PublishMessages {
+  tenantId: string;
+  namespace: string;
+  topic: string;
+  /** ID of the sender, who numbers its messages to the topic from 0. Empty if the sender doesn't. */
+  producer: string;
+  /** The producer's number for the first message. */
+  first: string;
+  messages: TopicMessage[];
+}
+
+/** TopicMessage has either a payload or the ID of an upload. */
+export interface TopicMessage {
+  payload: Uint8Array;
+  uploadId: string;
+}
+
+/**
+ * UploadPayload stores one part of a payload that is too large for one command. The ID of the result is the ID of the
+ * upload.
+ */
+export interface UploadPayload {
+  tenantId: string;
+  uploadId: string;
+  /** Number of the part, from 1. */
+  part: string;
+  data: Uint8Array;
+  /** Expected size of all later parts, in bytes; 0 if it is unknown. An upload that can't fit is refused early. */
+  remaining: string;
+}
+
+/** ResetTopic sets the position at which readers without a cursor begin. */
+export interface ResetTopic {
+  tenantId: string;
+  namespace: string;
+  topic: string;
+  /**
+   * The stream of the topic, and the index of the message after which readers begin. If the stream is empty, they begin
+   * after the newest message.
+   */
+  stream: string;
+  after: string;
+}
+
+/** DeleteTopic deletes a topic with its messages. */
+export interface DeleteTopic {
+  tenantId: string;
+  namespace: string;
+  topic: string;
+  actor: string;
 }

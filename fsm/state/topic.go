@@ -1,0 +1,307 @@
+package state
+
+import (
+	"cmp"
+	"iter"
+	"strings"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/state/codec"
+)
+
+const (
+	// DefaultTopicAge is how long the messages of a tenant are stored if its limits set no other time.
+	DefaultTopicAge = 24 * time.Hour
+	// expiryDelay is how long the removal of an expired message waits for more of them. Without it, a busy topic would
+	// cause a log entry for each of its messages.
+	expiryDelay = time.Second
+
+	// These are the approximate sizes of objects in memory, with their index entries and without their texts, in bytes.
+	messageOverhead  = 256
+	topicOverhead    = 512
+	producerOverhead = 256
+)
+
+// TopicAge returns how long the messages of a tenant with these limits are stored.
+func (l TenantLimits) TopicAge() time.Duration {
+	return cmp.Or(time.Duration(l.TopicSeconds)*time.Second, DefaultTopicAge)
+}
+
+// TopicID identifies a topic. It begins with the ID of the tenant, and a character for the kind of the topic.
+type TopicID string
+
+// These characters follow the tenant in a TopicID. Users can find only published topics by a name.
+const (
+	deletedMark   = "!"
+	uploadMark    = "#"
+	publishedMark = "/"
+)
+
+// PublishedTopicID returns the ID of the topic with a name. The namespace must not contain a zero byte.
+func PublishedTopicID(t TenantID, namespace, name string) TopicID {
+	return TopicID(string(t) + publishedMark + namespace + "\x00" + name)
+}
+
+// UploadID returns the ID of the topic that stores the parts of an uploaded payload.
+func UploadID(t TenantID, reference string) TopicID {
+	return TopicID(string(t) + uploadMark + reference)
+}
+
+// DeletedTopicID returns the ID that a deleted topic has until all its messages are removed.
+func DeletedTopicID(x *Topic) TopicID {
+	return TopicID(string(x.Tenant) + deletedMark + string(x.Stream))
+}
+
+// Topic describes a sequence of chunks that belongs to no run. fsm/topic.go has an overview.
+type Topic struct {
+	ID     TopicID
+	Tenant TenantID
+	// Stream takes the place of a task run's ID in the chunks. A topic that is created again has another stream.
+	Stream      TaskRunID
+	CreatedWall int64
+	// The stored chunks have the indexes from Removed+1 to Last. The first chunk of a stream has the index 1.
+	Removed, Last int64
+	// RemovedWall is the field Wall of the chunk with the index Removed, so that its cursor can still be checked.
+	RemovedWall int64
+	// OldestAt is the time at which the oldest stored chunk was added.
+	OldestAt Instant
+	// StartAfter is the index after which readers without a cursor begin.
+	StartAfter int64
+	// MessageBytes is the sum of [MessageCost] for the stored chunks.
+	MessageBytes int64
+	// References counts the stored messages that refer to an upload.
+	References int64
+	// RemoveAt is the time at which the removal of a deleted topic or an unused upload begins or continues, or 0.
+	RemoveAt Instant
+}
+
+// Fields implements codec.Object.
+func (x *Topic) Fields(c *codec.Codec) {
+	codec.Str(c, 1, &x.ID)
+	codec.Name(c, 2, &x.Tenant)
+	codec.Str(c, 3, &x.Stream)
+	codec.Num(c, 4, &x.CreatedWall)
+	codec.Num(c, 5, &x.Removed)
+	codec.Num(c, 6, &x.Last)
+	codec.Num(c, 7, &x.RemovedWall)
+	codec.Num(c, 8, &x.OldestAt)
+	codec.Num(c, 9, &x.StartAfter)
+	codec.Num(c, 10, &x.MessageBytes)
+	codec.Num(c, 11, &x.References)
+	codec.Num(c, 12, &x.RemoveAt)
+}
+
+// IsPublished reports whether users know the topic by its name. It is false for uploads and deleted topics.
+func (x *Topic) IsPublished() bool {
+	return strings.HasPrefix(string(x.ID[len(x.Tenant):]), publishedMark)
+}
+
+// Name returns the namespace and the name of a published topic.
+func (x *Topic) Name() (namespace, name string) {
+	namespace, name, _ = strings.Cut(string(x.ID[len(x.Tenant)+len(publishedMark):]), "\x00")
+	return namespace, name
+}
+
+// CountMessages returns the number of stored chunks.
+func (x *Topic) CountMessages() int64 { return x.Last - x.Removed }
+
+// Cost returns the approximate size of the topic with its chunks, in bytes.
+func (x *Topic) Cost() int { return topicOverhead + len(x.ID) + int(x.MessageBytes) }
+
+// MessageCost returns the approximate size in memory of a chunk of a topic whose message has size bytes.
+func MessageCost(size int) int { return messageOverhead + size }
+
+// topicAgeKey orders the published topics of each tenant by their oldest message.
+type topicAgeKey struct {
+	tenant TenantID
+	oldest Instant
+	topic  TopicID
+}
+
+func lessTopicAge(a, b topicAgeKey) bool {
+	return cmp.Or(cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.oldest, b.oldest), cmp.Compare(a.topic, b.topic)) < 0
+}
+
+// Topic returns a topic of any kind by its ID.
+//
+//go:noinline
+func (v View) Topic(id TopicID) (*Topic, bool) { return tablesOf(v).topics.Get(id) }
+
+// PublishedTopics iterates over the published topics of a tenant, ordered by namespace and name.
+//
+//go:noinline
+func (v View) PublishedTopics(t TenantID) iter.Seq[*Topic] {
+	return func(yield func(*Topic) bool) {
+		tablesOf(v).topics.Ascend(TopicID(string(t)+publishedMark), func(_ TopicID, x *Topic) bool {
+			return x.Tenant == t && yield(x)
+		})
+	}
+}
+
+// AnyTopic returns a topic of a tenant, of any kind.
+//
+//go:noinline
+func (v View) AnyTopic(t TenantID) (found *Topic, ok bool) {
+	tablesOf(v).topics.Ascend(TopicID(t), func(_ TopicID, x *Topic) bool {
+		found, ok = x, x.Tenant == t
+		return false
+	})
+	return found, ok
+}
+
+// OldestTopic returns the published topic that has the oldest message of a tenant.
+//
+//go:noinline
+func (v View) OldestTopic(t TenantID) (*Topic, bool) {
+	k, ok := tablesOf(v).topicsByAge.First(topicAgeKey{tenant: t})
+	if !ok || k.tenant != t {
+		return nil, false
+	}
+	return v.Topic(k.topic)
+}
+
+// TopicBytes returns the size of the topics, uploads and producers of all tenants.
+//
+//go:noinline
+func (v View) TopicBytes() int { return tablesOf(v).topicBytes }
+
+// TopicAge returns how long the messages of a tenant are stored.
+//
+//go:noinline
+func (v View) TopicAge(id TenantID) time.Duration {
+	if t, ok := v.Tenant(id); ok {
+		return t.Limits.TopicAge()
+	}
+	return DefaultTopicAge
+}
+
+// Messages iterates over the stored chunks of a topic whose index is greater than after.
+//
+//go:noinline
+func (v View) Messages(x *Topic, after int64) iter.Seq[*Chunk] { return v.Chunks(x.Stream, 0, after+1) }
+
+// MessageWall returns the time of the message with an index, in Unix nanoseconds. It knows the stored messages, and the
+// removed message before them.
+//
+//go:noinline
+func (v View) MessageWall(x *Topic, index int64) (wall int64, ok bool) {
+	if index == x.Removed {
+		return x.RemovedWall, true
+	}
+	if c, ok := v.Chunk(x.Stream, 0, index); ok {
+		return c.Wall, true
+	}
+	return 0, false
+}
+
+// AppendMessage stores the next chunk of a topic, and updates x. x must be a copy, which the caller stores afterwards.
+//
+//go:noinline
+func (s *State) AppendMessage(x *Topic, message []byte, isReference bool) {
+	c := &Chunk{Task: x.Stream, Index: x.Last + 1, Wall: s.Wall(), At: max(s.Now(), 1), Message: message, IsReference: isReference}
+	if x.CountMessages() == 0 {
+		x.OldestAt = c.At
+	}
+	x.Last, x.MessageBytes = c.Index, x.MessageBytes+int64(MessageCost(len(message)))
+	tablesOf(s.View).chunks.Set(c.Key(), c)
+}
+
+// RemoveMessages removes and returns the oldest chunks of a topic: up to limit chunks that were not added after the
+// time until. It updates x, which must be a copy that the caller stores or deletes afterwards.
+//
+//go:noinline
+func (s *State) RemoveMessages(x *Topic, until Instant, limit int) (removed []*Chunk) {
+	for c := range s.Messages(x, x.Removed) {
+		if x.OldestAt = c.At; c.At > until || len(removed) == limit {
+			break
+		}
+		removed = append(removed, c)
+	}
+	for _, c := range removed {
+		tablesOf(s.View).chunks.Delete(c.Key())
+		x.Removed, x.RemovedWall, x.MessageBytes = c.Index, c.Wall, x.MessageBytes-int64(MessageCost(len(c.Message)))
+	}
+	return removed
+}
+
+// SetTopic stores a topic. The caller must not change it afterwards.
+//
+//go:noinline
+func (s *State) SetTopic(x *Topic) {
+	old, had := tablesOf(s.View).topics.Set(x.ID, x)
+	if had && old.OldestAt == x.OldestAt && old.RemoveAt == x.RemoveAt { // the usual case, after new messages
+		s.addTopicBytes(x.Tenant, x.Cost()-old.Cost())
+		return
+	}
+	if had {
+		s.unindexTopic(old)
+	}
+	s.indexTopic(x)
+}
+
+// DeleteTopic deletes the record of a topic, but not its chunks.
+//
+//go:noinline
+func (s *State) DeleteTopic(id TopicID) {
+	if old, had := tablesOf(s.View).topics.Delete(id); had {
+		s.unindexTopic(old)
+	}
+}
+
+func (s *State) indexTopic(x *Topic) {
+	s.addTopicBytes(x.Tenant, x.Cost())
+	s.setTimer(TopicTimer, x.RemoveAt, string(x.ID))
+	if x.IsPublished() {
+		expiry := s.nextMessageExpiry(x.Tenant)
+		tablesOf(s.View).topicsByAge.Set(topicAgeKey{x.Tenant, x.OldestAt, x.ID})
+		s.moveMessageTimer(x.Tenant, expiry)
+	}
+}
+
+func (s *State) unindexTopic(x *Topic) {
+	s.addTopicBytes(x.Tenant, -x.Cost())
+	s.stopTimer(TopicTimer, x.RemoveAt, string(x.ID))
+	if x.IsPublished() {
+		expiry := s.nextMessageExpiry(x.Tenant)
+		tablesOf(s.View).topicsByAge.Delete(topicAgeKey{x.Tenant, x.OldestAt, x.ID})
+		s.moveMessageTimer(x.Tenant, expiry)
+	}
+}
+
+func (s *State) addTopicBytes(t TenantID, more int) {
+	tablesOf(s.View).topicBytes += more
+	s.addUsage(t, Usage{TopicBytes: more})
+}
+
+// nextMessageExpiry returns the time of a tenant's MessageTimer, or 0 if the tenant has no messages. The timer belongs
+// to the tenant and not to a topic, so a new age limit has to move only one timer.
+func (v View) nextMessageExpiry(t TenantID) Instant {
+	k, ok := tablesOf(v).topicsByAge.First(topicAgeKey{tenant: t})
+	if !ok || k.tenant != t {
+		return 0
+	}
+	return k.oldest.Add(v.TopicAge(t) + expiryDelay)
+}
+
+// moveMessageTimer updates a tenant's MessageTimer after a change. from is the time of the timer before the change.
+func (s *State) moveMessageTimer(t TenantID, from Instant) {
+	if to := s.nextMessageExpiry(t); to != from {
+		s.stopTimer(MessageTimer, from, string(t))
+		s.setTimer(MessageTimer, to, string(t))
+	}
+}
+
+// rebuildTopics builds the indexes of topics and producers.
+func (s *State) rebuildTopics() {
+	tablesOf(s.View).topics.Scan(func(_ TopicID, x *Topic) bool {
+		for c := range s.Messages(x, 0) {
+			c.Task = x.Stream // the strings are equal, so they can share memory
+		}
+		s.indexTopic(x)
+		return true
+	})
+	tablesOf(s.View).producers.Scan(func(_ string, p *Producer) bool {
+		s.indexProducer(p)
+		return true
+	})
+}
