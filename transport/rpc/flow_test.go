@@ -35,7 +35,7 @@ func TestTriggerToResult(t *testing.T) {
 				cluster := transporttest.New(t, transporttest.Config{})
 				client := cluster.Nodes[0].Client(t, c.opts...)
 				version, err := client.Dispatcher.GetVersion(transporttest.Context(t), &compat.GetVersionRequest{})
-				if err != nil || version.GetVersion() != "v0.80.0" {
+				if err != nil || version.GetVersion() != "v0.200.0" {
 					t.Fatal(version, err)
 				}
 				client.PutWorkflow(t, oneTaskWorkflow("greet"))

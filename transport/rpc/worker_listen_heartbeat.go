@@ -19,9 +19,9 @@ import (
 )
 
 // protocolVersion is the version of the SDK protocol that this server implements. SDKs use it to decide which features
-// they can use. It is not Limpet's version. It stays below v0.82.0, which promises that the engine stores the traces of
-// SDKs. No SDK turns off a feature because of this; docs/sdk-compatibility.md lists the versions that they check.
-const protocolVersion = "v0.80.0"
+// they can use. It is not Limpet's version. It is far above all versions that SDKs check, because a worker of the Python
+// SDK 2 doesn't start below its minimum. docs/sdk-compatibility.md lists these checks: read those of each new SDK.
+const protocolVersion = "v0.200.0"
 
 // GetVersion returns the version of the SDK protocol. SDKs use it to decide which calls they can make.
 func (d *dispatcherService) GetVersion(context.Context, *compat.GetVersionRequest) (*compat.GetVersionResponse, error) {
