@@ -77,6 +77,18 @@ func WithRetries(n int32) TaskOption {
 	return taskOption(func(_ *workflow, t *compatv1.CreateTaskOpts) { t.Retries = n })
 }
 
+// WithMaxReassignments limits how many times the task runs again because its worker was lost, or didn't start it. After
+// one more such loss, the task fails without a retry. Use 0 if a second execution is unsafe. The limit of the cluster, by
+// default 10, applies too.
+func WithMaxReassignments(n int32) TaskOption {
+	return taskOption(func(w *workflow, t *compatv1.CreateTaskOpts) {
+		if n < 0 {
+			w.problems = append(w.problems, fmt.Errorf("task %q: WithMaxReassignments(%d): must be 0 or more", t.GetReadableId(), n))
+		}
+		t.MaxReassignmentsAllowed = &n
+	})
+}
+
 // WithBackoff delays retries. After n failures, the delay is the n-th power of factor, in seconds, but not longer than
 // the given maximum. The factor must be from 1 to 1000, and the maximum from one second to 24 hours. Fractions of a
 // second in the maximum are ignored.

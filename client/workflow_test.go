@@ -27,7 +27,7 @@ func TestDefinitionIsSentCompletely(t *testing.T) {
 				"card": {Value: "a100", Required: true}, "gb": {Value: 80, Weight: 7}, "zone": {Value: "x"},
 			}))
 		limpet.OnFailure(dag, fn, limpet.WithRetries(1))
-		alone := limpet.NewStandaloneTask(w.client, "alone", fn, limpet.WithSticky(limpet.Hard), limpet.WithRetries(2))
+		alone := limpet.NewStandaloneTask(w.client, "alone", fn, limpet.WithSticky(limpet.Hard), limpet.WithRetries(2), limpet.WithMaxReassignments(0))
 		_, stop := w.startWorker(t, limpet.WithWorkflows(dag), limpet.WithWorkflows(alone))
 		if err := stop(); err != nil {
 			t.Error(err)
@@ -56,7 +56,7 @@ func TestDefinitionIsSentCompletely(t *testing.T) {
 			},
 			OnFailureTask: &compatv1.CreateTaskOpts{ReadableId: "on-failure", Action: "dag:on-failure", Inputs: "{}", Retries: 1, SlotRequests: one},
 		}, {
-			Name: "alone", Sticky: new(compatv1.StickyStrategy_HARD), Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "alone", Action: "alone:alone", Inputs: "{}", Retries: 2, SlotRequests: one}},
+			Name: "alone", Sticky: new(compatv1.StickyStrategy_HARD), Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "alone", Action: "alone:alone", Inputs: "{}", Retries: 2, MaxReassignmentsAllowed: new(int32(0)), SlotRequests: one}},
 		}}
 		var got []*compatv1.CreateWorkflowVersionRequest
 		for _, c := range w.takeCalls("PutWorkflow") {

@@ -60,7 +60,9 @@ func (m *Machine) ContinueAfterRestore(by RestoreOptions) {
 	}
 	for _, id := range held {
 		if t, ok := s.TaskRun(id); ok && t.Status.Held() { // this task run may have ended together with another one in this loop
-			m.returnToQueue(t, m.newStoredEndReason(cause.LeaseLost, by.Why))
+			if t, mayRun := m.countReassignment(t, by.Why); mayRun {
+				m.returnToQueue(t, m.newStoredEndReason(cause.LeaseLost, by.Why))
+			}
 		}
 	}
 	m.finishCommand()

@@ -29,6 +29,10 @@ func (m *Machine) failAttempt(t *state.TaskRun, why endReason, noRetry bool, ret
 // requeue decides what follows an attempt that has not failed because of the task, for example because its worker was
 // lost. The task runs again, and uses up no retry. But a task run that was requeued too often fails.
 func (m *Machine) requeue(t *state.TaskRun, why endReason) {
+	t, mayRun := m.countReassignment(t, why.reason())
+	if !mayRun {
+		return
+	}
 	if m.countWaitingLoss(t) {
 		m.returnToQueue(t, why)
 		return
@@ -40,6 +44,24 @@ func (m *Machine) requeue(t *state.TaskRun, why endReason) {
 	counted := *t
 	counted.Requeues++
 	m.returnToQueue(&counted, why)
+}
+
+// countReassignment returns the task run with a lost attempt counted towards the task's own limit, if it has one. The
+// caller must store the result. If the limit is used up, the task run fails without a retry, and mayRun is false.
+//
+// Unlike the limit of the cluster, this limit makes no exceptions for durable tasks: its purpose is to prevent repetitions.
+func (m *Machine) countReassignment(t *state.TaskRun, why cause.Reason) (_ *state.TaskRun, mayRun bool) {
+	limit := m.st.Task(t).MaxReassignments
+	if limit == nil || !m.st.Has(feature.ReassignmentLimits) {
+		return t, true
+	}
+	if t.Reassignments >= *limit {
+		m.endTaskRun(t, state.Failed, m.newStoredEndReason(cause.Requeues, cause.Because(cause.ReassignmentsUsedUp, itoa(*limit)).From(why)))
+		return t, false
+	}
+	counted := *t
+	counted.Reassignments++
+	return &counted, true
 }
 
 // waitingLossFactor is how many times more losses a durable task survives while it waits. The limit on requeues stops tasks

@@ -108,6 +108,14 @@ func (m *Machine) evictAfterClosedSteps(w *state.Worker) {
 		if !t.Status.Held() || !s.Task(t).Durable {
 			continue
 		}
+		// The worker may be dead although its lease has not ended yet, so this eviction counts as a reassignment.
+		if s.Task(t).MaxReassignments != nil && (!w.HasUnsubscribed() || w.DiedAfterUnsubscribing() && s.AwaitsStep(m.copyLog(t))) {
+			var mayRun bool
+			if t, mayRun = m.countReassignment(t, cause.Because(cause.StepsStayedClosed, truncate(w.Name, maxQuotedValue))); !mayRun {
+				continue
+			}
+			s.SetTaskRun(t)
+		}
 		// A task that waits gets a hold, so that it can't fail for lack of a worker before a step has ended.
 		if s.AwaitsStep(m.copyLog(t)) {
 			m.evictAfterBreak(t, "", new(cause.Because(cause.StepsInterrupted)))

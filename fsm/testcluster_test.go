@@ -207,6 +207,9 @@ func (b *testCluster) registerWorkflow(name string, sticky limpetv1.Strategy, ta
 			td.Retries = int32(atoi(b.t, v))
 		}
 		td.Durable = t.opts["durable"] != ""
+		if v := t.opts["reassignments"]; v != "" {
+			td.MaxReassignments, td.Unserved = new(int32(atoi(b.t, v))), []string{definition.ReassignmentsOption}
+		}
 		if v := t.opts["schedule"]; v != "" {
 			td.ScheduleTimeout = int64(parseDuration(b.t, v))
 		}

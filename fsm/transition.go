@@ -458,6 +458,10 @@ func (m *Machine) resetTaskRun(t *state.TaskRun, why taskevent.Event) {
 		ID: t.ID, Run: t.Run, Tenant: t.Tenant, Version: t.Version, Index: t.Index, Status: state.Blocked,
 		Attempt: last.Attempt, Worker: t.Worker, Epoch: t.Epoch, Past: last.Past.Before(last.Attempt),
 	}
+	// A restart after a lost worker must not renew the task's own limit on such losses.
+	if why.Cause == cause.PinLost {
+		next.Reassignments = t.Reassignments
+	}
 	// Conditions of the last attempt may still wait for the leader's evaluation.
 	s.DeleteCases(t.ID)
 	m.closeStream(t)

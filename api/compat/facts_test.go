@@ -47,9 +47,9 @@ func TestTheFactsAreComplete(t *testing.T) {
 	if n := count(f.Services); len(f.Services) != 6 || n != 41 {
 		t.Errorf("%d services with %d methods, want 6 with 41", len(f.Services), n)
 	}
-	// The lines are 417 fields, 43 fields that only newer SDKs have, and 1 reserved number.
-	if n := count(f.Messages); len(f.Messages) != 127 || n != 461 {
-		t.Errorf("%d messages with %d lines, want 127 with 461", len(f.Messages), n)
+	// The lines are 417 fields, 44 fields that only newer SDKs have, and 1 reserved number.
+	if n := count(f.Messages); len(f.Messages) != 127 || n != 462 {
+		t.Errorf("%d messages with %d lines, want 127 with 462", len(f.Messages), n)
 	}
 	if len(f.Enums) != 19 {
 		t.Errorf("%d enums, want 19", len(f.Enums))

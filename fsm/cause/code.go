@@ -247,6 +247,13 @@ const (
 	PinMissing           Code = "PIN_MISSING"
 )
 
+// ReassignmentsUsedUp is the reason why a task run fails that has lost more attempts than its task allows. StepsStayedClosed
+// is one kind of such a loss.
+const (
+	ReassignmentsUsedUp Code = "REQUEUES/TASK"
+	StepsStayedClosed   Code = "STEP_STREAM_CLOSED/LASTING"
+)
+
 // Codes for runs that can't start on the worker that their metadata names.
 const (
 	NamedWorkerUnknown      Code = "WORKER_UNKNOWN/NAMED"

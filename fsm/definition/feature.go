@@ -17,6 +17,10 @@ type gatedOption struct {
 	usedByTask     func(*limpetv1.TaskDefinition) bool
 }
 
+// ReassignmentsOption is the stored name of the option that limits the reassignments of a task. A node also adds it to the
+// unserved options of the task, so that older builds don't run the task without its limit.
+const ReassignmentsOption = "max_reassignments_allowed"
+
 // gatedOptions lists all options that some release did not support. Never remove a row: a cluster at an older level
 // must still reject workflows that use the option, and all nodes must agree on this.
 var gatedOptions = []gatedOption{ //nolint:gochecknoglobals // a table that is never changed
@@ -49,6 +53,8 @@ var gatedOptions = []gatedOption{ //nolint:gochecknoglobals // a table that is n
 	{"a batch task for failures", feature.Unsupported, func(d *limpetv1.WorkflowDefinition) bool { return d.GetOnFailure().GetBatch() != nil }, nil},
 	{"durable tasks", feature.DurableTasks, nil, (*limpetv1.TaskDefinition).GetDurable},
 	{StickyKeysOption, feature.StickyKeys, func(d *limpetv1.WorkflowDefinition) bool { return d.GetStickyKey() != nil }, nil},
+	// All builds must list the options of a definition in the same order, so this one is found only among the unserved ones.
+	{ReassignmentsOption, feature.ReassignmentLimits, nil, nil},
 }
 
 // hasUnsupportedStrategy reports whether a concurrency limit has a strategy that Limpet does not support.

@@ -105,7 +105,7 @@ func (s *Spec) addTask(i int, t *limpetv1.TaskDefinition, names map[string]int) 
 		return refusal.New(refusal.Invalid, field+".retries", fmt.Sprint(t.GetRetries()), cause.Because(cause.MustNotBeNegative))
 	}
 	task := Task{
-		Name: t.GetName(), Action: naming.Fold(t.GetAction()), Retries: t.GetRetries(),
+		Name: t.GetName(), Action: naming.Fold(t.GetAction()), Retries: t.GetRetries(), MaxReassignments: t.MaxReassignments,
 		BackoffFactor: t.GetBackoffFactorMilli(), BackoffMax: time.Duration(t.GetBackoffMax()),
 		ExecutionTimeout: time.Duration(t.GetExecutionTimeout()), ScheduleTimeout: time.Duration(t.GetScheduleTimeout()),
 		Slots: SlotsFrom(t.GetSlots()), Labels: label.Wishes(t.GetLabels()), UserData: t.GetUserData(), Durable: t.GetDurable(),

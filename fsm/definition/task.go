@@ -15,7 +15,8 @@ type Task struct {
 	Parents          []int  // indexes in Spec.Tasks
 	Children         []int
 	Retries          int32
-	BackoffFactor    int64 // in thousandths; 0 means no delay
+	MaxReassignments *int32 // nil if only the setting of the cluster applies
+	BackoffFactor    int64  // in thousandths; 0 means no delay
 	BackoffMax       time.Duration
 	ExecutionTimeout time.Duration // 0 uses the cluster's setting
 	ScheduleTimeout  time.Duration // 0 uses the cluster's setting

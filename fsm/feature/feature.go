@@ -172,6 +172,8 @@ var (
 	WorkerVersions = Feature{7, "earlier versions for chosen workers"}
 	// NamedWorkers pins a run to the worker that its metadata names.
 	NamedWorkers = Feature{7, "the metadata limpet.worker"}
+	// ReassignmentLimits lets a task limit how often it runs again because it has lost its worker.
+	ReassignmentLimits = Feature{7, "max_reassignments_allowed"}
 	// LoanChains returns a lent slot to its task run even if the child has lent it on, and ends before its own child.
 	LoanChains = Feature{7, "slots that return through several loans"}
 	// Topics store messages that belong to no run, for readers with cursors.

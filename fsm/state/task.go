@@ -44,6 +44,8 @@ type TaskRun struct {
 	// Requeues is the number of attempts that ended for other reasons, such as a lost worker.
 	Failures int32
 	Requeues int32
+	// Reassignments counts towards the task's own limit on lost attempts. It stays 0 if the task has no such limit.
+	Reassignments int32
 	// Waiting is the number of parents that are not final.
 	Waiting int32
 
@@ -153,6 +155,7 @@ func (t *TaskRun) Fields(c *codec.Codec) {
 	codec.Flag(c, 37, &t.HeldByKey)
 	codec.Num(c, 38, &t.KeyState)
 	codec.Num(c, 39, &t.Fence)
+	codec.Num(c, 40, &t.Reassignments)
 }
 
 // Task returns the definition of the task that a task run executes.

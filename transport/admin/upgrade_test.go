@@ -86,6 +86,7 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.CaseSensitiveNames, errorOf(sdk.Admin.PutWorkflow(ctx, otherCase))},
 			{feature.ConcurrencyLimits, trigger(workflowWith("limited", &compatv1.CreateTaskOpts{Concurrency: limit()}))},
 			{feature.StickyKeys, trigger(workflowWith("keyed", &compatv1.CreateTaskOpts{Concurrency: keyLimit}))},
+			{feature.ReassignmentLimits, trigger(workflowWith("once", &compatv1.CreateTaskOpts{MaxReassignmentsAllowed: new(int32(0))}))},
 			{feature.DurableTasks, trigger(workflowWith("both", &compatv1.CreateTaskOpts{Concurrency: limit(), IsDurable: true}))},
 		} {
 			t.Logf("row %d: %s", i, c.feature)

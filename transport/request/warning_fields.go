@@ -93,8 +93,6 @@ func nameOfUnknownField(m protoreflect.MessageDescriptor, number protoreflect.Fi
 		number  protoreflect.FieldNumber
 	}
 	switch (field{m.FullName(), number}) {
-	case field{"v1.CreateTaskOpts", 17}:
-		return "max_reassignments_allowed"
 	case field{"v1.CreateWorkflowVersionRequest", 16}:
 		return "requires_auth"
 	case field{"v1.DurableTaskWorkerStatusRequest", 3}: // confirms numbers that Limpet never sends

@@ -49,8 +49,8 @@ func TestPathsOfUnknownFieldsAndValues(t *testing.T) {
 			fields: []string{`labels["a"].(field 77)`, `labels["c"].(field 78)`},
 		},
 		{
-			request: transporttest.WithUnknownFields(&compatv1.CreateWorkflowVersionRequest{Tasks: []*compatv1.CreateTaskOpts{{}, transporttest.WithUnknownFields(&compatv1.CreateTaskOpts{}, 17)}}, 16),
-			fields:  []string{"requires_auth", "tasks[1].max_reassignments_allowed"},
+			request: transporttest.WithUnknownFields(&compatv1.CreateWorkflowVersionRequest{Tasks: []*compatv1.CreateTaskOpts{{}, transporttest.WithUnknownFields(&compatv1.CreateTaskOpts{}, 77)}}, 16),
+			fields:  []string{"requires_auth", "tasks[1].(field 77)"},
 		},
 		{request: transporttest.WithUnknownFields(&compatv1.DurableTaskWorkerStatusRequest{}, 3)},
 		{request: transporttest.WithUnknownFields(&limpetv1.TaskDefinition{}, 15)}, // a reserved number

@@ -15,6 +15,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -162,6 +163,12 @@ func convertTask(ctx context.Context, at string, t *compatv1.CreateTaskOpts) (*l
 	}
 	if d.Batch, err = convertBatchConfig(ctx, at+".batch", t.GetBatch()); err != nil {
 		return nil, err
+	}
+	if t.MaxReassignmentsAllowed != nil {
+		if err = input.NotNegative(at+".max_reassignments_allowed", t.GetMaxReassignmentsAllowed()); err != nil {
+			return nil, err
+		}
+		d.MaxReassignments, d.Unserved = t.MaxReassignmentsAllowed, append(d.Unserved, definition.ReassignmentsOption)
 	}
 	return d, nil
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -79,8 +80,8 @@ func TestWorkflowWithUnknownOptionDoesNotRun(t *testing.T) {
 		)
 		client := transporttest.New(t, transporttest.Config{}).Nodes[0].Client(t)
 		for want, request := range map[string]proto.Message{
-			"tasks[0].max_reassignments_allowed": workflowV1("w", func(r v1) { withField(r.GetTasks()[0], 17) }),
-			"requires_auth":                      workflowV1("w", func(r v1) { withField(r, 16) }),
+			"tasks[0].(field 77)": workflowV1("w", func(r v1) { withField(r.GetTasks()[0], 77) }),
+			"requires_auth":       workflowV1("w", func(r v1) { withField(r, 16) }),
 			"on_failure_task.(field 40)": workflowV1("w", func(r v1) {
 				r.OnFailureTask = withField(&compatv1.CreateTaskOpts{ReadableId: "f", Action: "w:f"}, 40)
 			}),
@@ -327,4 +328,21 @@ func TestWarningsOfStreamAreLimited(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestMaxReassignmentsAllowed(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		r := oneTaskWorkflow("w")
+		r.Tasks[0].MaxReassignmentsAllowed = new(int32(0))
+		f := newFixture(t, r).withWorker("w:w")
+		task := state.TaskRunID(f.assignTask().GetTaskRunExternalId())
+		f.cluster.LoseLease(t, f.worker, "silence")
+		if got := f.cluster.View().MustTaskRun(task); got.Status != state.Failed {
+			t.Errorf("after the loss of its worker, the task is %s", got.Status)
+		}
+		r.Tasks[0].MaxReassignmentsAllowed = new(int32(-1))
+		f.client.PutWorkflow(t, r)
+		_, err := f.client.Workflows.TriggerWorkflow(t.Context(), triggerRequest("w", "{}"))
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.Unimplemented, Cause: cause.WorkflowNotServed, Names: []string{"tasks[0].max_reassignments_allowed", "-1"}})
+	})
 }

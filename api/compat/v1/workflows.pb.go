@@ -544,10 +544,12 @@ type CreateTaskOpts struct {
 	ScheduleTimeout *string `protobuf:"bytes,13,opt,name=schedule_timeout,json=scheduleTimeout,proto3,oneof" json:"schedule_timeout,omitempty"`
 	IsDurable       bool    `protobuf:"varint,14,opt,name=is_durable,json=isDurable,proto3" json:"is_durable,omitempty"`
 	// Units by slot type. An empty map means one default slot.
-	SlotRequests  map[string]int32 `protobuf:"bytes,15,rep,name=slot_requests,json=slotRequests,proto3" json:"slot_requests,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	Batch         *TaskBatchConfig `protobuf:"bytes,16,opt,name=batch,proto3,oneof" json:"batch,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SlotRequests map[string]int32 `protobuf:"bytes,15,rep,name=slot_requests,json=slotRequests,proto3" json:"slot_requests,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	Batch        *TaskBatchConfig `protobuf:"bytes,16,opt,name=batch,proto3,oneof" json:"batch,omitempty"`
+	// How often the task may run again because it has lost its worker. Presence counts: 0 means never.
+	MaxReassignmentsAllowed *int32 `protobuf:"varint,17,opt,name=max_reassignments_allowed,json=maxReassignmentsAllowed,proto3,oneof" json:"max_reassignments_allowed,omitempty"`
+	unknownFields           protoimpl.UnknownFields
+	sizeCache               protoimpl.SizeCache
 }
 
 func (x *CreateTaskOpts) Reset() {
@@ -690,6 +692,13 @@ func (x *CreateTaskOpts) GetBatch() *TaskBatchConfig {
 		return x.Batch
 	}
 	return nil
+}
+
+func (x *CreateTaskOpts) GetMaxReassignmentsAllowed() int32 {
+	if x != nil && x.MaxReassignmentsAllowed != nil {
+		return *x.MaxReassignmentsAllowed
+	}
+	return 0
 }
 
 // CreateTaskRateLimit is taken before an attempt starts. Key, units and limit are fixed, or CEL.
@@ -1939,7 +1948,7 @@ const file_compat_v1_workflows_proto_rawDesc = "" +
 	"\x1dCreateWorkflowVersionResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vworkflow_id\x18\x02 \x01(\tR\n" +
-	"workflowId\"\xbf\a\n" +
+	"workflowId\"\x9e\b\n" +
 	"\x0eCreateTaskOpts\x12\x1f\n" +
 	"\vreadable_id\x18\x01 \x01(\tR\n" +
 	"readableId\x12\x16\n" +
@@ -1962,7 +1971,8 @@ const file_compat_v1_workflows_proto_rawDesc = "" +
 	"\n" +
 	"is_durable\x18\x0e \x01(\bR\tisDurable\x12I\n" +
 	"\rslot_requests\x18\x0f \x03(\v2$.v1.CreateTaskOpts.SlotRequestsEntryR\fslotRequests\x12.\n" +
-	"\x05batch\x18\x10 \x01(\v2\x13.v1.TaskBatchConfigH\x04R\x05batch\x88\x01\x01\x1aX\n" +
+	"\x05batch\x18\x10 \x01(\v2\x13.v1.TaskBatchConfigH\x04R\x05batch\x88\x01\x01\x12?\n" +
+	"\x19max_reassignments_allowed\x18\x11 \x01(\x05H\x05R\x17maxReassignmentsAllowed\x88\x01\x01\x1aX\n" +
 	"\x11WorkerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
 	"\x05value\x18\x02 \x01(\v2\x17.v1.DesiredWorkerLabelsR\x05value:\x028\x01\x1a?\n" +
@@ -1973,7 +1983,8 @@ const file_compat_v1_workflows_proto_rawDesc = "" +
 	"\x14_backoff_max_secondsB\r\n" +
 	"\v_conditionsB\x13\n" +
 	"\x11_schedule_timeoutB\b\n" +
-	"\x06_batch\"\xb8\x02\n" +
+	"\x06_batchB\x1c\n" +
+	"\x1a_max_reassignments_allowed\"\xb8\x02\n" +
 	"\x13CreateTaskRateLimit\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x19\n" +
 	"\x05units\x18\x02 \x01(\x05H\x00R\x05units\x88\x01\x01\x12\x1e\n" +

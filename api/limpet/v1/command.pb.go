@@ -3189,9 +3189,12 @@ type TaskDefinition struct {
 	// Conditions that must be met in addition to the end of the parents, in the order of the registration.
 	Conditions []*Condition `protobuf:"bytes,18,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// Conditions that the node doesn't support. If there are any, runs of the workflow are refused.
-	Unserved      []string `protobuf:"bytes,19,rep,name=unserved,proto3" json:"unserved,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unserved []string `protobuf:"bytes,19,rep,name=unserved,proto3" json:"unserved,omitempty"`
+	// How often a task run may be taken from a worker that is lost or doesn't start it; unset for no limit of its own. Since
+	// level 7.
+	MaxReassignments *int32 `protobuf:"varint,20,opt,name=max_reassignments,json=maxReassignments,proto3,oneof" json:"max_reassignments,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *TaskDefinition) Reset() {
@@ -3348,6 +3351,13 @@ func (x *TaskDefinition) GetUnserved() []string {
 		return x.Unserved
 	}
 	return nil
+}
+
+func (x *TaskDefinition) GetMaxReassignments() int32 {
+	if x != nil && x.MaxReassignments != nil {
+		return *x.MaxReassignments
+	}
+	return 0
 }
 
 // Condition is a condition of a task. A group is met if one of its conditions is met. An action happens when all of its
@@ -9815,7 +9825,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x1e\n" +
 	"\n" +
 	"expression\x18\x02 \x01(\tR\n" +
-	"expression\"\xb7\x05\n" +
+	"expression\"\xff\x05\n" +
 	"\x0eTaskDefinition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12+\n" +
@@ -9839,7 +9849,9 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"conditions\x18\x12 \x03(\v2\x14.limpet.v1.ConditionR\n" +
 	"conditions\x12\x1a\n" +
-	"\bunserved\x18\x13 \x03(\tR\bunservedJ\x04\b\x0f\x10\x10\"\xa1\x02\n" +
+	"\bunserved\x18\x13 \x03(\tR\bunserved\x120\n" +
+	"\x11max_reassignments\x18\x14 \x01(\x05H\x00R\x10maxReassignments\x88\x01\x01B\x14\n" +
+	"\x12_max_reassignmentsJ\x04\b\x0f\x10\x10\"\xa1\x02\n" +
 	"\tCondition\x12,\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x18.limpet.v1.ConditionKindR\x04kind\x122\n" +
 	"\x06action\x18\x02 \x01(\x0e2\x1a.limpet.v1.ConditionActionR\x06action\x12\x14\n" +
@@ -10795,6 +10807,7 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_DeleteTopic)(nil),
 	}
 	file_limpet_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[16].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[18].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[19].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[21].OneofWrappers = []any{}

@@ -584,6 +584,11 @@ export interface TaskDefinition {
   conditions: Condition[];
   /** Conditions that the node doesn't support. If there are any, runs of the workflow are refused. */
   unserved: string[];
+  /**
+   * How often a task run may be taken from a worker that is lost or doesn't start it; unset for no limit of its own. Since
+   * level 7.
+   */
+  maxReassignments?: number | undefined;
 }
 
 /**
