@@ -117,6 +117,7 @@ type resultSubscription struct {
 	lastSearch   time.Time                // when the stream last searched for unknown runs
 	searchHelped bool                     // whether this search has shown that another one should follow at once
 	inputClosed  bool                     // the client will send no more ids
+	python       pythonGuess
 }
 
 func (s *resultSubscription) addRunID(text string) error {
@@ -189,14 +190,18 @@ func (s *resultSubscription) resultEvent(view state.View, run *state.Run) *compa
 	} else if large {
 		shrinkResultEvent(e, s.cfg.MaxMessage)
 	}
+	s.markCancelledForPython2(view, run, e)
 	return e
 }
 
 // fetchesResultsOverHTTP reports whether the caller is the TypeScript SDK, which fetches missing results over HTTP.
-func fetchesResultsOverHTTP(ctx context.Context) bool {
+func fetchesResultsOverHTTP(ctx context.Context) bool { return hasUserAgent(ctx, "grpc-node-js") }
+
+// hasUserAgent reports whether the user agent of the caller, or of the program that an agent runs, contains library.
+func hasUserAgent(ctx context.Context, library string) bool {
 	md, _ := metadata.FromIncomingContext(ctx)
 	agents := slices.Concat(md.Get("user-agent"), md.Get(limpetv1.HeaderUserAgent))
-	return slices.ContainsFunc(agents, func(agent string) bool { return strings.Contains(agent, "grpc-node-js") })
+	return slices.ContainsFunc(agents, func(agent string) bool { return strings.Contains(agent, library) })
 }
 
 func (s *resultSubscription) removeRun(id state.RunID) {
