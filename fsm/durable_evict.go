@@ -131,8 +131,12 @@ func (m *Machine) branchTask(c *limpetv1.BranchTask) (Result, *Refusal) {
 	if refusal := m.checkRoomForReplays(t.Tenant, []state.RunID{t.Run}); refusal != nil {
 		return Result{}, refusal
 	}
+	worker, refusal := planWorkerOfReplay(s.View, s.MustRun(t.Run), "task_external_id")
+	if refusal != nil {
+		return Result{}, refusal
+	}
 	m.startNewBranch(&l, l.Branch, c.GetNode())
-	m.replayRun(t.Run, []int{t.Index}, nil, taskevent.Event{Kind: taskevent.Replayed})
+	m.replayRun(t.Run, []int{t.Index}, worker, taskevent.Event{Kind: taskevent.Replayed})
 	res := Result{IDs: []string{string(t.ID), itoa(c.GetNode()), itoa(l.Branch)}}
 	m.addBatchAuditRecord(c.GetTenantId(), c.GetActor(), "task branch", res.IDs[:1], "", res)
 	return res, nil

@@ -147,8 +147,8 @@ func runsParentTask(s state.View, w *state.Worker, spec *limpetv1.RunSpec) bool 
 }
 
 // planWorkerOfReplay returns the worker to which the replay of a run must pin it again, or nil. A replay removes the pin
-// to a lost worker, but a run that has named its worker must not start on just any other one.
-func planWorkerOfReplay(s state.View, r *state.Run) (*state.Worker, *Refusal) {
+// to a lost worker, but a run that has named its worker must not start on just any other one. A refusal names field.
+func planWorkerOfReplay(s state.View, r *state.Run, field string) (*state.Worker, *Refusal) {
 	if r.NamedWorker == "" || r.UsesKey() {
 		return nil, nil
 	}
@@ -156,8 +156,10 @@ func planWorkerOfReplay(s state.View, r *state.Run) (*state.Worker, *Refusal) {
 		return nil, nil
 	}
 	p := runPlan{version: s.MustVersion(r.Version), replayed: r, spec: &limpetv1.RunSpec{NamedWorker: r.NamedWorker}}
-	refusal := planNamedWorker(s, &p)
-	return p.desiredWorker, refusal
+	if refusal := planNamedWorker(s, &p); refusal != nil {
+		return nil, refuseWithReason(CodeConflict, field, string(r.ID), cause.Because(cause.ReplayLacksWorker, r.NamedWorker).From(refusal.Why))
+	}
+	return p.desiredWorker, nil
 }
 
 // namesWorker reports whether a command names the worker of a new run.

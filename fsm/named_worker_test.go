@@ -189,3 +189,14 @@ func TestReplayLooksUpTheNameOfALostWorkerAgain(t *testing.T) {
 		b.start("c", "gpu") // the name is no longer needed
 	}
 }
+
+func TestBranchLooksUpTheNameOfALostWorkerAgain(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playLines("workflow w NONE a:durable", "worker other 1 w", "worker gpu 1 w")
+	p.trigger(&limpetv1.RunSpec{RunId: p.id("r"), Workflow: "w", NamedWorker: "gpu"})
+	p.playText(`memo r.a m
+		complete r.a
+		lose gpu
+		branch r.a 1
+		? refusal => CONFLICT task_external_id ... REPLAY_LACKS_WORKER...`)
+}

@@ -40,8 +40,8 @@ func (m *Machine) replayTasks(c *limpetv1.ReplayTasks) (Result, *Refusal) {
 	workers := make([]*state.Worker, len(order))
 	for i, id := range order {
 		var refusal *Refusal
-		if workers[i], refusal = planWorkerOfReplay(s.View, s.MustRun(id)); refusal != nil {
-			return Result{}, refuseWithReason(CodeConflict, "external_ids", string(id), cause.Because(cause.ReplayLacksWorker, refusal.Got).From(refusal.Why))
+		if workers[i], refusal = planWorkerOfReplay(s.View, s.MustRun(id), "external_ids"); refusal != nil {
+			return Result{}, refusal
 		}
 	}
 	var res Result
