@@ -328,7 +328,7 @@ func TestEveryParameterOfAListIsTested(t *testing.T) {
 			tenantRoute + "/task-stats":             {"taskNames"},
 			tenantRoute + "/queue-metrics":          {"workflows", "additionalMetadata"},
 			tenantRoute + "/explain/{id}":           {"kind"},
-			stableRoute + "/streams/payloads": {"ref"},
+			stableRoute + "/streams/payloads":       {"ref"},
 		}
 		for _, l := range s.lists() {
 			queries := append(slices.Collect(maps.Keys(l.orders)), "limit&offset", l.options, l.direction)

@@ -20,6 +20,7 @@ sys.path.append(str(TOP / "tests" / "sdk" / "python"))
 
 import check_definitions  # noqa: E402, F401 (registers its checks)
 import check_runs  # noqa: E402
+import check_streams  # noqa: E402, F401 (registers its checks)
 import check_triggers  # noqa: E402
 from harness import CHECKS, Check, Scene, eventually, plain_name, public_methods  # noqa: E402
 from hatchet_sdk import Hatchet  # noqa: E402
