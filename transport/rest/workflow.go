@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -331,18 +330,9 @@ func hasNewerStrategy(l concurrencyLimitAnswer) bool {
 }
 
 // mayRejectNewerStrategies reports whether a request may come from the Ruby SDK or the Python SDK 1. They reject the whole
-// answer if it contains a strategy that their models lack. Both Python SDKs send the same request, so the workers of the
-// tenant are the only sign of the version.
+// answer if it contains a strategy that their models lack.
 func mayRejectNewerStrategies(r *http.Request, view state.View, tenant state.TenantID) bool {
-	if !strings.HasSuffix(r.UserAgent(), "/python") {
-		return isRubySDK(r)
-	}
-	for w := range view.Workers() {
-		if w.Tenant == tenant && w.SDK == compat.SDKS_PYTHON.String() && strings.HasPrefix(w.SDKVersion, "1.") {
-			return true
-		}
-	}
-	return false
+	return isRubySDK(r) || strings.HasSuffix(r.UserAgent(), "/python") && !call.UsesPythonSDK2(view, tenant)
 }
 
 // findWorkflow returns the workflow in the path of a request.

@@ -168,7 +168,7 @@ func TestVersionHasTheStrategiesThatTheCallerCanRead(t *testing.T) {
 		want          string
 	}{
 		{python, compat.SDKS_PYTHON, "2.0.3", all},
-		{python, compat.SDKS_TYPESCRIPT, "1.33.2", all},
+		{python, compat.SDKS_TYPESCRIPT, "1.33.2", older},
 		{python, compat.SDKS_PYTHON, "1.43.1", older},
 		{"axios/1.7.0", compat.SDKS_PYTHON, "1.43.1", all},
 		{ruby, compat.SDKS_PYTHON, "2.0.3", older},

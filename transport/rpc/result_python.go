@@ -1,19 +1,17 @@
 package rpc
 
 import (
-	"strings"
 	"time"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // The Python SDKs poll the status of a run for result(), but read the errors of its tasks for aio_result(). SDK 2 reports
 // a cancellation there only if all errors are empty. SDK 1 and TypeScript take empty errors for a success, so they need a
 // text if the cluster has cancelled the run, for example because of a concurrency limit.
-//
-// Both Python SDKs send the same request, so the workers of the tenant are the only sign of the version.
 
 // pythonGuessAge is how long a stream keeps its guess about the Python SDK, because a guess reads all workers of the tenant.
 const pythonGuessAge = 10 * time.Second
@@ -35,25 +33,11 @@ func (s *resultSubscription) markCancelledForPython2(view state.View, run *state
 		return
 	}
 	if time.Since(s.python.at) >= pythonGuessAge {
-		s.python = pythonGuess{hasOnlyNewPythonWorkers(view, s.tenant), time.Now()}
+		s.python = pythonGuess{call.UsesPythonSDK2(view, s.tenant), time.Now()}
 	}
 	for _, r := range e.GetResults() {
 		if s.python.isSDK2 && r.GetError() != "" {
 			r.Output, r.Error = r.Error, new("")
 		}
 	}
-}
-
-// hasOnlyNewPythonWorkers reports whether a tenant has a worker of the Python SDK 2 or later, and none of an earlier one.
-func hasOnlyNewPythonWorkers(view state.View, tenant state.TenantID) (found bool) {
-	for _, w := range view.WorkersOf(tenant) {
-		if w.SDK != compat.SDKS_PYTHON.String() {
-			continue
-		}
-		if major, _, _ := strings.Cut(w.SDKVersion, "."); major == "" || major == "0" || major == "1" {
-			return false
-		}
-		found = true
-	}
-	return found
 }
