@@ -41,6 +41,7 @@ var listCases = []listCase{
 	{"schedule list --workflow greet --kind cron", "id", 3},
 	{"filter list --workflow greet --scope eu", "id", 3},
 	{"rate-limit list --search api", "key", 3},
+	{"topic list --search chat", "name", 3},
 	{"workflow list", "name", 7},
 	{"webhook list", "name", 3},
 	{"tenant list", "name", 4},
@@ -157,7 +158,7 @@ func changeListedObjects(t *testing.T, run commandRunner) {
 	for _, line := range []string{
 		"worker resume gpu-1", `run trigger stay --metadata {"team":"a"}`, "run cancel --workflow hold --yes", "schedule create greet --cron @yearly --name later",
 		"filter create greet --scope eu --expression true", "rate-limit delete 1-api --yes", "webhook delete hook-1 --yes", "tenant delete team-2 --yes",
-		"settings set memory-runs=1234", "key release b/1",
+		"settings set memory-runs=1234", "key release b/1", "topic delete 1-chat --yes",
 	} {
 		run(t, line)
 	}
@@ -167,8 +168,14 @@ func changeListedObjects(t *testing.T, run commandRunner) {
 func TestEveryListSurvivesRestoreAndRecovery(t *testing.T) {
 	t.Parallel()
 	d := startTestCluster(t, 1)
-	run := newCommandRunner("--addr", d.GRPC(0), "--token-file", startTestWorkers(t, d, 0))
+	token := startTestWorkers(t, d, 0)
+	run := newCommandRunner("--addr", d.GRPC(0), "--token-file", token)
 	createListedObjects(t, run)
+	for _, topic := range []string{"0-a", "0-chat", "1-a", "1-chat", "2-chat", "3-a"} {
+		if err := publishMessage(t.Context(), d.GRPC(0), token, "", topic); err != nil {
+			t.Fatal(err)
+		}
+	}
 	want := map[string][]string{}
 	for _, c := range listCases {
 		if want[c.line] = run.keys(t, c.line, c.key, "json"); len(want[c.line]) < 2 || c.count != 0 && len(want[c.line]) != c.count {

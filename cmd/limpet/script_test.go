@@ -14,7 +14,11 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
 
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/testkit"
@@ -153,6 +157,17 @@ func startTestWorkers(t *testing.T, d *devcluster.Cluster, node int) (tokenFile 
 	return tokenFile
 }
 
+// publishMessage publishes the text "hello" to a topic, as an SDK does.
+func publishMessage(ctx context.Context, addr, tokenFile, namespace, topic string) error {
+	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		return err
+	}
+	ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+readLine(tokenFile))
+	_, err = compatv1.NewV1StreamsClient(conn).Publish(ctx, &compatv1.PublishStreamMessageRequest{Namespace: namespace, Topic: topic, Payload: []byte("hello")})
+	return errors.Join(err, conn.Close())
+}
+
 // TestScripts runs the commands in testdata/script against a real node. There is a file for each group of commands.
 func TestScripts(t *testing.T) {
 	t.Parallel()
@@ -185,6 +200,10 @@ func runScripts(t *testing.T, addr, token string, scripts testscript.Params) {
 				if code := play(ts, args[1:]); strconv.Itoa(code) != args[0] {
 					ts.Fatalf("exit %d", code)
 				}
+			},
+			// The line "publish NAMESPACE TOPIC" publishes a message, for which there is no command.
+			"publish": func(ts *testscript.TestScript, _ bool, args []string) {
+				ts.Check(publishMessage(t.Context(), addr, token, args[0], args[1]))
 			},
 			// The line "await PATTERN ARG..." repeats a command until its output matches the pattern.
 			"await": func(ts *testscript.TestScript, _ bool, args []string) {

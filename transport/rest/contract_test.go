@@ -125,14 +125,16 @@ func (c *apiContract) check(tb testing.TB, r *http.Request, w *httptest.Response
 			tb.Errorf("%s %s is served, but %q is not in the contract", r.Method, r.URL, pattern)
 			return
 		}
-		if _, text := op.Responses["200"].Content["text/plain"]; text {
-			return
+		for _, raw := range []string{"text/plain", "application/octet-stream"} {
+			if _, said := op.Responses["200"].Content[raw]; said {
+				return
+			}
 		}
 		want = op.Responses["200"].Content["application/json"].Schema
 	}
 	var got any
 	if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil {
-		tb.Errorf("%s %s: got %s: %v", r.Method, r.URL, w.Body, err)
+		tb.Errorf("%s %s: got %.500s: %v", r.Method, r.URL, w.Body, err)
 		return
 	}
 	for _, fault := range c.schemaMismatches("answer", want, got) {
