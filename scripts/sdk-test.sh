@@ -403,6 +403,8 @@ suite_keys() {
 suite_features() {
 	cd "$root" # the previous suite has changed the directory
 	step features/contracts env LIMPET_BIN="$binary" scripts/sdk-check.sh
+	rm -rf "$logs/topics"
+	step features/topics "$cache/venv/bin/python" "$storm_py/topics.py" "$binary" "$logs/topics"
 }
 
 suite_liveness() {
