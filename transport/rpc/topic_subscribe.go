@@ -45,8 +45,6 @@ func (s *topicService) Subscribe(r *compatv1.SubscribeStreamRequest, stream topi
 		var batch *compatv1.StreamMessage
 		switch batch, err = reader.nextBatch(ctx, s.cfg.Backend.View()); {
 		case err != nil:
-		case batch.GetHangup():
-			return stream.Send(batch)
 		case batch != nil:
 			err = stream.Send(batch)
 		default:
@@ -66,8 +64,6 @@ type topicReader struct {
 	topic state.TopicID
 	// after is the cursor of the last message that the reader has or doesn't want. It is nil until the topic exists.
 	after *cursor
-	// isAtEnd is true if the reader had all messages when it last saw the topic.
-	isAtEnd bool
 }
 
 // newTopicReader returns a reader that begins after a cursor. If the cursor is empty, the reader begins at the oldest
@@ -89,7 +85,7 @@ func (s *topicService) newTopicReader(ctx context.Context, id state.TopicID, cur
 }
 
 // nextBatch returns the next response for the reader and moves on, or returns nil if there is no new message. If the
-// topic has ended after the reader had got all its messages, the response is a hangup.
+// topic has ended, it returns an error, because the state no longer shows whether the reader got all messages.
 func (r *topicReader) nextBatch(ctx context.Context, view state.View) (*compatv1.StreamMessage, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -98,8 +94,6 @@ func (r *topicReader) nextBatch(ctx context.Context, view state.View) (*compatv1
 	switch {
 	case !exists && r.after == nil:
 		return nil, nil //nolint:nilnil // no new message
-	case !exists && r.isAtEnd:
-		return &compatv1.StreamMessage{Hangup: true}, nil
 	case r.after == nil:
 		r.after = new(newCursor(x, 0, 0))
 	}
@@ -107,7 +101,7 @@ func (r *topicReader) nextBatch(ctx context.Context, view state.View) (*compatv1
 	if err != nil {
 		return nil, err
 	}
-	if r.isAtEnd = r.after.index == x.Last; r.isAtEnd {
+	if r.after.index == x.Last {
 		return nil, nil //nolint:nilnil // no new message
 	}
 	batch, size := &compatv1.StreamMessage{}, 0
@@ -125,6 +119,5 @@ func (r *topicReader) nextBatch(ctx context.Context, view state.View) (*compatv1
 		}
 		batch.Entries = append(batch.Entries, entry)
 	}
-	r.isAtEnd = r.after.index == x.Last
 	return batch, cpubudget.YieldIfLarge(ctx, size)
 }

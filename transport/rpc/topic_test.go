@@ -82,9 +82,6 @@ func (s *topicSubscription) want(texts ...string) *topicSubscription {
 	s.t.Helper()
 	var got []string
 	for _, batch := range s.Arrived(s.t) {
-		if batch.GetHangup() {
-			got = append(got, "hangup")
-		}
 		for _, e := range batch.GetEntries() {
 			got = append(got, string(e.GetPayload()))
 			s.cursors[string(e.GetPayload())] = e.GetCursor()
@@ -212,12 +209,25 @@ func TestTopicReadersNeverSkipSilently(t *testing.T) {
 		one.subscribe("").want("c")
 
 		c.Advance(time.Minute)
-		current.want("hangup")
+		current.wantEnd(expiredCursor(cause.CursorMessageGone))
 		_, err := one.metadata()
 		transporttest.WantError(t, err, transporttest.Error{Code: codes.NotFound, Cause: cause.TopicUnknown})
 		one.subscribe(cursors["c"]).wantEnd(expiredCursor(cause.CursorMessageGone))
 		one.publish("1", "2", "3", "4")
 		one.subscribe(cursors["c"]).wantEnd(expiredCursor(cause.CursorMessageGone))
+	})
+}
+
+func TestEndOfATopicHidesNoMessage(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c, one, two := newTopicCluster(t, transporttest.Config{})
+		one.publish("a")
+		slow := two.subscribe("").want("a")
+		c.Nodes[1].Lag()
+		one.publish("b")
+		deleteChatTopic(t, c)
+		c.Nodes[1].CatchUp()
+		slow.wantEnd(expiredCursor(cause.CursorMessageGone))
 	})
 }
 
