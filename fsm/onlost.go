@@ -194,6 +194,8 @@ func (m *Machine) restartRun(t *state.TaskRun, p *state.Pin, why cause.Reason) {
 	switch {
 	case !slices.ContainsFunc(r.Tasks, m.hasFinishedWork) || t.Index == v.OnFailure:
 		m.releasePinToLostWorker(r, p, because)
+	case slices.ContainsFunc(r.Tasks, m.hasUsedUpReassignments): // a restart would repeat that task
+		m.endTaskRun(t, m.statusAfterLostWorker(r, p), m.newEndReasonWithDetail(cause.PinLost, why, s.Task(t).Name))
 	case r.Restarts >= maxRestarts:
 		usedUp := cause.Because(cause.RestartsUsedUp, s.Task(t).Name, itoa(r.Restarts), why.Code.Name()).From(loss)
 		m.endTaskRun(t, state.Failed, m.newStoredEndReason(cause.PinLost, usedUp))

@@ -36,6 +36,14 @@ func TestLimitOnReassignments(t *testing.T) {
 			? r.a => ASSIGNED ... on two ...
 			lose two
 			` + usedUp},
+		{"a parallel task doesn't restart the failed one", given("HARD b a<b:reassignments=0 c<b f:onfailure") + `on-lost w restart
+			complete r.b
+			worker two 2 w
+			lose one
+			? r.b => COMPLETED ...
+			? error r.c => PIN_LOST...
+			? r.f => ASSIGNED attempt=0 on two ...
+			` + usedUp},
 		{"the next run of a sticky key starts", `workflow w NONE a:reassignments=0
 			worker one 1 w
 			trigger r w sticky=c/1

@@ -46,22 +46,36 @@ func (m *Machine) requeue(t *state.TaskRun, why endReason) {
 	m.returnToQueue(&counted, why)
 }
 
+// reassignmentLimit returns the task's own limit on lost attempts, if it has one.
+func (m *Machine) reassignmentLimit(t *state.TaskRun) (limit int32, has bool) {
+	if own := m.st.Task(t).MaxReassignments; own != nil && m.st.Has(feature.ReassignmentLimits) {
+		return *own, true
+	}
+	return 0, false
+}
+
 // countReassignment returns the task run with a lost attempt counted towards the task's own limit, if it has one. The
 // caller must store the result. If the limit is used up, the task run fails without a retry, and mayRun is false.
 //
 // Unlike the limit of the cluster, this limit makes no exceptions for durable tasks: its purpose is to prevent repetitions.
 func (m *Machine) countReassignment(t *state.TaskRun, why cause.Reason) (_ *state.TaskRun, mayRun bool) {
-	limit := m.st.Task(t).MaxReassignments
-	if limit == nil || !m.st.Has(feature.ReassignmentLimits) {
+	limit, has := m.reassignmentLimit(t)
+	if !has {
 		return t, true
 	}
-	if t.Reassignments >= *limit {
-		m.endTaskRun(t, state.Failed, m.newStoredEndReason(cause.Requeues, cause.Because(cause.ReassignmentsUsedUp, itoa(*limit)).From(why)))
+	if t.Reassignments >= limit {
+		m.endTaskRun(t, state.Failed, m.newStoredEndReason(cause.Requeues, cause.Because(cause.ReassignmentsUsedUp, itoa(limit)).From(why)))
 		return t, false
 	}
 	counted := *t
 	counted.Reassignments++
 	return &counted, true
+}
+
+// hasUsedUpReassignments reports whether a task run has failed because of its own limit on lost attempts.
+func (m *Machine) hasUsedUpReassignments(id state.TaskRunID) bool {
+	t := m.st.MustTaskRun(id)
+	return t.Status == state.Failed && t.Why != nil && t.Why.Code == cause.ReassignmentsUsedUp
 }
 
 // waitingLossFactor is how many times more losses a durable task survives while it waits. The limit on requeues stops tasks

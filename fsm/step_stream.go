@@ -109,7 +109,7 @@ func (m *Machine) evictAfterClosedSteps(w *state.Worker) {
 			continue
 		}
 		// The worker may be dead although its lease has not ended yet, so this eviction counts as a reassignment.
-		if s.Task(t).MaxReassignments != nil && (!w.HasUnsubscribed() || w.DiedAfterUnsubscribing() && s.AwaitsStep(m.copyLog(t))) {
+		if _, has := m.reassignmentLimit(t); has && (!w.HasUnsubscribed() || w.DiedAfterUnsubscribing() && s.AwaitsStep(m.copyLog(t))) {
 			var mayRun bool
 			if t, mayRun = m.countReassignment(t, cause.Because(cause.StepsStayedClosed, truncate(w.Name, maxQuotedValue))); !mayRun {
 				continue
@@ -127,11 +127,19 @@ func (m *Machine) evictAfterClosedSteps(w *state.Worker) {
 
 // excuseFailure queues a durable task again without using a retry, if it has failed while its worker's stream of steps is
 // closed. It reports whether it has done so. If the task has failed for a reason of its own, it fails again in the next
-// attempt. Reports in which the task itself decides about the retry are never excused.
+// attempt. Reports in which the task itself decides about the retry are never excused, and an excuse counts as a reassignment.
 func (m *Machine) excuseFailure(t *state.TaskRun, c *limpetv1.ReportFailed) bool {
 	w, ok := m.st.Worker(t.Worker)
 	if !ok || !w.Steps.Closed || !m.st.Task(t).Durable || c.GetNoRetry() || c.RetryAfter != nil {
 		return false
+	}
+	if limit, has := m.reassignmentLimit(t); has {
+		if t.Reassignments >= limit {
+			return false
+		}
+		t = new(*t)
+		t.Reassignments++
+		m.st.SetTaskRun(t)
 	}
 	m.evictAfterBreak(t, ": "+truncate(c.GetError(), maxTextBytes), nil)
 	return true

@@ -129,6 +129,26 @@ func TestFailureUsesNoRetryWhileStreamOfStepsIsClosed(t *testing.T) {
 	})
 }
 
+func TestExcusedFailureCountsAsReassignment(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		w := newDurableWorker(t, compat.SDKS_PYTHON)
+		r := oneTaskWorkflow("agent")
+		r.Tasks[0].IsDurable, r.Tasks[0].MaxReassignmentsAllowed = true, new(int32(1))
+		w.client.PutWorkflow(t, r)
+		a := w.runningTask()
+		w.breakSteps()
+		w.tasks.Failed(t, a, "disconnected")
+		w.wantAttempt(a, 1, state.Queued)
+		w.connect()
+		b := w.tasks.Next(t)
+		w.breakSteps()
+		w.tasks.Failed(t, b, "disconnected")
+		if got := w.cluster.View().MustTaskRun(state.TaskRunID(b.GetTaskRunExternalId())).Status; got != state.Failed {
+			t.Errorf("the task is %s after its limit was used up, want it to fail", got)
+		}
+	})
+}
+
 func TestDurableTasksLeaveWorkerThatDoesNotReconnect(t *testing.T) {
 	for name, isStopping := range map[string]bool{"a worker that continues": false, "a worker that is stopping": true} {
 		t.Run(name, func(t *testing.T) {
