@@ -16,7 +16,7 @@ import (
 // The state machine looks the name up, and not the node. So a node whose state is behind can't choose the previous
 // process of a restarted worker, and each run of a cron finds the worker that has the name at that time.
 //
-// A named worker differs from desired_worker_id in two ways. It must not have ended or be draining. And the workflow
+// A named worker differs from desired_worker_id in two ways. It must not be stopping, draining or gone. And the workflow
 // needs no sticky strategy: its run is HARD then; see [state.View.StrategyOf].
 
 const (
@@ -28,12 +28,13 @@ const (
 )
 
 // planNamedWorker plans the pin of a run whose metadata names a worker. SDKs add their namespace to the names of workers,
-// but not to metadata. So if the name alone fails, each possible namespace of the workflow is tried before it.
+// but not to metadata. So if the name alone finds no worker for the workflow, each possible namespace of the workflow is
+// tried before it.
 func planNamedWorker(s state.View, p *runPlan) *Refusal {
 	name, workflow := p.spec.GetNamedWorker(), p.version.Name
 	refusal := planWorkerWithName(s, p, name)
 	for i := 0; refusal != nil && i < len(workflow); i++ {
-		if workflow[i] != namespaceEnd {
+		if why := refusal.Why.Code; workflow[i] != namespaceEnd || why != cause.NamedWorkerUnknown && why != cause.DesiredWorkerUnfit {
 			continue
 		}
 		if other := planWorkerWithName(s, p, workflow[:i+1]+name); other == nil || other.Why.Code != cause.NamedWorkerUnknown {
@@ -77,6 +78,8 @@ func planWorkerWithName(s state.View, p *runPlan, name string) *Refusal {
 	switch rank := rankNamedWorker(w); {
 	case rank == namedEnded:
 		return reject(cause.NamedWorkerEnded, w.Name, string(w.Status()))
+	case rank == namedStopping:
+		return reject(cause.NamedWorkerStopping, w.Name)
 	case rank == namedDraining && !runsParentTask(s, w, p.spec):
 		return reject(cause.NamedWorkerDraining, w.Name)
 	case len(found) > 1:
@@ -90,14 +93,16 @@ func planWorkerWithName(s state.View, p *runPlan, name string) *Refusal {
 }
 
 // namedRank orders workers with the same name, the best first. So a name finds the new process of a restarted worker,
-// while the previous process still drains, or its lease has not ended yet.
+// while the previous process still finishes its tasks, or its lease has not ended yet.
 type namedRank uint8
 
 const (
 	namedLive namedRank = iota
 	namedSuspect
+	namedPaused
 	namedAbsent // lost, but its next process continues as this worker, because it has an identity
 	namedDraining
+	namedStopping // has paused itself, as SDKs do before they stop, and no process will continue as this worker
 	namedEnded
 )
 
@@ -110,6 +115,10 @@ func rankNamedWorker(w *state.Worker) namedRank {
 		return namedDraining
 	case isGone:
 		return namedAbsent
+	case w.Mode == state.ModePaused && w.OwnMode && w.Identity == "":
+		return namedStopping
+	case w.Mode == state.ModePaused:
+		return namedPaused
 	case w.Lease.State == state.LeaseSuspect:
 		return namedSuspect
 	}
@@ -160,6 +169,12 @@ func planWorkerOfReplay(s state.View, r *state.Run, field string) (*state.Worker
 		return nil, refuseWithReason(CodeConflict, field, string(r.ID), cause.Because(cause.ReplayLacksWorker, r.NamedWorker).From(refusal.Why))
 	}
 	return p.desiredWorker, nil
+}
+
+// LacksWorkerForReplay reports whether a replay of the run would be refused, because the worker that it names is gone.
+func LacksWorkerForReplay(s state.View, r *state.Run) bool {
+	_, refusal := planWorkerOfReplay(s, r, "")
+	return refusal != nil
 }
 
 // namesWorker reports whether a command names the worker of a new run.

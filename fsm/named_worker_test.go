@@ -38,6 +38,16 @@ func (b namedCluster) start(id, name string, changes ...func(*limpetv1.RegisterW
 	b.attach(id, "n1")
 }
 
+// pauseItself pauses a worker as an SDK does before it stops.
+func (b namedCluster) pauseItself(id string) {
+	b.t.Helper()
+	if no := b.apply(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
+		TenantId: testTenant, WorkerId: b.id(id), Mode: limpetv1.WorkerMode_WORKER_MODE_PAUSED, ByWorker: true, Incarnation: b.incarnation[id],
+	}}}).Refusal; no != nil {
+		b.t.Fatal(no)
+	}
+}
+
 func (b namedCluster) run(id, worker string) fsm.Result {
 	return b.trigger(&limpetv1.RunSpec{RunId: b.id(id), Workflow: b.workflow, NamedWorker: worker})
 }
@@ -81,6 +91,14 @@ func TestWhichWorkerANameFinds(t *testing.T) {
 		"ID of one of two": {want: "a", prepare: func(b namedCluster) { b.start("b", "gpu") }},
 		"restarted":        {value: "gpu", want: "b", prepare: func(b namedCluster) { b.detach("a"); b.start("b", "gpu") }},
 		"replaced":         {value: "gpu", want: "b", prepare: func(b namedCluster) { b.run("busy", "gpu"); b.drain("a", ""); b.start("b", "gpu") }},
+		"paused and active": {value: "gpu", want: "b", prepare: func(b namedCluster) {
+			b.changeWorkerMode("a", limpetv1.WorkerMode_WORKER_MODE_PAUSED)
+			b.start("b", "gpu")
+		}},
+		"stopping":                   {value: "gpu", refusal: cause.NamedWorkerStopping, prepare: func(b namedCluster) { b.pauseItself("a") }},
+		"stopping, and restarted":    {value: "gpu", want: "b", prepare: func(b namedCluster) { b.pauseItself("a"); b.start("b", "gpu"); b.detach("b") }},
+		"stopping, with an identity": {value: "box", want: "b", prepare: func(b namedCluster) { b.start("b", "old", withIdentity("x")); b.pauseItself("b") }},
+		"lost, beside a longer name": {value: "gpu", refusal: cause.NamedWorkerEnded, prepare: func(b namedCluster) { b.start("b", "my_gpu"); b.loseWorker("a") }},
 		"two lost": {value: "gpu", refusal: cause.NamedWorkerEnded, prepare: func(b namedCluster) {
 			b.start("b", "gpu")
 			b.loseWorker("a")

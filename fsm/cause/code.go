@@ -260,6 +260,7 @@ const (
 	NamedWorkerAmbiguous    Code = "WORKER_AMBIGUOUS"
 	NamedWorkerEnded        Code = "NAMED_WORKER_ENDED"
 	NamedWorkerDraining     Code = "NAMED_WORKER_DRAINING"
+	NamedWorkerStopping     Code = "NAMED_WORKER_STOPPING"
 	NamedWorkerContradicted Code = "TWO_DESIRED_WORKERS"
 	ReplayLacksWorker       Code = "REPLAY_LACKS_WORKER"
 )

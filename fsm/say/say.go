@@ -115,6 +115,7 @@ func NoWorker(why cause.Code) string {
 		cause.NamedWorkerAmbiguous: "several workers have this name",
 		cause.NamedWorkerEnded:     "the worker has ended",
 		cause.NamedWorkerDraining:  "the worker is draining",
+		cause.NamedWorkerStopping:  "the worker is stopping",
 		cause.DesiredWorkerUnfit:   "the worker lacks an action, a label or slots for the workflow",
 		cause.StickyKeyDecides:     "the worker doesn't have the sticky key of the run",
 	}

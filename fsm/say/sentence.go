@@ -355,8 +355,9 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.NamedWorkerAmbiguous:    {"several workers have this name, among them {1}", "use the ID of one of them, or give each worker its own name"},
 	cause.NamedWorkerEnded:        {"worker {1q} is {2}", "start it again and use its name or its new ID, or choose a live worker from `limpet worker list`"},
 	cause.NamedWorkerDraining:     {"worker {1q} is draining, and takes no new runs", "choose another worker, or end the drain with `limpet worker resume`"},
+	cause.NamedWorkerStopping:     {"worker {1q} has paused itself, as SDKs do when they stop", "choose another worker, or try again when a new worker has this name"},
 	cause.NamedWorkerContradicted: {"differs from worker {1}, which desired_worker_id or the option sticky has chosen", "choose the worker in only one way"},
-	cause.ReplayLacksWorker:       {"the run has lost its worker, and its metadata limpet.worker is {1q}: {*}", "start a worker with this name, or start a new run"},
+	cause.ReplayLacksWorker:       {"the run has lost its worker, and its metadata limpet.worker is {1q}: {*}", "start a new run; if the value is a name, you can also start a worker with this name"},
 
 	cause.RunOver:            {text: "the run has finished"},
 	cause.RunAtWork:          {"a task of the run is on its worker", "wait until the task ends or the worker is lost, or cancel the task; then {1} the run"},

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -25,7 +26,7 @@ const (
 // CancelTasks cancels the runs and task runs with the given ids, and the unfinished runs that match the filter, which
 // may be nil. It returns the ids of the cancelled task runs. After an error, some task runs may be cancelled.
 func (d *Cluster) CancelTasks(ctx context.Context, t state.TenantID, actor string, ids []string, f *runfilter.Filter) ([]string, error) {
-	ids, err := d.appendMatchingIDs(ctx, ids, f, (*runfilter.Filter).ToCancel)
+	ids, err := d.appendMatchingIDs(ctx, ids, f, findRunsToCancel)
 	if err != nil {
 		return nil, err
 	}
@@ -39,7 +40,7 @@ func (d *Cluster) CancelTasks(ctx context.Context, t state.TenantID, actor strin
 // ReplayTasks repeats task runs together with the tasks that depend on them, and complete runs. It is like
 // [Cluster.CancelTasks], but a filter without statuses selects only runs that have ended.
 func (d *Cluster) ReplayTasks(ctx context.Context, t state.TenantID, actor string, ids []string, f *runfilter.Filter) ([]string, error) {
-	ids, err := d.appendMatchingIDs(ctx, ids, f, (*runfilter.Filter).ToReplay)
+	ids, err := d.appendMatchingIDs(ctx, ids, f, d.findRunsToReplay)
 	if err != nil {
 		return nil, err
 	}
@@ -48,10 +49,34 @@ func (d *Cluster) ReplayTasks(ctx context.Context, t state.TenantID, actor strin
 	})
 }
 
+func findRunsToCancel(ctx context.Context, v state.View, f *runfilter.Filter) ([]string, error) {
+	return f.ToCancel(ctx, v)
+}
+
+// findRunsToReplay returns the ids of the runs that a filter selects for a replay. It leaves out runs that the cluster
+// would refuse, because a filter can't exclude them, and one of them would stop the replay of all others.
+func (d *Cluster) findRunsToReplay(ctx context.Context, v state.View, f *runfilter.Filter) ([]string, error) {
+	ids, err := f.ToReplay(ctx, v)
+	var withoutWorker []string
+	ids = slices.DeleteFunc(ids, func(id string) bool {
+		r := v.MustRun(state.RunID(id))
+		if fsm.LacksWorkerForReplay(v, r) {
+			withoutWorker = append(withoutWorker, id)
+			return true
+		}
+		return r.FreesKey()
+	})
+	if len(withoutWorker) > 0 {
+		d.Warn(ctx, fmt.Sprintf("%d run(s) were not replayed, because the worker in their metadata %s is gone; the first is %s",
+			len(withoutWorker), limpetv1.MetadataWorker, withoutWorker[0]))
+	}
+	return ids, err
+}
+
 // appendMatchingIDs adds the ids of runs that match a filter to the given ids. The parameter list is the function that
 // finds them. If the filter is nil, appendMatchingIDs returns the given ids unchanged.
 func (d *Cluster) appendMatchingIDs(
-	ctx context.Context, ids []string, f *runfilter.Filter, list func(*runfilter.Filter, context.Context, state.View) ([]string, error),
+	ctx context.Context, ids []string, f *runfilter.Filter, list func(context.Context, state.View, *runfilter.Filter) ([]string, error),
 ) ([]string, error) {
 	if f == nil {
 		return ids, nil
@@ -60,7 +85,7 @@ func (d *Cluster) appendMatchingIDs(
 	if err := d.WaitUpToDate(ctx); err != nil {
 		return nil, err
 	}
-	more, err := list(f, ctx, d.Backend.View())
+	more, err := list(ctx, d.Backend.View(), f)
 	return append(ids, more...), err
 }
 

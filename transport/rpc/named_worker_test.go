@@ -3,8 +3,10 @@ package rpc_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
@@ -115,6 +117,25 @@ func TestBulkTriggerWithUnknownWorkerStartsNoRun(t *testing.T) {
 		}})
 		transporttest.WantError(t, err, transporttest.Error{Code: codes.InvalidArgument, Cause: cause.NamedWorkerUnknown, Field: "workflows[1].additional_metadata.limpet.worker"})
 		f.stream.WantNothing(t)
+	})
+}
+
+func TestReplayByFilterSkipsRunsWhoseWorkerIsGone(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f, first := newGPUFixture(t)
+		named := f.client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "plain", AdditionalMetadata: new(onGPU)})
+		f.finishTask()
+		f.must(f.client.Dispatcher.Unsubscribe(t.Context(), &compat.WorkerUnsubscribeRequest{WorkerId: string(f.worker)}))
+		other := f.trigger("plain")
+		first.Completed(t, first.Next(t), "{}")
+
+		all := &compatv1.ReplayTasksRequest{Filter: &compatv1.TasksFilter{Since: timestamppb.New(time.Unix(0, 0))}}
+		wantWarning(t, "replay", warningsOf(t, f.client, compatv1.AdminService_ReplayTasks_FullMethodName, all), string(named))
+		if got := first.Next(t).GetWorkflowRunId(); got != string(other) {
+			t.Errorf("the run %s was replayed, want %s", got, other)
+		}
+		_, err := f.client.Admin.ReplayTasks(t.Context(), &compatv1.ReplayTasksRequest{ExternalIds: []string{string(named)}})
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.FailedPrecondition, Cause: cause.ReplayLacksWorker})
 	})
 }
 
