@@ -196,7 +196,11 @@ func (c *clients) trigger(ctx context.Context, host string, want ...*limpetv1.Ru
 // runSpecs returns the runs that a client requests with one trigger of the workflow. Their options are random. Some
 // triggers request two equal runs.
 func (w *world) runSpecs(workflow string) []*limpetv1.RunSpec {
-	spec := &limpetv1.RunSpec{Workflow: workflow, Priority: int32(w.randomIndex(4)), Metadata: []byte(`{"by":"sim","key":"` + w.randomKey() + `"}`)}
+	metadata := `"by":"sim","key":"` + w.randomKey() + `"`
+	if w.chance(0.1) {
+		metadata += fmt.Sprintf(`,%q:"w%d"`, limpetv1.MetadataWorker, 1+w.randomIndex(len(w.plan.Workers)))
+	}
+	spec := &limpetv1.RunSpec{Workflow: workflow, Priority: int32(w.randomIndex(4)), Metadata: []byte("{" + metadata + "}")}
 	if w.chance(0.05) {
 		spec.Labels = w.randomWishes()
 	}

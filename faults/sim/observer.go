@@ -251,6 +251,7 @@ func (d *entryDiff) recordChanges() {
 				d.recordKey(r)
 				d.recordEventRun(r)
 				d.recordFreeRun(r)
+				d.checkNamedWorker(r, p)
 			} else if r.Restarts > old.Restarts {
 				d.pins = append(d.pins, history.Event{Kind: history.Restarted, Run: string(r.ID)})
 			}
@@ -488,6 +489,18 @@ func (d *entryDiff) recordPin(old, p *state.Pin, run state.RunID) {
 		Kind: history.Pinned, Run: string(run), Worker: string(p.Worker), From: string(p.From), Strategy: p.Strategy.String(), Cause: p.Cause.String(),
 		Detail: d.missingAction(p.Worker, run), Since: d.at,
 	}))
+}
+
+// checkNamedWorker checks that a new run which names a worker is pinned to a worker with this name.
+func (d *entryDiff) checkNamedWorker(r *state.Run, p *state.Pin) {
+	if r.NamedWorker == "" || r.Status.Final() {
+		return
+	}
+	if p == nil {
+		d.observer.fail("entry %d: the new run %s names the worker %s, but has no pin", d.index, r.ID, r.NamedWorker)
+	} else if w, ok := d.view.Worker(p.Worker); !ok || w.Name != r.NamedWorker {
+		d.observer.fail("entry %d: the new run %s names the worker %s, but is pinned to %s", d.index, r.ID, r.NamedWorker, p.Worker)
+	}
 }
 
 // missingAction returns an action that the run still needs and that the worker has not registered, or "".

@@ -47,7 +47,8 @@ type task struct {
 	limits          []*limpetv1.Concurrency
 	rates           []*limpetv1.RateLimit
 	batch           *limpetv1.Batch
-	durable         bool // the task takes steps; see runDurableFunction
+	durable         bool   // the task takes steps; see runDurableFunction
+	reassignments   *int32 // limit on lost attempts
 }
 
 const (
@@ -111,6 +112,7 @@ func workflows() []workflow {
 		{name: "computed-limit", sticky: hard, tasks: singleTask(0.1), limits: []*limpetv1.Concurrency{computedLimit()}},
 		{name: filteredFlow, tasks: singleTask(0.1), event: filteredEvent, filters: defaultFilters(1, 2)},
 		{name: "rated", sticky: hard, tasks: rated},
+		{name: "few-losses", sticky: soft, tasks: []task{{name: "a", reassignments: new(int32(0))}, {name: "b", retries: 1, failureRate: 0.2, reassignments: new(int32(1))}}, onFailure: true},
 		{name: batchedFlow, sticky: hard, tasks: []task{{name: "only", retries: 2, failureRate: 0.1, batch: batchedFlowSettings}}},
 		{name: durableFlow, sticky: soft, tasks: []task{{name: "a"}, {name: "b", parents: []string{"a"}, retries: 2, failureRate: 0.1, durable: true}}},
 		{name: durableHardFlow, sticky: hard, tasks: []task{{name: "only", retries: 2, failureRate: 0.1, durable: true}}},
@@ -196,6 +198,9 @@ func (f workflow) definition() *limpetv1.WorkflowDefinition {
 		}
 		if s.durable {
 			t.ExecutionTimeout = int64(durableTimeout)
+		}
+		if s.reassignments != nil {
+			t.MaxReassignments, t.Unserved = s.reassignments, []string{definition.ReassignmentsOption}
 		}
 		d.Tasks = append(d.Tasks, t)
 	}
