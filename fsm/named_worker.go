@@ -67,7 +67,7 @@ func planWorkerWithName(s state.View, p *runPlan, name string) *Refusal {
 	case len(found) == 0:
 		return reject(cause.NamedWorkerUnknown)
 	case p.stickyKey != nil && found[0].ID != chosen:
-		return reject(cause.StickyKeyDecides, p.stickyKey.ID.Name())
+		return reject(cause.NamedWorkerLacksKey, p.stickyKey.ID.Name())
 	case p.stickyKey != nil:
 		return nil // the key pins the run
 	case chosen != "" && found[0].ID != chosen:

@@ -91,7 +91,7 @@ func (m *Machine) publishMessages(c *limpetv1.PublishMessages) (Result, *Refusal
 	for _, x := range c.GetMessages() {
 		if id := x.GetUploadId(); id != "" {
 			s.AppendMessage(topic, []byte(id), true)
-			m.countReference(tenant, id, 1)
+			m.countReference(topic, id, 1)
 		} else {
 			s.AppendMessage(topic, x.GetPayload(), false)
 		}
@@ -213,12 +213,14 @@ func FindUpload(v state.View, tenant state.TenantID, id string) (*state.Topic, b
 	return upload, ok && upload.Removed == 0
 }
 
-// countReference adds to the number of messages that refer to an upload. If none is left, the upload is removed.
-func (m *Machine) countReference(tenant state.TenantID, id string, more int64) {
-	stored, ok := m.st.Topic(state.UploadID(tenant, id))
+// countReference adds to the number of messages that refer to an upload. If none is left, the upload is removed. from is
+// a copy of the topic of these messages, which the caller stores afterwards.
+func (m *Machine) countReference(from *state.Topic, id string, more int64) {
+	stored, ok := m.st.Topic(state.UploadID(from.Tenant, id))
 	if !ok {
 		return
 	}
+	from.UploadBytes += more * int64(stored.Cost())
 	upload := *stored
 	if upload.References, upload.RemoveAt = upload.References+more, 0; upload.References == 0 {
 		upload.RemoveAt = max(m.st.Now(), 1)

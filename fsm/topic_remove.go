@@ -93,7 +93,7 @@ func (m *Machine) removeMessages(stored *state.Topic, until state.Instant, limit
 	removed := m.st.RemoveMessages(&topic, until, limit)
 	for _, x := range removed {
 		if x.IsReference {
-			m.countReference(topic.Tenant, string(x.Message), -1)
+			m.countReference(&topic, string(x.Message), -1)
 		}
 	}
 	if topic.CountMessages() > 0 {

@@ -212,6 +212,9 @@ func TestUploadsLastAsLongAsTheirMessages(t *testing.T) {
 	if upload, _ := fsm.FindUpload(p.m.Peek(), testTenant, used); !exists(unused) || upload.CountMessages() != 2 {
 		t.Fatalf("before the timeout, the unused upload exists: %t, and the used one is %+v", exists(unused), upload)
 	}
+	if upload, _ := fsm.FindUpload(p.m.Peek(), testTenant, used); p.topic("other").UploadBytes != int64(upload.Cost()) {
+		t.Errorf("the topic %+v doesn't count its upload %+v", p.topic("other"), upload)
+	}
 	p.advance(1)
 	p.applyAll(deleteTopic("chat"))
 	p.advance(time.Second)
@@ -248,10 +251,7 @@ func TestResetKeepsTheMessages(t *testing.T) {
 // A log entry that removed a large topic at once would delay all other work.
 func TestLargeTopicsAreRemovedInSteps(t *testing.T) {
 	for name, remove := range map[string]func(p *scenarioPlayer, tenant string){
-		"deletion": func(p *scenarioPlayer, tenant string) {
-			p.applyAll(withTenant(tenant, deleteTopic("chat")))
-			p.expectRefusal(withTenant(tenant, deleteTopic("chat")), `NOT_FOUND topic "chat": TOPIC_UNKNOWN`)
-		},
+		"deletion":       func(p *scenarioPlayer, tenant string) { p.applyAll(withTenant(tenant, deleteTopic("chat"))) },
 		"expiry":         func(p *scenarioPlayer, _ string) { p.now = p.now.Add(25 * time.Hour); p.apply() },
 		"deleted tenant": func(p *scenarioPlayer, tenant string) { p.applyAll(deleteTenant(tenant, false)); p.apply() },
 	} {
@@ -279,6 +279,7 @@ func TestDeletedTopicFreesItsName(t *testing.T) {
 		p.applyAll(publish("chat", slices.Repeat([]string{"old"}, 1000)...))
 	}
 	p.expectTopicChanged("chat", deleteTopic("chat"))
+	p.expectRefusal(deleteTopic("chat"), `NOT_FOUND topic "chat": TOPIC_UNKNOWN`)
 	p.apply(deleteTopic("chat"), publish("chat", "new"))
 	p.expectTopic("chat", "new")
 	p.advance(time.Second)

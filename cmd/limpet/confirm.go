@@ -21,6 +21,9 @@ func (c *client) requireConfirmation(cmd *cobra.Command, what string) *cobra.Com
 		if len(args) > 0 {
 			said = strings.ReplaceAll(what, "%s", input.Line(args[0]))
 		}
+		if f := cmd.Flag("namespace"); f != nil && f.Changed {
+			said += " in the namespace " + input.Line(f.Value.String())
+		}
 		if err := c.confirm(*yes, said); err != nil {
 			return err
 		}

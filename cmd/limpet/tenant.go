@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -10,6 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -22,7 +22,7 @@ func newTenant(c *client) *cobra.Command {
 // tenantLimits contains the flags for limits. Requests include only limits whose flag is set.
 type tenantLimits struct {
 	runs, bytes, rate, keys, topicBytes int64
-	topicAge                            wholeSeconds
+	topicAge                            topicAge
 }
 
 func (l *tenantLimits) bind(f *pflag.FlagSet) {
@@ -34,24 +34,24 @@ func (l *tenantLimits) bind(f *pflag.FlagSet) {
 	f.Var(&l.topicAge, "topic-age", "how long messages of topics are stored; 0 for 24h")
 }
 
-// wholeSeconds is the value of a flag for a duration without a fraction of a second.
-type wholeSeconds int64
+// topicAge is the value of the flag --topic-age, in seconds.
+type topicAge int64
 
 // Set implements [pflag.Value].
-func (s *wholeSeconds) Set(text string) error {
+func (s *topicAge) Set(text string) error {
 	d, err := time.ParseDuration(text)
-	if err != nil || d < 0 || d%time.Second != 0 {
-		return errors.New("must be a duration in whole seconds, such as 90s or 168h")
+	if err != nil || d < 0 || d%time.Second != 0 || d > fsm.MaxTopicAge {
+		return fmt.Errorf("must be a duration in whole seconds, up to %.0fh, for example 90s or 168h", fsm.MaxTopicAge.Hours())
 	}
-	*s = wholeSeconds(d / time.Second)
+	*s = topicAge(d / time.Second)
 	return nil
 }
 
 // String implements [pflag.Value].
-func (s *wholeSeconds) String() string { return (time.Duration(*s) * time.Second).String() }
+func (s *topicAge) String() string { return (time.Duration(*s) * time.Second).String() }
 
 // Type implements [pflag.Value].
-func (*wholeSeconds) Type() string { return "duration" }
+func (*topicAge) Type() string { return "age" }
 
 // changedLimits returns the limits whose flags the user has set.
 func (l *tenantLimits) changedLimits(f *pflag.FlagSet) *limpetv1.TenantLimits {

@@ -261,6 +261,7 @@ const (
 	NamedWorkerEnded        Code = "NAMED_WORKER_ENDED"
 	NamedWorkerDraining     Code = "NAMED_WORKER_DRAINING"
 	NamedWorkerStopping     Code = "NAMED_WORKER_STOPPING"
+	NamedWorkerLacksKey     Code = "NAMED_WORKER_LACKS_KEY"
 	NamedWorkerContradicted Code = "TWO_DESIRED_WORKERS"
 	ReplayLacksWorker       Code = "REPLAY_LACKS_WORKER"
 )

@@ -117,7 +117,7 @@ func NoWorker(why cause.Code) string {
 		cause.NamedWorkerDraining:  "the worker is draining",
 		cause.NamedWorkerStopping:  "the worker is stopping",
 		cause.DesiredWorkerUnfit:   "the worker lacks an action, a label or slots for the workflow",
-		cause.StickyKeyDecides:     "the worker doesn't have the sticky key of the run",
+		cause.NamedWorkerLacksKey:  "the worker doesn't have the sticky key of the run",
 	}
 	return cmp.Or(phrases[why], string(why))
 }

@@ -218,7 +218,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.NoRoomForRates:   {"the tenant already has {1 rate limit}, which is the maximum", "delete some, or let tasks share keys; limits that tasks declare are removed at the end of their window"},
 
 	cause.TopicNameEmpty:      {text: "a topic needs a name"},
-	cause.TopicUnknown:        {"no such topic: nothing was published to it, or all its messages have expired", "see `limpet topic list`"},
+	cause.TopicUnknown:        {"no such topic: nothing was published to it, or all its messages have expired", "check the namespace too; see `limpet topic list`"},
 	cause.TopicAgeTooLong:     {text: "messages can be stored for at most {1} seconds, which is 365 days"},
 	cause.MessagesMissing:     {text: "a request needs at least one message"},
 	cause.MessageMalformed:    {text: "a message needs either a payload of at least one byte or a payload_ref, and not both"},
@@ -356,6 +356,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.NamedWorkerEnded:        {"worker {1q} is {2}", "start it again and use its name or its new ID, or choose a live worker from `limpet worker list`"},
 	cause.NamedWorkerDraining:     {"worker {1q} is draining, and takes no new runs", "choose another worker, or end the drain with `limpet worker resume`"},
 	cause.NamedWorkerStopping:     {"worker {1q} has paused itself, as SDKs do when they stop", "choose another worker, or try again when a new worker has this name"},
+	cause.NamedWorkerLacksKey:     {"the worker doesn't have the sticky key {1q}, which decides where the run starts", "start the run without limpet.worker"},
 	cause.NamedWorkerContradicted: {"differs from worker {1}, which desired_worker_id or the option sticky has chosen", "choose the worker in only one way"},
 	cause.ReplayLacksWorker:       {"the run has lost its worker, and its metadata limpet.worker is {1q}: {*}", "start a new run; if the value is a name, you can also start a worker with this name"},
 
@@ -369,7 +370,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	},
 	cause.CleanupNotHard:    {"workflow {1q} doesn't have the sticky strategy HARD, so several workers can have state of one run", "declare it HARD"},
 	cause.CleanupUnfit:      {"must be a workflow with one task and the sticky strategy HARD", "declare it HARD, and start its workers again"},
-	cause.WorkflowNotSticky: {"workflow {1q} declares no sticky strategy", "declare the workflow SOFT or HARD, or start the run without a desired worker or the option sticky"},
+	cause.WorkflowNotSticky: {"workflow {1q} declares no sticky strategy", "declare the workflow SOFT or HARD, or choose the worker with the metadata limpet.worker instead of a desired worker or the option sticky"},
 	cause.DesiredWorkerUnfit: {
 		"worker {1q} {*}, which workflow {2q} needs",
 		"choose a worker that can run all tasks of the workflow; to run a child beside its parent, register the child workflow on the same worker",

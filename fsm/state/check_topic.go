@@ -55,7 +55,7 @@ func (c *checker) checkTopics(used map[TenantID]Usage) {
 
 // checkMessages checks that the chunks of a topic have no gaps, and counts their references to uploads.
 func (c *checker) checkMessages(x *Topic, references map[TopicID]int64) {
-	last, bytes := x.Removed, 0
+	last, bytes, uploaded := x.Removed, 0, 0
 	for m := range c.v.Messages(x, 0) {
 		if m.Index != last+1 || last == x.Removed && m.At != x.OldestAt {
 			c.addProblem("topic %q has the message %d of the time %d after the message %d", x.ID, m.Index, m.At, last)
@@ -65,12 +65,14 @@ func (c *checker) checkMessages(x *Topic, references map[TopicID]int64) {
 			continue
 		}
 		upload := UploadID(x.Tenant, string(m.Message))
-		if _, ok := c.v.Topic(upload); !ok {
+		if parts, ok := c.v.Topic(upload); ok {
+			uploaded += parts.Cost()
+		} else {
 			c.addProblem("message %d of topic %q refers to the missing upload %q", m.Index, x.ID, upload)
 		}
 		references[upload]++
 	}
-	if last != x.Last || last == x.Removed || int64(bytes) != x.MessageBytes {
+	if last != x.Last || last == x.Removed || int64(bytes) != x.MessageBytes || int64(uploaded) != x.UploadBytes {
 		c.addProblem("topic %q has messages up to %d with %d bytes, and counts %+v", x.ID, last, bytes, *x)
 	}
 }

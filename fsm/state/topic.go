@@ -69,6 +69,9 @@ type Topic struct {
 	StartAfter int64
 	// MessageBytes is the sum of [MessageCost] for the stored chunks.
 	MessageBytes int64
+	// UploadBytes is the size of the uploads to which the stored chunks refer. It only informs users: the usage of the
+	// tenant counts each upload as a topic of its own.
+	UploadBytes int64
 	// References counts the stored messages that refer to an upload.
 	References int64
 	// RemoveAt is the time at which the removal of a deleted topic or an unused upload begins or continues, or 0.
@@ -89,6 +92,7 @@ func (x *Topic) Fields(c *codec.Codec) {
 	codec.Num(c, 10, &x.MessageBytes)
 	codec.Num(c, 11, &x.References)
 	codec.Num(c, 12, &x.RemoveAt)
+	codec.Num(c, 13, &x.UploadBytes)
 }
 
 // IsPublished reports whether users know the topic by its name. It is false for uploads and deleted topics.

@@ -28,7 +28,7 @@ func topicInfo(v state.View, x *state.Topic) *limpetv1.TopicInfo {
 	namespace, name := x.Name()
 	newest, _ := v.MessageWall(x, x.Last)
 	return &limpetv1.TopicInfo{
-		Namespace: namespace, Name: name, Messages: x.CountMessages(), Bytes: int64(x.Cost()),
+		Namespace: namespace, Name: name, Messages: x.CountMessages(), Bytes: int64(x.Cost()) + x.UploadBytes,
 		CreatedMs: x.CreatedWall / int64(time.Millisecond), PublishedMs: newest / int64(time.Millisecond),
 	}
 }

@@ -97,7 +97,7 @@ func TestStickyKeyDecidesOverNamedWorker(t *testing.T) {
 		start := func(worker state.WorkerID) error {
 			return waysToStart["trigger"](f, "plain", "{}", `{"limpet.key":"chat/17","limpet.worker":"`+string(worker)+`"}`)
 		}
-		refused := transporttest.Error{Code: codes.InvalidArgument, Cause: cause.StickyKeyDecides, Names: []string{"limpet.worker", "chat/17"}}
+		refused := transporttest.Error{Code: codes.InvalidArgument, Cause: cause.NamedWorkerLacksKey, Names: []string{"limpet.worker", "chat/17"}}
 		transporttest.WantError(t, start(f.worker), refused)
 		f.client.Trigger(t, triggerRequest("say", `{"chat":"17"}`))
 		f.finishTask()
