@@ -326,7 +326,7 @@ func stateFeatures() []stateFeature {
 			func(p *scenarioPlayer) {
 				p.applyAll(uploadPart(p.id("used"), 1, "a"), uploadPart(p.id("unused"), 1, "b"), publishAs("p", 0, "chat", "1", "@"+p.id("used")))
 				p.advance(time.Minute)
-				p.applyAll(publish("chat", "3"), resetTopic("chat"), publish("other", "1"))
+				p.applyAll(publish("chat", "3"), resetChat(), publish("other", "1"))
 			},
 			do(publish("chat", "more")),
 		},

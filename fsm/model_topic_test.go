@@ -19,7 +19,7 @@ func (m *model) changeTopic() {
 			return acceptedAnswer()
 		}, "delete topic")
 	case 1:
-		m.applyAndCompare(resetTopic(name), func() modelAnswer { return modelAnswer{ignored: m.topic == nil} }, "reset topic")
+		m.applyAndCompare(resetChat(), func() modelAnswer { return modelAnswer{ignored: m.topic == nil} }, "reset topic")
 	default:
 		message := m.nextID()
 		if m.oneIn(2, "upload") {

@@ -31,10 +31,10 @@ import (
 // A log entry removes only a limited number of messages (topic_remove.go), because all other commands wait for it.
 
 const (
-	// MaxMessageBytes limits the payload of a message that isn't uploaded, and MaxUploadBytes an uploaded payload. The
-	// SDKs have the same limits.
+	// MaxMessageBytes limits the payload of a message that isn't uploaded. The SDKs have the same limit.
 	MaxMessageBytes = 4<<20 - 5<<10
-	MaxUploadBytes  = 64 << 20
+	// MaxUploadBytes limits an uploaded payload. The SDKs have the same limit.
+	MaxUploadBytes = 64 << 20
 	// MaxMessagesPerCommand limits the messages that are published together.
 	MaxMessagesPerCommand = 1000
 	// MaxTopicAge limits how long a tenant can store messages.

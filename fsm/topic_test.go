@@ -39,8 +39,8 @@ func uploadPart(id string, part int64, data string) fsm.Command {
 	}}}
 }
 
-func resetTopic(topic string) fsm.Command {
-	return &limpetv1.Command{Kind: &limpetv1.Command_ResetTopic{ResetTopic: &limpetv1.ResetTopic{TenantId: testTenant, Topic: topic}}}
+func resetChat() fsm.Command {
+	return &limpetv1.Command{Kind: &limpetv1.Command_ResetTopic{ResetTopic: &limpetv1.ResetTopic{TenantId: testTenant, Topic: "chat"}}}
 }
 
 func deleteTopic(topic string) fsm.Command {
@@ -229,11 +229,11 @@ func TestUploadsLastAsLongAsTheirMessages(t *testing.T) {
 func TestResetKeepsTheMessages(t *testing.T) {
 	p := newTopicCluster(t)
 	resetTo := func(stream state.TaskRunID, after int64) fsm.Command {
-		c := resetTopic("chat")
+		c := resetChat()
 		c.GetResetTopic().Stream, c.GetResetTopic().After = string(stream), after
 		return c
 	}
-	p.applyAll(resetTopic("chat"), publish("chat", "a", "b"), resetTopic("chat"), publish("chat", "c"))
+	p.applyAll(resetChat(), publish("chat", "a", "b"), resetChat(), publish("chat", "c"))
 	first := p.topic("chat")
 	p.applyAll(resetTo(first.Stream, 1))
 	if second := p.topic("chat"); first.StartAfter != 2 || second.StartAfter != 1 {
@@ -275,12 +275,13 @@ func TestLargeTopicsAreRemovedInSteps(t *testing.T) {
 
 func TestDeletedTopicFreesItsName(t *testing.T) {
 	p := newTopicCluster(t)
-	for range 5 {
+	for range 10 {
 		p.applyAll(publish("chat", slices.Repeat([]string{"old"}, 1000)...))
 	}
 	p.expectTopicChanged("chat", deleteTopic("chat"))
+	p.applyAll(deleteTopic("chat"))
 	p.expectRefusal(deleteTopic("chat"), `NOT_FOUND topic "chat": TOPIC_UNKNOWN`)
-	p.apply(deleteTopic("chat"), publish("chat", "new"))
+	p.applyAll(publish("chat", "new"))
 	p.expectTopic("chat", "new")
 	p.advance(time.Second)
 	p.expectTopic("chat", "new")

@@ -241,7 +241,7 @@ func (d *dispatcherService) proposeReport(ctx context.Context, t state.TenantID,
 		return nil
 	case fsm.CodeNotFound:
 		return taskRunNotFoundError(rep.taskRun)
-	case fsm.CodeNone, fsm.CodeInvalid, fsm.CodeConflict, fsm.CodeUnsupported, fsm.CodeExhausted, fsm.CodeBusy, fsm.CodeFenced, fsm.CodeDenied:
+	case fsm.CodeNone, fsm.CodeInvalid, fsm.CodeConflict, fsm.CodeUnsupported, fsm.CodeExhausted, fsm.CodeBusy, fsm.CodeFenced, fsm.CodeDenied, fsm.CodeExpired:
 	}
 	return err
 }

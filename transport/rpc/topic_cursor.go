@@ -30,7 +30,7 @@ const cursorSize = 3 * 8
 // newCursor returns the cursor of the message with an index, which was stored at the time wall.
 func newCursor(x *state.Topic, index, wall int64) cursor {
 	var buffer [32]byte
-	message := binary.BigEndian.AppendUint64(append(buffer[:0], x.Stream...), uint64(wall)) //nolint:gosec // only hashed
+	message := binary.BigEndian.AppendUint64(append(buffer[:0], x.Stream...), uint64(wall))
 	return cursor{xxhash.Sum64String(string(x.ID)), index, xxhash.Sum64(message)}
 }
 
@@ -44,7 +44,7 @@ func cursorAt(v state.View, x *state.Topic, index int64) cursor {
 func (c cursor) String() string {
 	var raw [cursorSize]byte
 	binary.BigEndian.PutUint64(raw[:], c.topic)
-	binary.BigEndian.PutUint64(raw[8:], uint64(c.index)) //nolint:gosec // never negative
+	binary.BigEndian.PutUint64(raw[8:], uint64(c.index))
 	binary.BigEndian.PutUint64(raw[16:], c.message)
 	return base64.RawURLEncoding.EncodeToString(raw[:])
 }
@@ -55,7 +55,7 @@ func parseCursor(topic state.TopicID, text string) (cursor, error) {
 	if err != nil || len(raw) != cursorSize || raw[8] != 0 { // no index is so large that it needs its first byte
 		return cursor{}, refusal.New(fsm.CodeInvalid, "cursor", text, cause.Because(cause.CursorMalformed))
 	}
-	c := cursor{binary.BigEndian.Uint64(raw), int64(binary.BigEndian.Uint64(raw[8:])), binary.BigEndian.Uint64(raw[16:])} //nolint:gosec // checked above
+	c := cursor{binary.BigEndian.Uint64(raw), int64(binary.BigEndian.Uint64(raw[8:])), binary.BigEndian.Uint64(raw[16:])}
 	if c.topic != xxhash.Sum64String(string(topic)) {
 		return cursor{}, refusal.New(fsm.CodeInvalid, "cursor", text, cause.Because(cause.CursorOfOtherTopic))
 	}
