@@ -491,16 +491,19 @@ func (d *entryDiff) recordPin(old, p *state.Pin, run state.RunID) {
 	}))
 }
 
-// checkNamedWorker checks that a new run which names a worker is pinned to a worker with this name.
+// checkNamedWorker checks that a new run which names a worker is pinned to a worker with this name. If this worker isn't
+// available, the entry that starts the run can already move it.
 func (d *entryDiff) checkNamedWorker(r *state.Run, p *state.Pin) {
 	if r.NamedWorker == "" || r.Status.Final() {
 		return
 	}
-	if p == nil {
-		d.observer.fail("entry %d: the new run %s names the worker %s, but has no pin", d.index, r.ID, r.NamedWorker)
-	} else if w, ok := d.view.Worker(p.Worker); !ok || w.Name != r.NamedWorker {
-		d.observer.fail("entry %d: the new run %s names the worker %s, but is pinned to %s", d.index, r.ID, r.NamedWorker, p.Worker)
+	for w := range d.view.Workers() {
+		isAbsent := w.Lease.State == state.LeaseLost && w.Identity != ""
+		if w.Name == r.NamedWorker && (isAbsent || p != nil && (p.Worker == w.ID || p.From == w.ID)) {
+			return
+		}
 	}
+	d.observer.fail("entry %d: the new run %s names the worker %s, but has the pin %+v", d.index, r.ID, r.NamedWorker, p)
 }
 
 // missingAction returns an action that the run still needs and that the worker has not registered, or "".
