@@ -37,6 +37,7 @@ func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 	p.apply(putLogs(), revokeToken(testTenant, p.nextID(), time.Hour), keepToken(p.nextID(), "kept", time.Hour), putSchedules(&limpetv1.ScheduleSpec{Id: p.nextID(), Workflow: "free", Cron: "@daily"}))
 	p.trigger(p.runSpecWithKey(p.registerWorkflowWithKeys("keyed", time.Hour, 0), "k"))
 	p.registerWorkflowWithLimits(oneLimitWorkflow(true, sharedConcurrency(definition.GroupRoundRobin, 1, "'all'")))
+	p.applyAll(publishAs("producer", 0, "chat", "hello"))
 	once := p.nextID()
 	p.apply(putSchedules(&limpetv1.ScheduleSpec{Id: once, Workflow: "free", Due: 1}), fireSchedule(once, 1, 1, 0), putFilter(p.nextID(), "free", "eu", "true", ""))
 	return p

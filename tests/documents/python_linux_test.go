@@ -62,7 +62,7 @@ var pythonPrograms = []pythonProgram{
 	{page: "docs/sdk-compatibility.md", want: "the API is busy", use: `
 		run=$(limpet run trigger sync)
 		until limpet run get $run --events | grep busy; do sleep 0.1; done`},
-	{page: "docs/streams.md", use: `python program.py`, want: "first reader: Hello\nsecond reader: How can I help?\nsecond reader: Goodbye\n"},
+	{page: "docs/streams.md", use: `python program.py`, want: "first reader: Hello\nsecond reader: How can I help?\nsecond reader: Goodbye"},
 	{page: "docs/webhooks.md", use: `limpet webhook list`, want: "STRIPE"},
 }
 

@@ -13,8 +13,9 @@ import time
 from pathlib import Path
 
 import grpc
-from cluster import NODES, Cluster
 from hatchet_sdk import Hatchet
+
+from cluster import NODES, Cluster
 
 TOPICS = [f"topic-{n}" for n in range(10)]
 READERS = 100
@@ -81,7 +82,7 @@ async def read_under_kill(cluster):
         sys.exit(f"BROKEN  the readers {wrong} did not get exactly the messages of their topics")
     calm = describe(delay for number, delay in delays if HALF // 4 <= number < HALF - 5)
     kill = describe(delay for number, delay in delays if number >= HALF - 5)
-    print(f"kept  {READERS} readers got {2 * HALF} messages once, in order; before the kill: {calm}; then: {kill}")
+    print(f"kept    {READERS} readers got {2 * HALF} messages once, in order; before the kill: {calm}; then: {kill}")
     cluster.restart(leader)
 
 
