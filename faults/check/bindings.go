@@ -47,6 +47,10 @@ func followBindings(h history.History, onEvent, afterEntry func(*bindingTracker,
 type lossTracker map[string]history.Event
 
 func (l lossTracker) record(e history.Event) {
+	// A drained worker can connect again, but it gets no tasks until it is resumed. So it stays lost for its keys.
+	if why := l[e.Worker].Cause; e.Mode == history.ModeDraining && (why == history.Drained || why == history.DrainDeadline) {
+		return
+	}
 	if e.Status != history.LeaseLost {
 		e.Index = l[e.Worker].Index
 	}

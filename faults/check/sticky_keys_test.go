@@ -48,6 +48,7 @@ func plantedKeyHistories() []plantedHistory {
 		lost     = leaseEvent(history.LeaseLost, history.ModeActive, 1)
 		returned = leaseEvent(history.LeaseLive, history.ModeActive, 2)
 		draining = leaseEvent(history.LeaseLive, history.ModeDraining, 1)
+		drained  = ev{Kind: history.Lease, Worker: "a", Status: history.LeaseLost, Mode: history.ModeDraining, Cause: history.Drained}
 		child    = ev{Kind: history.StepStored, Run: "r", TaskRun: "t", From: "child"}
 		replayed = ev{Kind: history.OK, Op: history.OpReplay, Run: "r"}
 		refused  = ev{Kind: history.Refused, Op: history.OpReplay, Run: "r"}
@@ -100,6 +101,8 @@ func plantedKeyHistories() []plantedHistory {
 		{"a key stays after its free run", "I30", "without a new binding", inEntries(onA, created, freeing, ev{Kind: history.Ended, TaskRun: "free"}, freed, warm)},
 		{"a key leaves after a withdrawn free run", "I30", "without the end of a free run", inEntries(onA, created, freed, unbound)},
 		{"a lost worker frees nothing", "I30", "", inEntries(onA, warm, lost, unbound)},
+		{"a drained worker that is connected frees nothing", "I30", "", inEntries(onA, warm, drained, draining, unbound)},
+		{"a key leaves a resumed worker", "I30", "without the end of a free run", inEntries(onA, warm, drained, returned, draining, unbound)},
 		{"a task beside the free run", "I30", "frees its key", inEntries(onA, cold, created, freeing)},
 		{"a key leaves during its free run", "I30", "without the end of a free run", inEntries(onA, created, freeing, unbound)},
 		{"a key leaves without a free run", "I30", "without the end of a free run", inEntries(onA, cold, ended, lost, returned, unbound)},

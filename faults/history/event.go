@@ -362,6 +362,12 @@ const (
 	ModeDraining = "draining"
 )
 
+// Values of Cause in a Lease event for the end of a drain.
+const (
+	Drained       = "DRAINED"
+	DrainDeadline = "DRAIN_DEADLINE"
+)
+
 // Event is one event of a history. All kinds of events use this type. Fields that a kind doesn't use are empty, and are
 // not written to files.
 type Event struct {
