@@ -16,6 +16,7 @@ from hatchet_sdk.contracts.dispatcher_pb2 import WorkerRegisterRequest
 from hatchet_sdk.contracts.dispatcher_pb2_grpc import DispatcherStub
 from hatchet_sdk.utils.api_auth import create_authorization_header
 from testbed import Testbed, one_line
+from versions import IS_SDK_1
 
 
 async def times(count: int, call: Callable[[int], Awaitable[None]]) -> None:
@@ -116,8 +117,14 @@ class StickyTests:
             if one.answer is not None and await asyncio.to_thread(self._over_before, one.run, after.run):
                 self._results.miss(promise, f"run {one.run} was over before the next was started")
                 continue
-            told = one.answer is None and "DISPLACED_BY_LIMIT" in one.error
+            told = one.answer is None and await asyncio.to_thread(self._was_displaced, one.run, one.error)
             self._results.check(promise, told, f"the older run {one.run} gave {one.answer or one.error}")
+
+    def _was_displaced(self, run: str, error: str) -> bool:
+        """Reports whether a limit has cancelled a run. The SDK 2 raises CancelledRunError, which has no reason."""
+        if IS_SDK_1:
+            return "DISPLACED_BY_LIMIT" in error
+        return error.startswith("CANCELLED") and "DISPLACED_BY_LIMIT" in str(self._testbed.show(run))
 
     def _over_before(self, run: str, other: str) -> bool:
         """Reports whether a run had ended when another one was created.
