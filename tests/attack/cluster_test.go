@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -102,8 +103,25 @@ func sharedCluster(tb testing.TB) *cluster {
 	if sharedClusterStart.err != nil {
 		tb.Fatal(sharedClusterStart.err)
 	}
+	sharedClusterStart.cluster.awaitReady(tb)
 	tb.Cleanup(func() { sharedClusterStart.cluster.mustAcceptWrites(tb) })
 	return sharedClusterStart.cluster
+}
+
+// awaitReady waits until all nodes accept streams. After a slow first election, a node knows the leader a moment earlier.
+func (c *cluster) awaitReady(tb testing.TB) {
+	tb.Helper()
+	for node := range nodeCount {
+		r, err := http.NewRequestWithContext(tb.Context(), http.MethodGet, "http://"+c.addr(node, httpPort)+"/api/ready", http.NoBody)
+		if err != nil {
+			tb.Fatal(err)
+		}
+		r.Close = true
+		testkit.WaitFor(tb, "the readiness of "+nodeName(node), func() bool {
+			res, err := http.DefaultClient.Do(r)
+			return err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusOK
+		})
+	}
 }
 
 // ownCluster starts a cluster for a single test, which may damage it. settings are environment variables of the nodes,
@@ -152,7 +170,7 @@ func startCluster(dir string, settings ...string) (*cluster, error) {
 		close(c.ended)
 	}()
 	for end := time.Now().Add(patience); ; time.Sleep(pollEvery) {
-		// The file env exists when all nodes are ready and have a leader.
+		// The file env exists when all nodes answer and know the leader.
 		if c.adminToken = readLine(filepath.Join(dir, "token")); c.adminToken != "" && readLine(filepath.Join(dir, "env")) != "" {
 			if slices.Contains(args, "--tls=mtls") {
 				c.tls, err = readTLS(dir)
