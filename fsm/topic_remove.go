@@ -52,7 +52,7 @@ func (m *Machine) fireTopicTimer(t state.Timer) bool {
 	return m.removeExpiredMessages(state.TenantID(t.ID))
 }
 
-// removeExpiredMessages executes one step of removing a tenant's expired messages. It returns false if there are none.
+// removeExpiredMessages removes a limited number of a tenant's expired messages. It returns false if none has expired.
 func (m *Machine) removeExpiredMessages(tenant state.TenantID) bool {
 	until, left := m.st.Now().Add(-m.st.TopicAge(tenant)), maxMessagesPerRemovalStep
 	for left > 0 {

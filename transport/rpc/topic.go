@@ -68,7 +68,7 @@ func (s *topicService) PublishBatch(ctx context.Context, r *compatv1.PublishStre
 	if no := fsm.CheckMessages(c); no != nil {
 		return nil, no
 	}
-	// Without a producer, only the stored result prevents that a repeated command adds its messages again.
+	// Messages without a producer have no numbers. The state must remember the command, or a repeat would add them again.
 	cmd := &limpetv1.Command{Kind: &limpetv1.Command_PublishMessages{PublishMessages: c}, Remember: c.GetProducer() == ""}
 	if _, err := s.cluster.Propose(ctx, "publish to a topic", cmd); err != nil {
 		return nil, err

@@ -18,9 +18,9 @@ import (
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
-// protocolVersion is the version of the SDK protocol that this server implements. SDKs use it to decide which features
-// they can use. It is not Limpet's version. It is far above all versions that SDKs check, because a worker of the Python
-// SDK 2 doesn't start below its minimum. docs/sdk-compatibility.md lists these checks: read those of each new SDK.
+// protocolVersion is the engine version that SDKs see, and not Limpet's version. SDKs choose their features by it, and
+// workers of the Python SDK 2 don't start below a minimum. The value is high, so that new SDKs can raise their minimum.
+// docs/sdk-compatibility.md lists the versions that SDKs check.
 const protocolVersion = "v0.200.0"
 
 // GetVersion returns the version of the SDK protocol. SDKs use it to decide which calls they can make.
