@@ -1,0 +1,44 @@
+"""Checks the values of options and keys, with the limits of the cluster."""
+
+import re
+from datetime import timedelta
+
+Duration = str | timedelta
+
+_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+def duration(field: str, value: Duration, max_days: int) -> timedelta:
+    """Returns a duration such as "1h30m". The SDK drops fractions of a second, so they are refused."""
+    seconds = 0.0
+    if isinstance(value, timedelta):
+        seconds = value.total_seconds()
+    elif isinstance(value, str) and re.fullmatch(r"(\d{1,9}[smhd])+", value):
+        seconds = sum(int(number) * _SECONDS[unit] for number, unit in re.findall(r"(\d+)(\D)", value))
+    if seconds % 1 or not 1 <= seconds <= max_days * _SECONDS["d"]:
+        raise ValueError(
+            f"{field} is {value!r}: must be whole seconds from 1s to {max_days}d, "
+            'as a timedelta or a text such as "90s" or "1h30m"'
+        )
+    return timedelta(seconds=seconds)
+
+
+def whole_number(field: str, value: int, low: int, high: int) -> int:
+    if type(value) is not int or not low <= value <= high:
+        raise ValueError(f"{field} is {value!r}: must be a whole number from {low} to {high}")
+    return value
+
+
+def name(field: str, value: str) -> str:
+    if not isinstance(value, str) or not re.fullmatch(r"[a-z0-9][a-z0-9_-]{0,99}", value):
+        raise ValueError(
+            f"{field} is {value!r}: must have 1 to 100 of the characters a-z, 0-9, _ and -, and not begin with _ or -"
+        )
+    return value
+
+
+def key(value: str | int) -> str:
+    text = str(value) if type(value) is int else value
+    if not isinstance(text, str) or not 1 <= len(text.encode()) <= 256 or "\0" in text:
+        raise ValueError(f"key is {value!r}: must be a whole number, or a text of 1 to 256 bytes without NUL")
+    return text

@@ -1,0 +1,79 @@
+"""The base class of stateful classes."""
+
+from collections.abc import Mapping
+from typing import Any, Protocol, TypeVar, overload
+
+from hatchet_sdk import Context
+
+from limpet._call import Proxy
+from limpet._task import Task
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+
+class _Select(Protocol[T_co]):
+    def __call__(self, key: str | int, /, *, release: bool = False, metadata: Mapping[str, str] | None = None) -> T_co:
+        """Returns an object whose methods call the instance of this key, on whichever worker it is.
+
+        With `release`, the key is saved and freed after each such call. The runs of the calls get `metadata`.
+        """
+
+
+class _Key:
+    """Makes `Chat.key("k")` a function of the class, and `self.key` the key of an instance."""
+
+    @overload
+    def __get__(self, instance: None, owner: type[T]) -> _Select[T]: ...
+
+    @overload
+    def __get__(self, instance: object, owner: type[Any]) -> str: ...
+
+    def __get__(self, instance: object, owner: type[Any]) -> Any:
+        # The key of an instance is in its __dict__, which takes precedence over this descriptor.
+        if instance is not None:
+            raise AttributeError(f"this {owner.__name__} has no key, because no worker has created it")
+        return lambda key, /, *, release=False, metadata=None: Proxy(owner, key, release, metadata or {})
+
+
+class Stateful:
+    """The base class of a class with one instance for each key. Each public async method can be called.
+
+    The worker creates an instance without arguments. `key` and `fence` are already set in `__init__`.
+    """
+
+    key = _Key()
+
+    fence: int
+    """A number that grows whenever the key is given to a worker. Let your store refuse writes with a lower one."""
+
+    last_call: str | None = None
+    """The record of the latest call of a method with `save=True`. Store it in `save`, and restore it in `load`."""
+
+    _limpet_task: Task
+
+    @property
+    def run_id(self) -> str:
+        """The ID of the run of the current call. It is the same in all attempts."""
+        return self._limpet_task.run_id
+
+    @property
+    def context(self) -> Context:
+        """The SDK's context of the current call."""
+        return self._limpet_task.context
+
+    async def stream(self, text: str) -> None:
+        """Sends text to the callers that stream the current call."""
+        if not isinstance(text, str):
+            raise TypeError(f"text is {text!r}: must be a str")
+        if text:
+            await self._limpet_task.stream(text)
+
+    async def load(self) -> None:
+        """Runs before the first call, when the key has arrived at this worker."""
+
+    async def save(self) -> None:
+        """Runs before the key leaves this worker, and after each call of a method with `save=True`."""
+
+    async def close(self) -> None:
+        """Runs last and once whenever the instance leaves memory, also without `save` and after a failed `load`."""

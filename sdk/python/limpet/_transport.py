@@ -1,0 +1,98 @@
+"""Carries calls to a real cluster: runs and results through the SDK, and streamed text over HTTP."""
+
+import asyncio
+import contextlib
+import hashlib
+import json
+import uuid
+from collections.abc import AsyncGenerator, Iterator
+from typing import Any
+
+import grpc  # type: ignore[import-untyped, unused-ignore]
+from hatchet_sdk import CancelledRunError, ClientConfig, FailedTaskRunExceptionGroup, Hatchet, TaskRunError, Workflow
+from hatchet_sdk.runnables import contextvars as sdk_context
+
+from limpet._call import Chunk, Request
+from limpet._errors import CallError, ClusterError
+from limpet._http import Api
+
+
+class ClusterTransport:
+    def __init__(self, config: ClientConfig) -> None:
+        self._config = config
+        self._api = Api(config)
+        self._clients: dict[asyncio.AbstractEventLoop, Hatchet] = {}
+
+    async def call(self, request: Request) -> Any:
+        if sdk_context.ctx_durable_context.get() is None:
+            return await self.output(await self.start(request))
+        with _translate_errors(""):  # the SDK doesn't reveal the ID of the run that a durable task waits for
+            outputs = await self._workflow(request).aio_run(request.input, additional_metadata=request.metadata)
+        return _only_output(outputs)
+
+    async def start(self, request: Request) -> str:
+        metadata, child_key = dict(request.metadata), None
+        if sdk_context.ctx_durable_context.get() is None:  # the log of a durable task already prevents repeats
+            metadata["limpet.request_id"] = str(uuid.uuid4())
+            child_key = _child_key(request)
+        with _translate_errors(""):
+            run = await self._workflow(request).aio_run(
+                request.input, wait_for_result=False, additional_metadata=metadata, child_key=child_key
+            )
+        return run.workflow_run_id
+
+    async def output(self, run_id: str) -> Any:
+        with _translate_errors(run_id):
+            return _only_output(await self._client().runs.get_run_ref(run_id).aio_result())
+
+    async def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]:
+        async with contextlib.aclosing(self._api.follow(run_id)) as events:
+            async for name, data in events:
+                if name == "chunk":
+                    yield Chunk(data["text"])
+                elif name == "attempt":
+                    yield Chunk("", restart=True)
+
+    def _workflow(self, request: Request) -> Workflow[dict[str, Any]]:
+        return self._client().workflow(name=request.cls.workflow_name(request.method), input_validator=dict[str, Any])
+
+    def _client(self) -> Hatchet:
+        """Returns the client of the running event loop. In a second loop, a client would wait for results forever."""
+        loop = asyncio.get_running_loop()
+        if loop not in self._clients:
+            for old in list(self._clients):
+                if old.is_closed():
+                    self._clients.pop(old, None)
+            self._clients[loop] = Hatchet(self._config)
+        return self._clients[loop]
+
+
+def _child_key(request: Request) -> str | None:
+    """Identifies a call that a task makes, so that another attempt of the task gets the same run.
+
+    By default, only the position of the call counts. Then an attempt could get the result of another key or argument.
+    """
+    action = sdk_context.ctx_action_key.get()
+    if action is None:
+        return None
+    digest = hashlib.sha256(json.dumps(request.input, sort_keys=True).encode()).hexdigest()
+    return f"{sdk_context.workflow_spawn_indices[action]}-{digest[:32]}"
+
+
+def _only_output(outputs: dict[str, Any]) -> Any:
+    """Returns the result in the outputs of a run's tasks. Each language can name the one task in its own way."""
+    return next((output.get("output") for output in outputs.values()), None)
+
+
+@contextlib.contextmanager
+def _translate_errors(run_id: str) -> Iterator[None]:
+    try:
+        yield
+    except CancelledRunError as error:
+        raise CallError(error.workflow_run_id, "CANCELLED", "") from None
+    except (FailedTaskRunExceptionGroup, TaskRunError) as error:
+        first = error if isinstance(error, TaskRunError) else error.exceptions[0]
+        reason = first.exc if first.exc_type == "HatchetError" else f"{first.exc_type}: {first.exc}"
+        raise CallError(run_id, "FAILED", reason) from first
+    except grpc.RpcError as error:
+        raise ClusterError(f"{error.code().name}: {error.details()}") from error
