@@ -26,6 +26,7 @@ security:
 tags:
   - {name: cluster, description: The nodes}
   - {name: tenant, description: The tenant of the token}
+  - {name: calls, description: "Start a run, and get its result or its streamed output in the same request"}
   - {name: workers, description: Long-lived processes that execute tasks}
   - {name: workflows, description: Definitions}
   - {name: runs, description: Executions of workflows}
@@ -43,6 +44,78 @@ paths:
         "200":
           description: What the nodes say.
           content: {application/json: {schema: {$ref: "#/components/schemas/Cluster"}}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/call/{workflow}:
+    parameters: [{$ref: "#/components/parameters/workflowName"}]
+    post:
+      operationId: callWorkflow
+      tags: [calls]
+      summary: Starts a run of a workflow, and waits for its result.
+      parameters:
+        - {$ref: "#/components/parameters/wait"}
+        - {$ref: "#/components/parameters/callMetadata"}
+        - {$ref: "#/components/parameters/idempotencyKey"}
+        - {$ref: "#/components/parameters/idempotencyTTL"}
+        - {$ref: "#/components/parameters/lastEventID"}
+      requestBody:
+        description: The input of the run. An empty body means an empty object.
+        content: {application/json: {schema: {type: object, additionalProperties: true}}}
+      responses:
+        "200":
+          description: The run has completed. If Accept names text/event-stream, the status is 200 for every run.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Call"}}
+            text/event-stream: {schema: {$ref: "#/components/schemas/CallEvents"}}
+        "202": {$ref: "#/components/responses/UnfinishedCall"}
+        "422": {$ref: "#/components/responses/FailedCall"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/call/{class}/{key}/{method}:
+    parameters:
+      - {name: class, in: path, required: true, description: "The name of a stateful class, without regard to case.", schema: {type: string}}
+      - {name: key, in: path, required: true, description: "The key, with up to 256 bytes.", schema: {type: string}}
+      - {name: method, in: path, required: true, description: "The name of a method, without regard to case.", schema: {type: string}}
+    post:
+      operationId: callMethod
+      tags: [calls]
+      summary: Calls a method of a stateful class for one key, and waits for its result.
+      parameters:
+        - {$ref: "#/components/parameters/wait"}
+        - {$ref: "#/components/parameters/callMetadata"}
+        - {$ref: "#/components/parameters/idempotencyKey"}
+        - {$ref: "#/components/parameters/idempotencyTTL"}
+        - {$ref: "#/components/parameters/lastEventID"}
+      requestBody:
+        description: The argument of the method, which can be any JSON value. An empty body means no argument.
+        content: {application/json: {schema: {}}}
+      responses:
+        "200":
+          description: The run has completed. If Accept names text/event-stream, the status is 200 for every run.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Call"}}
+            text/event-stream: {schema: {$ref: "#/components/schemas/CallEvents"}}
+        "202": {$ref: "#/components/responses/UnfinishedCall"}
+        "422": {$ref: "#/components/responses/FailedCall"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/calls/{run}:
+    parameters: [{$ref: "#/components/parameters/run"}]
+    get:
+      operationId: getCall
+      tags: [calls]
+      summary: Waits for the result of any run, or streams its output.
+      parameters:
+        - {$ref: "#/components/parameters/wait"}
+        - {$ref: "#/components/parameters/lastEventID"}
+      responses:
+        "200":
+          description: The run has completed. If Accept names text/event-stream, the status is 200 for every run.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Call"}}
+            text/event-stream: {schema: {$ref: "#/components/schemas/CallEvents"}}
+        "202": {$ref: "#/components/responses/UnfinishedCall"}
+        "422": {$ref: "#/components/responses/FailedCall"}
         default: {$ref: "#/components/responses/Error"}
 
   /api/v1/cluster/tenants:
@@ -1428,6 +1501,31 @@ components:
       required: true
       description: A task run's id. The only task run of a run has the run's id.
       schema: {$ref: "#/components/schemas/ID"}
+    wait:
+      name: wait
+      in: query
+      description: How long to wait for the end of the run, from 0s to 1h. The default is 50s, and no limit for a stream.
+      schema: {type: string, example: 10s}
+    callMetadata:
+      name: metadata
+      in: query
+      description: An entry of the run's metadata, as key:value. May be repeated.
+      schema: {type: array, items: {type: string}}
+    idempotencyKey:
+      name: Idempotency-Key
+      in: header
+      description: A later call with the same path and key starts no run, and gets the result of the first call. With another body, it gets 409.
+      schema: {type: string, minLength: 1, maxLength: 255}
+    idempotencyTTL:
+      name: idempotency_ttl
+      in: query
+      description: How long the cluster remembers the Idempotency-Key, from 1s to 7d.
+      schema: {type: string, default: 1h}
+    lastEventID:
+      name: Last-Event-ID
+      in: header
+      description: Continues a stream after the event with this ID, at any node. A request with this header starts no run.
+      schema: {type: string}
     since:
       name: since
       in: query
@@ -1490,6 +1588,13 @@ components:
       schema: {type: integer, minimum: 0, default: 0}
 
   responses:
+    UnfinishedCall:
+      description: The run has not ended. Get its result from the address in url, at any node.
+      headers: {Location: {description: The same address as in url., schema: {type: string}}}
+      content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
+    FailedCall:
+      description: The run has failed or was cancelled. If the body has "errors" instead, the cluster doesn't support the workflow, and no run exists.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
     Error:
       description: >-
         400: an argument is wrong; the text names the field, its value and what
@@ -1501,6 +1606,26 @@ components:
 
   schemas:
     ID: {type: string, format: uuid, minLength: 36, maxLength: 36}
+    Call:
+      type: object
+      required: [run_id, status, output, url]
+      properties:
+        run_id: {$ref: "#/components/schemas/ID"}
+        status: {$ref: "#/components/schemas/Status"}
+        output:
+          nullable: true
+          description: >-
+            Null unless the run has completed. Then it is the result of a method, the output of a standalone task,
+            or an object with the outputs of a workflow's completed tasks by their names.
+        error: {type: string, description: Why the run has failed or was cancelled.}
+        failed_task: {type: string, description: The task that has this error.}
+        url: {type: string, description: "The path at which any node serves this answer, or the stream."}
+    CallEvents:
+      type: string
+      description: >-
+        Server-sent events, whose data is JSON. "run" has run_id and url. "chunk" has task and text.
+        "attempt" has task and attempt: the task starts again, so discard its text. The last event is
+        "result", with a Call, or "error", with Errors. If a stream ends without them, continue it with Last-Event-ID.
     Status: {type: string, enum: [QUEUED, RUNNING, COMPLETED, FAILED, CANCELLED]}
     Level: {type: string, enum: [DEBUG, INFO, WARN, ERROR]}
     Object:

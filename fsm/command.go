@@ -228,6 +228,9 @@ func FeatureOf(c Command) feature.Feature {
 	if namesWorker(c) {
 		return feature.NamedWorkers
 	}
+	if hasCallerKey(c) {
+		return feature.CallerKeys
+	}
 	if l := c.GetPutTenant().GetLimits(); l != nil && (l.TopicBytes != nil || l.TopicSeconds != nil) {
 		return feature.Topics
 	}

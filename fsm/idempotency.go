@@ -1,6 +1,9 @@
 package fsm
 
 import (
+	"slices"
+	"time"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
@@ -12,6 +15,8 @@ import (
 // one starts a run, until the key expires. The key is the value of an expression over the input of the run. The node
 // that receives the trigger evaluates the expression. The rules only check that the latest version of the workflow
 // still has this expression. A run reserves its key in the command that starts the run.
+//
+// A caller can also choose a key itself. Such a run holds two keys if its workflow has an expression too.
 
 const (
 	// MaxKey limits the length of an idempotency key, in bytes.
@@ -56,18 +61,39 @@ func (m *Machine) idempotencyKey(v *state.Version, given *limpetv1.Verdict) (str
 // planIdempotencyKey sets the idempotency key of a run that is about to start, and looks for a run that already has
 // this key.
 func (m *Machine) planIdempotencyKey(tenant state.TenantID, p *runPlan) *Refusal {
+	if m.st.Has(feature.CallerKeys) {
+		p.callerKey = p.spec.GetCallerKey()
+	}
+	if len(p.callerKey) > MaxKey {
+		return refuse(CodeInvalid, "caller_key", truncate(p.callerKey, maxQuotedValue), cause.MemoKeyTooLong, itoa(MaxKey))
+	}
+	if p.callerKey != "" && p.spec.GetCallerKeyTtl() <= 0 {
+		return refuse(CodeInvalid, "caller_key_ttl", itoa(p.spec.GetCallerKeyTtl()), cause.TTLMissing)
+	}
 	var refusal *Refusal
-	if p.idempotencyKey, refusal = m.idempotencyKey(p.version, p.spec.GetVerdict()); refusal != nil || p.idempotencyKey == "" {
+	if p.idempotencyKey, refusal = m.idempotencyKey(p.version, p.spec.GetVerdict()); refusal != nil {
 		return refusal
 	}
 	m.findRunWithSameIdempotencyKey(tenant, p)
 	return nil
 }
 
+// hasCallerKey reports whether a command starts a run whose caller has chosen an idempotency key.
+func hasCallerKey(c Command) bool {
+	_, specs := RunSpecsOf(c)
+	return slices.ContainsFunc(specs, func(r *limpetv1.RunSpec) bool { return r.GetCallerKey() != "" })
+}
+
 // findRunWithSameIdempotencyKey looks for a run that already has the idempotency key of a planned run. The trigger then
 // returns this run and starts no new one. The exception is a planned run that repeats a run from the history, or the
 // failed child run of a withdrawn step: it takes over the key of that run.
 func (m *Machine) findRunWithSameIdempotencyKey(tenant state.TenantID, p *runPlan) {
+	if p.callerKey != "" {
+		if x, ok := m.st.KeyHold(tenant, p.callerKey); ok {
+			p.existingRun, p.keyTaken = x.Run, true
+			return
+		}
+	}
 	if p.idempotencyKey == "" {
 		return
 	}
@@ -123,9 +149,12 @@ func (m *Machine) releaseKey(c *limpetv1.ReleaseKey) (Result, *Refusal) {
 func checkRoomForIdempotencyKeys(s state.View, tenant state.TenantID, plans []runPlan) *Refusal {
 	more, bytes := 0, 0
 	for i := range plans {
-		if p := &plans[i]; p.existingRun == "" && p.idempotencyKey != "" {
-			more++
-			bytes += (&state.KeyHold{Key: p.idempotencyKey}).Cost()
+		p := &plans[i]
+		for _, key := range [...]string{p.idempotencyKey, p.callerKey} {
+			if p.existingRun == "" && key != "" {
+				more++
+				bytes += (&state.KeyHold{Key: key}).Cost()
+			}
 		}
 	}
 	if more == 0 {
@@ -139,14 +168,15 @@ func checkRoomForIdempotencyKeys(s state.View, tenant state.TenantID, plans []ru
 	return nil
 }
 
-// reserveIdempotencyKey reserves the idempotency key of a new run.
-func (m *Machine) reserveIdempotencyKey(r *state.Run, v *state.Version) {
-	if r.Key == "" {
-		return
+// reserveIdempotencyKeys reserves the idempotency keys of a new run.
+func (m *Machine) reserveIdempotencyKeys(r *state.Run, p *runPlan) {
+	s := m.st
+	if p.callerKey != "" {
+		s.SetKeyHold(&state.KeyHold{Tenant: r.Tenant, Key: p.callerKey, Run: r.ID, Until: s.Now().Add(time.Duration(p.spec.GetCallerKeyTtl()))})
 	}
-	m.st.SetKeyHold(&state.KeyHold{
-		Tenant: r.Tenant, Key: r.Key, Run: r.ID, Until: m.st.Now().Add(v.Idempotency.TTL), WhileLive: v.Idempotency.WhileLive,
-	})
+	if rule := p.version.Idempotency; p.idempotencyKey != "" {
+		s.SetKeyHold(&state.KeyHold{Tenant: r.Tenant, Key: p.idempotencyKey, Run: r.ID, Until: s.Now().Add(rule.TTL), WhileLive: rule.WhileLive})
+	}
 }
 
 // releaseIdempotencyKeyAtEnd releases the idempotency key of a run that has ended, if the workflow reserves keys only

@@ -22,7 +22,8 @@ type runPlan struct {
 	preferredWorker state.WorkerID
 	childKey        string
 	existingRun     state.RunID
-	idempotencyKey  string        // the idempotency key, or empty
+	idempotencyKey  string        // the idempotency key from the workflow's expression, or empty
+	callerKey       string        // the idempotency key that the caller has chosen, or empty
 	keyTaken        bool          // the existing run holds the idempotency key
 	event           *state.Event  // the event that starts the run, or nil
 	filter          *state.Filter // the filter that the event has passed, or nil
@@ -234,7 +235,7 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 		PreferredWorker: p.preferredWorker, NamedWorker: spec.GetNamedWorker(), OnLost: definition.OnLost(spec.GetOnLost()),
 		Open: int32(len(v.Tasks)), CreatedAt: s.Now(), CreatedWall: s.Wall(),
 	}
-	r.Key, r.Cleanup, r.Sticky = p.idempotencyKey, p.isCleanup, p.stickyKey
+	r.Key, r.Cleanup, r.Sticky = cmp.Or(p.idempotencyKey, p.callerKey), p.isCleanup, p.stickyKey
 	if p.event != nil {
 		r.EventID, r.EventKey = p.event.ID, p.event.Key
 	}
@@ -249,7 +250,7 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 		keyWorker = m.joinKey(r)
 	}
 	s.SetRun(r)
-	m.reserveIdempotencyKey(r, v)
+	m.reserveIdempotencyKeys(r, p)
 	if p.childKey != "" {
 		s.AddChildKey(p.childKey, r.ID)
 	}

@@ -239,7 +239,7 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *cluster
 // hasIdempotencyKey reports whether a command starts a run with an idempotency key. If a run with this key exists, the
 // command adds nothing to the state.
 func hasIdempotencyKey(cmd fsm.Command) bool {
-	hasKey := func(r *limpetv1.RunSpec) bool { return r.GetVerdict().GetKey() != "" }
+	hasKey := func(r *limpetv1.RunSpec) bool { return r.GetVerdict().GetKey() != "" || r.GetCallerKey() != "" }
 	_, specs := fsm.RunSpecsOf(cmd)
 	return slices.ContainsFunc(specs, hasKey)
 }

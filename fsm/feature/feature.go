@@ -178,6 +178,8 @@ var (
 	LoanChains = Feature{7, "slots that return through several loans"}
 	// Topics store messages that belong to no run, for readers with cursors.
 	Topics = Feature{7, "topics"}
+	// CallerKeys lets the caller of a run choose an idempotency key.
+	CallerKeys = Feature{7, "the header Idempotency-Key"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -221,14 +221,15 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/grpc.health.v1.Health/Watch": {Open, Cheap},
 
 	// These pages need no token. Except for the search in the docs, they are small or cached for all callers.
-	"GET /livez":       {Open, Cheap},
-	"GET /api/live":    {Open, Cheap},
-	"GET /readyz":      {Open, Cheap},
-	"GET /api/ready":   {Open, Cheap},
-	"GET /metrics":     {Open, Cheap},
-	"GET /status.json": {Open, Cheap},
-	"GET /{$}":         {Open, Cheap},
-	"GET /docs/":       {Open, Expensive}, // the search reads all pages
+	"GET /livez":            {Open, Cheap},
+	"GET /api/live":         {Open, Cheap},
+	"GET /readyz":           {Open, Cheap},
+	"GET /api/ready":        {Open, Cheap},
+	"GET /metrics":          {Open, Cheap},
+	"GET /status.json":      {Open, Cheap},
+	"GET /api/openapi.yaml": {Open, Cheap},
+	"GET /{$}":              {Open, Cheap},
+	"GET /docs/":            {Open, Expensive}, // the search reads all pages
 
 	// The dashboard. A login is expensive because it verifies a signature. POST /ui/call makes a gRPC call, and the row
 	// of that call determines the role and the cost.
@@ -264,6 +265,10 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"DELETE /api/v1/cluster/tenants/{name}": {administer, Cheap},
 
 	"GET /api/v1/tenants/{tenant}": {AnyToken, Cheap},
+
+	"POST /api/v1/call/{workflow}":             {run, Sized},
+	"POST /api/v1/call/{class}/{key}/{method}": {run, Sized},
+	"GET /api/v1/calls/{run}":                  {inspect, Sized},
 
 	"GET /api/v1/tenants/{tenant}/worker":  {inspect, Expensive},
 	"GET /api/v1/workers/{worker}":         {AnyToken, Expensive},

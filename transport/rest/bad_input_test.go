@@ -234,10 +234,11 @@ func TestEveryRouteHandlesBadInput(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ids := map[string]string{"tenant": string(b.cluster.Tenant), "event": event.GetEventId()}
+		ids := map[string]string{"tenant": string(b.cluster.Tenant), "event": event.GetEventId(), "class": "chat", "key": "17", "method": "say"}
 		for w := range b.cluster.View().Workflows(b.cluster.Tenant) {
 			ids["workflow"] = string(w.ID)
 		}
+		client.PutWorkflow(t, methodWorkflow())
 		calls, stored := 0, 0
 		for _, pattern := range slices.Sorted(maps.Keys(b.contract.operations)) {
 			t.Log(pattern)

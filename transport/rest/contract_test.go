@@ -8,7 +8,9 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -52,6 +54,7 @@ type schema struct {
 	Ref        string `yaml:"$ref"`
 	Type       string
 	Format     string
+	Nullable   bool
 	Enum       []string
 	Minimum    *float64
 	Required   []string
@@ -120,6 +123,12 @@ func (c *apiContract) check(tb testing.TB, r *http.Request, w *httptest.Response
 	if w.Code == http.StatusOK && w.Body.Len() == 0 && pattern == webhookCall {
 		return // a webhook's answer can be empty with status 200, which senders such as Linear need instead of 204
 	}
+	if shared := op.Responses[strconv.Itoa(w.Code)].Ref; shared != "" && !strings.HasPrefix(w.Body.String(), `{"errors"`) {
+		want = c.Components.Responses[path.Base(shared)].Content["application/json"].Schema
+	}
+	if _, said := op.Responses["200"].Content["text/event-stream"]; said && w.Header().Get("Content-Type") == "text/event-stream" {
+		return
+	}
 	if w.Code == http.StatusOK {
 		if !known {
 			tb.Errorf("%s %s is served, but %q is not in the contract", r.Method, r.URL, pattern)
@@ -150,6 +159,9 @@ func (c *apiContract) schemaMismatches(at string, want *schema, got any) (out []
 	if want.Ref != "" {
 		name := strings.TrimPrefix(want.Ref, "#/components/schemas/")
 		return c.schemaMismatches(at, c.Components.Schemas[name], got)
+	}
+	if want.Type == "" && want.Nullable { // any value
+		return nil
 	}
 	wrong := []string{fmt.Sprintf("%s is %.60v, want %s %s", at, got, want.Type, want.Format)}
 	switch v := got.(type) {

@@ -329,6 +329,7 @@ func TestEveryParameterOfAListIsTested(t *testing.T) {
 			tenantRoute + "/queue-metrics":          {"workflows", "additionalMetadata"},
 			tenantRoute + "/explain/{id}":           {"kind"},
 			stableRoute + "/streams/payloads":       {"ref"},
+			"/api/v1/calls/{run}":                   {"wait"},
 		}
 		for _, l := range s.lists() {
 			queries := append(slices.Collect(maps.Keys(l.orders)), "limit&offset", l.options, l.direction)
@@ -430,8 +431,8 @@ func TestEveryAnswerIsTheSameAfterASnapshot(t *testing.T) {
 		before := map[string]string{}
 		for _, target := range targets {
 			w := s.do(http.MethodGet, target, "")
-			if before[target] = w.Body.String(); w.Code != http.StatusOK {
-				t.Errorf("%s: got %d %s, want 200; add the parameters of its path to sampleCluster.pathOf", target, w.Code, w.Body)
+			if before[target] = w.Body.String(); w.Code != http.StatusOK && w.Code != http.StatusAccepted {
+				t.Errorf("%s: got %d %s, want a success; add the parameters of its path to sampleCluster.pathOf", target, w.Code, w.Body)
 			}
 		}
 		s.cluster.ReloadSnapshot(t)

@@ -32,6 +32,8 @@ type testCluster struct {
 	budget  *cpubudget.Budget
 
 	contract *apiContract // part of the API's description with which each answer is compared
+	// callsWait is false in tests that visit all routes. Then calls return at once, unless the request sets a time.
+	callsWait bool
 }
 
 func newTestCluster(tb testing.TB) *testCluster {
@@ -46,7 +48,7 @@ func newTestClusterAt(tb testing.TB, i int, ready func() (bool, string)) *testCl
 	synctest.Wait() // a server must not be stopped before it has started
 	node, budget := cluster.Nodes[i], cpubudget.New(cpubudget.Config{})
 	return &testCluster{tb: tb, cluster: cluster, node: node, token: cluster.Token, budget: budget, contract: readContract(tb), handler: rest.New(rest.Config{
-		Backend: node, Verifier: node.Verifier, Metrics: node.Metrics, Ready: ready, Budget: budget, Version: "v1.2.3",
+		Backend: node, Hub: node.Hub, Verifier: node.Verifier, Metrics: node.Metrics, Ready: ready, Budget: budget, Version: "v1.2.3",
 		Explain: admin.New(admin.Config{Backend: node, Hub: node.Hub, Now: cluster.Wall, Explainer: scheduler.Explainer{}}).Explain,
 	})}
 }
@@ -63,6 +65,9 @@ func (b *testCluster) do(method, path, body string) *httptest.ResponseRecorder {
 func (b *testCluster) serve(r *http.Request) *httptest.ResponseRecorder {
 	if b.token != "" {
 		r.Header.Set("Authorization", "Bearer "+b.token)
+	}
+	if !b.callsWait && strings.HasPrefix(r.URL.Path, "/api/v1/call") && r.URL.Query().Get("wait") == "" {
+		r.URL.RawQuery = "wait=0s&" + r.URL.RawQuery
 	}
 	w := httptest.NewRecorder()
 	b.handler.ServeHTTP(w, r)

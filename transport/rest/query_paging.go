@@ -89,6 +89,21 @@ func (q *query) number(name string, fallback, lowest, highest int) int {
 	return n
 }
 
+// duration returns the value of a parameter, which must be a duration from shortest to longest. If the parameter is
+// missing, it returns fallback.
+func (q *query) duration(name string, fallback, shortest, longest time.Duration) time.Duration {
+	text := q.text(name)
+	if text == "" {
+		return fallback
+	}
+	d, err := input.Duration(name, text)
+	if err == nil && (d < shortest || d > longest) {
+		err = input.Invalid(name, text, fmt.Sprintf("must be from %s to %gh", shortest, longest.Hours()), "")
+	}
+	q.addError(err)
+	return d
+}
+
 // flag returns the value of a boolean parameter. If the parameter is missing, it returns fallback.
 func (q *query) flag(name string, fallback bool) bool {
 	text := q.text(name)

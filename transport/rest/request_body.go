@@ -83,6 +83,15 @@ func (s *server) decodeUpTo(r *http.Request, limit int64, into any) error {
 }
 
 func (s *server) readBody(r *http.Request, limit int64) ([]byte, error) {
+	body, err := s.readOptionalBody(r, limit)
+	if err == nil && len(bytes.TrimSpace(body)) == 0 {
+		return nil, input.Invalid("body", "", "must be a JSON object, but is empty", "")
+	}
+	return body, err
+}
+
+// readOptionalBody is like readBody, but accepts an empty body.
+func (s *server) readOptionalBody(r *http.Request, limit int64) ([]byte, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(nil, r.Body, limit))
 	if err != nil {
 		return nil, s.bodyError(err, limit)
@@ -94,9 +103,6 @@ func (s *server) readBody(r *http.Request, limit int64) ([]byte, error) {
 	}
 	if len(body) > 1 && (body[0] >= utf8.RuneSelf || body[0] == 0 || body[1] == 0) { // probably UTF-16 or a byte order mark, from a file that was saved on Windows
 		body = textfile.Convert(body)
-	}
-	if len(strings.TrimSpace(string(body))) == 0 {
-		return nil, input.Invalid("body", "", "must be a JSON object, but is empty", "")
 	}
 	return body, nil
 }

@@ -25,6 +25,10 @@ func (s *server) routes() []route {
 		{"DELETE /api/v1/cluster/tenants/{name}", s.deleteTenant},
 		{"GET " + tenant, s.getTenant},
 
+		{"POST /api/v1/call/{workflow}", s.callWorkflow},
+		{"POST /api/v1/call/{class}/{key}/{method}", s.callMethod},
+		{"GET " + callsPath + "{run}", s.getCall},
+
 		{"GET " + tenant + "/worker", s.listWorkers},
 		{"GET /api/v1/workers/{worker}", s.getWorker},
 		{"PATCH /api/v1/workers/{worker}", s.patchWorker},

@@ -17,11 +17,13 @@ import (
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/time/rate"
 
+	"github.com/limpet-dev/limpet/api"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/docs"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/fairshare"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/secret"
@@ -33,6 +35,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/handbook"
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/request"
+	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
@@ -40,7 +43,11 @@ import (
 type Config struct {
 	Backend  clusterapi.Backend
 	Verifier *auth.Verifier
-	Metrics  *metrics.Metrics
+	// Hub tells waiting callers when their runs change.
+	Hub *session.Hub
+	// MaxWaitingCalls limits the callers that wait for runs. 0 means [DefaultMaxWaitingCalls].
+	MaxWaitingCalls int
+	Metrics         *metrics.Metrics
 	// MetricsNames selects the names of workflows and slot types that /metrics shows to callers whose token may not
 	// read the state of the whole cluster. Empty means [metrics.NamesFounding]: only the names that the first tenant
 	// uses.
@@ -84,6 +91,7 @@ type server struct {
 	webhookLookups *rate.Limiter // limits how often the leader is asked for unknown webhooks
 	// unverifiedBodies limits the memory for request bodies whose origin is not verified yet. Its unit is bytes.
 	unverifiedBodies *semaphore.Weighted
+	waitingCalls     *fairshare.Pool
 }
 
 // New returns the handler for the HTTP port of a node.
@@ -112,6 +120,8 @@ func New(cfg Config) http.Handler {
 		cfg.Logger = hclog.NewNullLogger()
 	}
 	s := &server{Config: cfg, calls: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}, clusterStatus: newStatusCache(cfg.Backend), webhookLimits: webhooks.NewRateLimiter(), webhookLookups: rate.NewLimiter(maxWebhookLookups, maxWebhookLookups), unverifiedBodies: semaphore.NewWeighted(maxUnverifiedBytes)}
+	s.MaxWaitingCalls = cmp.Or(s.MaxWaitingCalls, DefaultMaxWaitingCalls)
+	s.waitingCalls = fairshare.New(s.MaxWaitingCalls)
 	mux := http.NewServeMux()
 	patterns := s.registerRoutes(mux.HandleFunc)
 	mux.HandleFunc("/", s.notFound)
@@ -132,6 +142,7 @@ func (s *server) registerRoutes(register func(pattern string, h func(http.Respon
 	}
 	handle("GET /metrics", s.Metrics.Page(cmp.Or(s.MetricsNames, metrics.NamesFounding), s.isClusterOperator).ServeHTTP)
 	handle("GET /status.json", s.servePublicStatus)
+	handle("GET /api/openapi.yaml", func(w http.ResponseWriter, _ *http.Request) { s.writeText(w, http.StatusOK, api.OpenAPI) })
 	handle("GET /{$}", func(w http.ResponseWriter, r *http.Request) {
 		http.Redirect(w, r, "/ui/", http.StatusTemporaryRedirect)
 	})
@@ -267,6 +278,8 @@ func (s *server) authenticate(h handler) http.HandlerFunc {
 		switch answer := out.(type) {
 		case nil:
 			w.WriteHeader(http.StatusNoContent)
+		case *waitingCall:
+			answer.serve(w, r)
 		case textAnswer:
 			s.writeText(w, http.StatusOK, string(answer))
 		case binaryAnswer:

@@ -22,11 +22,6 @@ import (
 )
 
 const (
-	// missingChunkTimeout is how long a chunk of a task's output waits for chunks with lower indexes that have not arrived.
-	// After this time, the chunk is sent without them.
-	missingChunkTimeout = 5 * time.Second
-	// missingChunkCheckInterval is how often a stream checks whether a chunk has waited for missingChunkTimeout.
-	missingChunkCheckInterval = 500 * time.Millisecond
 	// runsBeforeFirstCleanup is the number of runs whose progress a stream stores before it removes runs for the first time: see
 	// removeOldRuns.
 	runsBeforeFirstCleanup = 10_000
@@ -76,7 +71,7 @@ func (d *dispatcherService) SubscribeToWorkflowEvents(r *compat.SubscribeToWorkf
 		return input.Invalid("workflow_run_id", "", "either workflow run id or additional meta key-value must be provided", "")
 	}
 	defer f.watcher.Close()
-	ticker := time.NewTicker(missingChunkCheckInterval)
+	ticker := time.NewTicker(call.MissingChunkCheckInterval)
 	defer ticker.Stop()
 	if f.runID != "" {
 		err = f.sendChanges(f.runID)
@@ -123,10 +118,7 @@ type runProgress struct {
 // taskProgress stores which events of a task run the stream has already sent.
 type taskProgress struct {
 	startedAttempt, endedAttempt int32 // number of the last reported attempt, plus one; 0 if there is none
-	streamedAttempt              int32 // attempt that has begun the stream whose chunks are being sent
-	addedBy                      int32 // latest attempt of a durable task that has added one of the sent chunks
-	nextIndex                    int64 // index of the next chunk to send
-	chunkMissingSince            time.Time
+	output                       call.OutputCursor
 }
 
 // sendChanges sends those events of the given runs that the stream has not sent yet.
@@ -195,7 +187,7 @@ func (f *eventSubscription) sendRunChanges(view state.View, run *state.Run, prog
 		if err := f.sendTaskChanges(view, run, t, &progress.tasks[i]); err != nil {
 			return err
 		}
-		if !progress.tasks[i].chunkMissingSince.IsZero() && !run.Status.Final() {
+		if progress.tasks[i].output.IsWaiting() && !run.Status.Final() {
 			f.runsWithMissingChunks[run.ID] = true
 		}
 	}
@@ -224,21 +216,7 @@ func (f *eventSubscription) sendTaskChanges(view state.View, run *state.Run, t *
 			return err
 		}
 	}
-	for c := range view.Chunks(t.ID, progress.streamedAttempt, progress.nextIndex) {
-		if c.Attempt > progress.streamedAttempt {
-			progress.streamedAttempt, progress.nextIndex = c.Attempt, 0 // a new stream begins
-		}
-		isEarly := c.Index > progress.nextIndex || c.AddedBy > progress.addedBy && !view.ContinuesStream(c)
-		if isEarly && !run.Status.Final() {
-			if progress.chunkMissingSince.IsZero() {
-				progress.chunkMissingSince = time.Now()
-			}
-			if time.Since(progress.chunkMissingSince) < missingChunkTimeout {
-				break
-			}
-		}
-		progress.nextIndex, progress.chunkMissingSince = c.Index+1, time.Time{}
-		progress.addedBy = max(progress.addedBy, c.AddedBy)
+	for c := range progress.output.Read(view, run, t.ID) {
 		if c.Hidden {
 			continue
 		}

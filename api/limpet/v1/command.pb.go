@@ -5784,6 +5784,10 @@ type RunSpec struct {
 	Repeats string `protobuf:"bytes,13,opt,name=repeats,proto3" json:"repeats,omitempty"`
 	// ID, name or identity of the worker, from the metadata limpet.worker. Since level 7.
 	NamedWorker string `protobuf:"bytes,14,opt,name=named_worker,json=namedWorker,proto3" json:"named_worker,omitempty"`
+	// Idempotency key that the caller has chosen, and for how many nanoseconds the run holds it. It applies in addition to
+	// the key of the workflow. Since level 7.
+	CallerKey    string `protobuf:"bytes,15,opt,name=caller_key,json=callerKey,proto3" json:"caller_key,omitempty"`
+	CallerKeyTtl int64  `protobuf:"varint,16,opt,name=caller_key_ttl,json=callerKeyTtl,proto3" json:"caller_key_ttl,omitempty"`
 	// Values of the workflow's expressions that must be evaluated before the run starts. Since level 5.
 	Verdict       *Verdict `protobuf:"bytes,50,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5916,6 +5920,20 @@ func (x *RunSpec) GetNamedWorker() string {
 		return x.NamedWorker
 	}
 	return ""
+}
+
+func (x *RunSpec) GetCallerKey() string {
+	if x != nil {
+		return x.CallerKey
+	}
+	return ""
+}
+
+func (x *RunSpec) GetCallerKeyTtl() int64 {
+	if x != nil {
+		return x.CallerKeyTtl
+	}
+	return 0
 }
 
 func (x *RunSpec) GetVerdict() *Verdict {
@@ -10082,7 +10100,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\"R\n" +
 	"\vTriggerRuns\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12&\n" +
-	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\"\x85\x04\n" +
+	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\"\xca\x04\n" +
 	"\aRunSpec\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x14\n" +
@@ -10099,7 +10117,10 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06labels\x18\v \x03(\v2\x14.limpet.v1.LabelWishR\x06labels\x12*\n" +
 	"\aon_lost\x18\f \x01(\x0e2\x11.limpet.v1.OnLostR\x06onLost\x12\x18\n" +
 	"\arepeats\x18\r \x01(\tR\arepeats\x12!\n" +
-	"\fnamed_worker\x18\x0e \x01(\tR\vnamedWorker\x12,\n" +
+	"\fnamed_worker\x18\x0e \x01(\tR\vnamedWorker\x12\x1d\n" +
+	"\n" +
+	"caller_key\x18\x0f \x01(\tR\tcallerKey\x12$\n" +
+	"\x0ecaller_key_ttl\x18\x10 \x01(\x03R\fcallerKeyTtl\x12,\n" +
 	"\averdict\x182 \x01(\v2\x12.limpet.v1.VerdictR\averdict\"\xa0\x02\n" +
 	"\aVerdict\x12\x1d\n" +
 	"\n" +

@@ -1022,6 +1022,12 @@ export interface RunSpec {
   repeats: string;
   /** ID, name or identity of the worker, from the metadata limpet.worker. Since level 7. */
   namedWorker: string;
+  /**
+   * Idempotency key that the caller has chosen, and for how many nanoseconds the run holds it. It applies in addition to
+   * the key of the workflow. Since level 7.
+   */
+  callerKey: string;
+  callerKeyTtl: string;
   /** Values of the workflow's expressions that must be evaluated before the run starts. Since level 5. */
   verdict?: Verdict | undefined;
 }

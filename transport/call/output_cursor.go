@@ -1,0 +1,58 @@
+package call
+
+import (
+	"iter"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+const (
+	// missingChunkTimeout is how long a chunk of a task's output waits for chunks with lower indexes that have not arrived.
+	// After this time, the chunk is sent without them.
+	missingChunkTimeout = 5 * time.Second
+	// MissingChunkCheckInterval is how often a reader must call [OutputCursor.Read] while the cursor waits for a chunk.
+	MissingChunkCheckInterval = 500 * time.Millisecond
+)
+
+// OutputCursor is the position of a reader in the streamed output of one task run. The zero value is the beginning.
+// The exported fields mean the same at every node.
+type OutputCursor struct {
+	// Attempt has begun the stream that is being read.
+	Attempt int32
+	// Next is the index of the next chunk.
+	Next int64
+	// AddedBy is the latest attempt of a durable task that has added a chunk before Next.
+	AddedBy int32
+
+	missingSince time.Time
+}
+
+// Read iterates over the chunks after the cursor in order, and moves the cursor past each chunk before it yields it.
+// Chunks can reach the cluster out of order, so Read stops at a gap, unless the gap is older than missingChunkTimeout
+// or the run has ended.
+func (c *OutputCursor) Read(view state.View, run *state.Run, task state.TaskRunID) iter.Seq[*state.Chunk] {
+	return func(yield func(*state.Chunk) bool) {
+		for x := range view.Chunks(task, c.Attempt, c.Next) {
+			if x.Attempt > c.Attempt {
+				c.Attempt, c.Next = x.Attempt, 0 // a new stream begins
+			}
+			isEarly := x.Index > c.Next || x.AddedBy > c.AddedBy && !view.ContinuesStream(x)
+			if isEarly && !run.Status.Final() {
+				if c.missingSince.IsZero() {
+					c.missingSince = time.Now()
+				}
+				if time.Since(c.missingSince) < missingChunkTimeout {
+					return
+				}
+			}
+			c.Next, c.AddedBy, c.missingSince = x.Index+1, max(c.AddedBy, x.AddedBy), time.Time{}
+			if !yield(x) {
+				return
+			}
+		}
+	}
+}
+
+// IsWaiting reports whether the last Read has stopped at a gap.
+func (c *OutputCursor) IsWaiting() bool { return !c.missingSince.IsZero() }

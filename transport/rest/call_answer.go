@@ -1,0 +1,130 @@
+package rest
+
+import (
+	"cmp"
+	"encoding/json"
+	"net/http"
+	"strings"
+
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/call"
+)
+
+// callsPath is followed by the ID of a run.
+const callsPath = "/api/v1/calls/"
+
+// callAnswer is the state of a call's run.
+type callAnswer struct {
+	Run    string `json:"run_id"`
+	Status string `json:"status"`
+	// Output is null unless the run has completed.
+	Output json.RawMessage `json:"output"`
+	// Error is the error of the task FailedTask. Both are empty unless the run has failed or was cancelled.
+	Error      string `json:"error,omitempty"`
+	FailedTask string `json:"failed_task,omitempty"`
+	URL        string `json:"url"`
+}
+
+// newCallAnswer describes a run. It returns an error if the outputs are too large for an answer.
+func newCallAnswer(view state.View, run *state.Run) (callAnswer, error) {
+	out := callAnswer{Run: string(run.ID), Status: run.Status.Simple().String(), URL: callsPath + string(run.ID)}
+	if run.Status == state.Completed {
+		var err error
+		out.Output, err = callOutput(view, run)
+		return out, err
+	}
+	if t := causeOfEnd(view, run); t != nil {
+		out.Error, out.FailedTask = call.ErrorText(t), taskNameOf(view, t)
+	}
+	return out, nil
+}
+
+func httpStatusOfRun(run *state.Run) int {
+	switch {
+	case run.Status == state.Completed:
+		return http.StatusOK
+	case run.Status.Final():
+		// Not a status from 500 on, because proxies and clients repeat such requests, and would start the run again.
+		return http.StatusUnprocessableEntity
+	}
+	return http.StatusAccepted
+}
+
+// callOutput returns the output of a completed run, as the SDKs return it: the result of a method, the output of a
+// standalone task, or else the outputs of the completed tasks by their names.
+func callOutput(view state.View, run *state.Run) (json.RawMessage, error) {
+	outputs, size := map[string]json.RawMessage{}, 0
+	var name string
+	for _, id := range run.Tasks {
+		if t, ok := view.TaskRun(id); ok && t.Status == state.Completed {
+			name = taskNameOf(view, t)
+			outputs[name], size = jsonOfOutput(t.Output), size+len(t.Output)
+		}
+	}
+	if err := checkAnswerSize(size, "run "+string(run.ID)+" has completed; read its tasks one at a time, with GET /api/v1/stable/tasks/{task}"); err != nil {
+		return nil, err
+	}
+	switch v, ok := view.Version(run.Version); {
+	case ok && isMethod(v):
+		return methodResult(outputs[name]), nil
+	case ok && isStandaloneTask(v):
+		return outputs[name], nil
+	}
+	return json.Marshal(outputs)
+}
+
+// isStandaloneTask reports whether a workflow consists of one task with the workflow's name, apart from an on-failure
+// task. SDKs put their namespace before the name of the workflow only.
+func isStandaloneTask(v *state.Version) bool {
+	tasks := len(v.Tasks)
+	if v.OnFailure >= 0 {
+		tasks--
+	}
+	workflow, task := strings.ToLower(v.Name), strings.ToLower(v.Tasks[0].Name)
+	return tasks == 1 && (workflow == task || strings.HasSuffix(workflow, "_"+task))
+}
+
+// jsonOfOutput returns the output of a task as JSON. Workers can report any text.
+func jsonOfOutput(output []byte) json.RawMessage {
+	switch {
+	case len(output) == 0:
+		return json.RawMessage("{}")
+	case json.Valid(output):
+		return output
+	}
+	quoted, _ := json.Marshal(string(output)) //nolint:errchkjson // every string can be encoded
+	return quoted
+}
+
+// methodResult returns RESULT for the output {"output": RESULT}. A workflow that only looks like a method keeps its output.
+func methodResult(output json.RawMessage) json.RawMessage {
+	var members map[string]json.RawMessage
+	if json.Unmarshal(output, &members) == nil && (len(members) == 0 || len(members) == 1 && members["output"] != nil) {
+		return members["output"]
+	}
+	return output
+}
+
+// causeOfEnd returns the task run that explains best why a run has failed or was cancelled. It returns nil for other runs.
+func causeOfEnd(view state.View, run *state.Run) (found *state.TaskRun) {
+	if !run.Status.Final() {
+		return nil
+	}
+	for _, id := range run.Tasks {
+		t, ok := view.TaskRun(id)
+		switch {
+		case !ok:
+		case t.Status == state.Failed:
+			return t
+		case t.Status == state.Cancelled && (found == nil || found.Cause == cause.ParentEnded):
+			found = t
+		}
+	}
+	return found
+}
+
+// taskNameOf returns the name of a task run's task. A run in the history can outlive its workflow; then it returns the ID.
+func taskNameOf(view state.View, t *state.TaskRun) string {
+	return cmp.Or(view.Task(t).Name, string(t.ID))
+}

@@ -1,0 +1,181 @@
+package rest
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"mime"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
+)
+
+const (
+	eventStreamType = "text/event-stream"
+	lastEventHeader = "Last-Event-ID"
+)
+
+// eventStream sends the output of a run as server-sent events. The data of each event is JSON on one line, so the text
+// of a task can't form events of its own.
+//
+// The ID of an event contains the whole position of the reader, so any node can continue the stream: the ID of the run,
+// and "_TASK.ATTEMPT.NEXT.ADDEDBY" for each task that has streamed; see [call.OutputCursor].
+type eventStream struct {
+	resumedRun state.RunID               // the run in Last-Event-ID, or empty
+	cursors    map[int]call.OutputCursor // by the position of the task in its run
+
+	run     state.RunID
+	writer  http.ResponseWriter
+	control *http.ResponseController
+	err     error // first error of a write; later writes do nothing
+}
+
+type runEvent struct {
+	Run string `json:"run_id"`
+	URL string `json:"url"`
+}
+
+type chunkEvent struct {
+	Task string `json:"task"`
+	Text string `json:"text"`
+}
+
+// attemptEvent tells the reader to discard the text of a task. Attempts count from 1.
+type attemptEvent struct {
+	Task    string `json:"task"`
+	Attempt int32  `json:"attempt"`
+}
+
+// acceptsEvents reports whether the header Accept of a request names server-sent events.
+func acceptsEvents(r *http.Request) bool {
+	for accepted := range strings.SplitSeq(strings.Join(r.Header.Values("Accept"), ","), ",") {
+		if name, parameters, err := mime.ParseMediaType(accepted); err == nil && name == eventStreamType {
+			quality, err := strconv.ParseFloat(parameters["q"], 64)
+			return err != nil || quality > 0
+		}
+	}
+	return false
+}
+
+// newEventStream returns a stream that begins after the request's Last-Event-ID, or at the start if there is none.
+func newEventStream(r *http.Request) (*eventStream, error) {
+	e := &eventStream{cursors: map[int]call.OutputCursor{}}
+	id := r.Header.Get(lastEventHeader)
+	if id == "" {
+		return e, nil
+	}
+	parts := strings.Split(id, "_")
+	run, err := input.ID("run", parts[0])
+	e.run, e.resumedRun = state.RunID(run), state.RunID(run)
+	isValid := err == nil
+	for _, part := range parts[1:] {
+		var task int
+		var c call.OutputCursor
+		_, err = fmt.Sscanf(part, "%d.%d.%d.%d", &task, &c.Attempt, &c.Next, &c.AddedBy)
+		isValid = isValid && err == nil && !strings.Contains(part, "-")
+		e.cursors[task] = c
+	}
+	if !isValid || e.position() != id {
+		return nil, input.Invalid(lastEventHeader, id, "must be the ID of an event of a call", "omit it to read the stream from its start")
+	}
+	if named := r.PathValue("run"); named != "" && !strings.EqualFold(named, run) {
+		return nil, input.Invalid(lastEventHeader, id, "belongs to another run than the one in the path", "")
+	}
+	return e, nil
+}
+
+// position returns the ID for the event that is sent now.
+func (e *eventStream) position() string {
+	id := []byte(e.run)
+	for _, task := range slices.Sorted(maps.Keys(e.cursors)) {
+		c := e.cursors[task]
+		id = fmt.Appendf(id, "_%d.%d.%d.%d", task, c.Attempt, c.Next, c.AddedBy)
+	}
+	return string(id)
+}
+
+// begin sends the headers, and the event that names the run.
+func (e *eventStream) begin(w http.ResponseWriter, run state.RunID) {
+	e.run, e.writer, e.control = run, w, http.NewResponseController(w)
+	w.Header().Set("Content-Type", eventStreamType)
+	w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx would buffer the events
+	e.send("run", runEvent{Run: string(run), URL: callsPath + string(run)})
+}
+
+// sendOutput sends the chunks that the reader doesn't have yet. With isIdle it also sends a comment, so that proxies
+// keep the connection. It reports whether a chunk waits for a missing one.
+func (e *eventStream) sendOutput(ctx context.Context, view state.View, run *state.Run, isIdle bool) (isWaiting bool, err error) {
+	for i, id := range run.Tasks {
+		t, ok := view.TaskRun(id)
+		if !ok {
+			continue
+		}
+		cursor := e.cursors[i]
+		for x := range cursor.Read(view, run, id) {
+			if err := cpubudget.YieldIfLarge(ctx, len(x.Message)); err != nil {
+				return false, err
+			}
+			e.markAttempt(view, i, t, x.Attempt)
+			// Hidden chunks are sent too, because the reader has discarded the previous stream.
+			e.cursors[i] = cursor
+			if e.send("chunk", chunkEvent{Task: taskNameOf(view, t), Text: string(x.Message)}); e.err != nil {
+				return false, e.err
+			}
+		}
+		if cursor.IsWaiting() {
+			e.markAttempt(view, i, t, cursor.Attempt)
+			e.cursors[i], isWaiting = cursor, true
+		} else if !continuesStream(view, t) {
+			// The new attempt may stream nothing, for example because it has found a stored result.
+			e.markAttempt(view, i, t, t.Attempt)
+		}
+	}
+	if isIdle {
+		e.write(":\n\n")
+	}
+	return isWaiting, e.flush()
+}
+
+// continuesStream reports whether later attempts of a task run add to its text, instead of beginning it again.
+func continuesStream(view state.View, t *state.TaskRun) bool {
+	_, hasSteps := view.DurableLog(t.ID)
+	return hasSteps || view.Task(t).Durable
+}
+
+// markAttempt sends the event "attempt" if the reader has text of task i from before the given attempt.
+func (e *eventStream) markAttempt(view state.View, i int, t *state.TaskRun, attempt int32) {
+	if sent := e.cursors[i]; attempt > sent.Attempt && sent.Next > 0 {
+		e.cursors[i] = call.OutputCursor{Attempt: attempt, AddedBy: sent.AddedBy}
+		e.send("attempt", attemptEvent{Task: taskNameOf(view, t), Attempt: attempt + 1})
+	}
+}
+
+func (e *eventStream) send(name string, data any) {
+	encoded, err := json.Marshal(data)
+	if err != nil && e.err == nil {
+		e.err = err
+	}
+	e.write("event: %s\nid: %s\ndata: %s\n\n", name, e.position(), encoded)
+}
+
+func (e *eventStream) write(format string, args ...any) {
+	if e.err == nil {
+		_ = e.control.SetWriteDeadline(time.Now().Add(callWriteTimeout))
+		_, e.err = fmt.Fprintf(e.writer, format, args...)
+	}
+}
+
+func (e *eventStream) flush() error {
+	if e.err == nil {
+		e.err = e.control.Flush()
+	}
+	return e.err
+}

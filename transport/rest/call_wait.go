@@ -1,0 +1,205 @@
+package rest
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/fairshare"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/session"
+)
+
+const (
+	// defaultWait is shorter than the minute after which many proxies give up.
+	defaultWait = 50 * time.Second
+	maxWait     = time.Hour
+	// noWaitLimit is the default for streams, which send comments so that proxies keep them open.
+	noWaitLimit time.Duration = -1
+
+	// DefaultMaxWaitingCalls is the number of HTTP callers that can wait for runs at one node.
+	DefaultMaxWaitingCalls = 10_000
+	// idleCheckInterval is how often the token of a waiting caller is checked if its run doesn't change. A stream then
+	// also gets a comment.
+	idleCheckInterval = 15 * time.Second
+	// callWriteTimeout limits each write to a caller.
+	callWriteTimeout = 30 * time.Second
+)
+
+// waitingCall is a caller that waits for a run. Handlers return it instead of an answer, so that the body of the request
+// is not kept during the wait. Its method serve must be called.
+type waitingCall struct {
+	*server
+	claims *auth.Claims
+	run    state.RunID
+	limit  time.Duration // how long the caller waits
+	events *eventStream  // nil if the caller wants a single JSON answer
+
+	place   *fairshare.User // nil if the caller doesn't wait
+	evicted chan struct{}   // closed if the caller must make room for others
+	nodeEnd *session.EndSignal
+}
+
+// waitFor reserves a place for a waiting caller, and then calls start to get its run. So a caller for which the node has
+// no room starts nothing. If the request continues a stream, its Last-Event-ID names the run, and start is not called.
+func (s *server) waitFor(r *http.Request, tenant state.TenantID, start func() (state.RunID, error)) (any, error) {
+	c := &waitingCall{server: s, limit: defaultWait, evicted: make(chan struct{})}
+	c.claims, _ = auth.FromContext(r.Context()) // handlers are never called without claims
+	var err error
+	if acceptsEvents(r) {
+		c.limit = noWaitLimit
+		if c.events, err = newEventStream(r); err != nil {
+			return nil, err
+		}
+		c.run = c.events.resumedRun
+	} else if id := r.Header.Get(lastEventHeader); id != "" {
+		return nil, input.Invalid(lastEventHeader, id, "needs the header Accept: "+eventStreamType, "")
+	}
+	q := newQuery(r)
+	if c.limit = q.duration("wait", c.limit, 0, maxWait); q.err != nil {
+		return nil, q.err
+	}
+	if err = c.reservePlace(); err == nil && c.run == "" {
+		c.run, err = start()
+	}
+	if err == nil {
+		_, _, err = s.calls.Run(r.Context(), tenant, "run", c.run)
+	}
+	if err != nil {
+		c.leavePlace()
+		return nil, err
+	}
+	return c, nil
+}
+
+// reservePlace returns an error if the caller wants to wait, but can't do so at this node. If all places are taken, a
+// caller of the tenant with the most places loses its place.
+func (c *waitingCall) reservePlace() (err error) {
+	if c.nodeEnd, err = c.Hub.EndSignal(); err != nil || c.limit == 0 {
+		return err
+	}
+	c.place = c.waitingCalls.Join(func(int) { close(c.evicted) }, c.claims.Groups(c.Backend.View())...)
+	if !c.place.Take(1) {
+		return apierror.Exhausted("wait", "", fmt.Sprintf("%d callers can wait at this node, and your tenant or token has the most of them", c.MaxWaitingCalls),
+			"use another node, or call with wait=0s and ask for the result later")
+	}
+	return nil
+}
+
+func (c *waitingCall) leavePlace() {
+	if c.place != nil {
+		c.place.Leave()
+	}
+}
+
+// serve waits until the run has ended or the time is over, and sends the answer.
+func (c *waitingCall) serve(w http.ResponseWriter, r *http.Request) {
+	defer c.leavePlace()
+	control := http.NewResponseController(w)
+	_ = control.SetReadDeadline(time.Time{}) // otherwise the timeouts of the port would end the wait
+	_ = control.SetWriteDeadline(time.Time{})
+	if c.events != nil {
+		c.serveEvents(w, r)
+		return
+	}
+	view, run, _, err := c.watch(r.Context(), c.Hub.Watch(), func(state.View, *state.Run, bool) (bool, error) { return false, nil })
+	var answer callAnswer
+	if err == nil {
+		answer, err = c.describe(r.Context(), view, run)
+	}
+	_ = control.SetWriteDeadline(time.Now().Add(callWriteTimeout))
+	w.Header().Set("Location", callsPath+string(c.run))
+	if err != nil {
+		c.sendError(w, r, fmt.Errorf("wait for run %s: %w", c.run, err))
+		return
+	}
+	c.writeJSON(w, httpStatusOfRun(run), addWarnings(answer, w.Header()))
+}
+
+// serveEvents streams the output of the run, and then its result. If the node can't continue, the stream ends without a
+// result, and the caller resumes it.
+func (c *waitingCall) serveEvents(w http.ResponseWriter, r *http.Request) {
+	ctx := r.Context()
+	c.events.begin(w, c.run)
+	view, run, isInterrupted, err := c.watch(ctx, c.Hub.WatchChanges(), func(view state.View, run *state.Run, isIdle bool) (bool, error) {
+		return c.events.sendOutput(ctx, view, run, isIdle)
+	})
+	if err != nil || isInterrupted {
+		return
+	}
+	answer, err := c.describe(ctx, view, run)
+	if err != nil {
+		c.events.send("error", errorAnswer{[]errorItem{{Description: err.Error()}}})
+	} else {
+		c.events.send("result", answer)
+	}
+	_ = c.events.flush() // an error means that the caller has disconnected
+}
+
+func (*waitingCall) describe(ctx context.Context, view state.View, run *state.Run) (callAnswer, error) {
+	if run.Status.Final() {
+		if err := cpubudget.YieldIfLarge(ctx, row{run: run}.size(view, true)-len(run.Input)); err != nil {
+			return callAnswer{}, err
+		}
+	}
+	return newCallAnswer(view, run)
+}
+
+// watch calls visit with the present state of the run, and again whenever the watcher reports a change. It also calls visit
+// every idleCheckInterval with isIdle, and soon again if visit returns true. It closes the watcher.
+//
+// watch returns the last state of the run when the run has ended or the caller's time is over. It returns earlier, with
+// isInterrupted, if the node stops, has lost the other nodes, or needs the caller's place.
+//
+//nolint:revive // callers need the four results separately, not in a struct
+func (c *waitingCall) watch(ctx context.Context, watcher *session.Watcher, visit func(view state.View, run *state.Run, isIdle bool) (isWaiting bool, err error)) (
+	_ state.View, _ *state.Run, isInterrupted bool, _ error,
+) {
+	defer watcher.Close()
+	watcher.Add(c.run)
+	var timeout <-chan time.Time
+	if c.limit != noWaitLimit {
+		timeout = time.After(c.limit)
+	}
+	idleCheck := time.NewTicker(idleCheckInterval)
+	defer idleCheck.Stop()
+	for isOver, isIdle := c.limit == 0, false; ; {
+		view, run, err := c.calls.Run(ctx, c.claims.Tenant, "run", c.run)
+		if err == nil {
+			err = c.Verifier.CheckValid(c.claims)
+		}
+		var isWaiting bool
+		if err == nil {
+			isWaiting, err = visit(view, run, isIdle)
+		}
+		if err != nil || run.Status.Final() || isOver {
+			return view, run, err == nil && isInterrupted && !run.Status.Final(), err
+		}
+		var retry <-chan time.Time
+		if isWaiting {
+			retry = time.After(call.MissingChunkCheckInterval)
+		}
+		cpubudget.Release(ctx)
+		isIdle = false
+		select {
+		case <-watcher.C():
+		case <-retry:
+		case <-idleCheck.C:
+			isIdle = true
+		case <-timeout:
+			isOver = true
+		case <-c.evicted:
+			isOver, isInterrupted = true, true
+		case <-c.nodeEnd.Done():
+			isOver, isInterrupted = true, true
+		case <-ctx.Done():
+			return state.View{}, nil, false, ctx.Err()
+		}
+	}
+}
