@@ -263,3 +263,29 @@ func TestExpiredKeysAreRemoved(t *testing.T) {
 		t.Errorf("%d expired keys with %d bytes are still stored", n, bytes)
 	}
 }
+
+func TestCallerChoosesAnIdempotencyKey(t *testing.T) {
+	b := newTestCluster(t)
+	plain, keyed := b.registerVersion(newDefinition("plain", "a")), b.registerWorkflowWithKeys("keyed", time.Hour, 0)
+	spec := func(v *state.Version, own, chosen string) *limpetv1.RunSpec {
+		r := b.runSpecWithKey(v, own)
+		r.CallerKey, r.CallerKeyTtl = chosen, int64(time.Minute)
+		return r
+	}
+	res := b.trigger(spec(plain, "", "a"), spec(plain, "", "a"), spec(keyed, "k", "b"), spec(keyed, "other", "b"), spec(keyed, "k", "c"))
+	if !slices.Equal(res.Taken, []int{1, 3, 4}) || res.IDs[1] != res.IDs[0] || res.IDs[3] != res.IDs[2] || res.IDs[4] != res.IDs[2] {
+		t.Errorf("got %+v, want two runs", res)
+	}
+	if n, _ := b.m.Peek().CountKeyHolds(); n != 3 {
+		t.Errorf("the runs hold %d keys, want a, b and k", n)
+	}
+	b.advance(time.Minute - 1)
+	if res := b.trigger(spec(plain, "", "a")); len(res.Taken) != 1 {
+		t.Errorf("just before the key expires, a trigger returns %+v, want the first run", res)
+	}
+	b.advance(1)
+	if res := b.trigger(spec(plain, "", "a"), spec(keyed, "k", "b")); !slices.Equal(res.Taken, []int{1}) {
+		t.Errorf("got %+v, want that only the workflow's key is still taken", res)
+	}
+	verifyReplay(t, b)
+}

@@ -126,7 +126,7 @@ func TestFailureSeriesAreLimited(t *testing.T) {
 			routes.Answered(patterns[i], status, time.Millisecond)
 		}
 	}
-	successes := many * 3 // the metrics have series for three successful HTTP statuses beside 200: 204, 301 and 307
+	successes := many * 4 // the metrics have series for four successful HTTP statuses beside 200: 202, 204, 301 and 307
 	if grown := size() - before - successes; grown < maxFailureSeries || grown > maxFailureSeries+len(measuredHTTPStatuses)+17 {
 		t.Errorf("wrong requests have made %d series, want about %d", grown, maxFailureSeries)
 	}

@@ -256,8 +256,11 @@ func TestEveryRouteHandlesBadInput(t *testing.T) {
 				}
 				w := b.serve(r)
 				if w.Code < http.StatusBadRequest && strings.HasSuffix(q.name, "very long") {
-					if n, err := badinput.CountVeryLong(b.cluster.View().WriteSnapshot); n > stored || err != nil {
+					isArgument := strings.HasSuffix(pattern, "/{method}") && strings.HasPrefix(q.name, "the body is") // payloads may be long
+					if n, err := badinput.CountVeryLong(b.cluster.View().WriteSnapshot); n > stored && !isArgument || err != nil {
 						t.Errorf("%s: the state contains the whole value (%v)", q.name, err)
+						stored = n
+					} else if isArgument {
 						stored = n
 					}
 				}

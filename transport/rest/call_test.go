@@ -353,13 +353,13 @@ func TestWaitingCallersShareTheirPlaces(t *testing.T) {
 		other.testCluster, base.token = &base, b.node.TokenOf(t, b.cluster.AddTenant(t, "other"), auth.RoleSDK)
 		b.node.ClientWith(t, base.token).PutWorkflow(t, methodWorkflow())
 		third := other.start(sayPath, "")
-		wantCall(t, now(t, second), http.StatusAccepted, "QUEUED", "null")
-		first.WantWaiting(t)
+		wantCall(t, now(t, first), http.StatusAccepted, "QUEUED", "null")
+		second.WantWaiting(t)
 		third.WantWaiting(t)
 
 		b.node.Hub.Shutdown("the node stops")
 		wantCall(t, now(t, third), http.StatusAccepted, "QUEUED", "null")
-		now(t, first)
+		now(t, second)
 		wantError(t, b.post(sayPath, ""), withStatus(http.StatusServiceUnavailable))
 	})
 }
