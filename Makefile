@@ -23,7 +23,7 @@ BIN := $(TOOLS)/bin
 CACHE := $(CURDIR)/.cache
 
 # Programs that tests and generators need, and their Debian packages.
-DEBIAN := gcc=gcc g++=g++ git=git protoc=protobuf-compiler node=nodejs npm=npm python3=python3-venv ruby=ruby-full
+DEBIAN := curl=curl gcc=gcc g++=g++ git=git protoc=protobuf-compiler node=nodejs npm=npm python3=python3-venv ruby=ruby-full
 
 # Builds record the commit. They must also work if git can't read the repository,
 # for example in an exported archive or if another user owns the files.

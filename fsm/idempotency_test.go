@@ -272,7 +272,7 @@ func TestCallerChoosesAnIdempotencyKey(t *testing.T) {
 		r.CallerKey, r.CallerKeyTtl = chosen, int64(time.Minute)
 		return r
 	}
-	res := b.trigger(spec(plain, "", "a"), spec(plain, "", "a"), spec(keyed, "k", "b"), spec(keyed, "other", "b"), spec(keyed, "k", "c"))
+	res := b.apply(triggerCommand(spec(plain, "", "a"), spec(plain, "", "a"), spec(keyed, "k", "b"), spec(keyed, "other", "b"), spec(keyed, "k", "c")))
 	if !slices.Equal(res.Taken, []int{1, 3, 4}) || res.IDs[1] != res.IDs[0] || res.IDs[3] != res.IDs[2] || res.IDs[4] != res.IDs[2] {
 		t.Errorf("got %+v, want two runs", res)
 	}
@@ -284,7 +284,7 @@ func TestCallerChoosesAnIdempotencyKey(t *testing.T) {
 		t.Errorf("just before the key expires, a trigger returns %+v, want the first run", res)
 	}
 	b.advance(1)
-	if res := b.trigger(spec(plain, "", "a"), spec(keyed, "k", "b")); !slices.Equal(res.Taken, []int{1}) {
+	if res := b.apply(triggerCommand(spec(plain, "", "a"), spec(keyed, "k", "b"))); !slices.Equal(res.Taken, []int{1}) {
 		t.Errorf("got %+v, want that only the workflow's key is still taken", res)
 	}
 	verifyReplay(t, b)

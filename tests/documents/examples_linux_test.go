@@ -5,11 +5,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/limpet-dev/limpet/internal/shell"
 )
 
 // runExampleScript is a shell script that starts two workers of an example and then its client. If the example is "agent", it
 // kills the worker that executes the agent's run. The client approves the refund, and waits for its result. If the
-// example is "model" or "browser", it waits until the worker has freed its state.
+// example is "model" or "browser", it waits until the worker has freed its state. It ends with the commands in $afterwards.
 const runExampleScript = `
 export PATH=$PWD/bin:$PATH
 set -a; . ./.limpet-dev/env; set +a
@@ -43,6 +45,7 @@ fi
 wait $client || { cat $out/output; exit 1; }
 [ "$program" != model ] || wait_for "COMPLETED.*$language-" limpet run list --workflow free
 [ "$program" != browser ] || wait_for "COMPLETED.*$language-" limpet run list --workflow browser-free
+cd $out; eval "$afterwards" >> output
 `
 
 // TestExamples runs the programs in examples. The last line of each output that a page shows must be part of the real
@@ -71,7 +74,17 @@ func TestExamples(t *testing.T) {
 				continue // the page has no program in Go
 			}
 			t.Run(e.program+"/"+l.name, func(t *testing.T) {
-				c.run(t, c.dir, "program="+e.program+" language="+l.name+" dir="+filepath.Join(repository, l.dir)+"\ncommand=\""+l.command+"\""+runExampleScript)
+				var afterwards, wantAfterwards []string
+				if e.program == "order" && l.name == "python" {
+					for _, block := range shellBlocks(readPage(t, "docs/call.md")) {
+						afterwards = append(afterwards, block[len(block)-1].text)
+					}
+					wantAfterwards = []string{
+						`"status":"COMPLETED","output":{"charge":{"paid":40},"reserve":{"shelf":"A7 (lamp)"},"ship":{"parcel":"P-1001"}}`,
+						"_2.0.2.0\n" + `data: {"task":"ship","text":"packed"}`,
+					}
+				}
+				c.run(t, c.dir, "afterwards="+shell.Quote(strings.Join(afterwards, "\n"))+" program="+e.program+" language="+l.name+" dir="+filepath.Join(repository, l.dir)+"\ncommand=\""+l.command+"\""+runExampleScript)
 				var got []byte
 				for _, log := range []string{"output", l.name + "-1.log", l.name + "-2.log"} {
 					text, err := os.ReadFile(filepath.Join(c.dir, log))
@@ -79,6 +92,11 @@ func TestExamples(t *testing.T) {
 						t.Fatal(err)
 					}
 					got = append(got, text...)
+				}
+				for _, want := range wantAfterwards {
+					if !strings.Contains(string(got), want) {
+						t.Errorf("the commands of docs/call.md don't print %q:\n%s", want, got)
+					}
 				}
 				for _, want := range programBlocks(readPage(t, e.page), "text") {
 					lines := strings.Split(strings.TrimSpace(want), "\n")

@@ -17,6 +17,7 @@ var skippedCommands = []struct {
 	{regexp.MustCompile(`\bnpm (ci|start|run worker)\b|^python3 -m venv|^\. \.venv/|\.venv/bin/python |^python |^npx tsx |^gem install|^ruby |^go (-C examples/go )?run `), "TestExamples and scripts/sdk-test.sh run the examples"},
 	{regexp.MustCompile(`^limpet (run trigger (agent|chat)|workflow set answer)\b`), "TestExamples and TestPythonPrograms"},
 	{regexp.MustCompile(`^limpet (run release-key|workflow (un)?pause|workflow delete|rate-limit (pause|resume)) `), "they need an object that an earlier page has not created; the tests of cmd/limpet run them"},
+	{regexp.MustCompile(`^curl .*/api/v1/call/order$`), "TestExamples"},
 	{regexp.MustCompile(`^pkill `), "it would stop workers of other tests; the fault lab kills workers by process ID"},
 	{regexp.MustCompile(`^limpet top$`), "it needs a terminal; cmd/limpet tests it with one"},
 	{regexp.MustCompile(`^limpet agent .* -- `), "the fault lab runs workers under agents"},

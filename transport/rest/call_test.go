@@ -404,7 +404,7 @@ func (b *callCluster) open(method, path string, headers ...string) *eventReader 
 }
 
 func (r *eventReader) readEvents(body io.ReadCloser) {
-	defer body.Close()
+	defer func() { _ = body.Close() }()
 	fields := map[string]string{}
 	for lines := bufio.NewScanner(body); lines.Scan(); {
 		if name, value, _ := strings.Cut(lines.Text(), ":"); lines.Text() != "" {
