@@ -251,6 +251,42 @@ paths:
           content: {application/json: {schema: {$ref: "#/components/schemas/Drain"}}}
         default: {$ref: "#/components/responses/Error"}
 
+  /api/v1/workers/{worker}/hand-over:
+    parameters: [{$ref: "#/components/parameters/worker"}]
+    post:
+      operationId: handOverKeys
+      tags: [workers]
+      summary: Drains the calling worker before it stops, so that free runs save its sticky keys.
+      description: >-
+        Only the worker's own process can make this call. Repeat it until `drained` is true. A drain that is going on keeps its deadline,
+        but hands over all keys from now on. If the worker has keys and isn't connected, the drain starts with the first call after it has connected.
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/HandOver"}}}
+      responses:
+        "200":
+          description: The progress of the drain.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Drain"}}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/workers/{worker}/stale-keys:
+    parameters: [{$ref: "#/components/parameters/worker"}]
+    post:
+      operationId: findStaleKeys
+      tags: [workers]
+      summary: Returns the sticky keys of the request that the calling worker no longer has with the given fence.
+      description: >-
+        Only the worker's own process can make this call. A worker that was lost gets no free runs, so it asks which state it can drop.
+        A node that can't confirm that it is up to date answers with 503.
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/FencedKeys"}}}
+      responses:
+        "200":
+          description: The stale keys, in the order of the request.
+          content: {application/json: {schema: {$ref: "#/components/schemas/FencedKeys"}}}
+        default: {$ref: "#/components/responses/Error"}
+
   /api/v1/workers/{worker}/resume:
     parameters: [{$ref: "#/components/parameters/worker"}]
     post:
@@ -1771,6 +1807,22 @@ components:
         deadline: {type: string, description: "A time from now on, like 90s or 10m: then the worker leaves whatever it still holds."}
         keepKeysUntilIdle: {type: boolean, description: "The worker serves each of its sticky keys until it is idle, instead of handing it over."}
         reason: {type: string}
+    HandOver:
+      type: object
+      properties:
+        deadline: {type: string, description: "Time until a drain that this call starts ends in any case, like 30s. Without it, the drain has no deadline."}
+    FencedKeys:
+      type: object
+      required: [keys]
+      properties:
+        keys: {type: array, maxItems: 1000, items: {$ref: "#/components/schemas/FencedKey"}}
+    FencedKey:
+      type: object
+      required: [space, key, fence]
+      properties:
+        space: {type: string}
+        key: {type: string}
+        fence: {type: string, description: The value of limpet.pin.fence from the metadata of a task.}
     Drain:
       type: object
       required: [workerId, mode, drained, blockers]

@@ -247,6 +247,9 @@ func FeatureOf(c Command) feature.Feature {
 	if c.GetSetWorkerMode().GetUnlessDraining() {
 		return feature.PauseUnlessDraining
 	}
+	if c.GetSetWorkerMode().GetStopping() {
+		return feature.StickyKeys
+	}
 	return TraitsOf(c).Needs
 }
 

@@ -46,6 +46,10 @@ func (m *Machine) setWorkerMode(c *limpetv1.SetWorkerMode) (Result, *Refusal) {
 	if next.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE && c.GetKeys() == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER {
 		decidesKeys = false
 	}
+	// A process that stops can't serve its keys any longer, so only a hand-over saves them.
+	if c.GetStopping() && c.GetByWorker() {
+		decidesKeys = true
+	}
 	if mode == state.ModeDraining && decidesKeys && !next.Drained && m.st.Has(feature.StickyKeys) {
 		next.DrainKeys = c.GetKeys()
 	}

@@ -2,10 +2,13 @@ package agent
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 
+	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
@@ -22,7 +25,7 @@ func (a *Agent) warnOfKeptKeys(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), keyCountTimeout)
 	defer cancel()
 	var keys int64
-	for _, worker := range a.proxy.workersThatServedKeys() {
+	for _, worker := range a.proxy.workersThatKeepKeys() {
 		err := a.callAnyNode(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) error {
 			res, err := limpetv1.NewAdminClient(conn).ListStickyKeys(ctx, &limpetv1.ListStickyKeysRequest{Worker: worker, Limit: 1})
 			keys += res.GetBound()
@@ -47,14 +50,25 @@ func (p *proxy) markServedKeys(worker string) {
 	}
 }
 
-// workersThatServedKeys returns the IDs of the program's workers that have received a task with a sticky key.
-func (p *proxy) workersThatServedKeys() (workers []string) {
+// workersThatKeepKeys returns the IDs of the program's workers that have received a task with a sticky key, and don't
+// hand over their keys in each drain.
+func (p *proxy) workersThatKeepKeys() (workers []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for id, w := range p.workers {
-		if w.hasServedKeys {
+		if w.hasServedKeys && !w.hasStateInMemory {
 			workers = append(workers, id)
 		}
 	}
 	return workers
+}
+
+// hasStateInMemory reports whether a label for sticky keys has the option state=memory.
+func hasStateInMemory(labels map[string]*compat.WorkerLabels) bool {
+	for name, label := range labels {
+		if strings.HasPrefix(name, limpetv1.StickyKeyPrefix) && slices.Contains(strings.Fields(label.GetStrValue()), "state=memory") {
+			return true
+		}
+	}
+	return false
 }

@@ -78,6 +78,8 @@ type localWorker struct {
 	unsubscribed bool
 	// hasServedKeys is true if the worker has received a task with a sticky key.
 	hasServedKeys bool
+	// hasStateInMemory is true if the worker's labels make each drain hand over its keys.
+	hasStateInMemory bool
 	// name and number determine the identity of the worker.
 	name   string
 	number int

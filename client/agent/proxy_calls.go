@@ -44,6 +44,8 @@ type call struct {
 	number            int
 	// identity is the value of the label that contains the identity of the worker.
 	identity string
+	// hasStateInMemory is true if a label of the worker has the option state=memory.
+	hasStateInMemory bool
 }
 
 // forwardUnary forwards a call, and repeats it at other nodes until one answers. All attempts have the same request ID,
@@ -133,6 +135,7 @@ func (p *proxy) addIdentity(c *call) error {
 	if r.Labels == nil {
 		r.Labels = map[string]*compat.WorkerLabels{}
 	}
+	c.hasStateInMemory = hasStateInMemory(r.GetLabels())
 	marks := labelsActionsAndSlots(&r)
 	p.mu.Lock()
 	c.name, c.incarnation = r.GetWorkerName(), p.incarnation
@@ -186,7 +189,7 @@ func (p *proxy) recordWorker(c *call) {
 		p.mu.Unlock()
 		return // the program was restarted after it had sent this registration
 	}
-	p.workers[r.GetWorkerId()] = &localWorker{id: r.GetWorkerId(), name: c.name, number: c.number}
+	p.workers[r.GetWorkerId()] = &localWorker{id: r.GetWorkerId(), name: c.name, number: c.number, hasStateInMemory: c.hasStateInMemory}
 	p.mu.Unlock()
 	if err := p.dataDir.recordWorker(r.GetWorkerId()); err != nil {
 		p.log.Warn("failed to save the worker ID; if this agent crashes, the lease of the worker must expire first", "error", err)

@@ -53,13 +53,15 @@ type KeyOptions struct {
 	Idle time.Duration // time without an unfinished run, after which a key is freed
 	Age  time.Duration // time after which even a busy key is freed
 	Free string        // name of the workflow that saves and frees the state of a key
+	// InMemory is true if the state of the keys ends with the worker's process. A restart then can't keep the keys.
+	InMemory bool
 }
 
 // ParseKeyOptions parses the text of a label such as "max=100 idle=30m free=forget". If the text is invalid, it returns
 // no options, and the reason.
 func ParseKeyOptions(text string) (KeyOptions, *cause.Reason) {
 	var o KeyOptions
-	seen := make([]string, 0, 4)
+	seen := make([]string, 0, 5)
 	for word := range strings.FieldsSeq(text) {
 		name, value, _ := strings.Cut(word, "=")
 		if value == "" || slices.Contains(seen, name) {
@@ -81,6 +83,10 @@ func ParseKeyOptions(text string) (KeyOptions, *cause.Reason) {
 			why = CheckKeyTime(word, o.Age, maxKeyAge)
 		case "free":
 			o.Free = value
+		case "state":
+			if o.InMemory = value == "memory"; !o.InMemory {
+				why = new(cause.Because(cause.KeyOptionUnknown, word))
+			}
 		default:
 			why = new(cause.Because(cause.KeyOptionUnknown, word))
 		}

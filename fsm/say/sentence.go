@@ -65,7 +65,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.StickyKeyOfBatch:      {"can't have a sticky key, because its task {1q} handles batches, which mix the runs of several keys", "remove the key or the batch"},
 	cause.StickyKeyDecides:      {"is not possible, because the run belongs to the sticky key {1q}, which decides its worker", "`limpet key release` lets the key go to another worker"},
 	cause.KeySpaceInvalid:       {"is not a valid space of sticky keys", "a space has 1 to {1} bytes, without slashes, blanks or control characters"},
-	cause.KeyOptionUnknown:      {"has the unknown, empty or repeated option {1q}", "the options are max, idle, age and free, as in \"max=100 idle=30m age=24h free=forget\""},
+	cause.KeyOptionUnknown:      {"has the unknown, empty or repeated option {1q}", "the options are max, idle, age, free and state=memory, as in \"max=100 idle=30m age=24h free=forget\""},
 	cause.KeyMaxOutOfRange:      {"has {1q}, but max must be a whole number from 1 to {2}", "leave it out for no limit"},
 	cause.KeyTimeOutOfRange:     {"has {1q}, but this time must be from 1s to {2}", "write it with a unit, as in 30m"},
 	cause.DrainKeysUnknown:      {text: "is not a known way to drain sticky keys"},

@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 	"iter"
+	"slices"
 	"strings"
 	"time"
 
@@ -148,6 +149,14 @@ func (w *Worker) KeyOptions(space string) (o definition.KeyOptions) {
 		}
 	}
 	return o
+}
+
+// HasStateInMemory reports whether the worker has the option state=memory for any space of sticky keys.
+func (w *Worker) HasStateInMemory() bool {
+	return slices.ContainsFunc(w.Labels, func(l Label) bool {
+		space, isForKeys := strings.CutPrefix(l.Key, limpetv1.StickyKeyPrefix)
+		return isForKeys && w.KeyOptions(space).InMemory
+	})
 }
 
 // keyRunEntry orders unfinished runs by their key, by their stage, and then the oldest first.

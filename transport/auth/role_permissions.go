@@ -144,10 +144,11 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/v1.AdminService/BranchDurableTask":  {run, Cheap},
 
 	// GetNodes needs the permission work, because its answer contains the key with which workers join the gossip.
-	"/limpet.v1.Member/GetNodes":    {work, Cheap},
-	"/limpet.v1.Member/ReportExit":  {work, Cheap},
-	"/limpet.v1.Member/DrainWorker": {work, Cheap},
-	"/limpet.v1.Member/GetPlace":    {work, Cheap},
+	"/limpet.v1.Member/GetNodes":      {work, Cheap},
+	"/limpet.v1.Member/ReportExit":    {work, Cheap},
+	"/limpet.v1.Member/DrainWorker":   {work, Cheap},
+	"/limpet.v1.Member/GetPlace":      {work, Cheap},
+	"/limpet.v1.Member/FindStaleKeys": {work, Sized},
 
 	// Most of these calls are expensive, because they search all runs or workers, even to find one by its name or by the
 	// beginning of its ID.
@@ -277,6 +278,9 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"POST /api/v1/workers/{worker}/resume": {operate, Cheap},
 	// The permission work is enough for this call, because workers of SDKs pause themselves when they stop.
 	"PATCH /api/v1/workers/{worker}": {work | operate, Cheap},
+	// Only the worker's own process can make these calls.
+	"POST /api/v1/workers/{worker}/hand-over":  {work, Cheap},
+	"POST /api/v1/workers/{worker}/stale-keys": {work, Sized},
 
 	"GET /api/v1/tenants/{tenant}/workflows":    {inspect, Expensive},
 	"GET /api/v1/workflows/{workflow}":          {inspect, Expensive},

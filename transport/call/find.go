@@ -34,12 +34,16 @@ func (d *Cluster) Worker(ctx context.Context, t state.TenantID, field string, id
 		return w, ok && w.Tenant == t
 	})
 	if err == nil && !ok {
-		err = refusal.New(fsm.CodeNotFound, field, string(id), cause.Because(cause.WorkerNotHere))
+		err = workerNotFound(field, id)
 	}
 	if err != nil {
 		return nil, err
 	}
 	return w, nil
+}
+
+func workerNotFound(field string, id state.WorkerID) error {
+	return refusal.New(fsm.CodeNotFound, field, string(id), cause.Because(cause.WorkerNotHere))
 }
 
 // Run returns a run of the tenant from the state or the history, and a view that contains it.

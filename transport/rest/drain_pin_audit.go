@@ -99,12 +99,9 @@ func (s *server) drainWorker(r *http.Request, tenant state.TenantID) (any, error
 	if err := s.decodeUpTo(r, maxBodySize, &in); err != nil {
 		return nil, err
 	}
-	deadline, err := input.Duration("deadline", in.Deadline)
+	deadline, err := parseDrainDeadline(in.Deadline)
 	if err != nil {
 		return nil, err
-	}
-	if in.Deadline != "" && deadline == 0 {
-		return nil, input.Invalid("deadline", in.Deadline, "must be longer than 0", "omit it to set no deadline")
 	}
 	c := &limpetv1.SetWorkerMode{
 		Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, Deadline: int64(deadline), Reason: request.CleanReason(in.Reason), Actor: callerName(r),
@@ -113,6 +110,15 @@ func (s *server) drainWorker(r *http.Request, tenant state.TenantID) (any, error
 		c.Keys = limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE
 	}
 	return s.setWorkerMode(r, tenant, c)
+}
+
+// parseDrainDeadline parses a duration such as "10m". It returns 0 for an empty text, which sets no deadline.
+func parseDrainDeadline(text string) (time.Duration, error) {
+	deadline, err := input.Duration("deadline", text)
+	if err == nil && text != "" && deadline == 0 {
+		err = input.Invalid("deadline", text, "must be longer than 0", "omit it to set no deadline")
+	}
+	return deadline, err
 }
 
 // resumeWorker makes a paused or draining worker active again.
@@ -145,11 +151,14 @@ func (s *server) getDrainState(r *http.Request, tenant state.TenantID) (any, err
 	if err != nil {
 		return nil, err
 	}
-	out := drainAnswer{Worker: string(w.ID), Mode: w.Mode.String(), Blockers: []drainBlockerItem{}}
 	if w.Mode != state.ModeDraining {
-		return out, nil
+		return drainAnswer{Worker: string(w.ID), Mode: w.Mode.String(), Blockers: []drainBlockerItem{}}, nil
 	}
-	d := call.DrainInfo(s.Backend.View(), w, maxBlockers)
+	return describeDrain(w.ID, w.Mode, call.DrainInfo(s.Backend.View(), w, maxBlockers)), nil
+}
+
+func describeDrain(id state.WorkerID, mode state.Mode, d *limpetv1.DrainInfo) drainAnswer {
+	out := drainAnswer{Worker: string(id), Mode: mode.String(), Blockers: []drainBlockerItem{}}
 	out.Drained, out.Deadline, out.ETA = d.GetDrained(), optionalSeconds(d.GetDeadlineSeconds()), optionalSeconds(d.GetEtaSeconds())
 	out.StickyKeys, out.UnsavedKeys = d.GetKeys(), d.GetUnsavedKeys()
 	for _, b := range d.GetBlockers() {
@@ -157,7 +166,7 @@ func (s *server) getDrainState(r *http.Request, tenant state.TenantID) (any, err
 			Run: b.GetRunId(), Workflow: b.GetWorkflow(), TaskRun: b.GetTaskRunId(), Task: b.GetTask(), Status: b.GetStatus(), EndsIn: optionalSeconds(b.GetEndsInSeconds()),
 		})
 	}
-	return out, nil
+	return out
 }
 
 func optionalSeconds(seconds float64) *float64 {

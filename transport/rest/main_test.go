@@ -44,7 +44,12 @@ func newTestCluster(tb testing.TB) *testCluster {
 // newTestClusterAt starts a cluster of two nodes, and returns the HTTP handler of the i-th. Node 0 is the leader.
 func newTestClusterAt(tb testing.TB, i int, ready func() (bool, string)) *testCluster {
 	tb.Helper()
-	cluster := transporttest.New(tb, transporttest.Config{Nodes: 2})
+	return newTestClusterWith(tb, transporttest.Config{Nodes: 2}, i, ready)
+}
+
+func newTestClusterWith(tb testing.TB, cfg transporttest.Config, i int, ready func() (bool, string)) *testCluster {
+	tb.Helper()
+	cluster := transporttest.New(tb, cfg)
 	synctest.Wait() // a server must not be stopped before it has started
 	node, budget := cluster.Nodes[i], cpubudget.New(cpubudget.Config{})
 	return &testCluster{tb: tb, cluster: cluster, node: node, token: cluster.Token, budget: budget, contract: readContract(tb), handler: rest.New(rest.Config{

@@ -35,6 +35,8 @@ func (s *server) routes() []route {
 		{"GET /api/v1/workers/{worker}/drain", s.getDrainState},
 		{"POST /api/v1/workers/{worker}/drain", s.drainWorker},
 		{"POST /api/v1/workers/{worker}/resume", s.resumeWorker},
+		{"POST /api/v1/workers/{worker}/hand-over", s.handOver},
+		{"POST /api/v1/workers/{worker}/stale-keys", s.findStaleKeys},
 
 		{"GET " + tenant + "/workflows", s.listWorkflows},
 		{"GET /api/v1/workflows/{workflow}", s.getWorkflow},

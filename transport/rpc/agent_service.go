@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -83,6 +84,15 @@ func (m *memberService) DrainWorker(ctx context.Context, r *limpetv1.DrainWorker
 	if err != nil {
 		return nil, err
 	}
+	if w.HasStateInMemory() {
+		// An agent signals its program only after the drain, when it is too late for the program to ask for a hand-over.
+		process := call.WorkerProcess{Tenant: t, ID: w.ID, Field: "worker_id", Caller: by}
+		_, progress, err := m.cluster.HandOver(ctx, process, time.Duration(deadline), request.CleanReason(r.GetReason()), maxBlockers)
+		if err != nil {
+			return nil, err
+		}
+		return &limpetv1.DrainWorkerResponse{Drain: progress}, nil
+	}
 	if w.Mode != state.ModeDraining {
 		// During an upgrade, there are no sticky keys yet. The cluster would refuse a drain that mentions them.
 		var keys limpetv1.DrainKeys
@@ -104,4 +114,22 @@ func (m *memberService) DrainWorker(ctx context.Context, r *limpetv1.DrainWorker
 		}
 	}
 	return &limpetv1.DrainWorkerResponse{Drain: call.DrainInfo(m.cfg.Backend.View(), w, maxBlockers)}, nil
+}
+
+// FindStaleKeys returns the sticky keys of the request that the calling worker no longer has.
+func (m *memberService) FindStaleKeys(ctx context.Context, r *limpetv1.FindStaleKeysRequest) (*limpetv1.FindStaleKeysResponse, error) {
+	t, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	id, err := input.ID("worker_id", r.GetWorkerId())
+	if err != nil {
+		return nil, err
+	}
+	process := call.WorkerProcess{Tenant: t, ID: state.WorkerID(id), Field: "worker_id", Caller: request.Caller(ctx)}
+	stale, err := m.cluster.FindStaleKeys(ctx, process, r.GetKeys())
+	if err != nil {
+		return nil, err
+	}
+	return &limpetv1.FindStaleKeysResponse{Keys: stale}, nil
 }

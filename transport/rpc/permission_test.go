@@ -136,6 +136,10 @@ func workerCalls() []workerCall {
 			_, err := limpetv1.NewMemberClient(s.Conn).DrainWorker(ctx, &limpetv1.DrainWorkerRequest{WorkerId: string(v.worker)})
 			return err
 		}},
+		{name: "FindStaleKeys", call: func(ctx context.Context, s testCaller, v testWorker) error {
+			_, err := limpetv1.NewMemberClient(s.Conn).FindStaleKeys(ctx, &limpetv1.FindStaleKeysRequest{WorkerId: string(v.worker)})
+			return err
+		}},
 	}
 }
 

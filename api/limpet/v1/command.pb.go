@@ -5526,7 +5526,10 @@ type SetWorkerMode struct {
 	// If this is true, the command doesn't change a worker that is draining. It needs level 7.
 	UnlessDraining bool `protobuf:"varint,10,opt,name=unless_draining,json=unlessDraining,proto3" json:"unless_draining,omitempty"`
 	// For a drain: what happens to the sticky keys of the worker. Since level 7.
-	Keys          DrainKeys `protobuf:"varint,11,opt,name=keys,proto3,enum=limpet.v1.DrainKeys" json:"keys,omitempty"`
+	Keys DrainKeys `protobuf:"varint,11,opt,name=keys,proto3,enum=limpet.v1.DrainKeys" json:"keys,omitempty"`
+	// True if the worker's process is about to stop, and to lose the state of its sticky keys. Then keys also applies to a
+	// drain that is going on. It needs by_worker and level 7.
+	Stopping      bool `protobuf:"varint,12,opt,name=stopping,proto3" json:"stopping,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5636,6 +5639,13 @@ func (x *SetWorkerMode) GetKeys() DrainKeys {
 		return x.Keys
 	}
 	return DrainKeys_DRAIN_KEYS_HAND_OVER
+}
+
+func (x *SetWorkerMode) GetStopping() bool {
+	if x != nil {
+		return x.Stopping
+	}
+	return false
 }
 
 // ReportExit reports that the process of a worker has ended. The program that started the process sends it, so that the
@@ -10078,7 +10088,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12(\n" +
 	"\x06labels\x18\x03 \x03(\v2\x10.limpet.v1.LabelR\x06labels\x12 \n" +
 	"\vincarnation\x18\x04 \x01(\tR\vincarnation\x12\x14\n" +
-	"\x05token\x18\x05 \x01(\tR\x05token\"\xe6\x02\n" +
+	"\x05token\x18\x05 \x01(\tR\x05token\"\x82\x03\n" +
 	"\rSetWorkerMode\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12)\n" +
@@ -10091,7 +10101,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05token\x18\t \x01(\tR\x05token\x12'\n" +
 	"\x0funless_draining\x18\n" +
 	" \x01(\bR\x0eunlessDraining\x12(\n" +
-	"\x04keys\x18\v \x01(\x0e2\x14.limpet.v1.DrainKeysR\x04keys\"\x80\x01\n" +
+	"\x04keys\x18\v \x01(\x0e2\x14.limpet.v1.DrainKeysR\x04keys\x12\x1a\n" +
+	"\bstopping\x18\f \x01(\bR\bstopping\"\x80\x01\n" +
 	"\n" +
 	"ReportExit\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +

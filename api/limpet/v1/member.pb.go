@@ -328,7 +328,8 @@ type DrainWorkerRequest struct {
 	// Time until the deadline, counted from the first call; 0 for no deadline.
 	DeadlineMs int64  `protobuf:"varint,2,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
 	Reason     string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// What happens to the sticky keys of the worker.
+	// What happens to the sticky keys of the worker. A worker whose label for a space has the option state=memory always
+	// hands them over.
 	Keys          DrainKeys `protobuf:"varint,4,opt,name=keys,proto3,enum=limpet.v1.DrainKeys" json:"keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -716,6 +717,165 @@ func (x *DrainBlocker) GetEndsInSeconds() float64 {
 	return 0
 }
 
+// FencedKey is a sticky key, with the fence that a task of the key has received.
+type FencedKey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Space         string                 `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	Key           string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Fence         int64                  `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FencedKey) Reset() {
+	*x = FencedKey{}
+	mi := &file_limpet_v1_member_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FencedKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FencedKey) ProtoMessage() {}
+
+func (x *FencedKey) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FencedKey.ProtoReflect.Descriptor instead.
+func (*FencedKey) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *FencedKey) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *FencedKey) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *FencedKey) GetFence() int64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+type FindStaleKeysRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	WorkerId string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	// Up to 1,000 keys whose state the worker has.
+	Keys          []*FencedKey `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindStaleKeysRequest) Reset() {
+	*x = FindStaleKeysRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindStaleKeysRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindStaleKeysRequest) ProtoMessage() {}
+
+func (x *FindStaleKeysRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindStaleKeysRequest.ProtoReflect.Descriptor instead.
+func (*FindStaleKeysRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *FindStaleKeysRequest) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *FindStaleKeysRequest) GetKeys() []*FencedKey {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+type FindStaleKeysResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The stale keys, in the order of the request.
+	Keys          []*FencedKey `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindStaleKeysResponse) Reset() {
+	*x = FindStaleKeysResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindStaleKeysResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindStaleKeysResponse) ProtoMessage() {}
+
+func (x *FindStaleKeysResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindStaleKeysResponse.ProtoReflect.Descriptor instead.
+func (*FindStaleKeysResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *FindStaleKeysResponse) GetKeys() []*FencedKey {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
 // GetPlaceRequest contains either the identity or the ID of a worker.
 type GetPlaceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -728,7 +888,7 @@ type GetPlaceRequest struct {
 
 func (x *GetPlaceRequest) Reset() {
 	*x = GetPlaceRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[10]
+	mi := &file_limpet_v1_member_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -740,7 +900,7 @@ func (x *GetPlaceRequest) String() string {
 func (*GetPlaceRequest) ProtoMessage() {}
 
 func (x *GetPlaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[10]
+	mi := &file_limpet_v1_member_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -753,7 +913,7 @@ func (x *GetPlaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlaceRequest.ProtoReflect.Descriptor instead.
 func (*GetPlaceRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetPlaceRequest) GetIdentity() string {
@@ -788,7 +948,7 @@ type GetPlaceResponse struct {
 
 func (x *GetPlaceResponse) Reset() {
 	*x = GetPlaceResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[11]
+	mi := &file_limpet_v1_member_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -800,7 +960,7 @@ func (x *GetPlaceResponse) String() string {
 func (*GetPlaceResponse) ProtoMessage() {}
 
 func (x *GetPlaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[11]
+	mi := &file_limpet_v1_member_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -813,7 +973,7 @@ func (x *GetPlaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlaceResponse.ProtoReflect.Descriptor instead.
 func (*GetPlaceResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetPlaceResponse) GetHeld() bool {
@@ -924,7 +1084,16 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\vtask_run_id\x18\x03 \x01(\tR\ttaskRunId\x12\x12\n" +
 	"\x04task\x18\x04 \x01(\tR\x04task\x12\x16\n" +
 	"\x06status\x18\x05 \x01(\tR\x06status\x12&\n" +
-	"\x0fends_in_seconds\x18\x06 \x01(\x01R\rendsInSeconds\"J\n" +
+	"\x0fends_in_seconds\x18\x06 \x01(\x01R\rendsInSeconds\"I\n" +
+	"\tFencedKey\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
+	"\x05fence\x18\x03 \x01(\x03R\x05fence\"]\n" +
+	"\x14FindStaleKeysRequest\x12\x1b\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12(\n" +
+	"\x04keys\x18\x02 \x03(\v2\x14.limpet.v1.FencedKeyR\x04keys\"A\n" +
+	"\x15FindStaleKeysResponse\x12(\n" +
+	"\x04keys\x18\x01 \x03(\v2\x14.limpet.v1.FencedKeyR\x04keys\"J\n" +
 	"\x0fGetPlaceRequest\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\"\xcf\x01\n" +
@@ -936,12 +1105,13 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\bidentity\x18\x04 \x01(\tR\bidentity\x12\x14\n" +
 	"\x05lease\x18\x05 \x01(\tR\x05lease\x12#\n" +
 	"\rlease_seconds\x18\x06 \x01(\x01R\fleaseSeconds\x12\x12\n" +
-	"\x04node\x18\a \x01(\tR\x04node2\xab\x02\n" +
+	"\x04node\x18\a \x01(\tR\x04node2\xff\x02\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
 	"ReportExit\x12\x1c.limpet.v1.ReportExitRequest\x1a\x1d.limpet.v1.ReportExitResponse\x12L\n" +
-	"\vDrainWorker\x12\x1d.limpet.v1.DrainWorkerRequest\x1a\x1e.limpet.v1.DrainWorkerResponse\x12C\n" +
+	"\vDrainWorker\x12\x1d.limpet.v1.DrainWorkerRequest\x1a\x1e.limpet.v1.DrainWorkerResponse\x12R\n" +
+	"\rFindStaleKeys\x12\x1f.limpet.v1.FindStaleKeysRequest\x1a .limpet.v1.FindStaleKeysResponse\x12C\n" +
 	"\bGetPlace\x12\x1a.limpet.v1.GetPlaceRequest\x1a\x1b.limpet.v1.GetPlaceResponseB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
 
 var (
@@ -956,42 +1126,49 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_member_proto_rawDescData
 }
 
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_limpet_v1_member_proto_goTypes = []any{
-	(*GetNodesRequest)(nil),     // 0: limpet.v1.GetNodesRequest
-	(*GetNodesResponse)(nil),    // 1: limpet.v1.GetNodesResponse
-	(*MemberNode)(nil),          // 2: limpet.v1.MemberNode
-	(*ReportExitRequest)(nil),   // 3: limpet.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),  // 4: limpet.v1.ReportExitResponse
-	(*DrainWorkerRequest)(nil),  // 5: limpet.v1.DrainWorkerRequest
-	(*DrainWorkerResponse)(nil), // 6: limpet.v1.DrainWorkerResponse
-	(*DrainInfo)(nil),           // 7: limpet.v1.DrainInfo
-	(*DrainKey)(nil),            // 8: limpet.v1.DrainKey
-	(*DrainBlocker)(nil),        // 9: limpet.v1.DrainBlocker
-	(*GetPlaceRequest)(nil),     // 10: limpet.v1.GetPlaceRequest
-	(*GetPlaceResponse)(nil),    // 11: limpet.v1.GetPlaceResponse
-	(DrainKeys)(0),              // 12: limpet.v1.DrainKeys
+	(*GetNodesRequest)(nil),       // 0: limpet.v1.GetNodesRequest
+	(*GetNodesResponse)(nil),      // 1: limpet.v1.GetNodesResponse
+	(*MemberNode)(nil),            // 2: limpet.v1.MemberNode
+	(*ReportExitRequest)(nil),     // 3: limpet.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),    // 4: limpet.v1.ReportExitResponse
+	(*DrainWorkerRequest)(nil),    // 5: limpet.v1.DrainWorkerRequest
+	(*DrainWorkerResponse)(nil),   // 6: limpet.v1.DrainWorkerResponse
+	(*DrainInfo)(nil),             // 7: limpet.v1.DrainInfo
+	(*DrainKey)(nil),              // 8: limpet.v1.DrainKey
+	(*DrainBlocker)(nil),          // 9: limpet.v1.DrainBlocker
+	(*FencedKey)(nil),             // 10: limpet.v1.FencedKey
+	(*FindStaleKeysRequest)(nil),  // 11: limpet.v1.FindStaleKeysRequest
+	(*FindStaleKeysResponse)(nil), // 12: limpet.v1.FindStaleKeysResponse
+	(*GetPlaceRequest)(nil),       // 13: limpet.v1.GetPlaceRequest
+	(*GetPlaceResponse)(nil),      // 14: limpet.v1.GetPlaceResponse
+	(DrainKeys)(0),                // 15: limpet.v1.DrainKeys
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	2,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	12, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	15, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	7,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	9,  // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	8,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	12, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
-	0,  // 6: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	3,  // 7: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	5,  // 8: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	10, // 9: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	1,  // 10: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	4,  // 11: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	6,  // 12: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	11, // 13: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	10, // [10:14] is the sub-list for method output_type
-	6,  // [6:10] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	15, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	10, // 6: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
+	10, // 7: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
+	0,  // 8: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	3,  // 9: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	5,  // 10: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	11, // 11: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	13, // 12: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	1,  // 13: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	4,  // 14: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	6,  // 15: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	12, // 16: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	14, // 17: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	13, // [13:18] is the sub-list for method output_type
+	8,  // [8:13] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -1006,7 +1183,7 @@ func file_limpet_v1_member_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

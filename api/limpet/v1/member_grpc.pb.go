@@ -22,10 +22,11 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Member_GetNodes_FullMethodName    = "/limpet.v1.Member/GetNodes"
-	Member_ReportExit_FullMethodName  = "/limpet.v1.Member/ReportExit"
-	Member_DrainWorker_FullMethodName = "/limpet.v1.Member/DrainWorker"
-	Member_GetPlace_FullMethodName    = "/limpet.v1.Member/GetPlace"
+	Member_GetNodes_FullMethodName      = "/limpet.v1.Member/GetNodes"
+	Member_ReportExit_FullMethodName    = "/limpet.v1.Member/ReportExit"
+	Member_DrainWorker_FullMethodName   = "/limpet.v1.Member/DrainWorker"
+	Member_FindStaleKeys_FullMethodName = "/limpet.v1.Member/FindStaleKeys"
+	Member_GetPlace_FullMethodName      = "/limpet.v1.Member/GetPlace"
 )
 
 // MemberClient is the client API for Member service.
@@ -39,6 +40,9 @@ type MemberClient interface {
 	// Stops new assignments to the worker, and returns the unfinished work that it still has. If the worker is already
 	// draining, the call only returns the unfinished work.
 	DrainWorker(ctx context.Context, in *DrainWorkerRequest, opts ...grpc.CallOption) (*DrainWorkerResponse, error)
+	// Returns the sticky keys of the request that the worker no longer has with the given fence. A worker that was lost
+	// gets no free runs, so it uses this call to find the state that it can drop.
+	FindStaleKeys(ctx context.Context, in *FindStaleKeysRequest, opts ...grpc.CallOption) (*FindStaleKeysResponse, error)
 	// Returns which worker has an identity. A process that wants to use the identity calls this before it waits for it.
 	GetPlace(ctx context.Context, in *GetPlaceRequest, opts ...grpc.CallOption) (*GetPlaceResponse, error)
 }
@@ -81,6 +85,16 @@ func (c *memberClient) DrainWorker(ctx context.Context, in *DrainWorkerRequest, 
 	return out, nil
 }
 
+func (c *memberClient) FindStaleKeys(ctx context.Context, in *FindStaleKeysRequest, opts ...grpc.CallOption) (*FindStaleKeysResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FindStaleKeysResponse)
+	err := c.cc.Invoke(ctx, Member_FindStaleKeys_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *memberClient) GetPlace(ctx context.Context, in *GetPlaceRequest, opts ...grpc.CallOption) (*GetPlaceResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetPlaceResponse)
@@ -102,6 +116,9 @@ type MemberServer interface {
 	// Stops new assignments to the worker, and returns the unfinished work that it still has. If the worker is already
 	// draining, the call only returns the unfinished work.
 	DrainWorker(context.Context, *DrainWorkerRequest) (*DrainWorkerResponse, error)
+	// Returns the sticky keys of the request that the worker no longer has with the given fence. A worker that was lost
+	// gets no free runs, so it uses this call to find the state that it can drop.
+	FindStaleKeys(context.Context, *FindStaleKeysRequest) (*FindStaleKeysResponse, error)
 	// Returns which worker has an identity. A process that wants to use the identity calls this before it waits for it.
 	GetPlace(context.Context, *GetPlaceRequest) (*GetPlaceResponse, error)
 	mustEmbedUnimplementedMemberServer()
@@ -122,6 +139,9 @@ func (UnimplementedMemberServer) ReportExit(context.Context, *ReportExitRequest)
 }
 func (UnimplementedMemberServer) DrainWorker(context.Context, *DrainWorkerRequest) (*DrainWorkerResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DrainWorker not implemented")
+}
+func (UnimplementedMemberServer) FindStaleKeys(context.Context, *FindStaleKeysRequest) (*FindStaleKeysResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindStaleKeys not implemented")
 }
 func (UnimplementedMemberServer) GetPlace(context.Context, *GetPlaceRequest) (*GetPlaceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPlace not implemented")
@@ -201,6 +221,24 @@ func _Member_DrainWorker_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_FindStaleKeys_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FindStaleKeysRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).FindStaleKeys(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_FindStaleKeys_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).FindStaleKeys(ctx, req.(*FindStaleKeysRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Member_GetPlace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetPlaceRequest)
 	if err := dec(in); err != nil {
@@ -237,6 +275,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DrainWorker",
 			Handler:    _Member_DrainWorker_Handler,
+		},
+		{
+			MethodName: "FindStaleKeys",
+			Handler:    _Member_FindStaleKeys_Handler,
 		},
 		{
 			MethodName: "GetPlace",

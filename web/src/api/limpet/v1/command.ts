@@ -977,6 +977,11 @@ export interface SetWorkerMode {
   unlessDraining: boolean;
   /** For a drain: what happens to the sticky keys of the worker. Since level 7. */
   keys: DrainKeys;
+  /**
+   * True if the worker's process is about to stop, and to lose the state of its sticky keys. Then keys also applies to a
+   * drain that is going on. It needs by_worker and level 7.
+   */
+  stopping: boolean;
 }
 
 /**

@@ -49,7 +49,10 @@ export interface DrainWorkerRequest {
   /** Time until the deadline, counted from the first call; 0 for no deadline. */
   deadlineMs: string;
   reason: string;
-  /** What happens to the sticky keys of the worker. */
+  /**
+   * What happens to the sticky keys of the worker. A worker whose label for a space has the option state=memory always
+   * hands them over.
+   */
   keys: DrainKeys;
 }
 
@@ -109,6 +112,24 @@ export interface DrainBlocker {
   endsInSeconds: number;
 }
 
+/** FencedKey is a sticky key, with the fence that a task of the key has received. */
+export interface FencedKey {
+  space: string;
+  key: string;
+  fence: string;
+}
+
+export interface FindStaleKeysRequest {
+  workerId: string;
+  /** Up to 1,000 keys whose state the worker has. */
+  keys: FencedKey[];
+}
+
+export interface FindStaleKeysResponse {
+  /** The stale keys, in the order of the request. */
+  keys: FencedKey[];
+}
+
 /** GetPlaceRequest contains either the identity or the ID of a worker. */
 export interface GetPlaceRequest {
   /** Value of the label limpet.identity. */
@@ -139,6 +160,11 @@ export interface Member {
    * draining, the call only returns the unfinished work.
    */
   DrainWorker(request: DrainWorkerRequest): Promise<DrainWorkerResponse>;
+  /**
+   * Returns the sticky keys of the request that the worker no longer has with the given fence. A worker that was lost
+   * gets no free runs, so it uses this call to find the state that it can drop.
+   */
+  FindStaleKeys(request: FindStaleKeysRequest): Promise<FindStaleKeysResponse>;
   /** Returns which worker has an identity. A process that wants to use the identity calls this before it waits for it. */
   GetPlace(request: GetPlaceRequest): Promise<GetPlaceResponse>;
 }
