@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -35,6 +36,16 @@ func WithID(ctx context.Context, method string, claims *auth.Claims, id string) 
 		return ctx
 	}
 	return context.WithValue(ctx, requestKey{}, &requestIDGenerator{prefix: string(claims.Tenant) + "\x00" + method + "\x00" + id})
+}
+
+// WithTriggerIDs is like [WithID] for a call that starts runs. ids has the value of limpet.request_id for each run, or an
+// empty string. They replace the header, because an agent gives a new header to each call that an SDK repeats.
+func WithTriggerIDs(ctx context.Context, ids ...string) context.Context {
+	claims, ok := auth.FromContext(ctx)
+	if !ok || !slices.ContainsFunc(ids, func(id string) bool { return id != "" }) {
+		return ctx
+	}
+	return WithID(ctx, limpetv1.MetadataRequestID, claims, fmt.Sprintf("%q", ids))
 }
 
 // WithPart returns a context for one part of a call that is split into several commands. The request ids of

@@ -3,6 +3,7 @@ package request
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -26,17 +27,23 @@ const (
 	eventKeyMetadataKey = ReservedPrefix + "event_key"
 )
 
+// maxRequestIDBytes limits the value of limpet.request_id.
+const maxRequestIDBytes = 256
+
 // eventSourceKeys are the reserved keys that SDKs set themselves. They name the task run that has pushed an event.
 var eventSourceKeys = []string{ReservedPrefix + "source_workflow_run_id", ReservedPrefix + "source_step_run_id"} //nolint:gochecknoglobals // a table that is never changed
 
 // Metadata returns the metadata of a call without the reserved keys, which SDKs copy from the run that makes the call.
 // Only the keys in eventSourceKeys stay. The metadata must be empty or a JSON object. Metadata also returns the policy in
-// the key limpet.on_lost, and checks limpet.key, limpet.release and limpet.worker. Errors use field as the name of the
-// metadata.
+// the key limpet.on_lost, and checks limpet.key, limpet.release and limpet.worker. It refuses limpet.request_id; see
+// [CutRequestID]. Errors use field as the name of the metadata.
 func Metadata(field string, metadata []byte) ([]byte, limpetv1.OnLost, error) {
 	m, ok := decodeMetadataWithReservedKeys(metadata)
 	if !ok {
 		return metadata, limpetv1.OnLost_ON_LOST_UNSET, nil
+	}
+	if id, ok := m[limpetv1.MetadataRequestID]; ok {
+		return nil, limpetv1.OnLost_ON_LOST_UNSET, MisplacedRequestID(field, string(id))
 	}
 	before := len(m)
 	maps.DeleteFunc(m, func(k string, _ json.RawMessage) bool {
@@ -53,6 +60,33 @@ func Metadata(field string, metadata []byte) ([]byte, limpetv1.OnLost, error) {
 		return nil, onLost, nil
 	}
 	return encodeJSON(m), onLost, nil
+}
+
+// CutRequestID returns the metadata of a trigger without the entry limpet.request_id, and the value of this entry, which
+// is empty if there is none. The metadata must be empty or a JSON object. Errors use field as its name.
+func CutRequestID(field string, metadata []byte) (rest []byte, id string, err error) {
+	if !bytes.Contains(metadata, []byte(limpetv1.MetadataRequestID)) && !bytes.Contains(metadata, []byte(`\u`)) {
+		return metadata, "", nil
+	}
+	m, _ := decodeMetadataWithReservedKeys(metadata)
+	raw, ok := m[limpetv1.MetadataRequestID]
+	if !ok {
+		return metadata, "", nil
+	}
+	if json.Unmarshal(raw, &id) != nil || id == "" || len(id) > maxRequestIDBytes {
+		return nil, "", input.Invalid(field+"."+limpetv1.MetadataRequestID, string(raw),
+			fmt.Sprintf("must be a string of 1 to %d bytes", maxRequestIDBytes), "use a new UUID for each run")
+	}
+	if delete(m, limpetv1.MetadataRequestID); len(m) == 0 {
+		return nil, id, nil
+	}
+	return encodeJSON(m), id, nil
+}
+
+// MisplacedRequestID returns the error for an entry limpet.request_id in metadata that doesn't belong to a gRPC trigger.
+func MisplacedRequestID(field, id string) error {
+	return input.Invalid(field+"."+limpetv1.MetadataRequestID, id,
+		"is only for runs that an SDK starts directly", "omit it, or send the header "+limpetv1.HeaderRequestID)
 }
 
 // EventMetadata returns the metadata for the runs that an event starts. metadata is the metadata of the event, which

@@ -82,7 +82,7 @@ func MetadataWarnings(metadata []byte, use MetadataUse) (out []string) {
 			}
 		case ResumedKey, limpetv1.MetadataWorker:
 		default:
-			out = appendUnknownKey(out, "metadata key", key, limpetv1.MetadataOnLost, cronexpr.MissedKey, limpetv1.MetadataKey, limpetv1.MetadataRelease, limpetv1.MetadataWorker)
+			out = appendUnknownKey(out, "metadata key", key, limpetv1.MetadataOnLost, cronexpr.MissedKey, limpetv1.MetadataKey, limpetv1.MetadataRelease, limpetv1.MetadataWorker, limpetv1.MetadataRequestID)
 		}
 	}
 	return out

@@ -460,7 +460,8 @@ func (s *durableStream) convertChildren(
 		if err := cpubudget.YieldIfLarge(ctx, size); err != nil {
 			return nil, err
 		}
-		spec, err := runSpec(fmt.Sprintf("trigger_opts[%d].", k), child, s.cfg.MaxMessage)
+		// A step starts its runs only once, so it needs no request id.
+		spec, _, err := runSpec(fmt.Sprintf("trigger_opts[%d].", k), child, s.cfg.MaxMessage)
 		if err != nil {
 			return nil, err
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // ScheduleWorkflow schedules a run for each of the given times, or none at all. A run whose time has passed starts at
@@ -28,8 +29,12 @@ func (w *workflowService) ScheduleWorkflow(ctx context.Context, r *compat.Schedu
 		return nil, input.Invalid("schedules", "", "must have at least one time", "")
 	}
 	run := &limpetv1.RunSpec{ParentTaskRunId: r.GetParentTaskRunExternalId()}
-	if err = setPayloads("", run, []byte(r.GetInput()), []byte(r.GetAdditionalMetadata()), w.cfg.MaxMessage); err != nil {
+	requestID, err := setPayloads("", run, []byte(r.GetInput()), []byte(r.GetAdditionalMetadata()), w.cfg.MaxMessage)
+	if err != nil {
 		return nil, err
+	}
+	if requestID != "" {
+		return nil, request.MisplacedRequestID("additional_metadata", requestID)
 	}
 	if run.Priority, err = input.Priority("priority", r.Priority); err != nil {
 		return nil, err

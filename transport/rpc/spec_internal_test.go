@@ -17,7 +17,7 @@ import (
 
 func TestConvertTrigger(t *testing.T) {
 	const run, task, worker = "0190d3a4-0000-7000-8000-000000000001", "0190d3a4-0000-7000-8000-000000000002", "0190d3a4-0000-7000-8000-000000000003"
-	got, err := runSpec("", &compatv1.TriggerWorkflowRequest{
+	got, _, err := runSpec("", &compatv1.TriggerWorkflowRequest{
 		Name: "w", Input: `{"a":1}`, AdditionalMetadata: new(`{"b":"c","limpet.on_lost":"repin"}`), Priority: proto.Int32(2),
 		ParentId: new(run), ParentTaskRunExternalId: new(task), ChildIndex: proto.Int32(4), ChildKey: new("k"), DesiredWorkerId: new(worker),
 		DesiredWorkerLabels: map[string]*compatv1.DesiredWorkerLabels{"gpu": {StrValue: new("a100")}},

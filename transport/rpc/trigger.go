@@ -16,11 +16,11 @@ import (
 
 // TriggerWorkflow starts one run.
 func (w *workflowService) TriggerWorkflow(ctx context.Context, r *compatv1.TriggerWorkflowRequest) (*compat.TriggerWorkflowResponse, error) {
-	spec, err := runSpec("", r, w.cfg.MaxMessage)
+	spec, requestID, err := runSpec("", r, w.cfg.MaxMessage)
 	if err != nil {
 		return nil, err
 	}
-	id, err := w.triggerRun(ctx, spec)
+	id, err := w.triggerRun(request.WithTriggerIDs(ctx, requestID), spec)
 	if err != nil {
 		return nil, err
 	}
@@ -37,16 +37,16 @@ func (w *workflowService) BulkTriggerWorkflow(ctx context.Context, r *compat.Bul
 	if err != nil {
 		return nil, err
 	}
-	specs := make([]*limpetv1.RunSpec, len(r.GetWorkflows()))
+	specs, requestIDs := make([]*limpetv1.RunSpec, len(r.GetWorkflows())), make([]string, len(r.GetWorkflows()))
 	for i, one := range r.GetWorkflows() {
-		if specs[i], err = runSpec(fmt.Sprintf("workflows[%d].", i), one, w.cfg.MaxMessage); err != nil {
+		if specs[i], requestIDs[i], err = runSpec(fmt.Sprintf("workflows[%d].", i), one, w.cfg.MaxMessage); err != nil {
 			return nil, err
 		}
 	}
 	if err := w.prepareChildren(ctx, t, specs...); err != nil {
 		return nil, err
 	}
-	ids, err := w.cluster.TriggerAll(ctx, t, specs)
+	ids, err := w.cluster.TriggerAll(request.WithTriggerIDs(ctx, requestIDs...), t, specs)
 	if err != nil {
 		return nil, err
 	}
@@ -85,63 +85,66 @@ func (s *Services) prepareChildren(ctx context.Context, t state.TenantID, specs 
 	return nil
 }
 
-// runSpec converts a request for one run. Errors contain prefix before the names of fields.
-func runSpec(prefix string, r *compatv1.TriggerWorkflowRequest, limit int) (*limpetv1.RunSpec, error) {
-	spec := &limpetv1.RunSpec{Workflow: r.GetName()}
-	err := input.Name(prefix+"name", r.GetName())
-	if err != nil {
-		return nil, err
+// runSpec converts a request for one run, and returns its limpet.request_id, if any. Errors contain prefix before the
+// names of fields.
+func runSpec(prefix string, r *compatv1.TriggerWorkflowRequest, limit int) (spec *limpetv1.RunSpec, requestID string, err error) {
+	spec = &limpetv1.RunSpec{Workflow: r.GetName()}
+	if err = input.Name(prefix+"name", r.GetName()); err != nil {
+		return nil, "", err
 	}
-	if err = setPayloads(prefix, spec, []byte(r.GetInput()), []byte(r.GetAdditionalMetadata()), limit); err != nil {
-		return nil, err
+	if requestID, err = setPayloads(prefix, spec, []byte(r.GetInput()), []byte(r.GetAdditionalMetadata()), limit); err != nil {
+		return nil, "", err
 	}
 	if spec.Priority, err = input.Priority(prefix+"priority", r.Priority); err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	if spec.ParentRunId, err = input.OptionalID(prefix+"parent_id", r.GetParentId()); err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	if spec.ParentTaskRunId, err = input.OptionalID(prefix+"parent_task_run_external_id", r.GetParentTaskRunExternalId()); err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	if spec.DesiredWorker, err = input.OptionalID(prefix+"desired_worker_id", r.GetDesiredWorkerId()); err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	if spec.Labels, err = convertDesiredLabels(prefix+"desired_worker_labels", r.GetDesiredWorkerLabels()); err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	if spec.RunId, err = call.NewID(); err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	// When a parent is retried, it starts its children again, and must get the same runs. A child is identified by its
 	// key, or else by its index. A child without either is new each time.
 	if err = input.OptionalName(prefix+"child_key", r.GetChildKey()); err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	spec.ChildKey, spec.ChildIndex = r.GetChildKey(), r.GetChildIndex()
 	if spec.GetParentTaskRunId() != "" && spec.GetChildKey() == "" && r.ChildIndex == nil {
 		spec.ChildKey = spec.GetRunId()
 	}
-	return spec, nil
+	return spec, requestID, nil
 }
 
-// setPayloads checks the input and the metadata of a run, and stores them in spec.
-func setPayloads(at string, spec *limpetv1.RunSpec, payload, metadata []byte, limit int) error {
-	err := input.Size(at+"input", len(payload), limit)
-	if err != nil {
-		return err
+// setPayloads checks the input and the metadata of a run, and stores them in spec. It returns the entry
+// limpet.request_id of the metadata, which spec doesn't get.
+func setPayloads(at string, spec *limpetv1.RunSpec, payload, metadata []byte, limit int) (requestID string, err error) {
+	if err = input.Size(at+"input", len(payload), limit); err != nil {
+		return "", err
 	}
 	if err = input.Size(at+"additional_metadata", len(metadata), limit); err != nil {
-		return err
+		return "", err
 	}
 	if spec.Input, err = input.Payload(at+"input", payload); err != nil {
-		return err
+		return "", err
 	}
 	if spec.Metadata, err = input.Object(at+"additional_metadata", metadata); err != nil {
-		return err
+		return "", err
+	}
+	if spec.Metadata, requestID, err = request.CutRequestID(at+"additional_metadata", spec.GetMetadata()); err != nil {
+		return "", err
 	}
 	spec.Metadata, spec.OnLost, err = request.Metadata(at+"additional_metadata", spec.GetMetadata())
-	return err
+	return requestID, err
 }
 
 // TriggerWorkflowRun starts one run without a parent.
@@ -151,7 +154,8 @@ func (a *adminService) TriggerWorkflowRun(ctx context.Context, r *compatv1.Trigg
 	if err != nil {
 		return nil, err
 	}
-	if err = setPayloads("", spec, r.GetInput(), r.GetAdditionalMetadata(), a.cfg.MaxMessage); err != nil {
+	requestID, err := setPayloads("", spec, r.GetInput(), r.GetAdditionalMetadata(), a.cfg.MaxMessage)
+	if err != nil {
 		return nil, err
 	}
 	if spec.Priority, err = input.Priority("priority", r.Priority); err != nil {
@@ -163,7 +167,7 @@ func (a *adminService) TriggerWorkflowRun(ctx context.Context, r *compatv1.Trigg
 	if spec.RunId, err = call.NewID(); err != nil {
 		return nil, err
 	}
-	id, err := a.triggerRun(ctx, spec)
+	id, err := a.triggerRun(request.WithTriggerIDs(ctx, requestID), spec)
 	if err != nil {
 		return nil, err
 	}

@@ -52,6 +52,10 @@ const (
 // worker is lost. It is a value of [OnLost], written like "wait".
 const MetadataOnLost = "limpet.on_lost"
 
+// MetadataRequestID is a key in the metadata of a gRPC trigger. It replaces the header [HeaderRequestID] for SDKs that can't
+// send it, and the run doesn't get it.
+const MetadataRequestID = "limpet.request_id"
+
 // MetadataWorker is a key in the metadata of a trigger. Its value is the ID, the name or the identity of the worker to which
 // the run is pinned. Tasks and child runs don't receive it.
 const MetadataWorker = "limpet.worker"
