@@ -292,7 +292,7 @@ python-lint: $(TOOLS)/ruff@$(RUFF) $(TOOLS)/mypy@$(MYPY) ## run ruff and the typ
 	sources=$$($(TOOLS)/ruff/bin/ruff check --show-files | sed 's|^$(CURDIR)/||' | awk '/\.py$$/ && !/^tests\/|(^|\/)test_/')
 	[ -n "$$sources" ] || exit 0
 	scripts/install-sdks.sh
-	$(TOOLS)/mypy/bin/mypy --strict --cache-dir $(CACHE)/mypy --python-executable $(CACHE)/venv/bin/python --follow-imports silent $$sources
+	MYPYPATH=$(CACHE)/pytest $(TOOLS)/mypy/bin/mypy --strict --cache-dir $(CACHE)/mypy --python-executable $(CACHE)/venv/bin/python --follow-imports silent $$sources
 
 .PHONY: fmt
 fmt: $(TOOLS)/golangci-lint@$(GOLANGCI_LINT) ## format the Go code

@@ -3,8 +3,8 @@
 #
 #	scripts/install-sdks.sh [DIRECTORY ...]
 #
-# The Python SDK 2 goes into .cache/venv, and the Python SDK 1 into .cache/venv-1. In each DIRECTORY, the script also
-# installs the npm packages of its lock file.
+# The Python SDK 2 goes into .cache/venv, and the Python SDK 1 into .cache/venv-1. pytest goes into .cache/pytest.
+# In each DIRECTORY, the script also installs the npm packages of its lock file.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -35,6 +35,15 @@ install_python() {
 	cat "${files[@]}" | sha256sum >"$stamp"
 }
 
+# install_pytest: installs pytest into a directory for PYTHONPATH, so that .cache/venv has only the libraries of the SDK.
+install_pytest() {
+	local file=sdk/python/tests/requirements.txt stamp=.cache/pytest/.limpet-stamp
+	fresh "$stamp" "$file" && return 0
+	rm -rf .cache/pytest
+	.cache/venv/bin/python -m pip install -q --disable-pip-version-check --target .cache/pytest --requirement "$file"
+	sha256sum <"$file" >"$stamp"
+}
+
 if ! python3 -c 'import ensurepip, venv' 2>/dev/null && [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null; then
 	apt-get update -qq
 	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends python3-venv
@@ -42,7 +51,10 @@ fi
 
 pids=()
 trap 'kill "${pids[@]}" 2>/dev/null; exit 130' INT TERM HUP
-install_python .cache/venv "$requirements/requirements.txt" "$requirements/requirements-2.txt" &
+{
+	install_python .cache/venv "$requirements/requirements.txt" "$requirements/requirements-2.txt"
+	install_pytest
+} &
 pids+=("$!")
 install_python .cache/venv-1 "$requirements/requirements.txt" "$requirements/requirements-1.txt" &
 pids+=("$!")

@@ -407,6 +407,14 @@ suite_features() {
 	step features/topics "$cache/venv/bin/python" "$storm_py/topics.py" "$binary" "$logs/topics"
 }
 
+# The library for stateful classes: its rules without a cluster, and with real clusters. These tests mostly wait.
+suite_library() {
+	local pytest=(env -C "$root/sdk/python" LIMPET_BIN="$binary" PYTHONPATH="$root/sdk/python:$cache/pytest" "$python" -m pytest -q -p no:cacheprovider)
+	launch library/python "${pytest[@]}" tests -k "not hand_over"
+	launch library/python-hand-over "${pytest[@]}" tests/test_cluster.py -k hand_over
+	collect
+}
+
 suite_liveness() {
 	local mode
 	for mode in kill identity rolling mixed; do liveness "$mode" 2; done
@@ -464,7 +472,7 @@ summarize() {
 main() {
 	# The long suites have two lanes, because most of their steps wait for timeouts and restarting nodes. More lanes would
 	# need more than two cores.
-	local name=sdk short=(failover) long=("examples python programs keys" "typescript liveness features") suites
+	local name=sdk short=(failover) long=("examples python programs keys library" "typescript liveness features") suites
 	case ${1:-} in
 	--short) name=sdk-short long=() ;;
 	--long) name=sdk-long short=() ;;

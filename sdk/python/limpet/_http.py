@@ -53,7 +53,7 @@ class Api:
                 async with self._request("GET", f"calls/{run_id}", timeout, headers) as response:
                     give_up_at = None
                     async for event in _parse_events(response.content.iter_any()):
-                        if event.get("event") == "result":
+                        if event.get("event") in ("result", "error"):  # error replaces a result that is too large
                             return
                         if "id" in event:
                             headers["Last-Event-ID"] = event["id"]

@@ -28,7 +28,7 @@ class ClusterTransport:
             return await self.output(await self.start(request))
         with _translate_errors(""):  # the SDK doesn't reveal the ID of the run that a durable task waits for
             outputs = await self._workflow(request).aio_run(request.input, additional_metadata=request.metadata)
-        return _only_output(outputs)
+        return outputs.get("output")  # a durable task gets the output of a run's only task without the task's name
 
     async def start(self, request: Request) -> str:
         metadata, child_key = dict(request.metadata), None
@@ -43,7 +43,8 @@ class ClusterTransport:
 
     async def output(self, run_id: str) -> Any:
         with _translate_errors(run_id):
-            return _only_output(await self._client().runs.get_run_ref(run_id).aio_result())
+            outputs = await self._client().runs.get_run_ref(run_id).aio_result()
+        return next((output.get("output") for output in outputs.values()), None)  # the task can have any name
 
     async def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]:
         async with contextlib.aclosing(self._api.follow(run_id)) as events:
@@ -77,11 +78,6 @@ def _child_key(request: Request) -> str | None:
         return None
     digest = hashlib.sha256(json.dumps(request.input, sort_keys=True).encode()).hexdigest()
     return f"{sdk_context.workflow_spawn_indices[action]}-{digest[:32]}"
-
-
-def _only_output(outputs: dict[str, Any]) -> Any:
-    """Returns the result in the outputs of a run's tasks. Each language can name the one task in its own way."""
-    return next((output.get("output") for output in outputs.values()), None)
 
 
 @contextlib.contextmanager

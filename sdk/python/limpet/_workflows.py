@@ -62,7 +62,7 @@ def label(hatchet: Hatchet, cls: Class) -> WorkerLabel:
     space = key_space(hatchet, cls)
     options = [f"max={cls.max_keys}"] if cls.max_keys else []
     options += [f"{name}={d.total_seconds():.0f}s" for name, d in [("idle", cls.idle), ("age", cls.age)] if d]
-    return WorkerLabel(key=f"limpet.key.{space}", value=" ".join([*options, f"free={space}-free"]))
+    return WorkerLabel(key=f"limpet.key.{space}", value=" ".join([*options, f"free={space}-free", "state=memory"]))
 
 
 def method_workflow(hatchet: Hatchet, cls: Class, method: Method, instances: Instances) -> Workflow[dict[str, Any]]:

@@ -1,0 +1,247 @@
+"""A cluster with one worker, in the memory of the test."""
+
+import asyncio
+import contextlib
+import itertools
+import uuid
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Self, TypeVar, cast
+
+from hatchet_sdk import Context, NonRetryableError
+
+from limpet import _options
+from limpet._app import App
+from limpet._call import Call, Chunk, Request, declaration_of
+from limpet._declare import Class
+from limpet._errors import CallError
+from limpet._instances import FREE_RETRIES, Instances
+
+T = TypeVar("T")
+
+# Fences grow across tests, because a store can outlive a test.
+_fences = itertools.count(1)
+
+
+@dataclass
+class _Run:
+    id: str = field(default_factory=lambda: str(uuid.uuid4()))
+    chunks: list[Chunk] = field(default_factory=list)
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def add(self, chunk: Chunk) -> None:
+        self.chunks.append(chunk)
+        self.changed.set()
+
+
+@dataclass
+class _Attempt:
+    """Implements `Task`."""
+
+    run: _Run
+    key: str
+    fence: int
+    run_id: str
+    is_last_attempt: bool
+    given_context: Context | None
+    is_cancelled: bool = False
+
+    @property
+    def context(self) -> Context:
+        if self.given_context is None:
+            raise RuntimeError("a FakeCluster has no context of the SDK: pass a mock as FakeCluster(app, context=...)")
+        return self.given_context
+
+    async def stream(self, text: str) -> None:
+        if not self.is_cancelled:
+            self.run.add(Chunk(text))
+
+    def hook_scope(self) -> contextlib.AbstractContextManager[None]:
+        return contextlib.nullcontext()
+
+
+class FakeCluster:
+    """Runs the calls of an app's classes in this process, with the code that a worker uses.
+
+    Inside `async with FakeCluster(app)`, `Chat.key("k").say(...)` and `limpet.start` need no cluster. Arguments and
+    results pass through JSON, and order, `retries`, `timeout` and `max_keys` apply. `idle` and `age` don't: call
+    `release`. At the end of the block, unfinished calls are cancelled, and all keys are saved.
+    """
+
+    def __init__(self, app: App, *, context: Context | None = None) -> None:
+        self._app = app
+        self._context = context
+        self._instances: dict[Class, Instances] = {}
+        self._fences: dict[Class, dict[str, int]] = defaultdict(dict)  # bound keys, least recently used first
+        self._turns: dict[tuple[Class, str], asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._turn_ended = asyncio.Event()
+        self._runs: dict[str, tuple[Request, _Run, asyncio.Task[Any]]] = {}
+        self._attempts: set[asyncio.Future[Any]] = set()
+
+    async def __aenter__(self) -> Self:
+        self._previous, self._app._transport = self._app._transport, _Transport(self)
+        return self
+
+    async def __aexit__(self, error_type: object, error: BaseException | None, traceback: object) -> None:
+        try:
+            tasks = [task for _, _, task in self._runs.values()]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            while error is None and (bound := [(cls, key) for cls, keys in self._fences.items() for key in keys]):
+                await self.release(bound[0][0].type, bound[0][1])
+        finally:
+            for instances in list(self._instances.values()):
+                await instances.close_all()
+            self._app._transport = self._previous
+
+    def instance(self, cls: type[T], key: str | int) -> T:
+        """Returns the instance of a key. It raises `KeyError` if the key has no instance in memory."""
+        return cast(T, self._instances_of(declaration_of(cls).cls).loaded()[_options.key(key)])
+
+    async def release(self, cls: type[Any], key: str | int) -> None:
+        """Lets a key leave after its unfinished calls: `save`, then `close`. It raises `CallError` if `save` fails."""
+        declared, key = declaration_of(cls).cls, _options.key(key)
+        async with self._turn(declared, key):
+            await self._free(declared, key)
+
+    async def kill_worker(self) -> None:
+        """Drops all instances without `save`. Running methods are cancelled, and start again with new instances."""
+        self._instances = {}
+        self._fences.clear()
+        attempts = list(self._attempts)
+        for attempt in attempts:
+            attempt.cancel()
+        await asyncio.gather(*attempts, return_exceptions=True)
+
+    async def repeat(self, call: Call[T]) -> T:
+        """Kills the worker after a call and runs the call again, as if its result had not reached the cluster."""
+        await call.result()
+        await self.kill_worker()
+        request, run, _ = self._runs[call.run_id]
+        run.add(Chunk("", restart=True))
+        self._start(request, run)
+        return await call.result()
+
+    def cancel(self, call: Call[Any]) -> None:
+        """Cancels the run of a call."""
+        self._runs[call.run_id][2].cancel()
+
+    def _start(self, request: Request, run: _Run) -> None:
+        task = asyncio.create_task(self._execute(request, run))
+        task.add_done_callback(lambda _: run.changed.set())
+        self._runs[run.id] = request, run, task
+
+    async def _execute(self, request: Request, run: _Run) -> Any:
+        cls, method, key = request.cls, request.method, request.input["key"]
+        async with self._turn(cls, key):
+            try:
+                return await self._retry(
+                    run,
+                    cls,
+                    key,
+                    lambda instances, attempt: instances.call(method, request.input, attempt),
+                    method.options.retries,
+                    method.options.timeout.total_seconds(),
+                )
+            finally:
+                if request.metadata.get("limpet.release") == "true":
+                    with contextlib.suppress(CallError):  # a failed save is logged, and doesn't fail the call
+                        await self._free(cls, key)
+
+    async def _free(self, cls: Class, key: str) -> None:
+        if key in self._fences[cls]:
+            try:
+                await self._retry(_Run(), cls, key, Instances.free, FREE_RETRIES, None)
+            finally:
+                self._fences[cls].pop(key, None)
+
+    async def _retry(
+        self,
+        run: _Run,
+        cls: Class,
+        key: str,
+        function: Callable[[Instances, _Attempt], Awaitable[Any]],
+        retries: int,
+        timeout: float | None,
+    ) -> Any:
+        while True:
+            attempt = _Attempt(run, key, await self._bind(cls, key), run.id, retries == 0, self._context)
+            instances = self._instances_of(cls)
+            task = asyncio.ensure_future(function(instances, attempt))
+            self._attempts.add(task)
+            task.add_done_callback(self._attempts.discard)
+            try:
+                await asyncio.wait([task], timeout=timeout)
+            finally:
+                attempt.is_cancelled = task.cancel()
+            if instances is self._instances.get(cls):  # a killed worker uses up no retry
+                error = TimeoutError("timed out") if attempt.is_cancelled or task.cancelled() else task.exception()
+                if error is None:
+                    return task.result()
+                if retries == 0 or isinstance(error, NonRetryableError):
+                    raise CallError(run.id, "FAILED", f"{type(error).__name__}: {error}") from error
+                retries -= 1
+            run.add(Chunk("", restart=True))
+
+    async def _bind(self, cls: Class, key: str) -> int:
+        """Returns the fence of a key. To make room for a new key, it evicts the key that has been idle longest."""
+        while key not in self._fences[cls] and cls.max_keys and len(self._fences[cls]) >= cls.max_keys:
+            if idle := next((other for other in self._fences[cls] if not self._turns[cls, other].locked()), None):
+                with contextlib.suppress(CallError):
+                    await self.release(cls.type, idle)
+            else:
+                self._turn_ended.clear()
+                await self._turn_ended.wait()
+        fence = self._fences[cls].pop(key, None) or next(_fences)
+        self._fences[cls][key] = fence
+        return fence
+
+    @contextlib.asynccontextmanager
+    async def _turn(self, cls: Class, key: str) -> AsyncGenerator[None, None]:
+        try:
+            async with self._turns[cls, key]:
+                yield
+        finally:
+            self._turn_ended.set()
+
+    def _instances_of(self, cls: Class) -> Instances:
+        if cls not in self._instances:
+            self._instances[cls] = Instances(cls, partial(self._find_stale, cls))
+        return self._instances[cls]
+
+    async def _find_stale(self, cls: Class, fences: dict[str, int]) -> list[str]:
+        return [key for key, fence in fences.items() if self._fences[cls].get(key) != fence]
+
+
+class _Transport:
+    def __init__(self, cluster: FakeCluster) -> None:
+        self._cluster = cluster
+
+    async def call(self, request: Request) -> Any:
+        return await self.output(await self.start(request))
+
+    async def start(self, request: Request) -> str:
+        run = _Run()
+        self._cluster._start(request, run)
+        await asyncio.sleep(0)  # lets the run take its place in the queue of its key
+        return run.id
+
+    async def output(self, run_id: str) -> Any:
+        _, _, task = self._cluster._runs[run_id]
+        await asyncio.wait([task])
+        if task.cancelled():
+            raise CallError(run_id, "CANCELLED", "")
+        return task.result()
+
+    async def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]:
+        _, run, task = self._cluster._runs[run_id]
+        for position in itertools.count():
+            while position == len(run.chunks):
+                if task.done():
+                    return
+                run.changed.clear()
+                await run.changed.wait()
+            yield run.chunks[position]

@@ -1,0 +1,11 @@
+"""The worker that `DevCluster.worker` starts. The arguments are the app's variable, its module, and further modules."""
+
+import importlib
+import os
+import sys
+
+if __name__ == "__main__":
+    modules = [importlib.import_module(name) for name in sys.argv[2:]]
+    app = getattr(modules[0], sys.argv[1])
+    app._hatchet = app._transport = None  # the app may have a client for another cluster
+    app.worker(f"test-{os.getpid()}").start()

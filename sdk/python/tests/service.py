@@ -1,0 +1,112 @@
+"""The worker of test_cluster.py. Its store is the directory in the variable STORE, where files also cause failures."""
+
+import asyncio
+import json
+import os
+import sys
+from collections.abc import AsyncGenerator
+from pathlib import Path
+from typing import Any
+
+import limpet
+from hatchet_sdk import Context, DurableContext, Hatchet, Standalone
+
+app = limpet.App()
+
+
+def path(name: str) -> Path:
+    return Path(os.environ["STORE"], name)
+
+
+async def wait_for_file(name: str) -> None:
+    while not path(name).exists():
+        await asyncio.sleep(0.02)
+
+
+@app.stateful(max_keys=2, idle="1h", age="1d")
+class Notes(limpet.Stateful):
+    async def load(self) -> None:
+        self._step("load")
+        file = path(f"{self.key}.json")
+        self.lines: list[str]
+        self.lines, self.last_call = json.loads(file.read_text()) if file.exists() else ([], None)
+
+    async def save(self) -> None:
+        self._step("save")
+        path(f"{self.key}.json").write_text(json.dumps([self.lines, self.last_call]))
+        if path(f"{self.key}.hang").exists():
+            path(f"{self.key}.hang").rename(path(f"{self.key}.hanging"))
+            await asyncio.Event().wait()
+
+    async def close(self) -> None:
+        self._step("close")
+
+    async def add(self, line: str) -> list[str]:
+        self.lines.append(line)
+        return self.lines
+
+    @limpet.method(save=True)
+    async def add_once(self, line: str) -> list[str]:
+        self._step("add")
+        return await self.add(line)
+
+    @limpet.method(retries=1)
+    async def recite(self) -> int:
+        await self.stream(f"attempt {self.context.attempt_number}\n")
+        await wait_for_file(f"{self.key}.read-{self.context.attempt_number}")
+        if self.context.attempt_number == 1:
+            raise OSError("first attempt")
+        return self.context.attempt_number
+
+    @limpet.method(timeout="1s")
+    async def overrun(self) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            self.lines.append("overrun has ended")
+
+    def _step(self, name: str) -> None:
+        with path(f"{self.key}.events").open("a") as events:
+            events.write(name + "\n")
+        if path(f"{self.key}.fail-{name}").exists():
+            raise OSError("the store is down")
+
+
+@app.stateful(name="front-desk")
+class Desk(limpet.Stateful):
+    async def load(self) -> None:
+        await Notes.key(self.key).add("load")
+
+    @limpet.method(retries=1)
+    async def passOn(self, line: str) -> list[str]:
+        lines = await Notes.key(self.key).add(line)
+        if self.context.attempt_number == 1:
+            raise OSError("first attempt")
+        return lines
+
+    async def metadata(self) -> dict[str, Any]:
+        return dict(self.context.additional_metadata)
+
+
+def workflows(hatchet: Hatchet) -> list[Standalone[dict[str, Any], dict[str, Any]]]:
+    @hatchet.task(name="ordinary", input_validator=dict[str, Any])
+    async def ordinary(run_input: dict[str, Any], context: Context) -> dict[str, Any]:
+        return {"lines": await Notes.key(run_input["key"]).add(context.lifespan)}
+
+    @hatchet.durable_task(name="durable", input_validator=dict[str, Any])
+    async def durable(run_input: dict[str, Any], context: DurableContext) -> dict[str, Any]:
+        try:
+            return {"lines": await Notes.key(run_input["key"]).add(run_input["line"])}
+        except limpet.CallError as error:
+            return {"error": error.reason}
+
+    return [ordinary, durable]
+
+
+async def lifespan() -> AsyncGenerator[str, None]:
+    yield "from the lifespan"
+    print("the lifespan has ended")
+
+
+if __name__ == "__main__":
+    app.worker("service", workflows=workflows(app.hatchet), lifespan=lifespan, drain_timeout=sys.argv[1]).start()

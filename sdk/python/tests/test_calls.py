@@ -1,0 +1,323 @@
+"""The rules for calls and hooks, as a user sees them in a FakeCluster."""
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from datetime import date
+from typing import Any
+
+import limpet
+import pytest
+from hatchet_sdk import NonRetryableError
+from limpet.testing import FakeCluster
+from pydantic import BaseModel, Field
+
+app = limpet.App()
+
+
+@dataclass
+class World:
+    store: dict[str, tuple[list[str], str | None]] = field(default_factory=dict)
+    events: list[str] = field(default_factory=list)
+    failures: dict[str, list[Exception]] = field(default_factory=dict)  # by step, for its next executions
+    entered: asyncio.Event = field(default_factory=asyncio.Event)
+    proceed: asyncio.Event = field(default_factory=asyncio.Event)
+    end_thread: threading.Event = field(default_factory=threading.Event)
+
+    def step(self, name: str, key: str) -> None:
+        self.events.append(f"{name} {key}")
+        if self.failures.get(name):
+            raise self.failures[name].pop()
+
+
+world = World()
+
+
+@pytest.fixture(autouse=True)
+def new_world() -> Iterator[None]:
+    global world
+    world = World()
+    yield
+    world.end_thread.set()
+
+
+class Booking(BaseModel):
+    first_day: date = Field(alias="firstDay")
+    guests: list[int] = []
+
+
+@app.stateful(max_keys=2)
+class Notes(limpet.Stateful):
+    async def load(self) -> None:
+        world.step("load", self.key)
+        lines, self.last_call = world.store.get(self.key, ([], None))
+        self.lines = list(lines)
+
+    async def save(self) -> None:
+        world.step("save", self.key)
+        world.store[self.key] = list(self.lines), self.last_call
+
+    async def close(self) -> None:
+        world.step("close", self.key)
+
+    async def add(self, line: str) -> list[str]:
+        self.lines.append(line)
+        await self.stream(line)
+        world.step("add", self.key)
+        if line == "wait":
+            world.entered.set()
+            await world.proceed.wait()
+        return self.lines
+
+    @limpet.method(retries=1)
+    async def add_with_retry(self, line: str) -> list[str]:
+        return await self.add(line)
+
+    @limpet.method(save=True, retries=1)
+    async def add_once(self, line: str) -> list[str]:
+        return await self.add(line)
+
+    @limpet.method(timeout="1s")
+    async def add_in_time(self, line: str) -> list[str]:
+        return await self.add(line)
+
+    async def add_in_thread(self) -> None:
+        def work() -> None:
+            world.end_thread.wait()
+            self.lines.append("thread")
+
+        world.entered.set()
+        await limpet.to_thread(work)
+
+    @limpet.method(retries=3)
+    async def book(self, booking: Booking) -> Booking:
+        return booking
+
+    async def default(self, *, number: int | None = 5) -> int | None:
+        return number
+
+    @limpet.method(save=True)
+    async def give(self, value: Any) -> str:
+        return value
+
+    async def forward(self, key: str) -> list[str]:
+        return await Notes.key(key).add("forwarded")
+
+    async def remind(self, wait: bool) -> None:
+        call = await limpet.start(Notes.key(self.key).add, "reminder")
+        if wait:
+            await call.result()
+
+    async def remind_in_background(self) -> None:
+        async def later() -> list[str]:
+            await world.proceed.wait()
+            return await Notes.key(self.key).add("later")
+
+        self.background = asyncio.create_task(later())
+
+
+async def fails(call: Any, *words: str) -> limpet.CallError:
+    with pytest.raises(limpet.CallError) as caught:
+        await call
+    for word in words:
+        assert word in caught.value.reason
+    return caught.value
+
+
+async def settle() -> None:
+    """Lets all tasks run until they wait for something."""
+    for _ in range(50):
+        await asyncio.sleep(0)
+
+
+async def test_life_of_an_instance() -> None:
+    async with FakeCluster(app) as cluster:
+        await Notes.key("a").add("1")
+        await Notes.key("a").add("2")
+        fence = cluster.instance(Notes, "a").fence
+        await cluster.release(Notes, "a")
+        assert await Notes.key("a").add("3") == ["1", "2", "3"]
+        assert cluster.instance(Notes, "a").fence > fence
+    assert ", ".join(world.events) == "load a, add a, add a, save a, close a, load a, add a, save a, close a"
+
+
+async def test_calls_of_a_key_wait_in_order_and_other_keys_do_not() -> None:
+    async with FakeCluster(app):
+        calls = [await limpet.start(Notes.key("a").add, line) for line in ["wait", "2", "3"]]
+        assert await Notes.key("b").add("x") == ["x"]
+        world.proceed.set()
+        assert [await call.result() for call in calls] == [["wait"], ["wait", "2"], ["wait", "2", "3"]]
+
+
+async def test_the_key_that_is_idle_longest_is_evicted() -> None:
+    async with FakeCluster(app):
+        for key in "abac":
+            await Notes.key(key).add("x")
+        assert world.events[-4:] == ["save b", "close b", "load c", "add c"]
+
+
+async def test_release_ends_a_session() -> None:
+    async with FakeCluster(app):
+        await Notes.key("a", release=True).add("bye")
+        assert world.events == ["load a", "add a", "save a", "close a"]
+
+
+async def test_method_that_raises_keeps_its_instance() -> None:
+    async with FakeCluster(app):
+        world.failures["add"] = [KeyError("oops")]
+        error = await fails(Notes.key("a").add("1"), "KeyError", "oops")
+        assert error.status == "FAILED"
+        assert await Notes.key("a").add("2") == ["1", "2"]
+
+
+async def test_stream_marks_a_new_attempt() -> None:
+    async with FakeCluster(app):
+        world.failures["add"] = [OSError()]
+        call = await limpet.start(Notes.key("a").add_with_retry, "x")
+        assert [c async for c in call] == [limpet.Chunk("x"), limpet.Chunk("", restart=True), limpet.Chunk("x")]
+
+
+async def test_failing_load_closes_the_instance_and_is_retried() -> None:
+    async with FakeCluster(app):
+        world.failures["load"] = [OSError("down"), OSError("down")]
+        await fails(Notes.key("a").add("1"), "load", "Notes", "'a'", "down")
+        assert await Notes.key("a").add_with_retry("2") == ["2"]
+        assert world.events == ["load a", "close a", "load a", "close a", "load a", "add a"]
+
+
+async def test_load_can_refuse_retries() -> None:
+    async with FakeCluster(app):
+        world.failures["load"] = [NonRetryableError("fenced")]
+        await fails(Notes.key("a").add_with_retry("1"), "load", "fenced")
+
+
+async def test_failing_save_is_tried_again_with_the_same_instance() -> None:
+    async with FakeCluster(app) as cluster:
+        await Notes.key("a").add("1")
+        world.failures["save"] = [OSError()] * 3
+        await cluster.release(Notes, "a")
+        assert world.events[2:] == ["save a"] * 4 + ["close a"]
+        assert world.store["a"] == (["1"], None)
+
+
+@pytest.mark.parametrize("failures", [[OSError()] * 4, [NonRetryableError()]])
+async def test_key_leaves_after_the_last_failing_save(failures: list[Exception]) -> None:
+    async with FakeCluster(app) as cluster:
+        await Notes.key("a").add("lost")
+        world.failures["save"] = list(failures)
+        await fails(cluster.release(Notes, "a"), "save", "Notes", "'a'")
+        assert world.events[2:] == ["save a"] * len(failures) + ["close a"]
+        assert await Notes.key("a").add("2") == ["2"]
+
+
+async def test_failing_close_fails_nothing() -> None:
+    async with FakeCluster(app) as cluster:
+        await Notes.key("a").add("1")
+        world.failures["close"] = [OSError()]
+        await cluster.release(Notes, "a")
+        assert world.events == ["load a", "add a", "save a", "close a"]
+
+
+async def test_killed_worker_loses_unsaved_changes_and_repeats_running_calls() -> None:
+    async with FakeCluster(app) as cluster:
+        await Notes.key("a").add_once("saved")
+        await Notes.key("a").add("lost")
+        call = await limpet.start(Notes.key("a").add, "wait")
+        await world.entered.wait()
+        await cluster.kill_worker()
+        world.proceed.set()
+        assert await call.result() == ["saved", "wait"]
+
+
+async def test_repeated_call_takes_effect_once_only_with_save() -> None:
+    async with FakeCluster(app) as cluster:
+        assert await cluster.repeat(await limpet.start(Notes.key("a").add_once, "1")) == ["1"]
+        assert world.events == ["load a", "add a", "save a", "load a"]
+        last_call = cluster.instance(Notes, "a").last_call
+
+        call = await limpet.start(Notes.key("a").add, "2")
+        await cluster.release(Notes, "a")
+        assert await cluster.repeat(call) == ["1", "2", "2"]
+        assert cluster.instance(Notes, "a").last_call == last_call
+
+
+@pytest.mark.parametrize("step", ["add", "save"])
+async def test_failed_attempt_with_save_leaves_nothing_in_memory(step: str) -> None:
+    async with FakeCluster(app):
+        world.failures[step] = [OSError()]
+        assert await Notes.key("a").add_once("1") == ["1"]
+        assert world.events[-4:] == ["close a", "load a", "add a", "save a"]
+
+
+async def test_cancelled_call_with_save_leaves_nothing_in_memory() -> None:
+    async with FakeCluster(app) as cluster:
+        call = await limpet.start(Notes.key("a").add_once, "wait")
+        await world.entered.wait()
+        cluster.cancel(call)
+        assert (await fails(call.result())).status == "CANCELLED"
+        assert await Notes.key("a").add("2") == ["2"]
+
+
+@pytest.mark.parametrize("result", [17, "a\0"])
+async def test_result_that_cannot_be_sent_is_not_saved(result: Any) -> None:
+    async with FakeCluster(app):
+        await fails(Notes.key("a").give(result), "Notes.give")
+        assert world.events == ["load a", "close a"]
+
+
+async def test_damaged_last_call() -> None:
+    async with FakeCluster(app):
+        world.store["a"] = [], "None"
+        await fails(Notes.key("a").add_once("1"), "last_call", "'None'")
+
+
+async def test_timeout() -> None:
+    async with FakeCluster(app):
+        await fails(Notes.key("a").add_in_time("wait"), "TimeoutError")
+        assert await Notes.key("a").add("2") == ["wait", "2"]
+
+
+async def test_next_call_and_save_wait_for_the_thread_of_a_cancelled_call() -> None:
+    async with FakeCluster(app) as cluster:
+        call = await limpet.start(Notes.key("a").add_in_thread)
+        await world.entered.wait()
+        cluster.cancel(call)
+        following = await limpet.start(Notes.key("a", release=True).add, "next")
+        await settle()
+        assert world.events == ["load a"]
+        world.end_thread.set()
+        assert await following.result() == ["thread", "next"]
+
+
+async def test_arguments_and_results_keep_their_types() -> None:
+    async with FakeCluster(app):
+        booking = Booking(firstDay=date(2030, 1, 2))
+        assert await Notes.key("a").book(booking=booking) == booking
+        assert await Notes.key("a").default() == 5
+        assert await Notes.key("a").default(number=None) is None
+        with pytest.raises(TypeError, match=r"Notes\.add"):
+            await Notes.key("a").add()
+
+
+async def test_wrong_argument_fails_without_load_and_retries() -> None:
+    async with FakeCluster(app):
+        call = await limpet.start(Notes.key("a").book, {"guests": [1, "two"]})
+        await fails(call.result(), "input.firstDay is missing", "input.guests.1 is 'two'")
+        assert [chunk async for chunk in call] == []
+        assert world.events == []
+
+
+async def test_method_can_wait_for_other_keys_but_not_for_its_own() -> None:
+    async with FakeCluster(app):
+        assert await Notes.key("a").forward("b") == ["forwarded"]
+        await fails(Notes.key("a").forward("a"), "own", "Notes.add")
+        await fails(Notes.key("b").remind(True), "own", "Notes.add")
+
+
+async def test_method_can_queue_a_call_of_its_own_key() -> None:
+    async with FakeCluster(app) as cluster:
+        await Notes.key("a").remind(False)
+        await Notes.key("a").remind_in_background()
+        world.proceed.set()
+        assert await cluster.instance(Notes, "a").background == ["reminder", "later"]

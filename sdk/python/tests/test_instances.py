@@ -1,0 +1,165 @@
+"""Tasks that a cluster sends only after faults: other fences, late tasks, and keys that have left."""
+
+import asyncio
+import contextlib
+from dataclasses import dataclass
+from typing import Any
+
+import limpet
+import pytest
+from hatchet_sdk import NonRetryableError
+from limpet._call import declaration_of
+from limpet._instances import Instances
+
+
+@dataclass
+class Task:
+    key: str
+    fence: int
+    run_id: str = "run"
+    is_last_attempt: bool = False
+    is_cancelled: bool = False
+    hook_scope = contextlib.nullcontext
+
+
+class Worker:
+    def __init__(self) -> None:
+        self.events: list[str] = []
+        self.questions: list[dict[str, int]] = []
+        self.stale: list[str] | None = []  # None stands for a cluster that can't be reached
+        self.now = 0.0
+        self.while_asking = self.while_closing = lambda: asyncio.sleep(0)
+        worker = self
+
+        @limpet.App().stateful(max_keys=2, idle="1m")
+        class Thing(limpet.Stateful):
+            async def load(self) -> None:
+                worker.events.append(f"load {self.key}{self.fence}")
+
+            async def save(self) -> None:
+                worker.events.append(f"save {self.key}{self.fence}")
+
+            async def close(self) -> None:
+                await worker.while_closing()
+                worker.events.append(f"close {self.key}{self.fence}")
+
+            async def touch(self) -> None: ...
+
+            async def count(self, number: int = 5) -> int:
+                return number
+
+            @limpet.method(save=True)
+            async def get_cancelled(self) -> None:
+                self._limpet_task.is_cancelled = True
+
+        self.cls = declaration_of(Thing).cls
+        self.instances = Instances(self.cls, self.find_stale, lambda: self.now)
+
+    async def find_stale(self, fences: dict[str, int]) -> list[str]:
+        self.questions.append(fences)
+        await self.while_asking()
+        if self.stale is None:
+            raise limpet.ClusterError("down")
+        return [key for key in fences if key in self.stale]
+
+    async def call(self, task: Task, method: str = "touch", **run_input: Any) -> Any:
+        return await self.instances.call(self.cls.methods[method], run_input, task)
+
+
+async def test_newer_fence_replaces_the_instance_without_save() -> None:
+    worker = Worker()
+    await worker.call(Task("a", 9))
+    await worker.call(Task("a", 10))
+    assert worker.events == ["load a9", "close a9", "load a10"]
+
+
+async def test_late_task_and_late_free_run_leave_a_newer_instance_alone() -> None:
+    worker = Worker()
+    await worker.call(Task("a", 2))
+    with pytest.raises(RuntimeError, match="fence 1"):
+        await worker.call(Task("a", 1))
+    await worker.instances.free(Task("a", 1))
+    assert worker.events == ["load a2"]
+
+
+async def test_free_run_closes_a_stale_instance_and_accepts_unknown_keys() -> None:
+    worker = Worker()
+    await worker.call(Task("a", 1))
+    await worker.instances.free(Task("a", 2))
+    await worker.instances.free(Task("unknown", 3))
+    assert worker.events == ["load a1", "close a1"]
+
+
+async def test_leftovers_are_closed_before_a_load_that_would_exceed_max_keys() -> None:
+    worker = Worker()
+    worker.stale = ["a"]
+    for task in [Task("a", 1), Task("b", 2), Task("b", 2), Task("c", 3)]:
+        await worker.call(task)
+    assert worker.questions == [{"a": 1, "b": 2}]
+    assert worker.events == ["load a1", "load b2", "close a1", "load c3"]
+
+
+async def test_load_goes_on_if_the_cluster_cannot_be_asked() -> None:
+    worker = Worker()
+    worker.stale = None
+    for key in "abc":
+        await worker.call(Task(key, 1))
+    assert worker.events == ["load a1", "load b1", "load c1"]
+
+
+async def test_sweep_asks_only_about_instances_that_are_unused_for_longer_than_idle() -> None:
+    worker = Worker()
+    worker.stale = ["a", "b"]
+    await worker.call(Task("a", 1))
+    worker.now = 59
+    await worker.call(Task("b", 2))
+    await worker.instances.sweep_idle()
+    worker.now = 61
+    await worker.instances.sweep_idle()
+    assert worker.questions == [{"a": 1}]
+    assert list(worker.instances.loaded()) == ["b"]
+
+
+async def test_sweep_keeps_a_key_that_has_returned_during_the_question() -> None:
+    worker = Worker()
+    worker.stale = ["a"]
+    await worker.call(Task("a", 1))
+    worker.now = 61
+    worker.while_asking = lambda: worker.call(Task("a", 2))
+    await worker.instances.sweep_idle()
+    assert worker.events == ["load a1", "close a1", "load a2"]
+
+
+async def test_task_that_is_marked_as_cancelled_does_not_start_or_save() -> None:
+    worker = Worker()
+    with pytest.raises(asyncio.CancelledError):
+        await worker.call(Task("a", 1, is_cancelled=True))
+    assert worker.events == []
+    with pytest.raises(asyncio.CancelledError):
+        await worker.call(Task("a", 1), "get_cancelled")
+    assert worker.events == ["load a1", "close a1"]
+
+
+async def test_cancellation_does_not_interrupt_close() -> None:
+    worker = Worker()
+    await worker.call(Task("a", 1))
+    call = asyncio.create_task(worker.call(Task("a", 2)))
+
+    async def cancel_twice() -> None:
+        for _ in range(2):
+            call.cancel()
+            await asyncio.sleep(0)
+            await asyncio.sleep(0)
+
+    worker.while_closing = cancel_twice
+    await asyncio.wait([call])
+    assert call.cancelled()
+    assert worker.events == ["load a1", "close a1"]
+
+
+async def test_input_of_callers_in_other_languages() -> None:
+    worker = Worker()
+    assert await worker.call(Task("a", 1), "touch", input=None) is None
+    assert await worker.call(Task("a", 1), "count", input=None) == 5
+    with pytest.raises(NonRetryableError, match="input is 3"):
+        await worker.call(Task("a", 1), "touch", input=3)

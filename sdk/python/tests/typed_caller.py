@@ -1,0 +1,48 @@
+"""The types that a caller sees. `make python-lint` checks this file, and fails if an ignored error doesn't occur."""
+
+from typing import assert_type
+
+import limpet
+from limpet.testing import FakeCluster
+from pydantic import BaseModel
+
+app = limpet.App()
+
+
+class Message(BaseModel):
+    text: str
+
+
+@app.stateful(max_keys=100, idle="30m")
+class Chat(limpet.Stateful):
+    @limpet.method(retries=2, save=True)
+    async def say(self, message: Message) -> list[str]:
+        assert_type(self.key, str)
+        assert_type(self.fence, int)
+        assert_type(await limpet.to_thread(len, message.text), int)
+        return [message.text]
+
+    async def count(self) -> int:
+        return 0
+
+    async def save(self) -> None:
+        assert_type(self.last_call, str | None)
+
+
+async def right_calls(cluster: FakeCluster) -> None:
+    assert_type(await Chat.key("k").say(Message(text="hello")), list[str])
+    assert_type(await Chat.key(17, release=True).count(), int)
+    call = await limpet.start(Chat.key("k").say, Message(text="hello"))
+    async for chunk in call:
+        assert_type(chunk, limpet.Chunk)
+    assert_type(await call.result(), list[str])
+    assert_type(await cluster.repeat(call), list[str])
+    assert_type(cluster.instance(Chat, "k"), Chat)
+
+
+async def wrong_calls() -> None:
+    await Chat.key("k").say("hello")  # type: ignore[arg-type]
+    await Chat.key("k").say()  # type: ignore[call-arg]
+    await Chat.key("k").shout()  # type: ignore[attr-defined]
+    Chat.key(1.5)  # type: ignore[arg-type]
+    await limpet.start(Chat.key("k").say, "hello")  # type: ignore[arg-type]
