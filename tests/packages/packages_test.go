@@ -223,6 +223,7 @@ func TestPackages(t *testing.T) {
 		}
 	})
 
+	t.Run("pip", func(t *testing.T) { testPip(t, b) })
 	t.Run("npm", func(t *testing.T) { testNPM(t, b) })
 	t.Run("deb", func(t *testing.T) { testDeb(t, b) })
 	t.Run("rpm", func(t *testing.T) { testRPM(t, b) })
