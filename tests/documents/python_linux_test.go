@@ -20,8 +20,10 @@ type pythonProgram struct {
 	block int // index among the Python blocks of the page
 	// continuation is the index of a later block that uses the names of this block, or 0. It is saved as continuation.py.
 	continuation int
+	// chatPage is a page whose first Python block is saved as chat.py, or "".
+	chatPage string
 	// use is a shell script that runs when the program's worker is live. If the program has no worker, the script runs
-	// when the program has ended.
+	// when the program has ended. The page's calls of the class Chat with curl are in curl.sh.
 	use string
 	// want is part of the output of use.
 	want string
@@ -29,6 +31,8 @@ type pythonProgram struct {
 
 // pythonPrograms lists the Python blocks that TestExamples doesn't run. The slowest come first.
 var pythonPrograms = []pythonProgram{
+	{page: "docs/testing.md", continuation: 1, chatPage: "docs/classes.md", want: "2 passed", use: `
+		python -m pytest -p pytest_limpet program.py continuation.py`},
 	{page: "docs/quickstart.md", use: `limpet run trigger translate --wait`, want: "a loaded model"},
 	{page: "docs/durable-tasks.md", want: "Limpet 1.0 is here", use: `
 		run=$(limpet run trigger publish)
@@ -45,7 +49,11 @@ var pythonPrograms = []pythonProgram{
 		run=$(limpet run trigger booking)
 		limpet run cancel $(await_run --workflow payment --status RUNNING)
 		result $run`},
-	{page: "README.md", use: `limpet run trigger chat --wait`, want: "a loaded model"},
+	{page: "docs/classes.md", continuation: 1, chatPage: "docs/classes.md", want: "1\nHOW ARE YOU 2", use: `
+		bash curl.sh | grep '"output":1'
+		python continuation.py`},
+	{page: "README.md", use: `bash curl.sh`, want: `"output":["hello"]`},
+	{page: "README.md", block: 1, use: `limpet run trigger chat --wait`, want: "a loaded model"},
 	{page: "docs/workers.md", want: "a loaded model", use: `
 		python -c 'from program import chat; print(chat.run(additional_metadata={"limpet.worker": "gpu-1"}))'`},
 	{page: "docs/batch.md", use: `limpet run trigger embed --input '{"model": "small", "words": "four"}' --wait`, want: "length"},
@@ -113,7 +121,8 @@ func TestPythonPrograms(t *testing.T) {
 	if err := os.Symlink(program, filepath.Join(bin, "limpet")); err != nil {
 		t.Fatal(err)
 	}
-	env := append(environmentWithoutSettings(), "PATH="+bin+":"+venv+":"+os.Getenv("PATH"), "STRIPE_SECRET=s3cret")
+	env := append(environmentWithoutSettings(), "PATH="+bin+":"+venv+":"+os.Getenv("PATH"), "STRIPE_SECRET=s3cret",
+		"PYTHONPATH="+filepath.Join(venv, "../../../sdk/python")+":"+filepath.Join(venv, "../../pytest"))
 
 	// The programs mostly wait, so more of them run at a time than t.Parallel would allow.
 	slots := make(chan struct{}, 4)
@@ -137,14 +146,24 @@ func (p pythonProgram) run(dir scriptDir) {
 	if max(p.block, p.continuation) >= len(blocks) {
 		t.Fatalf("%s has only %d Python blocks: update pythonPrograms", p.page, len(blocks))
 	}
-	for name, block := range map[string]int{"program.py": p.block, "continuation.py": p.continuation} {
-		if err := os.WriteFile(filepath.Join(dir.path, name), []byte(blocks[block]), 0o600); err != nil {
+	port := testkit.FreePorts(t)
+	files := map[string]string{"program.py": blocks[p.block], "continuation.py": blocks[p.continuation]}
+	if p.chatPage != "" {
+		files["chat.py"] = programBlocks(readPage(t, p.chatPage), "python")[0]
+	}
+	for _, c := range slices.Concat(shellBlocks(readPage(t, p.page))...) {
+		if chatCall.MatchString(c.text) { // a cluster of one node has only the node's own HTTP port
+			files["curl.sh"] += strings.ReplaceAll(c.text, ":7081/", fmt.Sprintf(":%d/", port+3)) + "\n"
+		}
+	}
+	for name, text := range files {
+		if err := os.WriteFile(filepath.Join(dir.path, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	dir.start("cluster", syscall.SIGINT, `exec limpet dev --nodes 1 --base-port `+strconv.Itoa(testkit.FreePorts(t)))
+	dir.start("cluster", syscall.SIGINT, `exec limpet dev --nodes 1 --base-port `+strconv.Itoa(port))
 	dir.await(`[ -s .limpet-dev/env ] && limpet cluster status`)
-	if strings.Contains(blocks[p.block], "hatchet.worker(") {
+	if strings.Contains(blocks[p.block], ".worker(") {
 		dir.start("worker", syscall.SIGKILL, pythonShell+`python program.py worker-1 || true; touch exited`)
 		dir.await(`[ -e exited ] || [ -n "$(limpet worker list --lease live --no-headers)" ]`)
 		dir.run(`[ ! -e exited ]`)

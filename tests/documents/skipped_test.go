@@ -5,6 +5,9 @@ import (
 	"strings"
 )
 
+// chatCall matches the commands that call the class in README.md and docs/classes.md.
+var chatCall = regexp.MustCompile(`^curl .*/api/v1/call/chat/conv-17/say$`)
+
 // skippedCommands lists the commands that TestCommands doesn't run. The reason names the test that covers them instead, or says
 // why no test can run them.
 var skippedCommands = []struct {
@@ -18,6 +21,7 @@ var skippedCommands = []struct {
 	{regexp.MustCompile(`^limpet (run trigger (agent|chat)|workflow set answer)\b`), "TestExamples and TestPythonPrograms"},
 	{regexp.MustCompile(`^limpet (run release-key|workflow (un)?pause|workflow delete|rate-limit (pause|resume)) `), "they need an object that an earlier page has not created; the tests of cmd/limpet run them"},
 	{regexp.MustCompile(`^curl .*/api/v1/call/order$`), "TestExamples"},
+	{chatCall, "TestPythonPrograms"},
 	{regexp.MustCompile(`^pkill `), "it would stop workers of other tests; the fault lab kills workers by process ID"},
 	{regexp.MustCompile(`^limpet top$`), "it needs a terminal; cmd/limpet tests it with one"},
 	{regexp.MustCompile(`^limpet agent .* -- `), "the fault lab runs workers under agents"},
