@@ -1,0 +1,3 @@
+import { app } from './chat.mjs';
+
+await app.worker('chat-1').start();

@@ -1,0 +1,65 @@
+import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1';
+import { type Backend, type Caller, type CallOptions, createCaller } from './caller.js';
+import { ClusterBackend } from './cluster-backend.js';
+import { type ClassOptions, type Definition, define } from './definition.js';
+import { invalid } from './options.js';
+import type { Stateful } from './stateful.js';
+import { Worker, type WorkerOptions } from './worker.js';
+
+/** StatefulClass is a class that an app has declared. */
+export interface StatefulClass<T extends Stateful> {
+  readonly name: string;
+  /** Returns an object with the methods of the class. They call the instance of the key, at whichever worker has it. */
+  key(key: string | number, options?: CallOptions): Caller<T>;
+}
+
+/** App is a set of stateful classes. It needs no token and no cluster until a call or a worker starts. */
+export class App {
+  /** @internal */
+  readonly definitions: Definition[] = [];
+  /** @internal */
+  client: HatchetClient | undefined;
+  /** @internal */
+  backend: Backend | undefined;
+
+  /** Without a client, the app creates one from the SDK's environment variables. */
+  constructor(hatchet?: HatchetClient) {
+    if (hatchet !== undefined && typeof hatchet?.worker !== 'function') {
+      throw invalid('App', 'the argument', Object.prototype.toString.call(hatchet), 'a HatchetClient');
+    }
+    this.client = hatchet;
+  }
+
+  /** The SDK's client, for ordinary workflows. */
+  get hatchet(): HatchetClient {
+    this.client ??= HatchetClient.init();
+    return this.client;
+  }
+
+  /** Declares a class. Throws a TypeError if an option, a name or a signature is wrong. */
+  stateful<T extends Stateful>(type: new () => T, options: ClassOptions<NoInfer<T>> = {}): StatefulClass<T> {
+    const definition = define<T>(type, options);
+    const { name } = definition;
+    if (this.definitions.some((other) => other.name === name)) {
+      throw new TypeError(`${type.name}: the app already has a class with the name ${name}; set the option name`);
+    }
+    this.definitions.push(definition);
+    const backend = () => {
+      this.backend ??= new ClusterBackend(this.hatchet);
+      return this.backend;
+    };
+    return { name, key: (key, callOptions = {}) => createCaller(definition, key, callOptions, backend) };
+  }
+
+  /** Returns a worker for classes of this app, and for ordinary workflows. */
+  worker(name: string, options: WorkerOptions = {}): Worker {
+    return new Worker(this, name, options);
+  }
+
+  /** @internal */
+  definitionOf(declared: StatefulClass<Stateful>): Definition {
+    const definition = this.definitions.find(({ name }) => name === declared?.name);
+    if (!definition) throw invalid('App', 'the class', declared, "a result of this app's method stateful");
+    return definition;
+  }
+}

@@ -1,0 +1,182 @@
+import { aBoolean, aDuration, anObject, aWholeNumber, checkOptions, invalid, type Rule, toSeconds } from './options.js';
+import { Stateful } from './stateful.js';
+
+/** Schema is the part of the Standard Schema interface that checks input. Zod, Valibot and ArkType implement it. */
+export interface Schema<Output = unknown> {
+  readonly '~standard': {
+    validate(value: unknown): SchemaResult<Output> | Promise<SchemaResult<Output>>;
+  };
+}
+
+type SchemaResult<Output> =
+  { readonly value: Output; readonly issues?: undefined } | { readonly issues: readonly SchemaIssue[] };
+
+interface SchemaIssue {
+  readonly message: string;
+  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
+}
+
+export interface MethodOptions<Argument = unknown> {
+  /** How often a failed call is tried again. The default is 0. */
+  retries?: number;
+  /** The time limit of an attempt, including `load`. The default is '60s'. */
+  timeout?: string;
+  /** Saves the instance before the call is answered, so that the call takes effect once even if a worker is killed. */
+  save?: boolean;
+  /** Checks the argument. Without a schema, the method receives any JSON that a caller sends. */
+  input?: Schema<Argument>;
+}
+
+/** MethodName is the union of the methods of T that callers can call. */
+export type MethodName<T> = {
+  [K in keyof T]-?: K extends keyof Stateful | `_${string}`
+    ? never
+    : T[K] extends (...args: never[]) => unknown
+      ? K
+      : never;
+}[keyof T];
+
+export interface ClassOptions<T> {
+  /** The name for callers, and the space of the keys. The default is the name of the class in lower case. */
+  name?: string;
+  /** The number of instances that a worker has room for. By default, there is no limit. */
+  maxKeys?: number;
+  /** The time without a call, after which a key is saved and freed. The default is '15m'. */
+  idle?: string;
+  /** The time after which even a busy key is saved and freed. By default, there is no limit. */
+  age?: string;
+  /** Options of single methods. Methods that aren't listed have the defaults. */
+  methods?: {
+    [K in MethodName<T>]?: T[K] extends (...args: infer A) => unknown ? MethodOptions<A[0]> : never;
+  };
+}
+
+export interface Method {
+  readonly name: string;
+  /** The name in errors, such as Chat.say. */
+  readonly title: string;
+  readonly hasParameter: boolean;
+  readonly fn: (this: Stateful, argument: unknown) => unknown;
+  readonly retries: number;
+  readonly timeoutSeconds: number;
+  readonly save: boolean;
+  readonly input: Schema | undefined;
+}
+
+/** Definition is a class with its checked options. */
+export interface Definition {
+  readonly type: new () => Stateful;
+  /** The name of the class in errors. */
+  readonly title: string;
+  /** The name for callers, without the SDK's namespace. */
+  readonly name: string;
+  readonly maxKeys: number | undefined;
+  readonly idleSeconds: number | undefined;
+  readonly ageSeconds: number | undefined;
+  readonly methods: readonly Method[];
+}
+
+const hooks = ['load', 'save', 'close'];
+
+// A caller with a method `then` would be mistaken for a promise.
+const reservedNames = ['key', 'fence', 'runId', 'signal', 'context', 'stream', 'lastCall', 'then'];
+
+const aName: Rule = {
+  allowed: '1 to 100 of the characters a-z, 0-9, _ and -, and not begin with _ or -',
+  accepts: (value) => typeof value === 'string' && /^[a-z0-9][a-z0-9_-]{0,99}$/.test(value),
+};
+
+const classRules = { name: aName, maxKeys: aWholeNumber(1, 1e6), idle: aDuration, age: aDuration, methods: anObject };
+
+const methodRules: Record<keyof MethodOptions, Rule> = {
+  retries: aWholeNumber(0, 1000),
+  timeout: aDuration,
+  save: aBoolean,
+  input: {
+    allowed: 'a Standard Schema, for example from zod',
+    accepts: (value) => typeof (value as Partial<Schema> | null)?.['~standard']?.validate === 'function',
+  },
+};
+
+/** define checks a class and its options. It throws a TypeError for the first mistake. */
+export function define<T extends Stateful>(type: new () => T, options: ClassOptions<T>): Definition {
+  if (typeof type !== 'function' || !(type.prototype instanceof Stateful)) {
+    throw invalid('stateful', 'the class', type, 'a subclass of Stateful');
+  }
+  const where = type.name || options?.name || 'the class';
+  checkOptions(where, options, classRules);
+  const name = options.name ?? type.name.toLowerCase();
+  if (!aName.accepts(name)) throw invalid(where, 'name', name, `${aName.allowed}; set the option name`);
+  if (type.length > 0) throw new TypeError(`${where}: the constructor must have no parameters`);
+  return {
+    type,
+    title: where,
+    name,
+    maxKeys: options.maxKeys,
+    idleSeconds: options.idle === undefined ? undefined : toSeconds(options.idle),
+    ageSeconds: options.age === undefined ? undefined : toSeconds(options.age),
+    methods: defineMethods(where, membersOf(type), options.methods ?? {}),
+  };
+}
+
+/** membersOf returns the methods and accessors of a class, including those of its base classes below Stateful. */
+function membersOf(type: new () => Stateful): Map<string, unknown> {
+  const members = new Map<string, unknown>();
+  for (let level = type.prototype; level !== Stateful.prototype; level = Object.getPrototypeOf(level)) {
+    for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(level))) {
+      if (name !== 'constructor' && !name.startsWith('_') && !members.has(name)) members.set(name, value);
+    }
+  }
+  return members;
+}
+
+function defineMethods(where: string, members: Map<string, unknown>, options: Record<string, unknown>): Method[] {
+  const methods: Method[] = [];
+  for (const [name, fn] of members) {
+    if (reservedNames.includes(name)) throw new TypeError(`${where}.${name}: this name is reserved; choose another`);
+    if (hooks.includes(name)) {
+      if (typeof fn === 'function' && fn.length === 0) continue;
+      throw new TypeError(`${where}.${name}: a hook must be a method without parameters`);
+    }
+    if (typeof fn !== 'function') continue;
+    const method = defineMethod(
+      `${where}.${name}`,
+      name,
+      fn as Method['fn'],
+      new Map(Object.entries(options)).get(name),
+    );
+    if (method.save && !members.has('save')) {
+      throw new TypeError(`${where}.${name}: save is true, but the class has no save hook`);
+    }
+    const twin = methods.find((other) => other.name.toLowerCase() === name.toLowerCase());
+    if (twin) throw new TypeError(`${where}: the methods ${twin.name} and ${name} differ only in case; rename one`);
+    methods.push(method);
+  }
+  const names = methods.map((method) => method.name);
+  if (names.length === 0) {
+    throw new TypeError(`${where} has no method to call; hooks and fields with arrow functions don't count`);
+  }
+  for (const name of Object.keys(options)) {
+    if (!names.includes(name)) throw invalid(where, 'a name in methods', name, `one of ${names.join(', ')}`);
+  }
+  return methods;
+}
+
+function defineMethod(where: string, name: string, fn: Method['fn'], given: unknown = {}): Method {
+  const ifPrivate = 'if it is private, start its name with # or _';
+  if (!aName.accepts(name.toLowerCase())) {
+    throw invalid(where, 'the name in lower case', name.toLowerCase(), `${aName.allowed}; ${ifPrivate}`);
+  }
+  if (fn.length > 1) {
+    throw new TypeError(`${where} has ${fn.length} parameters, but a method can have at most one; ${ifPrivate}`);
+  }
+  if (fn.constructor.name.endsWith('GeneratorFunction')) {
+    throw new TypeError(`${where} is a generator; send text with this.stream, or, ${ifPrivate}`);
+  }
+  checkOptions(where, given, methodRules);
+  const { retries = 0, timeout = '60s', save = false, input } = given as MethodOptions;
+  // fn.length doesn't count a parameter with a default value, so only the source shows that there is no parameter.
+  const hasParameter = !/^[\w\s]*\(\s*\)/.test(String(fn)) || /\barguments\b|\[native code\]/.test(String(fn));
+  if (input && !hasParameter) throw new TypeError(`${where} has the option input, but no parameter`);
+  return { name, title: where, hasParameter, fn, retries, timeoutSeconds: toSeconds(timeout), save, input };
+}

@@ -1,0 +1,24 @@
+/** KeyQueue runs the functions of a key one at a time, in order. It keeps nothing for idle keys. */
+export class KeyQueue {
+  readonly #tails = new Map<string, Promise<unknown>>();
+
+  isBusy(key: string): boolean {
+    return this.#tails.has(key);
+  }
+
+  /** whenIdle waits until no key has a running or a waiting function. */
+  async whenIdle(): Promise<void> {
+    while (this.#tails.size > 0) await Promise.all(this.#tails.values());
+  }
+
+  async run<T>(key: string, fn: () => Promise<T>): Promise<T> {
+    const result = Promise.resolve(this.#tails.get(key)).then(fn);
+    const tail = result.catch(() => {});
+    this.#tails.set(key, tail);
+    try {
+      return await result;
+    } finally {
+      if (this.#tails.get(key) === tail) this.#tails.delete(key);
+    }
+  }
+}

@@ -1,0 +1,98 @@
+import type { Context } from '@hatchet-dev/typescript-sdk/v1';
+
+/** Task is one attempt of a call or of a free run. */
+export interface Task {
+  readonly key: string;
+  readonly fence: number;
+  readonly runId: string;
+  readonly signal: AbortSignal;
+  /** The SDK's context. It is missing in tests without a cluster. */
+  readonly context?: Context<unknown> | undefined;
+  stream(text: string): Promise<void>;
+}
+
+/** Binding connects an instance to its key, and to the task that is using the instance. */
+export interface Binding {
+  readonly key: string;
+  readonly fence: number;
+  task: Task | undefined;
+}
+
+// A variable passes the binding to the constructor, so that subclasses need no constructor of their own.
+let nextBinding: Binding | undefined;
+
+/** construct creates an instance whose field initializers can already read the key and the fence. */
+export function construct(type: new () => Stateful, binding: Binding): Stateful {
+  nextBinding = binding;
+  try {
+    return new type();
+  } finally {
+    nextBinding = undefined;
+  }
+}
+
+/**
+ * Stateful is the base of classes that have one instance for each key. Callers can call all methods of a subclass,
+ * except for the hooks and for methods whose names start with `#` or `_`.
+ */
+export abstract class Stateful {
+  readonly #binding: Binding;
+
+  /** The latest call of a method with the option `save`. Store it with the state, and restore it in `load`. */
+  lastCall: string | null = null;
+
+  constructor() {
+    if (!nextBinding) {
+      throw new TypeError(`only a worker can create a ${new.target.name}; in tests, use FakeCluster of limpet/testing`);
+    }
+    this.#binding = nextBinding;
+    nextBinding = undefined;
+  }
+
+  /** Runs before the first call, when the key arrives at the worker. */
+  load?(): unknown;
+
+  /** Runs before the key leaves the worker, and after each call of a method with the option `save`. */
+  save?(): unknown;
+
+  /** Runs once whenever the instance leaves memory, with or without a save, and also if `load` has failed. */
+  close?(): unknown;
+
+  get key(): string {
+    return this.#binding.key;
+  }
+
+  /** A number that grows whenever the key is given to a worker. A store should refuse writes with a lower fence. */
+  get fence(): number {
+    return this.#binding.fence;
+  }
+
+  /** The ID of the current call's run. All attempts of a call have the same ID. */
+  get runId(): string {
+    return this.#task('runId').runId;
+  }
+
+  /** Aborts when the current call is cancelled or times out. The key's next call waits until the method returns. */
+  get signal(): AbortSignal {
+    return this.#task('signal').signal;
+  }
+
+  /** The SDK's context of the current call. */
+  get context(): Context<unknown> {
+    const { context } = this.#task('context');
+    if (!context) throw new Error('context is missing: pass a mock in the option context of FakeCluster');
+    return context;
+  }
+
+  /** Sends text to the caller. The call ends only after all text has been sent. */
+  stream(text: string): Promise<void> {
+    if (typeof text !== 'string')
+      throw new TypeError(`stream accepts a string, but got a value of type ${typeof text}`);
+    return this.#task('stream').stream(text);
+  }
+
+  #task(member: string): Task {
+    if (!this.#binding.task) throw new Error(`${member} is available only during a call, load or save`);
+    return this.#binding.task;
+  }
+}

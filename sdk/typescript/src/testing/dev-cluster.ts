@@ -1,0 +1,128 @@
+import { execFile } from 'node:child_process';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1';
+import { createAgent } from '../api.js';
+import type { App } from '../app.js';
+import { checkOptions, type Rule } from '../options.js';
+import { messageOf } from '../values.js';
+import type { Worker, WorkerOptions } from '../worker.js';
+import { type DevProcess, startDevProcess, startTimeoutMs } from './dev-process.js';
+
+export interface DevClusterOptions {
+  /** The default is 1. */
+  nodes?: 1 | 3 | 5;
+  /** With 'mtls', the nodes also require client certificates. By default, there is no TLS. */
+  tls?: 'tls' | 'mtls';
+  /** The path of the program. The default is LIMPET_BIN, or the program of this package, or `limpet` in the PATH. */
+  program?: string;
+}
+
+const clusterRules: Record<keyof DevClusterOptions, Rule> = {
+  nodes: { allowed: '1, 3 or 5', accepts: (value) => value === 1 || value === 3 || value === 5 },
+  tls: { allowed: "'tls' or 'mtls'", accepts: (value) => value === 'tls' || value === 'mtls' },
+  program: { allowed: 'a path', accepts: (value) => typeof value === 'string' && value !== '' },
+};
+
+// `limpet dev` uses ten ports for each node. The fourth is for HTTP.
+const portsPerNode = 10;
+const httpPortOffset = 3;
+
+/** DevCluster is a real cluster for tests. A test must stop it. */
+export class DevCluster {
+  /** The HTTP address. */
+  readonly url: string;
+  readonly token: string;
+  /** The environment variables that connect other processes with an SDK. */
+  readonly env: Readonly<Record<string, string>>;
+  /** A client that is connected to this cluster. */
+  readonly hatchet: HatchetClient;
+  /** The data directory, for commands such as `lab kill leader --data-dir DIR`. It is deleted at the end. */
+  readonly dataDir: string;
+  readonly #workers: Worker[] = [];
+  readonly #undoConnections: (() => void)[] = [];
+
+  /** Starts `limpet dev` on free ports, and waits until all nodes are ready. */
+  static async start(options: DevClusterOptions = {}): Promise<DevCluster> {
+    checkOptions('DevCluster', options, clusterRules);
+    const { nodes = 1, tls, program } = options;
+    const dev = await startDevProcess([`--nodes=${nodes}`, ...(tls ? [`--tls=${tls}`] : [])], program);
+    try {
+      const cluster = new DevCluster(dev, tls ?? 'none');
+      for (let node = 0; node < nodes; node++) await cluster.#waitForNode(node);
+      return cluster;
+    } catch (error) {
+      await dev.stop();
+      throw error;
+    }
+  }
+
+  private constructor(
+    private readonly nodes: DevProcess,
+    strategy: 'none' | 'tls' | 'mtls',
+  ) {
+    const { env } = nodes;
+    this.dataDir = nodes.dataDir;
+    this.token = env.HATCHET_CLIENT_TOKEN ?? '';
+    this.url = JSON.parse(Buffer.from(this.token.split('.')[1] ?? '', 'base64url').toString()).server_url;
+    // All addresses are explicit, so that other environment variables can't lead a test to another cluster.
+    this.env = { ...env, HATCHET_CLIENT_API_URL: this.url, HATCHET_CLIENT_SERVER_URL: this.url };
+    const tls = {
+      tls_strategy: strategy,
+      ca_file: env.HATCHET_CLIENT_TLS_ROOT_CA_FILE,
+      cert_file: env.HATCHET_CLIENT_TLS_CERT_FILE,
+      key_file: env.HATCHET_CLIENT_TLS_KEY_FILE,
+      server_name: env.HATCHET_CLIENT_TLS_SERVER_NAME,
+    };
+    const addresses = { api_url: this.url, host_port: env.HATCHET_CLIENT_HOST_PORT ?? '' };
+    // The SDK prints lower levels to stdout, where their emoji can break the test runner of Node.js 20.
+    const config = { token: this.token, ...addresses, tls_config: tls, log_level: 'WARN' } as const;
+    this.hatchet = HatchetClient.init(config, {}, { httpsAgent: createAgent(tls), proxy: false });
+  }
+
+  /** waitForNode is necessary because `limpet dev` can print "Ready" shortly before a node accepts streams. */
+  async #waitForNode(node: number): Promise<void> {
+    const url = new URL('/api/ready', this.url);
+    url.port = String(this.nodes.basePort + node * portsPerNode + httpPortOffset);
+    for (const end = Date.now() + startTimeoutMs; ; await sleep(25)) {
+      try {
+        await this.hatchet.api.instance.get(url.href, { timeout: 5000 });
+        return;
+      } catch (error) {
+        if (Date.now() > end) throw new Error(`node-${node + 1} is not ready: ${messageOf(error)}`);
+      }
+    }
+  }
+
+  /** Runs a command of `limpet`, such as run('key', 'list'), and returns its output. */
+  async run(...args: string[]): Promise<string> {
+    const env = { ...this.env, LIMPET_ADDR: this.env.HATCHET_CLIENT_HOST_PORT, LIMPET_TOKEN: this.token };
+    return (await promisify(execFile)(this.nodes.program, args, { env })).stdout;
+  }
+
+  /** Sends the calls of an app's classes to this cluster, until it stops. */
+  connect(app: App): void {
+    const { client, backend } = app;
+    if (client === this.hatchet) return;
+    this.#undoConnections.unshift(() => Object.assign(app, { client, backend }));
+    Object.assign(app, { client: this.hatchet, backend: undefined });
+  }
+
+  /** Connects an app, starts a worker for it in this process, and waits until the worker has registered. */
+  async startWorker(app: App, { name, ...options }: WorkerOptions & { name?: string } = {}): Promise<Worker> {
+    this.connect(app);
+    const worker = app.worker(name ?? `test-${this.#workers.length + 1}`, { handleSignals: false, ...options });
+    this.#workers.push(worker);
+    worker.start().catch(() => {}); // waitUntilReady reports the error
+    await worker.waitUntilReady();
+    return worker;
+  }
+
+  /** Stops the workers and the nodes, and deletes the data. Rejects if a worker could not save its keys. */
+  async stop(): Promise<void> {
+    const results = await Promise.allSettled(this.#workers.splice(0).map((worker) => worker.stop()));
+    for (const undo of this.#undoConnections.splice(0)) undo();
+    await this.nodes.stop();
+    for (const result of results) if (result.status === 'rejected') throw result.reason;
+  }
+}

@@ -1,0 +1,81 @@
+import { type ChildProcess, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { existsSync } from 'node:fs';
+import { mkdtemp, readFile, rm } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { delimiter, join } from 'node:path';
+import { findProgram } from '../program.js';
+import { messageOf } from '../values.js';
+import { reservePorts } from './ports.js';
+
+/** DevProcess is a `limpet dev` that has printed "Ready". */
+export interface DevProcess {
+  readonly program: string;
+  readonly dataDir: string;
+  readonly basePort: number;
+  /** The variables in the file `env` of the data directory. */
+  readonly env: Record<string, string>;
+  /** Stops the nodes, and deletes the data directory. */
+  stop(): Promise<void>;
+}
+
+export const startTimeoutMs = 60_000;
+
+/** startDevProcess starts `limpet dev` on free ports, with a temporary directory. It ends with this process at the latest. */
+export async function startDevProcess(flags: string[], program = defaultProgram()): Promise<DevProcess> {
+  const { basePort, reservation } = await reservePorts();
+  const dataDir = await mkdtemp(join(tmpdir(), 'limpet-test-'));
+  const args = ['dev', '--base-port', String(basePort), '--data-dir', dataDir, ...flags];
+  const child = spawn(program, args, { stdio: ['ignore', 'pipe', 'pipe'] });
+  const closed = once(child, 'close').catch(() => {});
+  const kill = () => child.kill();
+  process.once('exit', kill);
+  const stop = async () => {
+    process.off('exit', kill);
+    kill();
+    await closed;
+    reservation.close();
+    await rm(dataDir, { recursive: true, force: true });
+  };
+  try {
+    await waitForReadyLine(child);
+    return { program, dataDir, basePort, env: parseEnv(await readFile(join(dataDir, 'env'), 'utf8')), stop };
+  } catch (error) {
+    await stop();
+    throw new Error(`can't start ${program} dev: ${messageOf(error)}`, { cause: error });
+  }
+}
+
+function defaultProgram(): string {
+  if (process.env.LIMPET_BIN) return process.env.LIMPET_BIN;
+  try {
+    return findProgram();
+  } catch (error) {
+    // npm puts the launcher of this package into the PATH, and it would fail for the same reason.
+    const folders = (process.env.PATH ?? '').split(delimiter).filter((folder) => !folder.includes('node_modules'));
+    const found = folders.map((folder) => join(folder, 'limpet')).find((file) => existsSync(file));
+    if (found) return found;
+    throw new Error(`${messageOf(error)}; or set LIMPET_BIN to the path of the program`);
+  }
+}
+
+function waitForReadyLine(child: ChildProcess): Promise<void> {
+  return new Promise((resolve, reject) => {
+    let output = '';
+    const read = (data: Buffer) => {
+      output = (output + data).slice(-10_000);
+      if (/^Ready\b/m.test(output)) resolve();
+    };
+    child.stdout?.on('data', read);
+    child.stderr?.on('data', read);
+    child.on('error', reject);
+    child.on('close', () => reject(new Error(`it has exited:\n${output}`)));
+    setTimeout(() => reject(new Error(`it is not ready in time:\n${output}`)), startTimeoutMs).unref();
+  });
+}
+
+/** parseEnv reads lines of the form NAME=VALUE, in which the value can be in a shell's single quotes. */
+function parseEnv(text: string): Record<string, string> {
+  const lines = [...text.matchAll(/^(\w+)='?(.*?)'?$/gm)];
+  return Object.fromEntries(lines.map(([, name, value]) => [name, value?.replaceAll("'\\''", "'")]));
+}

@@ -1,0 +1,73 @@
+import { randomUUID } from 'node:crypto';
+import { EventEmitter, once } from 'node:events';
+import { type Call, CallError, type Chunk, type Request } from '../caller.js';
+
+/** FakeCall is a call in a test without a cluster. It keeps the streamed text and the outcome, as a cluster does. */
+export class FakeCall implements Call<unknown> {
+  readonly #chunks: Chunk[] = [];
+  readonly #changes = new EventEmitter().setMaxListeners(0);
+  #outcome: { output: unknown } | CallError | undefined;
+  #attempt: AbortController | undefined;
+
+  constructor(
+    readonly request: Request,
+    readonly runId: string = randomUUID(),
+  ) {}
+
+  get hasEnded(): boolean {
+    return this.#outcome !== undefined;
+  }
+
+  /** beginAttempt returns the controller that aborts the new attempt. */
+  beginAttempt(): AbortController {
+    if (this.#chunks.at(-1)?.restart === false) this.add({ text: '', restart: true });
+    this.#attempt = new AbortController();
+    return this.#attempt;
+  }
+
+  abortAttempt(reason: Error): void {
+    this.#attempt?.abort(reason);
+  }
+
+  add(chunk: Chunk): void {
+    this.#chunks.push(chunk);
+    this.#changes.emit('change');
+  }
+
+  /** end sets the outcome, unless the call has ended before. */
+  end(outcome: { output: unknown } | CallError): void {
+    this.#outcome ??= outcome;
+    this.#attempt = undefined;
+    this.#changes.emit('change');
+  }
+
+  async cancel(): Promise<void> {
+    const error = new CallError(this.runId, 'CANCELLED', '');
+    this.abortAttempt(error);
+    this.end(error);
+  }
+
+  async result(): Promise<unknown> {
+    while (!this.#outcome) await this.#nextChange();
+    if (this.#outcome instanceof CallError) throw this.#outcome;
+    return this.#outcome.output;
+  }
+
+  async *[Symbol.asyncIterator](): AsyncGenerator<Chunk> {
+    for (let next = 0; next < this.#chunks.length || !this.#outcome; ) {
+      const chunk = this.#chunks[next];
+      if (chunk) {
+        next++;
+        yield chunk;
+      } else {
+        await this.#nextChange();
+      }
+    }
+    await this.result();
+  }
+
+  async #nextChange(): Promise<void> {
+    const { signal } = this.request;
+    await once(this.#changes, 'change', signal && { signal }).catch(() => signal?.throwIfAborted());
+  }
+}

@@ -1,0 +1,28 @@
+import assert from 'node:assert/strict';
+import { execFile, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { promisify } from 'node:util';
+import { DevCluster } from 'limpet/testing';
+import { waitFor } from './support.mjs';
+
+const cwd = fileURLToPath(new URL('../examples', import.meta.url));
+
+test('the example prints what the page shows, also with client certificates', async (t) => {
+  const cluster = await DevCluster.start({ tls: 'mtls' });
+  t.after(() => cluster.stop());
+  const options = { cwd, env: { ...cluster.env, CHATS: join(cluster.dataDir, 'chats') } };
+  const worker = spawn(process.execPath, ['--import', 'tsx', 'worker.mts'], options);
+  t.after(() => worker.kill('SIGKILL'));
+  let output = '';
+  worker.stdout.on('data', (data) => {
+    output += data;
+  });
+  await waitFor('the worker', () => output.includes('listening for actions'));
+  const { stdout } = await promisify(execFile)(process.execPath, ['--import', 'tsx', 'client.mts'], options);
+  assert.equal(stdout, '1\nhello goodbye  { lines: 2 }\n');
+  worker.kill();
+  assert.deepEqual(await once(worker, 'exit'), [0, null]);
+});

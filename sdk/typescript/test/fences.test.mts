@@ -1,0 +1,117 @@
+// These tests send tasks in orders that only faults produce, so they use Instances directly.
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate as settle } from 'node:timers/promises';
+import { Stateful } from 'limpet';
+import { define } from '../dist/definition.js';
+import { type FindStale, Instances } from '../dist/instances.js';
+import { Gate } from './support.mjs';
+
+function setUp(findStale: FindStale = async () => []) {
+  const steps: string[] = [];
+  const logged: string[] = [];
+  const gate = new Gate();
+  class Room extends Stateful {
+    override load() {
+      steps.push(`load ${this.key}${this.fence}`);
+    }
+    override save() {
+      steps.push(`save ${this.key}${this.fence}`);
+    }
+    override close() {
+      steps.push(`close ${this.key}${this.fence}`);
+    }
+    async visit(wait: boolean) {
+      if (wait) await gate.opened;
+    }
+  }
+  const definition = define(Room, { maxKeys: 2 });
+  const log = (message: string) => logged.push(message);
+  const instances = new Instances(definition, { warn: log, error: log }, findStale);
+  const task = (key: string, fence: number, signal = new AbortController().signal) => {
+    return { key, fence, runId: 'run', signal, stream: async () => {} };
+  };
+  const call = (key: string, fence: number, { wait = false, signal = new AbortController().signal } = {}) =>
+    instances.call(definition.methods[0] ?? assert.fail(), wait, task(key, fence, signal));
+  const free = (key: string, fence: number) => instances.free(task(key, fence), false);
+  return { steps, logged, gate, instances, call, free };
+}
+
+test('a higher fence replaces the instance without a save', async () => {
+  const { steps, call } = setUp();
+  await call('a', 1);
+  await call('a', 2);
+  assert.deepEqual(steps, ['load a1', 'close a1', 'load a2']);
+});
+
+test('late tasks with a lower fence leave the instance alone', async () => {
+  const { steps, call, free } = setUp();
+  await call('a', 2);
+  await assert.rejects(call('a', 1), /outdated/);
+  await free('a', 1);
+  assert.deepEqual(steps, ['load a2']);
+});
+
+test('a free run accepts an unknown key, and does not save a stale instance', async () => {
+  const { steps, call, free } = setUp();
+  await free('b', 1);
+  await call('a', 1);
+  await free('a', 2);
+  assert.deepEqual(steps, ['load a1', 'close a1']);
+});
+
+test('a task that is cancelled while it waits does nothing', async () => {
+  const { steps, gate, call } = setUp();
+  const controller = new AbortController();
+  const first = call('a', 1, { wait: true });
+  const second = call('a', 2, { signal: controller.signal });
+  controller.abort();
+  gate.open();
+  await Promise.all([first, assert.rejects(second, { name: 'AbortError' })]);
+  assert.deepEqual(steps, ['load a1']);
+});
+
+test('leftovers are closed before a load that would exceed maxKeys', async () => {
+  const { steps, call } = setUp(async (keys) => keys.filter(({ key }) => key === 'a'));
+  for (const key of ['a', 'b', 'c']) await call(key, 1);
+  assert.deepEqual(steps, ['load a1', 'load b1', 'close a1', 'load c1']);
+});
+
+test('a load neither waits for a busy leftover, nor fails if the cluster does not answer', async () => {
+  let findStale: FindStale = async (keys) => keys.filter(({ key }) => key === 'a');
+  const { steps, logged, gate, call } = setUp((keys) => findStale(keys));
+  const busy = call('a', 1, { wait: true });
+  await call('b', 1);
+  await call('c', 1);
+  findStale = () => Promise.reject(new Error('no node'));
+  await call('d', 1);
+  assert.deepEqual(steps, ['load a1', 'load b1', 'load c1', 'load d1']);
+  assert.match(logged.join(), /no node/);
+  gate.open();
+  await busy;
+});
+
+test('the periodic check closes only unused leftovers, and no instance that was loaded during the check', async (t) => {
+  t.mock.timers.enable({ apis: ['Date'] });
+  const answered = new Gate();
+  const { steps, instances, call } = setUp((keys) => answered.opened.then(() => [...keys]));
+  await call('a', 1);
+  await call('b', 1);
+  t.mock.timers.tick(1000);
+  const check = instances.closeLeftovers(500);
+  await call('b', 2);
+  answered.open();
+  await check;
+  await instances.closeLeftovers(500);
+  assert.deepEqual(steps, ['load a1', 'load b1', 'close b1', 'load b2', 'close a1']);
+});
+
+test('closeAll waits for a running method, and closes each instance once', async () => {
+  const { steps, gate, instances, call, free } = setUp();
+  const pending = [call('a', 1, { wait: true }), free('a', 1)];
+  await settle();
+  pending.push(instances.closeAll());
+  gate.open();
+  await Promise.all(pending);
+  assert.deepEqual(steps, ['load a1', 'save a1', 'close a1']);
+});

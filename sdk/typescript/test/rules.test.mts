@@ -1,0 +1,279 @@
+import assert from 'node:assert/strict';
+import { type TestContext, test } from 'node:test';
+import { setImmediate as settle } from 'node:timers/promises';
+import { NonRetryableError } from '@hatchet-dev/typescript-sdk/v1/index.js';
+import { App, type ClassOptions, Stateful } from 'limpet';
+import { FakeCluster } from 'limpet/testing';
+import { z } from 'zod';
+import { Gate, textsOf } from './support.mjs';
+
+type Step = 'load' | 'save' | 'close' | 'add';
+
+/** setUp declares a counter. It records its steps, and runs the test's next action for a step at the end of that step. */
+function setUp(t: TestContext, options: ClassOptions<{ add(n: number): number }> = {}) {
+  const steps: Step[] = [];
+  const store = new Map<string, { total: number; lastCall: string | null }>();
+  const actions: Record<Step, ((counter: Counter) => unknown)[]> = { load: [], save: [], close: [], add: [] };
+
+  class Counter extends Stateful {
+    readonly label = `${this.key}@${this.fence}`;
+    total = 0;
+    override async load() {
+      Object.assign(this, store.get(this.key));
+      await this.#step('load');
+    }
+    override async save() {
+      await this.#step('save');
+      store.set(this.key, { total: this.total, lastCall: this.lastCall });
+    }
+    override close() {
+      return this.#step('close');
+    }
+    async add(n: number) {
+      this.total += n;
+      await this.#step('add');
+      return this.total;
+    }
+    read() {
+      return this.total;
+    }
+    echo(value: unknown = 'default') {
+      return value === 'map' ? new Map() : value;
+    }
+    async #step(step: Step) {
+      steps.push(step);
+      await actions[step].shift()?.(this);
+    }
+  }
+
+  const app = new App();
+  const counters = app.stateful(Counter, options);
+  const cluster = new FakeCluster(app);
+  t.after(() => cluster.stop());
+  return { steps, store, actions, counters, counter: counters.key('k'), cluster };
+}
+
+const fail = () => Promise.reject(new Error('broken'));
+const saving = { methods: { add: { save: true } } };
+
+test('a key is loaded once, and is saved and closed when it leaves', async (t) => {
+  const { steps, counters, counter, cluster } = setUp(t);
+  assert.deepEqual([await counter.add(1), await counter.add(2)], [1, 3]);
+  const first = cluster.instance(counters, 'k');
+  assert.equal(first?.label, `k@${first?.fence}`);
+  await cluster.release(counters, 'k');
+  assert.equal(cluster.instance(counters, 'k'), undefined);
+  assert.equal(await counter.read(), 3);
+  assert.ok(Number(cluster.instance(counters, 'k')?.fence) > Number(first?.fence));
+  assert.deepEqual(steps, ['load', 'add', 'add', 'save', 'close', 'load']);
+});
+
+test('release ends a session, and stop frees all keys', async (t) => {
+  const { store, counters, cluster } = setUp(t);
+  await counters.key(17).add(1);
+  await counters.key('other').add(5);
+  await counters.key('17', { release: true }).add(1);
+  assert.deepEqual([store.get('17')?.total, store.get('other')], [2, undefined]);
+  await cluster.stop();
+  assert.equal(store.get('other')?.total, 5);
+});
+
+test('the key that has been idle longest makes room for a new one', async (t) => {
+  const { store, counters } = setUp(t, { maxKeys: 2 });
+  for (const key of ['a', 'b', 'a', 'c']) await counters.key(key).add(1);
+  assert.deepEqual([...store.keys()], ['b']);
+});
+
+test('calls of a key run in order, and other keys do not wait for them', async (t) => {
+  const { actions, counters, counter } = setUp(t);
+  const gate = new Gate();
+  actions.add.push(() => gate.opened);
+  const results = Promise.all([counter.add(1), counter.add(10), counter.add(100)]);
+  await settle();
+  assert.equal(await counters.key('other').add(5), 5);
+  gate.open();
+  assert.deepEqual(await results, [1, 11, 111]);
+});
+
+test('arguments and results are sent as JSON', async (t) => {
+  const { counter } = setUp(t);
+  assert.deepEqual(await counter.echo({ at: new Date(0) }), { at: '1970-01-01T00:00:00.000Z' });
+  assert.deepEqual([await counter.echo(), await counter.echo(0), await counter.echo([])], ['default', 0, []]);
+  await assert.rejects(counter.echo('map'), { reason: /result of Counter\.echo.*Map/ });
+});
+
+test('invalid input fails without a retry and without a load', async (t) => {
+  let checks = 0;
+  const input = z.object({ n: z.number() }).transform(({ n }) => n);
+  const counted = z.preprocess((value) => {
+    checks++;
+    return value;
+  }, input);
+  const { steps, counter } = setUp(t, { methods: { add: { retries: 2, input: counted } } });
+  await assert.rejects(counter.add({ n: 'x' } as never), { status: 'FAILED', reason: /Counter\.add: input\.n/ });
+  await assert.rejects(Reflect.apply(counter.read, undefined, [1]), { reason: /input is 1.*no argument/ });
+  assert.deepEqual([checks, steps], [1, []]);
+  assert.equal(await counter.add({ n: 4 } as never), 4);
+});
+
+test('a method that throws keeps its instance, and its retries apply', async (t) => {
+  const { steps, actions, counter } = setUp(t, { methods: { add: { retries: 1 } } });
+  actions.add.push(fail, fail, () => Promise.reject(new NonRetryableError('final')));
+  await assert.rejects(counter.add(1), { name: 'CallError', status: 'FAILED', reason: 'broken' });
+  await assert.rejects(counter.add(1), { reason: 'final' });
+  assert.deepEqual(steps, ['load', 'add', 'add', 'add']);
+});
+
+test('streamed text marks a new attempt, and a failed call ends the stream with its error', async (t) => {
+  const { actions, counter } = setUp(t, { methods: { add: { retries: 1 } } });
+  const runIds: string[] = [];
+  const say = (text: string) => (self: Stateful) => self.stream(text).then(() => runIds.push(self.runId));
+  actions.add.push((self) => say('first')(self).then(fail), say('second'), fail, fail);
+  const call = await counter.add.start(1);
+  assert.deepEqual(await textsOf(call), ['first', '<restart>', 'second']);
+  assert.deepEqual(runIds, [call.runId, call.runId]);
+  await assert.rejects(textsOf(await counter.add.start(1)), { reason: 'broken' });
+});
+
+test('a failing load closes the instance, and the next attempt loads again', async (t) => {
+  const { steps, actions, counter, cluster } = setUp(t, { methods: { add: { retries: 1 } } });
+  actions.load.push(fail, fail);
+  await assert.rejects(counter.read(), { reason: /load of Counter 'k' failed: broken/ });
+  assert.equal(await counter.add(1), 1);
+  assert.deepEqual(steps, ['load', 'close', 'load', 'close', 'load', 'add']);
+  assert.equal(cluster.errors.length, 2);
+});
+
+test('a failing save is tried three more times with the same instance', async (t) => {
+  const { steps, store, actions, counters, counter, cluster } = setUp(t);
+  await counter.add(1);
+  actions.save.push(fail, fail, fail);
+  await cluster.release(counters, 'k');
+  assert.equal(store.get('k')?.total, 1);
+
+  await counter.add(1);
+  steps.length = 0;
+  actions.save.push(fail, fail, fail, fail);
+  await assert.rejects(cluster.release(counters, 'k'), /save of Counter 'k' failed: broken/);
+  assert.deepEqual(steps, ['save', 'save', 'save', 'save', 'close']);
+  assert.equal(await counter.read(), 1);
+
+  steps.length = 0;
+  actions.save.push(() => Promise.reject(new NonRetryableError('fenced')));
+  await assert.rejects(cluster.release(counters, 'k'), /fenced/);
+  assert.deepEqual(steps, ['save', 'close']);
+});
+
+test('a failing close is only logged', async (t) => {
+  const { actions, counters, counter, cluster } = setUp(t);
+  await counter.add(1);
+  actions.close.push(fail);
+  await cluster.release(counters, 'k');
+  assert.match(cluster.errors.join(), /close of Counter 'k' failed/);
+  assert.equal(cluster.instance(counters, 'k'), undefined);
+});
+
+test('a killed worker loses what it has not saved', async (t) => {
+  const { steps, counter, cluster } = setUp(t);
+  await counter.add(1);
+  cluster.killWorker();
+  assert.equal(await counter.read(), 0);
+  assert.deepEqual(steps, ['load', 'add', 'load']);
+});
+
+test('with save, a repeated call returns the stored result', async (t) => {
+  const { steps, store, counter, cluster } = setUp(t, saving);
+  const call = await counter.add.start(5);
+  assert.equal(await call.result(), 5);
+  assert.deepEqual(JSON.parse(store.get('k')?.lastCall ?? ''), { run_id: call.runId, output: 5 });
+  await counter.read(); // leaves lastCall alone
+  assert.equal(await cluster.repeat(call), 5);
+  assert.deepEqual(steps, ['load', 'add', 'save', 'load']);
+  assert.equal(await counter.add(5), 10);
+});
+
+test('with save, a call that is running when the worker is killed counts once', async (t) => {
+  const { actions, counter, cluster } = setUp(t, saving);
+  actions.add.push(() => cluster.killWorker());
+  assert.equal(await counter.add(5), 5);
+});
+
+for (const step of ['add', 'save'] as const) {
+  test(`with save, a failure in ${step} drops the changes in memory`, async (t) => {
+    const { steps, actions, counter } = setUp(t, saving);
+    await counter.add(1);
+    actions[step].push(fail);
+    await assert.rejects(counter.add(10), { reason: /broken/ });
+    assert.deepEqual(steps.slice(-2), [step, 'close']);
+    assert.equal(await counter.read(), 1);
+  });
+}
+
+test('with save, a cancelled call is not saved', async (t) => {
+  const { actions, counter } = setUp(t, saving);
+  const gate = new Gate();
+  actions.add.push(() => gate.opened);
+  const call = await counter.add.start(1);
+  await settle();
+  await call.cancel();
+  await assert.rejects(call.result(), { status: 'CANCELLED' });
+  gate.open();
+  assert.equal(await counter.read(), 0);
+});
+
+test('a lastCall that the store has parsed fails the load', async (t) => {
+  const { store, counter } = setUp(t, saving);
+  store.set('k', { total: 1, lastCall: { run_id: 'r' } as never });
+  await assert.rejects(counter.add(1), { reason: /load of Counter 'k' failed: lastCall is/ });
+});
+
+test('the next call and the save wait for a method that has timed out', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const { steps, actions, counters, counter, cluster } = setUp(t, { methods: { add: { timeout: '5s' } } });
+  const gate = new Gate();
+  let signal: AbortSignal | undefined;
+  actions.add.push((self) => {
+    signal = self.signal;
+    return gate.opened;
+  });
+  const call = await counter.add.start(1);
+  await settle();
+  t.mock.timers.tick(4999);
+  assert.equal(signal?.aborted, false);
+  t.mock.timers.tick(1);
+  await assert.rejects(call.result(), { reason: /timed out/ });
+  const later = Promise.all([counter.add(1), cluster.release(counters, 'k')]);
+  await settle();
+  assert.deepEqual([signal?.aborted, steps], [true, ['load', 'add']]);
+  gate.open();
+  await later;
+  assert.deepEqual(steps, ['load', 'add', 'add', 'save', 'close']);
+});
+
+test('a method can call other keys and start its own, but not wait for its own', async (t) => {
+  const { actions, counters, counter } = setUp(t);
+  const gate = new Gate();
+  let inBackground: Promise<number> | undefined;
+  actions.add.push(async () => {
+    assert.equal(await counters.key('other').read(), 0);
+    await assert.rejects(counter.read(), /can't wait for its own method Counter\.read/);
+    const call = await counter.add.start(10);
+    await assert.rejects(call.result(), /can't wait for its own method/);
+    await assert.rejects(textsOf(call), /can't wait for its own method/);
+    inBackground = gate.opened.then(() => counter.read());
+  });
+  assert.equal(await counter.add(1), 1);
+  gate.open();
+  assert.equal(await inBackground, 11);
+});
+
+test('a signal stops the waiting, but not the call', async (t) => {
+  const { actions, counters, counter } = setUp(t);
+  const [gate, controller] = [new Gate(), new AbortController()];
+  actions.add.push(() => gate.opened);
+  const result = counters.key('k', { signal: controller.signal }).add(1);
+  controller.abort(new Error('gone'));
+  await assert.rejects(result, /gone/);
+  gate.open();
+  assert.equal(await counter.read(), 1);
+});
