@@ -225,6 +225,7 @@ func TestPackages(t *testing.T) {
 
 	t.Run("pip", func(t *testing.T) { testPip(t, b) })
 	t.Run("npm", func(t *testing.T) { testNPM(t, b) })
+	t.Run("npm install", func(t *testing.T) { testNPMInstallation(t, b) })
 	t.Run("deb", func(t *testing.T) { testDeb(t, b) })
 	t.Run("rpm", func(t *testing.T) { testRPM(t, b) })
 	t.Run("image", func(t *testing.T) { testImage(t, b) })
@@ -233,44 +234,28 @@ func TestPackages(t *testing.T) {
 type npmManifest struct {
 	Name, Version string
 	OS, CPU       []string
-	Bin, Optional map[string]string
+	Optional      map[string]string
 }
 
 func testNPM(t *testing.T, b builtPackages) {
 	t.Helper()
-	installed := t.TempDir() // contains the packages in the same directories as after an installation with npm
-	install := func(pattern string) (m npmManifest) {
+	manifest := func(pattern string) (m npmManifest) {
 		t.Helper()
 		content := untar(t, b.read(t, pattern))
 		raw := strings.Replace(content["package/package.json"].text, "optionalDependencies", "optional", 1)
 		decodeJSON(t, []byte(raw), &m)
-		for name, f := range content {
-			path := filepath.Join(installed, "node_modules", m.Name, strings.TrimPrefix(name, "package/"))
-			if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(f.text), f.mode.Perm())); err != nil {
-				t.Fatal(err)
-			}
-		}
 		return m
 	}
-	main := install("npm/limpet-VERSION.tgz")
+	main := manifest("npm/limpet-VERSION.tgz")
 	for _, c := range []struct{ os, cpu string }{{"linux", "x64"}, {"linux", "arm64"}, {"darwin", "x64"}, {"darwin", "arm64"}, {"win32", "x64"}} {
 		name := c.os + "-" + c.cpu
-		m := install("npm/limpet-dev-" + name + "-VERSION.tgz")
+		m := manifest("npm/limpet-dev-" + name + "-VERSION.tgz")
 		if !slices.Equal(m.OS, []string{c.os}) || !slices.Equal(m.CPU, []string{c.cpu}) || main.Optional["@limpet-dev/"+name] != m.Version || m.Version != main.Version {
 			t.Errorf("%s: %+v, and limpet has %+v", name, m, main)
 		}
 	}
 	if len(main.Optional) != 5 || !strings.HasPrefix(b.version, main.Version) {
 		t.Errorf("limpet has %+v, want five dependencies and the version %s", main, b.version)
-	}
-
-	node, err := exec.LookPath("node")
-	if err != nil {
-		t.Skip("Node.js is not installed")
-	}
-	out, err := exec.CommandContext(t.Context(), node, filepath.Join(installed, "node_modules/limpet", main.Bin["limpet"]), "run", "a b").CombinedOutput()
-	if failed, ok := errors.AsType[*exec.ExitError](err); !ok || failed.ExitCode() != 3 || !strings.HasSuffix(string(out), ": run a b\n") {
-		t.Errorf("the program ended with %v and printed %q, want its exit code 3 and its arguments", err, out)
 	}
 }
 

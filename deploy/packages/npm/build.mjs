@@ -1,12 +1,13 @@
-// Writes the npm packages: one with the program for each platform, and the package "limpet", which depends on them.
+// Writes the npm packages: one with the program for each platform, and the package "limpet", which has the library
+// and depends on them.
 //
 //   node build.mjs VERSION OUT linux/amd64=bin/limpet windows/amd64=bin/limpet.exe ...
 import { execFileSync } from 'node:child_process';
-import { chmodSync, copyFileSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { chmodSync, copyFileSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { basename, join, resolve } from 'node:path';
+import { basename, dirname, join, resolve } from 'node:path';
+import { buildLibrary, root } from './library.mjs';
 
-const here = import.meta.dirname ?? new URL('.', import.meta.url).pathname;
 const [version, out, ...programs] = process.argv.slice(2);
 const systems = { windows: 'win32' };
 const processors = { amd64: 'x64' };
@@ -19,15 +20,18 @@ const common = {
   publishConfig: { access: 'public' }, // otherwise, npm publishes packages with a scope as private
 };
 
-// pack writes the archive of a package. Files maps their names in the package to their sources.
-function pack(manifest, files) {
+// pack writes the archive of a package. Files maps their names in the package to their sources, and build
+// writes further files into the directory of the package.
+function pack(manifest, files, build) {
   const dir = mkdtempSync(join(tmpdir(), 'limpet-npm-'));
   try {
     writeFileSync(join(dir, 'package.json'), JSON.stringify({ ...manifest, ...common }, null, 2) + '\n');
     for (const [name, source] of Object.entries(files)) {
+      mkdirSync(dirname(join(dir, name)), { recursive: true });
       copyFileSync(source, join(dir, name));
-      chmodSync(join(dir, name), name.startsWith('limpet') ? 0o755 : 0o644);
+      chmodSync(join(dir, name), basename(name).startsWith('limpet') ? 0o755 : 0o644);
     }
+    build?.(dir);
     execFileSync('npm', ['pack', '--silent', '--ignore-scripts', '--pack-destination', resolve(out)], { cwd: dir, shell: process.platform === 'win32' });
   } finally {
     rmSync(dir, { recursive: true });
@@ -35,7 +39,7 @@ function pack(manifest, files) {
 }
 
 mkdirSync(out, { recursive: true });
-const license = join(here, '../../../LICENSE');
+const license = join(root, 'LICENSE');
 const optionalDependencies = {};
 for (const program of programs) {
   const [platform, file] = program.split('=');
@@ -49,14 +53,12 @@ for (const program of programs) {
     { [basename(file)]: file, LICENSE: license },
   );
 }
+
+// The package has the manifest and the paths of an installation from git, but nothing is left to build.
+const { private: _, scripts, files, ...manifest } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
+const launcher = manifest.bin.limpet;
 pack(
-  {
-    name: 'limpet',
-    description: 'Runs workflows on long-lived workers, and keeps all steps of a run on the worker that holds their state',
-    keywords: ['workflow', 'worker', 'scheduler', 'raft'],
-    bin: { limpet: 'limpet.js' },
-    engines: { node: '>=18' },
-    optionalDependencies,
-  },
-  { 'limpet.js': join(here, 'limpet.js'), 'README.md': join(here, '../README.md'), LICENSE: license },
+  { ...manifest, optionalDependencies },
+  { [launcher]: join(root, launcher), 'README.md': join(root, 'deploy/packages/README.md'), LICENSE: license },
+  buildLibrary,
 );

@@ -1,23 +1,16 @@
 #!/usr/bin/env node
-// Starts the program for this platform. There is a package with the program for each platform. They are optional
-// dependencies of this package, and npm only installs the one that matches the platform.
+// Starts the program that was installed with this package.
 'use strict';
 
 const { spawn } = require('node:child_process');
 const { constants } = require('node:os');
+const { findProgram } = require('../../../sdk/typescript/dist/program.js');
 
-const platform = `${process.platform}-${process.arch}`;
-const name = `@limpet-dev/${platform}`;
 let program;
 try {
-  program = require.resolve(`${name}/${process.platform === 'win32' ? 'limpet.exe' : 'limpet'}`);
-} catch {
-  const supported = Object.keys(require('./package.json').optionalDependencies).map((d) => d.split('/')[1]);
-  console.error(
-    supported.includes(platform)
-      ? `limpet: the package ${name} is missing; install limpet again, without --omit=optional`
-      : `limpet: no program for ${platform}; supported platforms: ${supported.join(', ')}`,
-  );
+  program = findProgram();
+} catch (error) {
+  console.error(`limpet: ${error.message}`);
   process.exit(1);
 }
 
