@@ -10,6 +10,9 @@ import (
 	"github.com/limpet-dev/limpet/api/compat/v1"
 )
 
+// cleanupRetries is how often a cleanup run or a free run is tried again.
+const cleanupRetries = 3
+
 // EndedRun is a run that no longer needs the state which its tasks have kept in a worker. See [WithCleanup].
 type EndedRun struct {
 	// ID is the id of the run, as returned by [Context.RunID].
@@ -49,7 +52,7 @@ func newCleanupWorkflow[In any](c *Client, name, task string, isUsedBy func(In, 
 		}
 		return struct{}{}, free(ctx, in)
 	})
-	t.Retries = 3
+	t.Retries = cleanupRetries
 	t.Timeout = time.Hour.String() // long, because it includes the wait for tasks that were cancelled
 	w.request.Tasks = append(w.request.Tasks, t)
 	return w

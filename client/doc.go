@@ -33,6 +33,27 @@
 // cluster when its process restarts, so runs that are pinned to it continue there. When the context
 // of [Worker.Run] ends, the worker finishes its tasks before it leaves the cluster.
 //
+// # Stateful classes
+//
+// A [Class] has one instance for each key, in the memory of a worker. All calls of a key go to this instance, one at a time.
+// The worker loads it when the key arrives, and saves it before the key leaves:
+//
+//	type Chat struct {
+//		limpet.Instance
+//		history []string
+//	}
+//
+//	func (c *Chat) Load(ctx limpet.Context) error { ... }
+//	func (c *Chat) Save(ctx limpet.Context) error { ... }
+//	func (c *Chat) Say(ctx limpet.Context, m Message) (Answer, error) { ... }
+//
+//	chats := limpet.NewClass(c, "chat", func() *Chat { return new(Chat) }, limpet.ClassOptions{MaxKeys: 100})
+//	say := limpet.NewMethod(chats, "say", (*Chat).Say)
+//	w, err := limpet.NewWorker(c, "chat-1", limpet.WithClasses(chats))
+//	answer, err := say.Call(ctx, "conv-17", Message{Text: "hello"})
+//
+// Package [github.com/limpet-dev/limpet/client/limpettest] tests classes without a cluster.
+//
 // # Sticky keys
 //
 // State can outlive a run, like the history of a conversation. With [WithStickyKey], all runs with the same key go to the

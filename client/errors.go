@@ -23,6 +23,15 @@ var (
 	ErrFenced = errors.New("limpet: a newer process with the same identity has replaced this worker")
 )
 
+// Errors of classes.
+var (
+	// ErrUnsavedKeys means that a worker has stopped without saving all its sticky keys, because Save has failed or the
+	// drain timeout was over. [Worker.Run] returns it together with their number.
+	ErrUnsavedKeys = errors.New("limpet: keys were not saved")
+	// ErrOwnKey means that a method or hook has called its own key. That call would wait for its caller.
+	ErrOwnKey = errors.New("a method or hook can't call its own key: call the Go method of the instance directly")
+)
+
 // RunError is the error of a run that has failed. If a run or a task was cancelled on purpose, for example with
 // [Client.Cancel], there is no RunError, but the [Result] lacks the outputs of the cancelled tasks. The setting
 // cancelled=error of a workflow changes this.

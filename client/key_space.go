@@ -29,6 +29,9 @@ type KeySpace struct {
 	// the key moves anyway. In the cluster, each call is a run of the workflow that has the name of the space with the
 	// suffix "-free".
 	Free func(ctx context.Context, key FreedKey) error
+	// InMemory must be true if the state of the keys ends with the process. A stopping worker then frees all its keys, also
+	// under an agent that would keep them, or if an operator's drain keeps them until they are idle.
+	InMemory bool
 }
 
 // FreedKey is a sticky key that leaves its worker. See [KeySpace].
@@ -67,7 +70,14 @@ func (w *Worker) addKeySpaces() error {
 		if o.Free != nil {
 			name := space + "-free"
 			words = append(words, "free="+name)
-			w.definitions = append(w.definitions, newCleanupWorkflow(w.client, name, "free", FreedKey.isUsedBy, o.Free))
+			free := newCleanupWorkflow(w.client, name, "free", FreedKey.isUsedBy, o.Free)
+			if w.instances[space] != nil {
+				WithBackoff(1, time.Second).applyToTask(free, free.request.GetTasks()[0]) // gives the store time to recover
+			}
+			w.definitions = append(w.definitions, free)
+		}
+		if o.InMemory {
+			words = append(words, "state=memory")
 		}
 		if len(words) > 0 {
 			w.labels[limpetv1.StickyKeyPrefix+space] = strings.Join(words, " ")

@@ -48,9 +48,10 @@ func (t *Task[Out]) From(r *Result) (Out, error) {
 	return out, err
 }
 
-// TaskOption configures a task of a [Workflow] or a [StandaloneTask].
+// TaskOption configures a task of a [Workflow], a [StandaloneTask], or a method of a [Class].
 type TaskOption interface {
 	StandaloneOption
+	MethodOption
 	applyToTask(w *workflow, t *compatv1.CreateTaskOpts)
 }
 

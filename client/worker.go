@@ -1,6 +1,7 @@
 package limpet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,6 +45,8 @@ type Worker struct {
 	durableSlots     int32
 	labels           map[string]any
 	keySpaces        map[string]KeySpace
+	classes          []*class
+	instances        map[string]*instanceSet // by the name of the class
 	gossip           GossipConfig
 	noGossip         bool
 	drainTimeout     time.Duration
@@ -56,6 +59,8 @@ type Worker struct {
 	backgroundWork sync.WaitGroup
 	member         *member.Member
 	steps          *stepStream // for the steps of durable tasks
+	// lastDrain is the latest progress of the drain, or nil if no node has reported any. Run reads it after the drain.
+	lastDrain *limpetv1.DrainInfo
 
 	mu              sync.Mutex
 	id              string
@@ -81,7 +86,7 @@ type GossipConfig struct {
 type WorkerOption func(*Worker)
 
 // WithWorkflows adds the workflows and standalone tasks that the worker executes. Each worker needs
-// at least one.
+// at least one, or a class; see [WithClasses].
 func WithWorkflows(list ...Definition) WorkerOption {
 	return func(w *Worker) {
 		for _, d := range list {
@@ -142,17 +147,20 @@ func NewWorker(c *Client, name string, opts ...WorkerOption) (*Worker, error) {
 		client: c, name: name, log: c.cfg.log.With("worker", name), handlers: map[string]handler{}, workflowByAction: map[string]string{},
 		durableTasks: map[string]*durableTask{}, slots: DefaultSlots, durableSlots: DefaultDurableSlots, labels: map[string]any{}, drainTimeout: DefaultDrainTimeout, incarnation: uuid.NewString(),
 		running: map[string]*execution{}, seenAssignments: nodes.NewRecentKeys[assignmentKey](minRememberedAssignments), stopping: make(chan struct{}),
-		unfinished: map[*execution]struct{}{}, keySpaces: map[string]KeySpace{},
+		unfinished: map[*execution]struct{}{}, keySpaces: map[string]KeySpace{}, instances: map[string]*instanceSet{},
 	}
 	w.steps = newStepStream(w)
 	for _, o := range opts {
 		o(w)
 	}
+	if err := w.addClasses(); err != nil {
+		return nil, err
+	}
 	switch {
 	case strings.TrimSpace(name) == "":
 		return nil, errors.New("limpet: the name of a worker must not be empty")
 	case len(w.definitions) == 0:
-		return nil, fmt.Errorf("limpet: worker %q has no workflows: use WithWorkflows", name)
+		return nil, fmt.Errorf("limpet: worker %q has no workflows: use WithWorkflows or WithClasses", name)
 	case w.slots < 1:
 		return nil, fmt.Errorf("limpet: worker %q: slots is %d: must be at least 1", name, w.slots)
 	case w.durableSlots < 1:
@@ -195,7 +203,8 @@ func (w *Worker) Stop() { w.stopOnce.Do(func() { close(w.stopping) }) }
 
 // Run registers the workflows and the worker, and executes tasks until ctx ends or [Worker.Stop] is
 // called. Then it drains the worker: the worker finishes its tasks and frees its sticky keys within
-// the drain timeout, cancels the remaining tasks, and leaves the cluster. Run returns nil after that.
+// the drain timeout, cancels the remaining tasks, and leaves the cluster. Run returns nil after that, or
+// [ErrUnsavedKeys] if it has a [Class] with a Save method and could not save all keys.
 //
 // Run returns an error if the cluster rejects a workflow or the worker, or [ErrFenced] if a newer
 // process with the same identity has replaced this one. A worker can run only once.
@@ -237,6 +246,9 @@ func (w *Worker) Run(ctx context.Context) error {
 	if len(w.durableTasks) > 0 {
 		loops.Go(func() { w.steps.run(workerCtx) })
 	}
+	for _, set := range w.instances {
+		loops.Go(func() { set.sweepRegularly(workerCtx) })
+	}
 	var err error
 	select {
 	case err = <-ended:
@@ -253,7 +265,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	}
 	end(nil)
 	loops.Wait()
-	return err
+	return cmp.Or(err, w.stopClasses())
 }
 
 func (w *Worker) registerWithWorkflows(ctx context.Context) error {

@@ -108,6 +108,9 @@ func (w *Worker) isDrained(ctx context.Context) bool {
 		d = res.GetDrain()
 		return err
 	})
+	if err == nil {
+		w.lastDrain = d
+	}
 	if errors.Is(err, nodes.ErrClosed) {
 		return true // the client was closed before its worker, so no node can be asked
 	}

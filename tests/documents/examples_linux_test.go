@@ -70,8 +70,8 @@ func TestExamples(t *testing.T) {
 	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
 	for _, e := range examples {
 		for _, l := range languages {
-			if l.name == "go" && e.excerpts["go"] == "" {
-				continue // the page has no program in Go
+			if l.name == "go" && e.excerpts["go"] == "" || l.name != "go" && isOnlyInGo(e.excerpts) {
+				continue // the page has no program in this language
 			}
 			t.Run(e.program+"/"+l.name, func(t *testing.T) {
 				var afterwards, wantAfterwards []string

@@ -9,7 +9,7 @@ import (
 
 // examples lists the pages that teach how to write workflows. Each page shows a program in examples/python and the same
 // program in examples/typescript, with its output. A page with excerpts shows only the Python program in full, and then
-// parts of the listed files.
+// parts of the listed files. A page with excerpts only in Go has no other program.
 var examples = []struct {
 	page, program string
 	excerpts      map[string]string // files by language
@@ -18,9 +18,12 @@ var examples = []struct {
 	{"docs/worker-state.md", "browser", map[string]string{
 		"python": "examples/python/chat.py", "typescript": "examples/typescript/src/browser.ts", "go": "examples/go-client/browser/main.go",
 	}},
+	{"docs/classes-go.md", "cart", map[string]string{"go": "examples/go-client/cart/main.go"}},
 	{"docs/free-state.md", "model", nil},
 	{"docs/ai-agent.md", "agent", nil},
 }
+
+func isOnlyInGo(excerpts map[string]string) bool { return len(excerpts) == 1 && excerpts["go"] != "" }
 
 // programBlock matches the blocks of a document that contain a program or its output.
 var programBlock = regexp.MustCompile("(?ms)^```(python|typescript|go|text)\n(.*?)^```")
@@ -41,6 +44,12 @@ func TestPagesShowTheExamples(t *testing.T) {
 		t.Errorf("docs/quickstart.md has another program than examples/python/translate.py: copy the file into the page\n%s", strings.Join(got, "\n"))
 	}
 	for _, e := range examples {
+		if isOnlyInGo(e.excerpts) {
+			if got := programBlocks(readPage(t, e.page), "go"); !slices.Equal(got, []string{readPage(t, e.excerpts["go"])}) {
+				t.Errorf("%s has another program than %s: copy the file into the page", e.page, e.excerpts["go"])
+			}
+			continue
+		}
 		if e.excerpts != nil {
 			checkExcerpts(t, e.page, "examples/python/"+e.program+".py", e.excerpts)
 			continue

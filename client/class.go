@@ -1,0 +1,288 @@
+package limpet
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"reflect"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/limpet-dev/limpet/api/compat/v1"
+)
+
+// The limits of the cluster for the options of a class.
+const (
+	maxKeysOfClass = 1_000_000
+	maxIdleOfClass = 7 * 24 * time.Hour
+	maxAgeOfClass  = 365 * 24 * time.Hour
+)
+
+// defaultMethodTimeout is the same in all languages, whatever the default of the cluster is.
+const defaultMethodTimeout = time.Minute
+
+// namePattern matches the names of classes and methods. They are parts of workflow names and of URLs.
+var namePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,99}$`)
+
+// Instance must be embedded in the type of a [Class]. The worker sets Key and Fence before it calls Load.
+type Instance struct {
+	// Key is the key whose state this instance has.
+	Key string `json:"-"`
+	// Fence grows whenever another process gets the key. A store can reject the writes of earlier processes by comparing
+	// fences.
+	Fence int64 `json:"-"`
+	// LastCall identifies the latest call of a method with [WithSave], and contains its result. Save must store it together
+	// with the state, and Load must restore it.
+	LastCall string `json:"-"`
+}
+
+func (i *Instance) instance() *Instance { return i }
+
+// Stateful is a pointer to a struct that embeds [Instance]. It can implement [Loader], [Saver] and [io.Closer].
+//
+// Close is called last, once, whenever an instance leaves memory: also without Save, and after a failed Load. Its error
+// is logged.
+type Stateful interface{ instance() *Instance }
+
+// Loader is an instance that reads its state when its key arrives at a worker.
+type Loader interface {
+	// Load is called before the first call of a method. An error fails this call, and the next call loads a new instance.
+	Load(ctx Context) error
+}
+
+// Saver is an instance that stores its state.
+type Saver interface {
+	// Save is called before the key leaves the worker. After an error, it is called up to three more times, and then the
+	// key moves anyway. A killed worker can't call it, so use [WithSave] for calls that must not be lost.
+	Save(ctx Context) error
+}
+
+// ClassOptions contains the options of a [Class]. Zero values select the defaults of [KeySpace].
+type ClassOptions struct {
+	// MaxKeys is the number of instances that each worker has room for.
+	MaxKeys int
+	// Idle is the time without a call after which a key leaves its worker, from one second to 7 days.
+	Idle time.Duration
+	// Age is the time after which even a busy key leaves its worker, from one second to 365 days.
+	Age time.Duration
+}
+
+// Class is a service that has one instance of T for each key, in the memory of a worker. All calls of a key go to this
+// instance, one at a time and in order. Add methods with [NewMethod], and pass the class to [WithClasses].
+type Class[T Stateful] struct{ *class }
+
+// AnyClass is a [Class] with any type of instances.
+type AnyClass interface{ untyped() *class }
+
+// class is the part of a Class that does not depend on the type of its instances.
+type class struct {
+	client      *Client
+	name        string
+	options     ClassOptions
+	newInstance func() Stateful
+	hasSave     bool
+	methods     []*workflow
+	problems    []error
+}
+
+func (c *class) untyped() *class { return c }
+
+// NewClass declares a class. Its name is the space of its sticky keys, and has up to 100 lower-case letters, digits,
+// hyphens and underscores. newInstance must return a new value each time, and can pass dependencies to it, such as a
+// database. Errors in the declaration are returned by [NewWorker].
+func NewClass[T Stateful](c *Client, name string, newInstance func() T, options ClassOptions) *Class[T] {
+	t := reflect.TypeFor[T]()
+	cls := &class{
+		client: c, name: name, options: options, newInstance: func() Stateful { return newInstance() },
+		hasSave: t.Implements(reflect.TypeFor[Saver]()),
+	}
+	cls.problems = []error{
+		checkName("the name", name), checkHooks(t),
+		checkOption("MaxKeys", options.MaxKeys, 1, maxKeysOfClass),
+		checkOption("Idle", options.Idle, time.Second, maxIdleOfClass),
+		checkOption("Age", options.Age, time.Second, maxAgeOfClass),
+	}
+	if newInstance == nil {
+		cls.problems = append(cls.problems, errors.New("newInstance is nil: must be a function that returns a new instance"))
+	}
+	return &Class[T]{cls}
+}
+
+// Name returns the name of the class.
+func (c *Class[T]) Name() string { return c.name }
+
+func checkName(field, name string) error {
+	if !namePattern.MatchString(name) {
+		return fmt.Errorf("%s is %q: must have 1 to 100 of the characters a-z, 0-9, _ and -, and not begin with _ or -", field, name)
+	}
+	return nil
+}
+
+func checkOption[N int | time.Duration](field string, value, lowest, highest N) error {
+	if value != 0 && (value < lowest || value > highest) {
+		return fmt.Errorf("%s is %v: must be from %v to %v, or 0 for the default", field, value, lowest, highest)
+	}
+	return nil
+}
+
+// checkHooks rejects methods that have the name of a hook but another signature. The worker would never call them.
+func checkHooks(t reflect.Type) error {
+	var problems []error
+	check := func(method reflect.Method, exists bool, hook reflect.Type, signature string) {
+		if exists && !t.Implements(hook) {
+			problems = append(problems, fmt.Errorf("the method %s is a %v: must be %s", method.Name, method.Type, signature))
+		}
+	}
+	// With constant names, the linker can still remove the unused methods of the program.
+	load, exists := t.MethodByName("Load")
+	check(load, exists, reflect.TypeFor[Loader](), "Load(limpet.Context) error")
+	save, exists := t.MethodByName("Save")
+	check(save, exists, reflect.TypeFor[Saver](), "Save(limpet.Context) error")
+	closeHook, exists := t.MethodByName("Close")
+	check(closeHook, exists, reflect.TypeFor[io.Closer](), "Close() error")
+	return errors.Join(problems...)
+}
+
+// MethodOption configures a method of a class. It is [WithSave] or a [TaskOption], such as [WithRetries] and
+// [WithExecutionTimeout].
+type MethodOption interface{ applyToMethod(m *methodSettings) }
+
+type methodSettings struct {
+	workflow *workflow
+	task     *compatv1.CreateTaskOpts
+	save     bool
+}
+
+func (o taskOption) applyToMethod(m *methodSettings) { o(m.workflow, m.task) }
+
+type saveOption struct{}
+
+func (saveOption) applyToMethod(m *methodSettings) { m.save = true }
+
+// WithSave makes each call of a method take effect once, even if the worker is killed. After the method has returned, the
+// worker sets [Instance.LastCall] and calls Save, and only then the caller gets the result. If the call is executed again,
+// it gets the result from LastCall. If the method or Save fails, the instance is closed, and the next call loads a new one.
+func WithSave() MethodOption { return saveOption{} }
+
+// callInput and callOutput are the input and the output of the run of a method, in all languages.
+type (
+	callInput struct {
+		Key   string          `json:"key"`
+		Input json.RawMessage `json:"input,omitempty"`
+	}
+	callOutput struct {
+		Output json.RawMessage `json:"output"`
+	}
+)
+
+// NewMethod adds a method to a class. fn is usually a method expression, such as (*Chat).Say. The name follows the rules
+// for names of classes. The argument and the result are encoded as JSON; use struct{} for a method without one of them.
+//
+// A call fails at once if its argument doesn't fit In, or has an unknown field. An error or a panic of fn fails the attempt,
+// and keeps the instance. By default, there are no retries, and an attempt can take 60 seconds.
+func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Context, In) (Out, error), opts ...MethodOption) *Method[In, Out] {
+	m := &methodSettings{workflow: newWorkflow(c.client, c.name+"."+name)}
+	WithStickyKey(c.name, "input.key").applyToWorkflow(m.workflow)
+	m.task = addTask(m.workflow, name, func(ctx Context, call struct{ Input json.RawMessage }) (callOutput, error) {
+		in, err := decodeArgument[In](call.Input)
+		if err != nil {
+			return callOutput{}, NonRetryable(fmt.Errorf("invalid argument of %s.%s: %w", c.name, name, err))
+		}
+		out, err := ctx.Worker().worker.instances[c.name].call(ctx, m.save, func(ctx Context, instance Stateful) (json.RawMessage, error) {
+			out, err := fn(instance.(T), ctx, in) //nolint:forcetypeassert // the class has created the instance
+			if err != nil {
+				return nil, err
+			}
+			// The result can point into the state, so it is encoded before the key's next call starts.
+			raw, err := encodeValue(out)
+			if err != nil {
+				return nil, NonRetryable(fmt.Errorf("could not encode the result of %s.%s as JSON: %w", c.name, name, err))
+			}
+			return raw, nil
+		})
+		return callOutput{out}, err
+	})
+	m.task.Timeout = defaultMethodTimeout.String()
+	for _, o := range opts {
+		o.applyToMethod(m)
+	}
+	m.workflow.request.Tasks = append(m.workflow.request.Tasks, m.task)
+	c.addMethod(name, m)
+	return NewCaller[In, Out](c.client, c.name, name)
+}
+
+func (c *class) addMethod(name string, m *methodSettings) {
+	c.problems = append(c.problems, checkName("the name of a method", name))
+	if m.save && !c.hasSave {
+		c.problems = append(c.problems, fmt.Errorf("method %q: WithSave needs a method Save(limpet.Context) error", name))
+	}
+	for _, other := range c.methods {
+		if other.request.GetName() == m.workflow.request.GetName() {
+			c.problems = append(c.problems, fmt.Errorf("two methods have the name %q", name))
+		}
+	}
+	c.methods = append(c.methods, m.workflow)
+}
+
+// encodeValue encodes an argument or a result. It returns nil for struct{}, which stands for no value.
+func encodeValue(v any) (json.RawMessage, error) {
+	if _, isEmpty := v.(struct{}); isEmpty {
+		return nil, nil
+	}
+	return json.Marshal(v)
+}
+
+// decodeArgument decodes the argument of a call. It is stricter than [json.Unmarshal], which would turn a missing argument
+// or a misspelled field into a zero value.
+func decodeArgument[In any](raw json.RawMessage) (in In, err error) {
+	if len(raw) == 0 || string(raw) == "null" {
+		switch t := reflect.TypeFor[In](); t.Kind() {
+		case reflect.Pointer, reflect.Interface, reflect.Slice, reflect.Map:
+		default:
+			if t != reflect.TypeFor[struct{}]() {
+				err = fmt.Errorf("the argument is missing: must be a %v", t)
+			}
+		}
+		return in, err
+	}
+	decoder := json.NewDecoder(bytes.NewReader(raw))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&in); err != nil {
+		return in, errors.New(strings.TrimPrefix(err.Error(), "json: "))
+	}
+	return in, nil
+}
+
+// WithClasses adds classes that the worker serves, beside its workflows. When the worker stops, it saves all keys and hands
+// them over; see [Worker.Run].
+func WithClasses(list ...AnyClass) WorkerOption {
+	return func(w *Worker) {
+		for _, c := range list {
+			w.classes = append(w.classes, c.untyped())
+			w.definitions = append(w.definitions, c.untyped().methods...)
+		}
+	}
+}
+
+// addClasses checks the classes of the worker, and adds a key space and a set of instances for each.
+func (w *Worker) addClasses() error {
+	for _, c := range w.classes {
+		err := errors.Join(c.problems...)
+		if len(c.methods) == 0 {
+			err = errors.Join(err, errors.New("the class has no methods: add one with NewMethod"))
+		}
+		if _, taken := w.keySpaces[c.name]; taken {
+			err = errors.Join(err, fmt.Errorf("worker %q has another class or key space with this name", w.name))
+		}
+		if err != nil {
+			return fmt.Errorf("limpet: class %q: %w", c.name, err)
+		}
+		set := newInstanceSet(w, c)
+		w.instances[c.name] = set
+		w.keySpaces[c.name] = KeySpace{Max: c.options.MaxKeys, Idle: c.options.Idle, Age: c.options.Age, Free: set.free, InMemory: true}
+	}
+	return nil
+}

@@ -1,0 +1,198 @@
+package limpet
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+	"sync/atomic"
+	"unicode/utf8"
+
+	"github.com/limpet-dev/limpet/api/compat"
+	"github.com/limpet-dev/limpet/client/internal/nodes"
+)
+
+// maxKeyBytes is the cluster's limit for a sticky key.
+const maxKeyBytes = 256
+
+// Method calls a method of a class. It is safe for use by multiple goroutines.
+type Method[In, Out any] struct {
+	workflow *workflow
+	class    string
+	problem  error
+}
+
+// NewCaller returns a [Method] for a class that another program declares, in any language. If that program has a namespace,
+// it is part of the class's name.
+func NewCaller[In, Out any](c *Client, class, method string) *Method[In, Out] {
+	return &Method[In, Out]{
+		workflow: newWorkflow(c, class+"."+method), class: class,
+		problem: errors.Join(checkName("the name of the class", class), checkName("the name of the method", method)),
+	}
+}
+
+// Call calls the method on the instance of a key, and waits for the result. It returns the errors of [Method.Start] and
+// [Call.Result].
+func (m *Method[In, Out]) Call(ctx context.Context, key string, in In, opts ...RunOption) (Out, error) {
+	call, err := m.Start(ctx, key, in, opts...)
+	if err != nil {
+		var none Out
+		return none, err
+	}
+	return call.Result(ctx)
+}
+
+// Start starts a call, and returns when the cluster has stored it. The key has 1 to 256 bytes. In a task or a method, pass
+// its [Context], so that the call is a child run. A method or hook that calls its own key gets [ErrOwnKey].
+func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...RunOption) (*Call[Out], error) {
+	argument, err := encodeValue(in)
+	if key == "" || len(key) > maxKeyBytes || !utf8.ValidString(key) {
+		err = fmt.Errorf("the key is %.100q: must be UTF-8 text of 1 to %d bytes", key, maxKeyBytes)
+	}
+	if isHeld, ok := ctx.Value(heldKey{m.class, key}).(*atomic.Bool); ok && isHeld.Load() {
+		err = NonRetryable(ErrOwnKey)
+	}
+	if err := errors.Join(m.problem, err); err != nil {
+		return nil, fmt.Errorf("limpet: call %s: %w", m.workflow.request.GetName(), err)
+	}
+	run, err := m.workflow.start(ctx, callInput{Key: key, Input: argument}, opts)
+	if err != nil {
+		return nil, err
+	}
+	return &Call[Out]{run}, nil
+}
+
+// Call is a call of a method that was started.
+type Call[Out any] struct{ run *RunRef }
+
+// RunID returns the id of the call's run, for example for [Client.Cancel].
+func (c *Call[Out]) RunID() string { return c.run.id }
+
+// Result waits until the call has ended, and returns the result of the method. It returns a [*RunError] if the call has
+// failed or was cancelled. If ctx ends first, the call continues.
+func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
+	res, err := c.run.Result(ctx)
+	if err != nil {
+		return out, err
+	}
+	for task := range res.Outputs { // the run has one task, whose name depends on the language
+		var result callOutput
+		if err := res.Into(task, &result); err != nil || len(result.Output) == 0 {
+			return out, err
+		}
+		if err := json.Unmarshal(result.Output, &out); err != nil {
+			return out, fmt.Errorf("limpet: could not decode the result of run %s as %T: %w", c.run.id, out, err)
+		}
+		return out, nil
+	}
+	return out, &RunError{RunID: c.run.id, Message: "the call was cancelled"}
+}
+
+// Chunk is a part of the text that a method has sent with [Context.Stream], or the mark of a new attempt.
+type Chunk struct {
+	Text string
+	// NewAttempt is true if the method starts again, for example after a lost worker. Discard the text so far. Text is empty.
+	NewAttempt bool
+}
+
+// Stream returns the text of the call from its beginning, until the call has ended. If a node fails, the stream continues at
+// another one. An error ends the stream, and is never the error of the method.
+//
+// Take the final answer from [Call.Result], because an attempt that finds its result in [Instance.LastCall] sends no text.
+func (c *Call[Out]) Stream(ctx context.Context) iter.Seq2[Chunk, error] {
+	return func(yield func(Chunk, error) bool) {
+		r := &chunkReader{client: c.run.client, run: c.run.id, yield: func(chunk Chunk) bool { return yield(chunk, nil) }}
+		if err := r.read(ctx); err != nil {
+			yield(Chunk{}, fmt.Errorf("limpet: stream run %s: %w", c.run.id, err))
+		}
+	}
+}
+
+// chunkReader passes each chunk of a run with one task to yield once, although each new subscription repeats all chunks.
+type chunkReader struct {
+	client *Client
+	run    string
+	yield  func(Chunk) bool
+	// last is the position of the latest chunk that yield has received, and attempt is the attempt that the task had then.
+	last    chunkPosition
+	attempt int32
+	// hasText is true if yield has received text since the latest mark of a new attempt.
+	hasText bool
+}
+
+// chunkPosition identifies a chunk. Events don't name the attempt that has sent a chunk, but an index that doesn't grow
+// begins a new text. Texts count from 1.
+type chunkPosition struct {
+	text  int
+	index int64
+}
+
+func (r *chunkReader) read(ctx context.Context) error {
+	var b backoff
+	for {
+		conn, err := r.client.nodes.Get()
+		if err != nil {
+			return err
+		}
+		if err = r.readFrom(ctx, conn, &b); err == nil || ctx.Err() == nil && !isRetryable(err) {
+			return err
+		}
+		if ctx.Err() == nil {
+			r.client.nodes.MarkFailed(conn)
+		}
+		if !b.wait(ctx) {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// readFrom subscribes at one node. It returns nil if the run has ended, or if yield has returned false.
+func (r *chunkReader) readFrom(ctx context.Context, conn *nodes.Conn, b *backoff) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := compat.NewDispatcherClient(conn.ClientConn).SubscribeToWorkflowEvents(ctx, &compat.SubscribeToWorkflowEventsRequest{WorkflowRunId: &r.run})
+	if err != nil {
+		return err
+	}
+	var at chunkPosition
+	for {
+		e, err := stream.Recv()
+		if err != nil || e.GetHangup() {
+			return err
+		}
+		b.Reset()
+		if e.GetRetryCount() > r.attempt && !r.markNewAttempt() {
+			return nil
+		}
+		if e.GetEventType() != compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM {
+			continue
+		}
+		if at.text == 0 || e.GetEventIndex() <= at.index {
+			at.text++
+		}
+		at.index = e.GetEventIndex()
+		if !r.deliver(at, e) {
+			return nil
+		}
+	}
+}
+
+// deliver passes a chunk to yield, unless it is a repetition, or belongs to a text that the caller has discarded.
+func (r *chunkReader) deliver(at chunkPosition, e *compat.WorkflowEvent) bool {
+	if at.text < r.last.text || at.text == r.last.text && (at.index <= r.last.index || !r.hasText) {
+		return true
+	}
+	if at.text > r.last.text && !r.markNewAttempt() {
+		return false
+	}
+	r.last, r.attempt, r.hasText = at, e.GetRetryCount(), true
+	return r.yield(Chunk{Text: e.GetEventPayload()})
+}
+
+// markNewAttempt tells the caller to discard its text, if it has any. It returns false if yield does.
+func (r *chunkReader) markNewAttempt() bool {
+	hadText := r.hasText
+	r.hasText = false
+	return !hadText || r.yield(Chunk{NewAttempt: true})
+}

@@ -1,0 +1,383 @@
+package limpet
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"math/rand/v2"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+)
+
+const (
+	// sweepInterval is the time between two searches for instances whose keys have left the worker.
+	sweepInterval = time.Minute
+	// sweepTimeout limits the wait for the cluster in such a search, because a call may be waiting for it.
+	sweepTimeout = 5 * time.Second
+	// maxKeysPerSweepCall is the number of keys that a node checks in one call.
+	maxKeysPerSweepCall = 1000
+	// defaultKeyIdle is the cluster's default for [ClassOptions.Idle].
+	defaultKeyIdle = 15 * time.Minute
+)
+
+// instanceSet contains the instances of one class in one worker.
+//
+//	no instance --call: Load--> loaded --free run: Save, Close--> no instance
+//
+// The cluster sends one task of a key at a time, but the function of a cancelled task can still be running. So each key has
+// a lock, and all methods and hooks run under it.
+//
+// An instance is closed without Save if the store may be newer: a task has a higher fence, or a sweep finds that the key has
+// left while the worker was lost. It is also closed if it may contain a part of a call with [WithSave].
+type instanceSet struct {
+	worker *Worker
+	class  *class
+	log    *slog.Logger
+	// sweeping is locked during a sweep. The holder of a key's lock can wait for it, because a sweep only takes unused keys.
+	sweeping chan struct{}
+
+	mu      sync.Mutex // never held while waiting for another lock
+	entries map[string]*instanceEntry
+	stopped bool
+}
+
+// instanceEntry exists while a key has an instance or users.
+type instanceEntry struct {
+	key  string
+	lock chan struct{} // capacity 1
+	// users counts the goroutines that hold the lock or wait for it. The mutex of the set protects users and lastUse.
+	users   int
+	lastUse time.Time
+	// The lock protects instance and fence. While users is 0, the mutex of the set does.
+	instance Stateful
+	fence    int64
+}
+
+// lastCall is the content of [Instance.LastCall], in all languages.
+type lastCall struct {
+	RunID  string          `json:"run_id"`
+	Output json.RawMessage `json:"output"`
+}
+
+// heldKey is the context key for a flag that is true while the context's task holds the lock of a key.
+type heldKey struct{ class, key string }
+
+func newInstanceSet(w *Worker, c *class) *instanceSet {
+	return &instanceSet{
+		worker: w, class: c, log: w.client.cfg.warningLogger().With("worker", w.name, "class", c.name),
+		sweeping: make(chan struct{}, 1), entries: map[string]*instanceEntry{},
+	}
+}
+
+// call executes one attempt of a call, and returns the result. It loads an instance if necessary.
+func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful) (json.RawMessage, error)) (out json.RawMessage, err error) {
+	key, _ := StickyKeyOf(ctx)
+	if key.Fence == 0 {
+		return nil, NonRetryable(errors.New("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD"))
+	}
+	err = s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) error {
+		if e.instance != nil && e.fence > key.Fence {
+			return fmt.Errorf("%s has the fence %d, so this attempt with the fence %d is outdated", s.title(e), e.fence, key.Fence)
+		}
+		if e.fence != key.Fence {
+			s.close(e)
+		}
+		if e.instance == nil {
+			if err := s.load(task, e, key.Fence); err != nil {
+				return err
+			}
+		}
+		if save {
+			out, err = s.callAndSave(task, e, method)
+		} else {
+			out, err = method(task, e.instance)
+		}
+		return err
+	})
+	return out, err
+}
+
+// callAndSave calls a method with [WithSave], unless the instance has the result of this run.
+func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method func(Context, Stateful) (json.RawMessage, error)) (json.RawMessage, error) {
+	matchesStore := false
+	defer func() { // also after a panic
+		if !matchesStore {
+			s.close(e)
+		}
+	}()
+	base := e.instance.instance()
+	var last lastCall
+	if json.Unmarshal([]byte(cmp.Or(base.LastCall, "{}")), &last) != nil {
+		return nil, NonRetryable(fmt.Errorf("LastCall of %s is %.100q: Load must set it to the text that Save has stored", s.title(e), base.LastCall))
+	}
+	if last.RunID == task.RunID() {
+		matchesStore = true
+		return last.Output, nil
+	}
+	out, err := method(task, e.instance)
+	if err = cmp.Or(err, context.Cause(task)); err != nil {
+		return nil, err
+	}
+	text, err := json.Marshal(lastCall{RunID: task.RunID(), Output: out})
+	if err != nil {
+		return nil, err
+	}
+	base.LastCall = string(text)
+	if err := s.save(task, e); err != nil {
+		return nil, err
+	}
+	matchesStore = true
+	return out, nil
+}
+
+// free executes one attempt of a free run. After a failed Save, it keeps the instance if another attempt follows.
+func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
+	return s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) (err error) {
+		if e.instance == nil || e.fence > key.Fence { // a late free run must not drop newer state
+			return nil
+		}
+		if e.fence == key.Fence {
+			err = s.save(task, e)
+		}
+		if err != nil {
+			if _, isFinal := errors.AsType[permanentError](err); !isFinal && task.RetryCount() < cleanupRetries {
+				return err
+			}
+			s.log.Error("limpet: a key leaves this worker without being saved", "key", e.key)
+		}
+		s.close(e)
+		return err
+	})
+}
+
+// withLock calls do while it holds the lock of a key, unless ctx ends first. ctx must belong to a task.
+func (s *instanceSet) withLock(ctx context.Context, key string, do func(*taskContext, *instanceEntry) error) error {
+	s.mu.Lock()
+	e := s.entries[key]
+	if e == nil {
+		e = &instanceEntry{key: key, lock: make(chan struct{}, 1)}
+		s.entries[key] = e
+	}
+	e.users++
+	s.mu.Unlock()
+	defer s.leave(e)
+	select {
+	case e.lock <- struct{}{}:
+		defer func() { <-e.lock }()
+	case <-ctx.Done():
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	isHeld := new(atomic.Bool) // goroutines of a method can outlive the call, and keep its context
+	isHeld.Store(true)
+	defer isHeld.Store(false)
+	task, _ := ctx.Value(taskContextKey{}).(*taskContext)
+	return do(task.withContext(context.WithValue(ctx, heldKey{s.class.name, key}, isHeld)), e)
+}
+
+// leave ends one use of an entry. If the worker has stopped, the last user closes the instance.
+func (s *instanceSet) leave(e *instanceEntry) {
+	s.mu.Lock()
+	e.users--
+	e.lastUse = time.Now()
+	isRemoved := e.users == 0 && (e.instance == nil || s.stopped)
+	if isRemoved {
+		delete(s.entries, e.key)
+	}
+	s.mu.Unlock()
+	if isRemoved {
+		s.close(e)
+	}
+}
+
+func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64) error {
+	s.mu.Lock()
+	isFull := s.class.options.MaxKeys > 0 && len(s.entries) > s.class.options.MaxKeys
+	s.mu.Unlock()
+	if isFull {
+		s.sweep(task, 0)
+	}
+	err := s.runHook(task, e, "Load", func(ctx Context) error {
+		instance := s.class.newInstance()
+		instance.instance().Key, instance.instance().Fence = e.key, fence
+		e.instance, e.fence = instance, fence
+		if loader, ok := instance.(Loader); ok {
+			return loader.Load(ctx)
+		}
+		return nil
+	})
+	if err != nil {
+		s.close(e)
+	}
+	return err
+}
+
+func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
+	if saver, ok := e.instance.(Saver); ok {
+		return s.runHook(task, e, "Save", saver.Save)
+	}
+	return nil
+}
+
+// runHook calls Load or Save, and logs its error.
+func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, hook func(Context) error) error {
+	// The cluster recognizes a child run by its number, and only some attempts call a hook. With shared numbers, the method
+	// would get the children of Load in the next attempt.
+	const firstNumber, numbers = 1 << 20, 1 << 30
+	scope := task.withContext(task.Context)
+	scope.childCount = new(atomic.Int32)
+	scope.childCount.Store(firstNumber + rand.Int32N(numbers)) //nolint:gosec // needs no secure random number
+	err := recovered(func() error { return hook(scope) })
+	if err != nil {
+		s.log.Error("limpet: "+name+" failed", "key", e.key, "error", err)
+		return fmt.Errorf("%s of %s failed: %w", name, s.title(e), err)
+	}
+	return nil
+}
+
+// close removes the instance of an entry, if there is one, and calls its Close method.
+func (s *instanceSet) close(e *instanceEntry) {
+	closer, ok := e.instance.(io.Closer)
+	e.instance = nil
+	if !ok {
+		return
+	}
+	if err := recovered(closer.Close); err != nil {
+		s.log.Error("limpet: Close failed", "key", e.key, "error", err)
+	}
+}
+
+// recovered returns the error of fn, or an error with the stack if fn panics.
+func recovered(fn func() error) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
+		}
+	}()
+	return fn()
+}
+
+func (s *instanceSet) title(e *instanceEntry) string {
+	return fmt.Sprintf("%s %q", s.class.name, e.key)
+}
+
+// sweepRegularly closes the instances that should have got a free run by now, if their keys have left. It returns when ctx
+// ends.
+func (s *instanceSet) sweepRegularly(ctx context.Context) {
+	tick := time.NewTicker(sweepInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			s.sweep(ctx, cmp.Or(s.class.options.Idle, defaultKeyIdle))
+		}
+	}
+}
+
+// sweep asks the cluster about the instances that have had no call for unusedFor, and closes those whose keys have left.
+func (s *instanceSet) sweep(ctx context.Context, unusedFor time.Duration) {
+	select {
+	case s.sweeping <- struct{}{}:
+		defer func() { <-s.sweeping }()
+	case <-ctx.Done():
+		return
+	}
+	for keys := range slices.Chunk(s.unusedKeys(unusedFor), maxKeysPerSweepCall) {
+		stale, err := s.findStaleKeys(ctx, keys)
+		if err != nil {
+			if ctx.Err() == nil {
+				s.log.Warn("limpet: failed to check which keys have left this worker", "error", err)
+			}
+			return
+		}
+		for _, key := range stale {
+			s.closeIfUnused(key)
+		}
+	}
+}
+
+func (s *instanceSet) unusedKeys(unusedFor time.Duration) (keys []*limpetv1.FencedKey) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, e := range s.entries {
+		if e.users == 0 && time.Since(e.lastUse) >= unusedFor {
+			keys = append(keys, &limpetv1.FencedKey{Space: s.class.name, Key: e.key, Fence: e.fence})
+		}
+	}
+	return keys
+}
+
+func (s *instanceSet) findStaleKeys(ctx context.Context, keys []*limpetv1.FencedKey) (stale []*limpetv1.FencedKey, err error) {
+	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
+	defer cancel()
+	w := s.worker
+	err = w.client.call(ctx, "find stale keys", func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		res, err := limpetv1.NewMemberClient(conn).FindStaleKeys(w.withIncarnation(ctx), &limpetv1.FindStaleKeysRequest{WorkerId: w.ID(), Keys: keys})
+		stale = res.GetKeys()
+		return err
+	})
+	return stale, err
+}
+
+// closeIfUnused closes the instance of a key, unless a task uses it, or it has another fence by now.
+func (s *instanceSet) closeIfUnused(key *limpetv1.FencedKey) {
+	s.mu.Lock()
+	e := s.entries[key.GetKey()]
+	if e == nil || e.users > 0 || e.fence != key.GetFence() {
+		s.mu.Unlock()
+		return
+	}
+	e.users++
+	e.lock <- struct{}{} // doesn't block, because the entry had no users
+	s.mu.Unlock()
+	s.close(e)
+	<-e.lock
+	s.leave(e)
+}
+
+// stop closes all instances without Save, and returns how many of them have a Save method. An instance whose method is still
+// running is closed when the method returns.
+func (s *instanceSet) stop() (unsaved int64) {
+	s.mu.Lock()
+	s.stopped = true
+	if s.class.hasSave {
+		unsaved = int64(len(s.entries))
+	}
+	s.mu.Unlock()
+	for _, key := range s.unusedKeys(0) {
+		s.closeIfUnused(key)
+	}
+	return unsaved
+}
+
+// stopClasses closes the remaining instances of the worker. It returns an error if the drain has not saved all keys.
+func (w *Worker) stopClasses() error {
+	var unsaved int64
+	hasSave := false
+	for _, set := range w.instances {
+		unsaved += set.stop()
+		hasSave = hasSave || set.class.hasSave
+	}
+	if w.lastDrain != nil {
+		// The cluster's number is better: it includes failed free runs, and no instances whose keys had left before.
+		unsaved = w.lastDrain.GetKeys() + w.lastDrain.GetUnsavedKeys()
+	}
+	if !hasSave || unsaved == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: %d on worker %q", ErrUnsavedKeys, unsaved, w.name)
+}

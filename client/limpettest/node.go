@@ -1,0 +1,246 @@
+package limpettest
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+)
+
+// node is the state of the fake cluster. Its other methods must be called inside update, read or await.
+type node struct {
+	mu      sync.Mutex
+	changed chan struct{} // closed and replaced after each update
+
+	workflows  map[string]*compatv1.CreateWorkflowVersionRequest
+	runs       map[string]*run
+	children   map[childName]*run
+	unfinished []*run            // in the order in which they may start
+	fences     map[keyName]int64 // of the keys that the worker has
+	lastFence  int64
+
+	process                 int // number of the worker's latest registration
+	isListening, isDraining bool
+	isLost                  bool
+	outbox                  []*compat.AssignedAction
+	unsavedKeys             int64
+	losesNextResult         bool
+	isShutDown              bool
+}
+
+type keyName struct{ space, key string }
+
+// childName identifies a child run in all attempts of its parent, by its key or else by its index.
+type childName struct {
+	parent, key string
+	index       int32
+}
+
+// run is a run with one task, which has the same id.
+type run struct {
+	id       string
+	task     *compatv1.CreateTaskOpts
+	input    json.RawMessage
+	metadata map[string]any
+	key      keyName // zero if the run has no key
+	freesKey bool
+
+	attempt, failures int32
+	timeout           *time.Timer             // set while the worker executes an attempt
+	events            []*compat.WorkflowEvent // starts of attempts, and chunks
+	hasEnded          bool
+	output            *string
+	failure           string
+}
+
+func newNode() *node {
+	return &node{
+		changed: make(chan struct{}), workflows: map[string]*compatv1.CreateWorkflowVersionRequest{},
+		runs: map[string]*run{}, children: map[childName]*run{}, fences: map[keyName]int64{},
+	}
+}
+
+// update makes a change, assigns the runs that can start, and wakes the callers of await.
+func (n *node) update(change func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	change()
+	n.assign()
+	close(n.changed)
+	n.changed = make(chan struct{})
+}
+
+func (n *node) read(condition func() bool) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return condition()
+}
+
+// await waits until condition returns true, or ctx ends.
+func (n *node) await(ctx context.Context, condition func() bool) error {
+	for {
+		n.mu.Lock()
+		holds, changed := condition(), n.changed
+		n.mu.Unlock()
+		if holds {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// keySpaceOf returns the space of a workflow's sticky key, or an empty string.
+func keySpaceOf(w *compatv1.CreateWorkflowVersionRequest) string {
+	if limits := w.GetConcurrencyArr(); len(limits) > 0 {
+		return strings.TrimPrefix(limits[0].GetName(), limpetv1.StickyKeyPrefix)
+	}
+	return ""
+}
+
+func (n *node) newRun(workflow string, input json.RawMessage) *run {
+	r := &run{id: uuid.NewString(), task: n.workflows[workflow].GetTasks()[0], input: input, metadata: map[string]any{}}
+	n.runs[r.id] = r
+	return r
+}
+
+// release queues the free run of a key before its waiting calls, and returns it. It returns nil if the key isn't bound.
+func (n *node) release(key keyName, reason string) *run {
+	if n.fences[key] == 0 {
+		return nil
+	}
+	if i := slices.IndexFunc(n.unfinished, func(r *run) bool { return r.freesKey && r.key == key }); i >= 0 {
+		return n.unfinished[i]
+	}
+	input := map[string]string{"space": key.space, "key": key.key, "fence": strconv.FormatInt(n.fences[key], 10), "reason": reason}
+	r := n.newRun(key.space+"-free", encode(input))
+	r.key, r.freesKey = key, true
+	n.unfinished = slices.Insert(n.unfinished, 0, r)
+	return r
+}
+
+// assign starts the first run of each key that has no running task, and all runs without a key.
+func (n *node) assign() {
+	isBusy := map[keyName]bool{}
+	for _, r := range n.unfinished {
+		isBusy[r.key] = isBusy[r.key] || r.timeout != nil
+	}
+	for _, r := range n.unfinished {
+		canStart := n.isListening && r.timeout == nil && (r.freesKey || !n.isDraining)
+		if canStart && (r.key == keyName{} || !isBusy[r.key]) {
+			isBusy[r.key] = true
+			n.start(r)
+		}
+	}
+}
+
+func (n *node) start(r *run) {
+	metadata := maps.Clone(r.metadata)
+	if r.key != (keyName{}) && !r.freesKey {
+		state := "warm"
+		if n.fences[r.key] == 0 {
+			n.lastFence++
+			n.fences[r.key], state = n.lastFence, "cold"
+		}
+		metadata[limpetv1.MetadataPinKey], metadata[limpetv1.MetadataPinState] = r.key.key, state
+		metadata[limpetv1.MetadataPinFence] = strconv.FormatInt(n.fences[r.key], 10)
+	}
+	a := r.action(compat.ActionType_START_STEP_RUN)
+	a.ActionPayload, a.AdditionalMetadata = string(encode(map[string]any{"input": r.input})), new(string(encode(metadata)))
+	n.outbox = append(n.outbox, a)
+	r.events = append(r.events, &compat.WorkflowEvent{EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STARTED, RetryCount: new(r.attempt)})
+
+	limit, err := time.ParseDuration(r.task.GetTimeout())
+	if err != nil {
+		limit = time.Minute // the default of a cluster
+	}
+	attempt := r.attempt
+	r.timeout = time.AfterFunc(limit, func() {
+		n.update(func() {
+			if r.isExecuting(attempt) {
+				n.interrupt(r)
+				n.fail(r, fmt.Sprintf("the task has timed out after %v", limit), false)
+			}
+		})
+	})
+}
+
+func (r *run) action(kind compat.ActionType) *compat.AssignedAction {
+	return &compat.AssignedAction{
+		ActionType: kind, WorkflowRunId: r.id, TaskRunExternalId: r.id, ActionId: r.task.GetAction(), TaskName: r.task.GetReadableId(), RetryCount: r.attempt,
+	}
+}
+
+func (r *run) isExecuting(attempt int32) bool { return r.timeout != nil && r.attempt == attempt }
+
+// endAttempt takes a run from the worker, if it is there.
+func (r *run) endAttempt() {
+	if r.timeout != nil {
+		r.timeout.Stop()
+		r.timeout = nil
+		r.attempt++
+	}
+}
+
+// interrupt cancels the context of a run's attempt, if there is one.
+func (n *node) interrupt(r *run) {
+	if r.timeout != nil {
+		n.outbox = append(n.outbox, r.action(compat.ActionType_CANCEL_STEP_RUN))
+	}
+}
+
+func (n *node) fail(r *run, message string, isFinal bool) {
+	r.endAttempt()
+	if r.failures++; isFinal || r.failures > r.task.GetRetries() {
+		r.failure = message
+		n.end(r)
+	}
+}
+
+func (n *node) end(r *run) {
+	r.endAttempt()
+	r.hasEnded = true
+	n.unfinished = slices.DeleteFunc(n.unfinished, func(other *run) bool { return other == r })
+	if r.freesKey {
+		delete(n.fences, r.key)
+		if n.isDraining && r.failure != "" {
+			n.unsavedKeys++
+		}
+	}
+}
+
+// loseWorker ends the worker's stream, drops its keys, and queues its calls again.
+func (n *node) loseWorker() {
+	n.isLost, n.isListening, n.outbox = true, false, nil
+	for _, r := range slices.Clone(n.unfinished) {
+		if r.endAttempt(); r.freesKey {
+			r.failure = "the worker was lost"
+			n.end(r)
+		}
+	}
+	clear(n.fences)
+}
+
+func (n *node) shutDown() {
+	n.isShutDown = true
+	n.loseWorker()
+}
+
+func encode(v any) []byte {
+	text, _ := json.Marshal(v) //nolint:errchkjson // the callers pass strings and decoded JSON
+	return text
+}

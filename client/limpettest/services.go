@@ -1,0 +1,242 @@
+package limpettest
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"strconv"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/status"
+
+	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+)
+
+// This file translates the gRPC calls of the client into changes of the node.
+
+// errKilled ends the stream of a killed worker. Its code makes the worker stop without a drain.
+var errKilled = status.Error(codes.PermissionDenied, "limpettest: the worker was killed")
+
+func (n *node) newServer() *grpc.Server {
+	s := grpc.NewServer(grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 1, PermitWithoutStream: true}))
+	compat.RegisterDispatcherServer(s, dispatcherService{node: n})
+	compat.RegisterWorkflowServiceServer(s, workflowService{node: n})
+	compat.RegisterEventsServiceServer(s, eventsService{node: n})
+	compatv1.RegisterAdminServiceServer(s, adminService{node: n})
+	limpetv1.RegisterMemberServer(s, memberService{node: n})
+	return s
+}
+
+type (
+	dispatcherService struct {
+		compat.UnimplementedDispatcherServer
+		*node
+	}
+	workflowService struct {
+		compat.UnimplementedWorkflowServiceServer
+		*node
+	}
+	eventsService struct {
+		compat.UnimplementedEventsServiceServer
+		*node
+	}
+	adminService struct {
+		compatv1.UnimplementedAdminServiceServer
+		*node
+	}
+	memberService struct {
+		limpetv1.UnimplementedMemberServer
+		*node
+	}
+)
+
+func (s adminService) PutWorkflow(_ context.Context, w *compatv1.CreateWorkflowVersionRequest) (*compatv1.CreateWorkflowVersionResponse, error) {
+	hasOtherKey := keySpaceOf(w) != "" && w.GetConcurrencyArr()[0].GetExpression() != "input.key"
+	if len(w.GetTasks()) != 1 || w.GetTasks()[0].GetIsDurable() || w.GetOnFailureTask() != nil || hasOtherKey {
+		return nil, status.Error(codes.Unimplemented, "limpettest executes only classes, and standalone tasks that aren't durable and have no sticky key")
+	}
+	s.update(func() { s.workflows[w.GetName()] = w })
+	return &compatv1.CreateWorkflowVersionResponse{}, nil
+}
+
+func (s adminService) CancelTasks(_ context.Context, request *compatv1.CancelTasksRequest) (*compatv1.CancelTasksResponse, error) {
+	s.update(func() {
+		for _, id := range request.GetExternalIds() {
+			if r := s.runs[id]; r != nil && !r.hasEnded {
+				s.interrupt(r)
+				s.end(r)
+			}
+		}
+	})
+	return &compatv1.CancelTasksResponse{}, nil
+}
+
+func (s workflowService) TriggerWorkflow(_ context.Context, request *compatv1.TriggerWorkflowRequest) (*compat.TriggerWorkflowResponse, error) {
+	child := childName{parent: request.GetParentId(), key: request.GetChildKey()}
+	if child.key == "" {
+		child.index = request.GetChildIndex()
+	}
+	var r *run
+	s.update(func() {
+		w := s.workflows[request.GetName()]
+		if r = s.children[child]; r != nil || w == nil {
+			return
+		}
+		r = s.newRun(w.GetName(), json.RawMessage(request.GetInput()))
+		_ = json.Unmarshal([]byte(request.GetAdditionalMetadata()), &r.metadata) // stays empty if there is none
+		if space := keySpaceOf(w); space != "" {
+			var input struct{ Key string }
+			_ = json.Unmarshal(r.input, &input) // callers of methods check the key
+			r.key = keyName{space, input.Key}
+		}
+		if child.parent != "" {
+			s.children[child] = r
+		}
+		s.unfinished = append(s.unfinished, r)
+	})
+	if r == nil {
+		return nil, status.Errorf(codes.NotFound, "limpettest: no worker has the workflow %q: pass its class to StartWorker", request.GetName())
+	}
+	return &compat.TriggerWorkflowResponse{WorkflowRunId: r.id}, nil
+}
+
+func (s dispatcherService) Register(context.Context, *compat.WorkerRegisterRequest) (*compat.WorkerRegisterResponse, error) {
+	res := &compat.WorkerRegisterResponse{}
+	s.update(func() {
+		s.process++
+		s.isLost, s.isDraining, s.unsavedKeys = s.isShutDown, false, 0
+		res.WorkerId = strconv.Itoa(s.process)
+	})
+	return res, nil
+}
+
+func (s dispatcherService) ListenV2(request *compat.WorkerListenRequest, stream grpc.ServerStreamingServer[compat.AssignedAction]) error {
+	isCurrent := func() bool { return !s.isLost && request.GetWorkerId() == strconv.Itoa(s.process) }
+	s.update(func() { s.isListening = s.isListening || isCurrent() })
+	for {
+		var actions []*compat.AssignedAction
+		err := s.await(stream.Context(), func() bool {
+			if isCurrent() {
+				actions, s.outbox = s.outbox, nil
+			}
+			return !isCurrent() || len(actions) > 0
+		})
+		if len(actions) == 0 {
+			return cmp.Or(err, errKilled)
+		}
+		for _, a := range actions {
+			if err := stream.Send(a); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+func (dispatcherService) Heartbeat(context.Context, *compat.HeartbeatRequest) (*compat.HeartbeatResponse, error) {
+	return &compat.HeartbeatResponse{}, nil
+}
+
+func (s dispatcherService) Unsubscribe(context.Context, *compat.WorkerUnsubscribeRequest) (*compat.WorkerUnsubscribeResponse, error) {
+	s.update(s.loseWorker)
+	return &compat.WorkerUnsubscribeResponse{}, nil
+}
+
+func (s dispatcherService) SendStepActionEvent(_ context.Context, e *compat.StepActionEvent) (*compat.ActionEventResponse, error) {
+	s.update(func() {
+		switch r := s.runs[e.GetTaskRunExternalId()]; {
+		case !r.isExecuting(e.GetRetryCount()), e.GetEventType() == compat.StepActionEventType_STEP_EVENT_TYPE_STARTED:
+		case e.GetEventType() == compat.StepActionEventType_STEP_EVENT_TYPE_FAILED:
+			s.fail(r, e.GetEventPayload(), e.GetShouldNotRetry())
+		case s.losesNextResult && !r.freesKey:
+			s.losesNextResult = false
+			s.loseWorker()
+		default:
+			r.output = new(e.GetEventPayload())
+			s.end(r)
+		}
+	})
+	return &compat.ActionEventResponse{}, nil
+}
+
+func (s dispatcherService) SubscribeToWorkflowRuns(stream grpc.BidiStreamingServer[compat.SubscribeToWorkflowRunsRequest, compat.WorkflowRunEvent]) error {
+	var awaited []*run
+	go func() {
+		for request, err := stream.Recv(); err == nil; request, err = stream.Recv() {
+			s.update(func() { awaited = append(awaited, s.runs[request.GetWorkflowRunId()]) })
+		}
+	}()
+	for {
+		var ended *run
+		err := s.await(stream.Context(), func() bool {
+			for i, r := range awaited {
+				if r.hasEnded {
+					ended, awaited = r, append(awaited[:i], awaited[i+1:]...)
+					return true
+				}
+			}
+			return false
+		})
+		if err != nil {
+			return err
+		}
+		result := &compat.StepRunResult{TaskName: ended.task.GetReadableId(), Output: ended.output, Error: &ended.failure}
+		if err := stream.Send(&compat.WorkflowRunEvent{WorkflowRunId: ended.id, Results: []*compat.StepRunResult{result}}); err != nil {
+			return err
+		}
+	}
+}
+
+func (s dispatcherService) SubscribeToWorkflowEvents(request *compat.SubscribeToWorkflowEventsRequest, stream grpc.ServerStreamingServer[compat.WorkflowEvent]) error {
+	for sent := 0; ; sent++ {
+		next := &compat.WorkflowEvent{Hangup: true}
+		err := s.await(stream.Context(), func() bool {
+			r := s.runs[request.GetWorkflowRunId()]
+			if sent < len(r.events) {
+				next = r.events[sent]
+			}
+			return sent < len(r.events) || r.hasEnded
+		})
+		if err == nil {
+			err = stream.Send(next)
+		}
+		if err != nil || next.GetHangup() {
+			return err
+		}
+	}
+}
+
+func (s eventsService) PutStreamEvent(_ context.Context, chunk *compat.PutStreamEventRequest) (*compat.PutStreamEventResponse, error) {
+	s.update(func() {
+		r := s.runs[chunk.GetTaskRunExternalId()]
+		r.events = append(r.events, &compat.WorkflowEvent{
+			EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, EventPayload: string(chunk.GetMessage()),
+			EventIndex: new(chunk.GetEventIndex()), RetryCount: new(r.attempt),
+		})
+	})
+	return &compat.PutStreamEventResponse{}, nil
+}
+
+func (eventsService) PutLog(context.Context, *compat.PutLogRequest) (*compat.PutLogResponse, error) {
+	return &compat.PutLogResponse{}, nil
+}
+
+func (s memberService) DrainWorker(context.Context, *limpetv1.DrainWorkerRequest) (*limpetv1.DrainWorkerResponse, error) {
+	res := &limpetv1.DrainWorkerResponse{}
+	s.update(func() {
+		s.isDraining = true
+		for key := range s.fences {
+			s.release(key, "drained")
+		}
+		res.Drain = &limpetv1.DrainInfo{Drained: len(s.fences) == 0, Keys: int64(len(s.fences)), UnsavedKeys: s.unsavedKeys}
+	})
+	return res, nil
+}
+
+// FindStaleKeys finds none, because a worker of this cluster never returns after it was lost.
+func (memberService) FindStaleKeys(context.Context, *limpetv1.FindStaleKeysRequest) (*limpetv1.FindStaleKeysResponse, error) {
+	return &limpetv1.FindStaleKeysResponse{}, nil
+}
