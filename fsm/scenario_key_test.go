@@ -14,7 +14,7 @@ import (
 // playStickyKey plays the commands of scenarios about sticky keys. It returns false for other verbs.
 //
 //	set-key WORKFLOW [key=EXPRESSION] [space=S] [strategy=SOFT] [ttl=1m]
-//	release-key SPACE/KEY | drain-keys WORKER UNTIL_IDLE|KEEP | max-keys N
+//	release-key SPACE/KEY | drain-keys WORKER UNTIL_IDLE|KEEP | hand-over WORKER | max-keys N
 //	free SPACE/KEY [started|failed]   report about the free run of a key; by default, that it has completed
 //	? key SPACE/KEY | ? keys WORKER | ? frees | ? gets RUN.TASK
 func (p *scenarioPlayer) playStickyKey(verb string, args []string) bool {
@@ -44,6 +44,12 @@ func (p *scenarioPlayer) playStickyKey(verb string, args []string) bool {
 			TenantId: testTenant, WorkerId: p.id(args[0]), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING,
 			Keys: limpetv1.DrainKeys(limpetv1.DrainKeys_value["DRAIN_KEYS_"+args[1]]),
 		}}})
+	case "hand-over":
+		stop := &limpetv1.SetWorkerMode{TenantId: testTenant, WorkerId: p.id(args[0]), Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, ByWorker: true, Stopping: true}
+		if w, ok := p.m.Peek().Worker(state.WorkerID(stop.GetWorkerId())); ok {
+			stop.Token, stop.Incarnation = w.Token, w.Incarnation
+		}
+		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: stop}})
 	case "max-keys":
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutTenant{PutTenant: &limpetv1.PutTenant{
 			TenantId: testTenant, Limits: &limpetv1.TenantLimits{StickyKeys: new(int64(atoi(p.t, args[0])))},

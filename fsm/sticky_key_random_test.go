@@ -116,7 +116,8 @@ func (j *keyJudge) randomLine(random *rand.Rand, runs *[]string) string {
 		return pick("attach "+worker, "resume "+worker, "let-go turn", "sleep "+pick("1s", "8s", "20s"))
 	}
 	return pick("lose "+worker, "detach "+worker, "pause "+worker, "drain "+worker, "drain "+worker+" 5s", "leave "+worker, "hold turn",
-		"drain-keys "+worker+" KEEP", "drain-keys "+worker+" UNTIL_IDLE", "release-key "+key, "cancel "+pick(*runs...), "replay "+pick(*runs...),
+		"drain-keys "+worker+" KEEP", "drain-keys "+worker+" UNTIL_IDLE", "hand-over "+worker,
+		"release-key "+key, "cancel "+pick(*runs...), "replay "+pick(*runs...),
 		"lose "+worker+"\n"+j.workerLine(worker, pick("g", "g", "h")))
 }
 

@@ -234,6 +234,10 @@ func TestKeyIsFreedBeforeItStartsElsewhere(t *testing.T) {
 			pause one
 			drain one
 			? frees => c/1:1:drained:QUEUED`},
+		{"in a drain until idle, when the worker stops", warm + `
+			drain-keys one UNTIL_IDLE
+			hand-over one
+			? frees => c/1:1:drained:QUEUED`},
 		{"and its held runs keep their priority at a limit", `
 			worker one 2 turn forget keys.c=free=forget
 			trigger r1 turn sticky=c/1 release
@@ -535,6 +539,7 @@ func TestInvalidKeysAndSettingsAreRefused(t *testing.T) {
 		{"worker w 1 say keys.c=age=5", "KEY_OPTION_OUT_OF_RANGE/TIME"},
 		{"worker w 1 say keys.c=max=1,max=2", "KEY_OPTION_UNKNOWN(max=2)"},
 		{"worker w 1 say keys.c=free", "KEY_OPTION_UNKNOWN(free)"},
+		{"worker w 1 say keys.c=state=disk", "KEY_OPTION_UNKNOWN(state=disk)"},
 		{"worker w 1 say keys.=max=1", "KEY_SPACE_INVALID"},
 	} {
 		if p.playLines(c[0]); !strings.Contains(describeRefusal(p.last.Refusal), c[1]) {

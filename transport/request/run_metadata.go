@@ -62,8 +62,8 @@ func Metadata(field string, metadata []byte) ([]byte, limpetv1.OnLost, error) {
 	return encodeJSON(m), onLost, nil
 }
 
-// CutRequestID returns the metadata of a trigger without the entry limpet.request_id, and the value of this entry, which
-// is empty if there is none. The metadata must be empty or a JSON object. Errors use field as its name.
+// CutRequestID returns the metadata of a trigger without the entry limpet.request_id, and the value of this entry. The value
+// is empty if the entry is missing. The metadata must be empty or a JSON object. Errors use field as its name.
 func CutRequestID(field string, metadata []byte) (rest []byte, id string, err error) {
 	if !bytes.Contains(metadata, []byte(limpetv1.MetadataRequestID)) && !bytes.Contains(metadata, []byte(`\u`)) {
 		return metadata, "", nil
