@@ -190,7 +190,7 @@ func (r *chunkReader) deliver(at chunkPosition, e *compat.WorkflowEvent) bool {
 	return r.yield(Chunk{Text: e.GetEventPayload()})
 }
 
-// markNewAttempt tells the caller to discard its text, if it has any. It returns false if yield does.
+// markNewAttempt sends the mark of a new attempt, if the caller has text to discard. It returns false if yield does.
 func (r *chunkReader) markNewAttempt() bool {
 	hadText := r.hasText
 	r.hasText = false

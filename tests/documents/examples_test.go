@@ -43,6 +43,9 @@ func TestPagesShowTheExamples(t *testing.T) {
 	if got := programBlocks(readPage(t, "docs/quickstart.md"), "python"); !slices.Equal(got, []string{readPage(t, "examples/python/translate.py")}) {
 		t.Errorf("docs/quickstart.md has another program than examples/python/translate.py: copy the file into the page\n%s", strings.Join(got, "\n"))
 	}
+	if got := programBlocks(readPage(t, "docs/testing.md"), "go"); !slices.Equal(got, []string{readPage(t, "examples/go-client/cart/main_test.go")}) {
+		t.Error("docs/testing.md has another test than examples/go-client/cart/main_test.go: copy the file into the page")
+	}
 	for _, e := range examples {
 		if isOnlyInGo(e.excerpts) {
 			if got := programBlocks(readPage(t, e.page), "go"); !slices.Equal(got, []string{readPage(t, e.excerpts["go"])}) {
