@@ -17,6 +17,7 @@ NFPM := v2.46.3
 HATCHLING := 1.33.0
 RUFF := 0.17.8
 MYPY := 2.5.0
+UV := 0.13.15
 
 TOOLS := $(CURDIR)/.tools
 BIN := $(TOOLS)/bin
@@ -101,6 +102,7 @@ long-test: build deps $(TYPESCRIPT_TOOLS) $(TOOLS)/nfpm@$(NFPM) $(TOOLS)/hatchli
 	@$(PARTS)
 	part sdk-test ARGS=--long
 	part go-test ARGS=--long
+	part example-test
 	part deploy-test
 	part race-test
 	if git cat-file -e "$(UPGRADE_FROM)^{commit}" 2>/dev/null; then
@@ -207,6 +209,16 @@ typescript-test: build $(TYPESCRIPT_TOOLS) ## test the TypeScript library, also 
 .PHONY: typescript-lint
 typescript-lint: $(TYPESCRIPT_TOOLS) ## run Biome and the type checker on the TypeScript library and its tests
 	@npm run --prefix sdk/typescript --silent lint
+
+.PHONY: example-test
+example-test: build $(TOOLS)/uv@$(UV) ## test examples/chat with its model and its page, and examples/browser (installs 6 GB); ARGS="-k browser" for a part
+	@$(MAKE) --no-print-directory deps DEBIAN="curl=curl"
+	scripts/example-test.sh $(ARGS)
+
+.PHONY: chat-trial
+chat-trial: build $(TOOLS)/uv@$(UV) ## send 500 messages to examples/chat through a deploy, a drain, killed workers and a killed leader; ARGS=--help for its flags
+	@$(MAKE) --no-print-directory deps DEBIAN="curl=curl"
+	scripts/example-test.sh --trial $(ARGS)
 
 .PHONY: sdk-check
 sdk-check: build ## list the methods, fields and values of the SDKs that Limpet doesn't serve; PYTHON_SDK=2.1.0 or TYPESCRIPT_SDK=1.34.0 for a new release
@@ -430,6 +442,9 @@ $(TOOLS)/hatchling@%:
 
 $(TOOLS)/ruff@%:
 	$(call install-python,ruff)
+
+$(TOOLS)/uv@%:
+	$(call install-python,uv)
 
 $(TOOLS)/mypy@%:
 	$(call install-python,mypy)

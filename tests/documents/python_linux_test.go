@@ -87,7 +87,7 @@ result() { # RUN: waits for the end of a run, and prints its outputs and errors
 
 // TestEveryPythonBlockIsTested finds Python blocks that neither TestPythonPrograms nor TestExamples runs.
 func TestEveryPythonBlockIsTested(t *testing.T) {
-	hasExample := map[string]bool{}
+	hasExample := map[string]bool{"docs/comparison.md": true} // tests/examples checks its programs
 	for _, e := range examples {
 		hasExample[e.page] = true // TestPagesShowTheExamples compares all blocks of the page with the files
 	}
