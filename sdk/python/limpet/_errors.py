@@ -4,7 +4,10 @@ from typing import Literal
 
 
 class CallError(Exception):
-    """The run of a call has failed or was cancelled. `reason` is the error of its last attempt."""
+    """The run of a call has failed or was cancelled. `reason` is the error of its last attempt.
+
+    If a durable task awaits a method directly, `run_id` is empty, because the SDK doesn't reveal it.
+    """
 
     def __init__(self, run_id: str, status: Literal["FAILED", "CANCELLED"], reason: str) -> None:
         super().__init__(run_id, status, reason)
@@ -13,9 +16,8 @@ class CallError(Exception):
         self.reason = reason
 
     def __str__(self) -> str:
-        if self.status == "CANCELLED":
-            return f"run {self.run_id} was cancelled"
-        return f"run {self.run_id} failed: {self.reason}"
+        run = f"run {self.run_id}" if self.run_id else "the run"
+        return f"{run} was cancelled" if self.status == "CANCELLED" else f"{run} failed: {self.reason}"
 
 
 class ClusterError(Exception):

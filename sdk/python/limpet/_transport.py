@@ -26,7 +26,7 @@ class ClusterTransport:
     async def call(self, request: Request) -> Any:
         if sdk_context.ctx_durable_context.get() is None:
             return await self.output(await self.start(request))
-        with _translate_errors(""):  # the SDK doesn't reveal the ID of the run that a durable task waits for
+        with _translate_errors(""):
             outputs = await self._workflow(request).aio_run(request.input, additional_metadata=request.metadata)
         return outputs.get("output")  # a durable task gets the output of a run's only task without the task's name
 

@@ -102,6 +102,10 @@ class Worker:
         value = await anext(user, None) if user else None
         background = [asyncio.create_task(self._sweep()), asyncio.create_task(self._stop_on_request())]
         self._loop = asyncio.get_running_loop()
+        if hasattr(signal, "pthread_sigmask"):  # not on Windows
+            # The SDK spawns its listener next, which ignores signals only after its imports. It inherits this mask.
+            mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM, signal.SIGINT])
+            self._loop.call_soon(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
         yield value
         for task in background:
             task.cancel()

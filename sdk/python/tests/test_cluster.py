@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -89,6 +90,7 @@ class TestOneWorker:
         assert stored("session") == ["bye"]
         metadata = await Desk.key("meta", metadata={"user": "17"}).metadata()
         assert metadata["user"] == "17"
+        assert "limpet.request_id" not in metadata
 
     async def test_stream_with_a_second_attempt(self) -> None:
         call = await limpet.start(Notes.key("stream").recite)
@@ -175,6 +177,15 @@ async def test_second_signal_stops_at_once(limpet_cluster: DevCluster) -> None:
             worker.send_signal(signal.SIGINT)
             await asyncio.sleep(0.1)
         assert worker.process.returncode == 1
+
+
+def test_hand_over_while_the_listener_process_starts(limpet_cluster: DevCluster) -> None:
+    env = {**os.environ, "PYTHONUNBUFFERED": "1"}
+    with subprocess.Popen(command(), env=env, stdout=subprocess.PIPE, text=True, start_new_session=True) as worker:
+        next(line for line in worker.stdout if "waiting for tasks" in line)
+        os.killpg(worker.pid, signal.SIGTERM)
+        worker.communicate()
+        assert worker.returncode == 0
 
 
 async def test_hand_over_with_client_certificates_while_a_node_is_down() -> None:
