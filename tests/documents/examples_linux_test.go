@@ -5,13 +5,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/limpet-dev/limpet/internal/shell"
 )
 
 // runExampleScript is a shell script that starts two workers of an example and then its client. If the example is "agent", it
 // kills the worker that executes the agent's run. The client approves the refund, and waits for its result. If the
-// example is "model" or "browser", it waits until the worker has freed its state. It ends with the commands in $afterwards.
+// example is "model" or "browser", it waits until the worker has freed its state. It ends with the shell function afterwards.
 const runExampleScript = `
 export PATH=$PWD/bin:$PATH
 set -a; . ./.limpet-dev/env; set +a
@@ -45,7 +43,7 @@ fi
 wait $client || { cat $out/output; exit 1; }
 [ "$program" != model ] || wait_for "COMPLETED.*$language-" limpet run list --workflow free
 [ "$program" != browser ] || wait_for "COMPLETED.*$language-" limpet run list --workflow browser-free
-cd $out; eval "$afterwards" >> output
+cd $out; afterwards >> output
 `
 
 // TestExamples runs the programs in examples. The last line of each output that a page shows must be part of the real
@@ -84,7 +82,7 @@ func TestExamples(t *testing.T) {
 						"_2.0.2.0\n" + `data: {"task":"ship","text":"packed"}`,
 					}
 				}
-				c.run(t, c.dir, "afterwards="+shell.Quote(strings.Join(afterwards, "\n"))+" program="+e.program+" language="+l.name+" dir="+filepath.Join(repository, l.dir)+"\ncommand=\""+l.command+"\""+runExampleScript)
+				c.run(t, c.dir, "afterwards() { :\n"+strings.Join(afterwards, "\n")+"\n}\nprogram="+e.program+" language="+l.name+" dir="+filepath.Join(repository, l.dir)+"\ncommand=\""+l.command+"\""+runExampleScript)
 				var got []byte
 				for _, log := range []string{"output", l.name + "-1.log", l.name + "-2.log"} {
 					text, err := os.ReadFile(filepath.Join(c.dir, log))
