@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
@@ -55,5 +56,16 @@ func TestStoppedAgentWarnsOfKeptKeys(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestWorkerWithStateInMemoryKeepsNoKeys(t *testing.T) {
+	for options, want := range map[string]int{"free=f state=memory": 0, "free=state=memory": 1} {
+		p := newProxy(nil, nil, "t", nil, discardLogger())
+		labels := map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: &options}, "note": {StrValue: new("state=memory")}}
+		p.workers["w"] = &localWorker{id: "w", hasServedKeys: true, hasStateInMemory: hasStateInMemory(labels)}
+		if got := p.workersThatKeepKeys(); len(got) != want {
+			t.Errorf("%s: the workers %v keep their keys, want %d", options, got, want)
+		}
 	}
 }
