@@ -82,6 +82,11 @@ def method_workflow(hatchet: Hatchet, cls: Class, method: Method, instances: Ins
 
     @workflow.task(name=method.name.lower(), retries=method.options.retries, execution_timeout=method.options.timeout)
     async def call(run_input: dict[str, Any], context: Context) -> dict[str, Any]:
+        if not run_input:  # The SDK replaces an input that it can't parse, and the method would get its default.
+            raise NonRetryableError(
+                f"the SDK can't read the input of {method.title}: it must not contain a lone surrogate such as "
+                "\\ud83d, or be nested very deeply; the worker's log has the cause"
+            )
         metadata = context.additional_metadata
         task = SdkTask(context, metadata.get("limpet.pin.key"), metadata.get("limpet.pin.fence"))
         return {"output": await instances.call(method, run_input, task)}

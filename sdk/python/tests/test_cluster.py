@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import aiohttp
 import limpet
 import pytest
 import service
@@ -101,6 +102,17 @@ class TestOneWorker:
                 path(f"stream.read-{chunk.text.split()[1]}").touch()
         assert chunks == [limpet.Chunk("attempt 1\n"), limpet.Chunk("", restart=True), limpet.Chunk("attempt 2\n")]
         assert await call.result() == 2
+
+    async def test_input_that_the_sdk_cannot_parse(self) -> None:
+        config = app.hatchet.config
+        async with aiohttp.request(
+            "POST",
+            f"{config.server_url}/api/v1/call/team_front-desk/surrogate/metadata",
+            headers={"Authorization": f"Bearer {config.token}"},
+            data=rb'"\ud83d"',
+        ) as response:
+            assert response.status == 422
+            assert "surrogate" in (await response.json())["error"]
 
     async def test_failing_load(self, worker: WorkerProcess) -> None:
         path("no-load.fail-load").touch()
