@@ -65,6 +65,23 @@ func TestPagesShowTheExamples(t *testing.T) {
 	}
 }
 
+// TestPagesShowTheTypeScriptClass compares pages with the files that `make typescript-test` runs.
+func TestPagesShowTheTypeScriptClass(t *testing.T) {
+	const folder = "sdk/typescript/examples/"
+	for page, files := range map[string][]string{
+		"docs/classes-typescript.md": {"chat.mts", "worker.mts", "client.mts"},
+		"docs/testing.md":            {"chat.test.mts"},
+	} {
+		var want []string
+		for _, file := range files {
+			want = append(want, readPage(t, folder+file))
+		}
+		if !slices.Equal(programBlocks(readPage(t, page), "typescript"), want) {
+			t.Errorf("%s has other programs than %v in %s: copy the files into the page", page, files, folder)
+		}
+	}
+}
+
 // checkExcerpts checks that a page shows the whole Python program, and that its other code is from the files.
 func checkExcerpts(t *testing.T, page, program string, files map[string]string) {
 	t.Helper()

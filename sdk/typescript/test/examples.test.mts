@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
@@ -22,7 +23,8 @@ test('the example prints what the page shows, also with client certificates', as
   });
   await waitFor('the worker', () => output.includes('listening for actions'));
   const { stdout } = await promisify(execFile)(process.execPath, ['--import', 'tsx', 'client.mts'], options);
-  assert.equal(stdout, '1\nhello goodbye  { lines: 2 }\n');
+  const page = readFileSync(join(cwd, '../../../docs/classes-typescript.md'), 'utf8');
+  assert.equal(stdout, /^```text\n(.*?)^```/ms.exec(page)?.[1]);
   worker.kill();
   assert.deepEqual(await once(worker, 'exit'), [0, null]);
 });
