@@ -203,7 +203,7 @@ $(TYPESCRIPT_TOOLS): sdk/typescript/package-lock.json
 
 .PHONY: typescript-test
 typescript-test: build $(TYPESCRIPT_TOOLS) ## test the TypeScript library, also with a real cluster; ARGS="--test-name-pattern SIGTERM" for some tests
-	@npm run --prefix sdk/typescript --silent build
+	@npm run --prefix sdk/typescript --silent build -- --noCheck
 	scripts/typescript-test.sh $(ARGS)
 
 .PHONY: typescript-lint

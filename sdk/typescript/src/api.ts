@@ -1,3 +1,4 @@
+import { setMaxListeners } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { Agent } from 'node:https';
 import type { Readable } from 'node:stream';
@@ -56,6 +57,7 @@ export class Api {
     const controller = new AbortController();
     const abort = () => controller.abort();
     const timer = setTimeout(abort, timeoutMs).unref();
+    if (signal) setMaxListeners(0, signal); // a task can wait for many calls at once
     signal?.addEventListener('abort', abort);
     try {
       const { status, data } = await this.#http.request<Readable>({

@@ -84,13 +84,13 @@ export class RunFollower {
   }
 }
 
-/** reasonOf returns the message of a task's error. The TypeScript SDK reports errors as JSON, with their stack. */
+/** reasonOf returns the message of a task's error. The SDKs add the stack: TypeScript in JSON, and Python as text. */
 export function reasonOf(error: string): string {
   try {
     const { message } = JSON.parse(error);
     return typeof message === 'string' ? message : error;
   } catch {
-    return error;
+    return error.split('\nTraceback (most recent call last):')[0] ?? error;
   }
 }
 

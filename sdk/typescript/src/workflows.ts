@@ -37,6 +37,7 @@ export function labelOf(hatchet: HatchetClient, definition: Definition): [string
     idleSeconds && `idle=${idleSeconds}s`,
     ageSeconds && `age=${ageSeconds}s`,
     `free=${space}-free`,
+    'state=memory', // otherwise an agent would stop the program without free runs
   ];
   return [`limpet.key.${space}`, options.filter(Boolean).join(' ')];
 }

@@ -12,6 +12,7 @@ import { DevCluster } from 'limpet/testing';
 import { z } from 'zod';
 import { Gate, textsOf, waitFor } from './support.mjs';
 
+const program = process.env.LIMPET_BIN ?? fileURLToPath(new URL('../../../bin/limpet', import.meta.url));
 const tallyProgram = fileURLToPath(new URL('programs/tally.cjs', import.meta.url));
 
 let cluster: DevCluster;
@@ -74,7 +75,7 @@ function setUpTally(t: TestContext) {
 
 describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
   before(async () => {
-    cluster = await DevCluster.start({ nodes: 3 });
+    cluster = await DevCluster.start({ nodes: 3, program });
     workerToken = JSON.parse(await cluster.run('token', 'create', '--role', 'worker', '-o', 'json')).token;
   });
   after(() => cluster.stop());
@@ -143,6 +144,16 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     worker.child.kill('SIGINT');
     assert.equal(await worker.status, 0, worker.output);
     assert.deepEqual([stored('a'), stored('b')], [5, 1]);
+  });
+
+  test('an agent with its default settings lets the worker save its keys', async (t) => {
+    const { tallies, store, stored, startWorker } = setUpTally(t);
+    const agent = [program, 'agent', '--no-gossip', '--drain-timeout=80s', '--data-dir', join(store, '.agent'), '--'];
+    const worker = await startWorker({ LIMPET_TOKEN: workerToken }, agent);
+    await tallies.key('a').add(5);
+    worker.child.kill('SIGTERM');
+    assert.equal(await worker.status, 0, worker.output);
+    assert.equal(stored('a'), 5);
   });
 
   test('calls of a key run in the order in which they were made, whatever their method is', async (t) => {

@@ -44,6 +44,12 @@ test('waiting for a result survives temporary failures', async (t) => {
   assert.equal(await follower.result(), false);
 });
 
+test('the reason of a failure has no stack, whichever language the worker has', async (t) => {
+  const errors = ['{"message":"no","stack":"at x"}', 'no\nTraceback (most recent call last):\n  File', 'no'];
+  const follower = await follow(t, ...errors.map((error) => json(422, { status: 'FAILED', error })));
+  for (const _ of errors) await assert.rejects(follower.result(), { name: 'CallError', reason: 'no' });
+});
+
 test('a refusal ends the waiting, with an error that has the run but not the token', async (t) => {
   const follower = await follow(t, json(403, { errors: [{ description: 'wrong role' }] }));
   const error = (await follower.result().catch((error) => error)) as Error;
