@@ -117,6 +117,7 @@ class Trial:
             finally:
                 self.stopping = True
                 self.permits.release(self.messages)
+        self.bed.stop()  # so that a message that is only in a worker's memory doesn't count as lost
         with closing(sqlite3.connect(self.bed.directory / "chats.db")) as db:
             stored = {key: json.loads(messages) for key, messages in db.execute("SELECT key, messages FROM chats")}
         return check(self.calls, stored)
