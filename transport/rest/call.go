@@ -128,16 +128,17 @@ func isMethod(v *state.Version) bool {
 	return v.KeyExpression == methodKeyExpression && len(v.Tasks) == 1 && strings.HasPrefix(strings.ToLower(v.Name), strings.ToLower(v.KeySpace)+".")
 }
 
-// methodInput returns the input of the run for a call of a method. An empty body means that there is no argument.
+// methodInput returns the input of the run for a call of a method. An empty body means that there is no argument, so
+// the method can use its default value.
 func methodInput(key string, body []byte) ([]byte, error) {
-	argument := []byte("null")
-	if len(bytes.TrimSpace(body)) > 0 {
-		var err error
-		if argument, err = input.JSON("body", body); err != nil {
-			return nil, err
-		}
-	}
 	quoted, err := json.Marshal(key)
+	if err != nil {
+		return nil, err
+	}
+	if len(bytes.TrimSpace(body)) == 0 {
+		return slices.Concat([]byte(`{"key":`), quoted, []byte("}")), nil
+	}
+	argument, err := input.JSON("body", body)
 	if err != nil {
 		return nil, err
 	}

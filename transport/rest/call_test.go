@@ -143,7 +143,8 @@ func TestCallAnswersWithTheOutput(t *testing.T) {
 		{"/api/v1/call/w", "\ufeff{\"n\":1}\r\n", `{"n":1}`, []string{`{"output":1}`}, `{"output":1}`},
 		{"/api/v1/call/steps", `{}`, `{}`, []string{`{"n":1}`, `{"n":2}`}, `{"a":{"n":1},"b":{"n":2}}`},
 		{sayPath, `"hi"`, `{"key":"17","input":"hi"}`, []string{`{"output":[1]}`}, `[1]`},
-		{sayPath, "", `{"key":"17","input":null}`, []string{`{}`}, `null`},
+		{sayPath, "", `{"key":"17"}`, []string{`{}`}, `null`},
+		{sayPath, "null", `{"key":"17","input":null}`, []string{`{}`}, `null`},
 		{"/api/v1/call/chat/a%2F%22%C3%A4/SAY", `{}`, `{"key":"a/\"ä","input":{}}`, []string{`{"output":1,"more":2}`}, `{"output":1,"more":2}`},
 	} {
 		testkit.AtOnce(t, func(t *testing.T) {
@@ -474,6 +475,26 @@ func TestStreamHasEachChunkOnceAndMarksAttempts(t *testing.T) {
 			b.cluster.Advance(time.Hour)
 		}
 		b.worker.WantNothing(t)
+	})
+}
+
+// Many clients send the whole body before they read the answer.
+func TestStreamContinuesAfterARepeatedLargeBody(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newCallCluster(t)
+		events := b.open(http.MethodPost, sayPath)
+		events.want("run")
+		body := strings.NewReader(`"` + strings.Repeat("a", 1<<20) + `"`)
+		r := b.request(http.MethodPost, sayPath, "", wantEvents, "Last-Event-ID: "+events.lastID)
+		r.Body, r.ContentLength = io.NopCloser(body), body.Size()
+		res, err := transporttest.ServeHTTP(t, b.handler).Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = res.Body.Close() }()
+		if synctest.Wait(); body.Len() > 0 {
+			t.Errorf("the caller can't send the last %d bytes of its request", body.Len())
+		}
 	})
 }
 

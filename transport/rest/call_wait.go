@@ -65,8 +65,13 @@ func (s *server) waitFor(r *http.Request, tenant state.TenantID, start func() (s
 	if c.limit = q.duration("wait", c.limit, 0, maxWait); q.err != nil {
 		return nil, q.err
 	}
-	if err = c.reservePlace(); err == nil && c.run == "" {
+	switch err = c.reservePlace(); {
+	case err != nil:
+	case c.run == "":
 		c.run, err = start()
+	default:
+		// The repeated body isn't needed, but many clients read the answer only after they have sent all of it.
+		_, err = s.readOptionalBody(r, maxPayloadSize)
 	}
 	if err == nil {
 		_, _, err = s.calls.Run(r.Context(), tenant, "run", c.run)
