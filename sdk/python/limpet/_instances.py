@@ -17,7 +17,7 @@ import contextlib
 import json
 import logging
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
@@ -85,13 +85,15 @@ class Instances:
             instance = entry.instance
             instance._limpet_task = task
             if not method.options.save:
-                return method.encode_result(await invoke(instance))
+                with _unexpected_cancellation_as_error():
+                    return method.encode_result(await invoke(instance))
 
             try:
                 last_call = self._read_last_call(instance)
                 if last_call.get("run_id") == task.run_id:
                     return last_call.get("output")
-                output = method.encode_result(await invoke(instance))
+                with _unexpected_cancellation_as_error():
+                    output = method.encode_result(await invoke(instance))
                 _raise_if_cancelled(task)
                 instance.last_call = json.dumps({"run_id": task.run_id, "output": output})
                 await self._run_hook("save", instance.save, task)
@@ -146,7 +148,7 @@ class Instances:
 
     async def _load(self, entry: _Entry, task: Task) -> None:
         if self._class.max_keys is not None and len(self._entries) > self._class.max_keys:
-            await self._sweep(0)
+            await self._sweep(0, task)
 
         async def create() -> None:
             instance = object.__new__(self._class.type)
@@ -163,7 +165,7 @@ class Instances:
 
     async def _run_hook(self, name: str, hook: Callable[[], Awaitable[None]], task: Task) -> None:
         try:
-            with task.hook_scope():
+            with task.hook_scope(), _unexpected_cancellation_as_error():
                 await hook()
         except Exception as error:
             message = f"{name} of {self._title(task.key)} failed: {type(error).__name__}: {error}"
@@ -177,14 +179,14 @@ class Instances:
 
         async def close() -> None:
             try:
-                with task.hook_scope() if task else contextlib.nullcontext():
+                with task.hook_scope() if task else contextlib.nullcontext(), _unexpected_cancellation_as_error():
                     await instance.close()
             except Exception:
                 logger.exception("close of %s failed", self._title(instance.key))
 
         await finish(close())
 
-    async def _sweep(self, unused_seconds: float) -> None:
+    async def _sweep(self, unused_seconds: float, task: Task | None = None) -> None:
         """Closes leftovers. A worker that was lost and has returned isn't told which keys have left it."""
         async with self._sweeping:
             limit = self._clock() - unused_seconds
@@ -198,7 +200,7 @@ class Instances:
                 entry = self._entries.get(key)
                 if entry and entry.users == 0 and entry.instance.fence == fences[key]:
                     async with self._lock(key):
-                        await self._close(entry)
+                        await self._close(entry, task)
 
     def _read_last_call(self, instance: Any) -> dict[str, Any]:
         with contextlib.suppress(TypeError, ValueError):
@@ -211,6 +213,22 @@ class Instances:
 
     def _title(self, key: str) -> str:
         return f"{self._class.type.__name__} {key!r}"
+
+
+@contextlib.contextmanager
+def _unexpected_cancellation_as_error() -> Iterator[None]:
+    """Replaces a `CancelledError` with an ordinary error, unless the current task is being cancelled.
+
+    User code raises it by awaiting a cancelled background task. The SDK would report neither a result nor a failure,
+    so the key would be blocked until the timeout.
+    """
+    try:
+        yield
+    except asyncio.CancelledError as error:
+        current = asyncio.current_task()
+        if current and current.cancelling():
+            raise
+        raise RuntimeError("an awaited task or future was cancelled; catch its asyncio.CancelledError") from error
 
 
 def _raise_if_cancelled(task: Task) -> None:

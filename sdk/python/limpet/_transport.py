@@ -7,14 +7,27 @@ import json
 import uuid
 from collections.abc import AsyncGenerator, Iterator
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import grpc  # type: ignore[import-untyped, unused-ignore]
-from hatchet_sdk import CancelledRunError, ClientConfig, FailedTaskRunExceptionGroup, Hatchet, TaskRunError, Workflow
+from hatchet_sdk import (
+    CancelledRunError,
+    ClientConfig,
+    Context,
+    FailedTaskRunExceptionGroup,
+    Hatchet,
+    TaskRunError,
+    Workflow,
+)
 from hatchet_sdk.runnables import contextvars as sdk_context
 
 from limpet._call import Chunk, Request
 from limpet._errors import CallError, ClusterError
 from limpet._http import Api
+from limpet._workflows import HOOK_ACTION_PREFIX
+
+# The lowest position that the next call of an attempt can have.
+_next_position: WeakKeyDictionary[Context, int] = WeakKeyDictionary()
 
 
 class ClusterTransport:
@@ -73,11 +86,17 @@ def _child_key(request: Request) -> str | None:
 
     By default, only the position of the call counts. Then an attempt could get the result of another key or argument.
     """
-    action = sdk_context.ctx_action_key.get()
-    if action is None:
+    action, attempt = sdk_context.ctx_action_key.get(), sdk_context.ctx_hatchet_context.get()
+    if action is None or attempt is None:
         return None
+    if action.startswith(HOOK_ACTION_PREFIX):  # only some attempts run a hook, so its calls are always new
+        return str(uuid.uuid4())
     digest = hashlib.sha256(json.dumps(request.input, sort_keys=True).encode()).hexdigest()
-    return f"{sdk_context.workflow_spawn_indices[action]}-{digest[:32]}"
+    # A background task can outlive its method, and the SDK then counts from 0 again. Such a call must not get
+    # the run of an earlier call.
+    position = max(sdk_context.workflow_spawn_indices[action], _next_position.get(attempt, 0))
+    _next_position[attempt] = position + 1
+    return f"{position}-{digest[:32]}"
 
 
 @contextlib.contextmanager

@@ -17,6 +17,9 @@ from limpet._instances import FREE_RETRIES, Instances
 # The SDK deprecates this call in favour of topics. But only this text belongs to an attempt, and reaches HTTP callers.
 _put_stream = inspect.unwrap(Context.aio_put_stream)
 
+# Begins the SDK's action key while a hook runs, and in the background tasks that the hook starts.
+HOOK_ACTION_PREFIX = "limpet-hook/"
+
 
 class SdkTask:
     """Implements `Task` with the context of the SDK."""
@@ -35,7 +38,9 @@ class SdkTask:
         return self.context.is_cancelled
 
     async def stream(self, text: str) -> None:
-        await _put_stream(self.context, text)
+        # A chunk doesn't name its attempt, so the cluster would add late text to the stream of the next attempt.
+        if not self.is_cancelled:
+            await _put_stream(self.context, text)
 
     @contextlib.contextmanager
     def hook_scope(self) -> Iterator[None]:
@@ -44,7 +49,7 @@ class SdkTask:
         The cluster recognizes a child by its number, and only some attempts run `load`. With shared numbers, the
         method would get the children of `load` in the next attempt.
         """
-        action = str(uuid.uuid4())
+        action = f"{HOOK_ACTION_PREFIX}{uuid.uuid4()}"
         sdk_context.workflow_spawn_indices[action] = random.SystemRandom().randrange(2**20, 2**30)
         token = sdk_context.ctx_action_key.set(action)
         try:
@@ -55,7 +60,12 @@ class SdkTask:
 
 
 def key_space(hatchet: Hatchet, cls: Class) -> str:
-    return hatchet.config.namespace + cls.name
+    return hatchet.config.apply_namespace(cls.name)
+
+
+def _without_namespace(hatchet: Hatchet, name: str) -> str:
+    """The SDK adds its namespace to every workflow that it registers, but not to a called name that begins with it."""
+    return name.removeprefix(hatchet.config.namespace)
 
 
 def label(hatchet: Hatchet, cls: Class) -> WorkerLabel:
@@ -74,7 +84,7 @@ def method_workflow(hatchet: Hatchet, cls: Class, method: Method, instances: Ins
         strategy="GROUP_ROUND_ROBIN",
     )
     workflow = hatchet.workflow(
-        name=cls.workflow_name(method),
+        name=_without_namespace(hatchet, cls.workflow_name(method)),
         description=method.description,
         input_validator=dict[str, Any],
         concurrency=one_at_a_time,
@@ -95,7 +105,7 @@ def method_workflow(hatchet: Hatchet, cls: Class, method: Method, instances: Ins
 
 
 def free_workflow(hatchet: Hatchet, cls: Class, instances: Instances) -> Workflow[dict[str, Any]]:
-    workflow = hatchet.workflow(name=f"{cls.name}-free", input_validator=dict[str, Any])
+    workflow = hatchet.workflow(name=_without_namespace(hatchet, f"{cls.name}-free"), input_validator=dict[str, Any])
 
     @workflow.task(
         name="free",

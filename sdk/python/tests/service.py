@@ -84,8 +84,28 @@ class Desk(limpet.Stateful):
             raise OSError("first attempt")
         return lines
 
+    async def add_now_and_later(self, line: str) -> None:
+        async def later() -> None:
+            await wait_for_file(f"{self.key}.later")
+            await Notes.key(self.key).add(line)
+            path(f"{self.key}.added").touch()
+
+        await Notes.key(self.key).add(line)
+        self.background = asyncio.create_task(later())
+
     async def metadata(self) -> dict[str, Any]:
         return dict(self.context.additional_metadata)
+
+
+@app.stateful(name="team_board")
+class Board(limpet.Stateful):
+    """Its name begins with the namespace of a test."""
+
+    async def save(self) -> None:
+        path(f"{self.key}.saved").touch()
+
+    async def inner_metadata(self) -> dict[str, Any]:
+        return await Desk.key(self.key).metadata()
 
 
 def workflows(hatchet: Hatchet) -> list[Standalone[dict[str, Any], dict[str, Any]]]:

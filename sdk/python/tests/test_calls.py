@@ -20,7 +20,7 @@ app = limpet.App()
 class World:
     store: dict[str, tuple[list[str], str | None]] = field(default_factory=dict)
     events: list[str] = field(default_factory=list)
-    failures: dict[str, list[Exception]] = field(default_factory=dict)  # by step, for its next executions
+    failures: dict[str, list[BaseException]] = field(default_factory=dict)  # by step, for its next executions
     entered: asyncio.Event = field(default_factory=asyncio.Event)
     proceed: asyncio.Event = field(default_factory=asyncio.Event)
     end_thread: threading.Event = field(default_factory=threading.Event)
@@ -321,3 +321,16 @@ async def test_method_can_queue_a_call_of_its_own_key() -> None:
         await Notes.key("a").remind_in_background()
         world.proceed.set()
         assert await cluster.instance(Notes, "a").background == ["reminder", "later"]
+
+
+async def test_cancelled_error_of_a_background_task_is_an_ordinary_failure() -> None:
+    """`task.cancel(); await task` raises it. The SDK would report nothing, and the key would wait for the timeout."""
+    async with FakeCluster(app) as cluster:
+        world.failures = {step: [asyncio.CancelledError()] for step in ["load", "add", "save", "close"]}
+        with pytest.raises(limpet.CallError, match=r"load of Notes 'a' failed.*CancelledError"):
+            await Notes.key("a").add("1")
+        with pytest.raises(limpet.CallError, match="CancelledError"):
+            await Notes.key("a").add("2")
+        world.failures["close"] = [asyncio.CancelledError()]
+        await cluster.release(Notes, "a")
+    assert world.events == ["load a", "close a", "load a", "add a", "save a", "save a", "close a"]

@@ -15,7 +15,7 @@ import pytest
 import service
 from limpet._http import Api
 from limpet.testing import DevCluster, WorkerProcess
-from service import Desk, Notes, app, path, wait_for_file
+from service import Board, Desk, Notes, app, path, wait_for_file
 
 
 def command(drain_timeout: str = "60s") -> list[str]:
@@ -114,6 +114,17 @@ class TestOneWorker:
             assert response.status == 422
             assert "surrogate" in (await response.json())["error"]
 
+    async def test_name_that_begins_with_the_namespace(self, limpet_cluster: DevCluster) -> None:
+        assert "limpet.key.team_board=free=team_board-free" in limpet_cluster.run("worker", "list", "-o", "json")
+        assert "limpet.release" not in await Board.key("board", release=True).inner_metadata()
+        await wait_for_file("board.saved")
+
+    async def test_background_task_repeats_a_call_of_its_method(self) -> None:
+        await Desk.key("background").add_now_and_later("same")
+        path("background.later").touch()
+        await wait_for_file("background.added")
+        assert await Notes.key("background").add("end") == ["load", "same", "same", "end"]
+
     async def test_failing_load(self, worker: WorkerProcess) -> None:
         path("no-load.fail-load").touch()
         with pytest.raises(limpet.CallError, match=r"load of Notes 'no-load'.*store is down"):
@@ -177,6 +188,14 @@ async def test_killed_worker_and_failing_save(limpet_cluster: DevCluster) -> Non
         assert events("no-save") == ["load", "save", "save", "save", "save", "close"]
         assert "save of Notes 'no-save'" in second.output()
         assert "not saved: 1\n" in second.output()
+
+
+async def test_save_that_outlasts_the_drain_timeout(limpet_cluster: DevCluster) -> None:
+    with limpet_cluster.worker(app, command=command("2s")) as worker:
+        await Notes.key("slow").add("1")
+        path("slow.hang").touch()
+        assert worker.stop() == 1
+        assert "not saved: 1\n" in worker.output()
 
 
 async def test_second_signal_stops_at_once(limpet_cluster: DevCluster) -> None:

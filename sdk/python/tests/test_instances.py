@@ -2,14 +2,17 @@
 
 import asyncio
 import contextlib
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import limpet
 import pytest
 from hatchet_sdk import NonRetryableError
 from limpet._call import declaration_of
 from limpet._instances import Instances
+from limpet._workflows import SdkTask
 
 
 @dataclass
@@ -99,6 +102,23 @@ async def test_leftovers_are_closed_before_a_load_that_would_exceed_max_keys() -
     assert worker.events == ["load a1", "load b2", "close a1", "load c3"]
 
 
+async def test_leftover_is_closed_in_the_scope_of_a_hook() -> None:
+    """Otherwise its calls would shift the positions of the method's calls, and a retry would repeat these."""
+    worker = Worker()
+    worker.stale = ["a"]
+
+    @contextlib.contextmanager
+    def hook_scope() -> Iterator[None]:
+        worker.events.append("scope")
+        yield
+
+    last = Task("c", 3)
+    last.hook_scope = hook_scope
+    for task in [Task("a", 1), Task("b", 2), last]:
+        await worker.call(task)
+    assert worker.events == ["load a1", "load b2", "scope", "close a1", "scope", "load c3"]
+
+
 async def test_load_goes_on_if_the_cluster_cannot_be_asked() -> None:
     worker = Worker()
     worker.stale = None
@@ -138,6 +158,15 @@ async def test_task_that_is_marked_as_cancelled_does_not_start_or_save() -> None
     with pytest.raises(asyncio.CancelledError):
         await worker.call(Task("a", 1), "get_cancelled")
     assert worker.events == ["load a1", "close a1"]
+
+
+async def test_cancelled_attempt_streams_no_text_into_the_next_attempt() -> None:
+    context = Mock(attempt_number=1, max_attempts=2, is_cancelled=False, _event_client=AsyncMock())
+    task = SdkTask(context, "a", "1")
+    await task.stream("in time")
+    context.is_cancelled = True
+    await task.stream("late")
+    assert [call.kwargs["data"] for call in context._event_client._aio_stream.await_args_list] == ["in time"]
 
 
 async def test_cancellation_does_not_interrupt_close() -> None:
