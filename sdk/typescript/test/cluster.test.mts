@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { dirname, join } from 'node:path';
 import { after, before, describe, type TestContext, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1/index.js';
@@ -354,6 +354,20 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     assert.throws(() => app.worker('w', { classes: [Stateful as never] }), /the class is/);
     assert.throws(() => app.worker(''), /name is ''/);
   });
+});
+
+test('DevCluster stops its nodes if the test is killed', async (t) => {
+  const script = `require('limpet/testing').DevCluster.start().then((c) => console.log(JSON.stringify([c.url, c.dataDir])))`;
+  const child = spawn(process.execPath, ['--eval', script], { cwd: dirname(tallyProgram) });
+  const [url, dataDir] = JSON.parse(String(await once(child.stdout, 'data')));
+  t.after(() => rmSync(dataDir, { recursive: true, maxRetries: 10 }));
+  child.kill('SIGKILL');
+  await waitFor('the end of the node', () =>
+    fetch(`${url}/api/ready`).then(
+      () => false,
+      () => true,
+    ),
+  );
 });
 
 test('DevCluster reports a program that is missing or fails', async () => {

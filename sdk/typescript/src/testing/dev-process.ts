@@ -28,11 +28,14 @@ export async function startDevProcess(flags: string[], program = defaultProgram(
   const args = ['dev', '--base-port', String(basePort), '--data-dir', dataDir, ...flags];
   const child = spawn(program, args, { stdio: ['ignore', 'pipe', 'pipe'] });
   const closed = once(child, 'close').catch(() => {});
-  const kill = () => child.kill();
-  process.once('exit', kill);
+  // Test runners kill a test that takes too long. Its end closes the input of the watchdog, which then stops the nodes.
+  const script = `process.stdin.resume().on('close', () => process.kill(${child.pid}))`;
+  const watchdog = spawn(process.execPath, ['--eval', script], { stdio: ['pipe', 'ignore', 'ignore'], env: {} });
+  const watchdogClosed = once(watchdog, 'close').catch(() => {});
+  child.on('close', () => watchdog.kill());
   const stop = async () => {
-    process.off('exit', kill);
-    kill();
+    child.kill();
+    await watchdogClosed;
     await closed;
     reservation.close();
     await rm(dataDir, { recursive: true, force: true });
