@@ -1653,7 +1653,7 @@ components:
           description: >-
             Null unless the run has completed. Then it is the result of a method, the output of a standalone task,
             or an object with the outputs of a workflow's completed tasks by their names.
-        error: {type: string, description: Why the run has failed or was cancelled.}
+        error: {type: string, description: "Why the run has failed or was cancelled, without a stack trace."}
         failed_task: {type: string, description: The task that has this error.}
         url: {type: string, description: "The path at which any node serves this answer, or the stream."}
     CallEvents:

@@ -654,10 +654,13 @@ func TestClassNeedsNoHooks(t *testing.T) {
 		class := limpet.NewClass(cluster.Client(), "plain", func() *withoutHooks { return new(withoutHooks) }, limpet.ClassOptions{})
 		name := limpet.NewMethod(class, "name", (*withoutHooks).Name)
 		cluster.StartWorker(limpet.WithClasses(class))
-		for _, want := range []string{"a1", "a2"} {
-			if got, err := name.Call(t.Context(), "a", struct{}{}); got != want || err != nil {
-				t.Errorf("got %q and the error %v, want %q", got, err, want)
+		last := fmt.Sprint("a", time.Now().UnixMicro()-1) // fences follow the time, and have the same length
+		for range 2 {
+			got, err := name.Call(t.Context(), "a", struct{}{})
+			if len(got) != len(last) || got <= last || got[0] != 'a' || err != nil {
+				t.Errorf("got %q and the error %v, want the key and a higher fence than in %q", got, err, last)
 			}
+			last = got
 			wantNoError(t, cluster.RestartWorker())
 		}
 	})

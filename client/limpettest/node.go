@@ -153,7 +153,7 @@ func (n *node) start(r *run) {
 	if r.key != (keyName{}) && !r.freesKey {
 		state := "warm"
 		if n.fences[r.key] == 0 {
-			n.lastFence++
+			n.lastFence = max(n.lastFence+1, time.Now().UnixMicro()) // like a cluster's fences, so that a store can outlive a test
 			n.fences[r.key], state = n.lastFence, "cold"
 		}
 		metadata[limpetv1.MetadataPinKey], metadata[limpetv1.MetadataPinState] = r.key.key, state

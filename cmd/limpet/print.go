@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 )
 
 // isForPrograms reports whether --output selects a format for programs, such as JSON.
@@ -88,4 +89,4 @@ func (c *client) printTable(header string, rows [][]string) error {
 }
 
 // failureMessage returns the error message of a task without the stack trace.
-func failureMessage(text string) string { return output.ErrorWithoutStackTrace(text) }
+func failureMessage(text string) string { return taskerror.Message(text) }

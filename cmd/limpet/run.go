@@ -18,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 )
 
 func newRun(c *client) *cobra.Command {
@@ -242,7 +243,7 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 		return err
 	}
 	for _, t := range res.GetTasks() {
-		if text := output.ErrorWithStackTrace(t.GetError()); text != "" {
+		if text := taskerror.WithStackTrace(t.GetError()); text != "" {
 			c.printLine("\nerror of task %s:", t.GetName())
 			_, _ = fmt.Fprintln(c.io.out, text)
 		}

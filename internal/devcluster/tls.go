@@ -139,7 +139,7 @@ func (d *Cluster) WriteEnv(token string) error {
 	for _, f := range [][2]string{ // programs that wait for the file env also need the other files
 		{"token", token},
 		{"addr", strings.TrimPrefix(d.HostPort(), "ipv4:")},
-		{"env", strings.Join(d.Env(token), "\n")},
+		{"env", strings.Join(append(d.Env(token), "LIMPET_URL="+d.URL()), "\n")}, // the URL is for calls with curl
 	} {
 		if err := files.WriteAtomically(d.Path(f[0]), []byte(f[1]+"\n")); err != nil {
 			return fmt.Errorf("write %s: %w", f[0], err)

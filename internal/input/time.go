@@ -110,7 +110,7 @@ func isDuration(text string) bool {
 		return c
 	}, text)
 	_, err := time.ParseDuration(small)
-	return err == nil
+	return err == nil && !strings.HasSuffix(small, "0") // ParseDuration accepts "0", but no other number without a unit
 }
 
 // Time parses a time in the format of RFC 3339. It also accepts time zones without a colon, and

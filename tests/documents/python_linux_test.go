@@ -152,8 +152,8 @@ func (p pythonProgram) run(dir scriptDir) {
 		files["chat.py"] = programBlocks(readPage(t, p.chatPage), "python")[0]
 	}
 	for _, c := range slices.Concat(shellBlocks(readPage(t, p.page))...) {
-		if chatCall.MatchString(c.text) { // a cluster of one node has only the node's own HTTP port
-			files["curl.sh"] += strings.ReplaceAll(c.text, ":7081/", fmt.Sprintf(":%d/", port+3)) + "\n"
+		if chatCall.MatchString(c.text) {
+			files["curl.sh"] += c.text + "\n"
 		}
 	}
 	for name, text := range files {

@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -44,6 +46,7 @@ const (
 
 	// methodKeyExpression is the expression for the sticky key of every method.
 	methodKeyExpression = "input.key"
+	callRoutesHint      = "use POST /api/v1/call/CLASS/KEY/METHOD with an escaped key, POST /api/v1/call/WORKFLOW, or GET /api/v1/calls/RUN"
 	// maxNamesInHint limits how many methods an error lists.
 	maxNamesInHint = 20
 )
@@ -94,6 +97,9 @@ func (s *server) callMethod(r *http.Request, tenant state.TenantID) (any, error)
 		body, err := s.readOptionalBody(r, maxPayloadSize)
 		if err != nil {
 			return "", err
+		}
+		if first, _ := utf8.DecodeRune(body); unicode.IsLetter(first) && !json.Valid(body) {
+			return "", input.Invalid("body", string(body), "must be JSON", `a text needs double quotes, as in curl -d '"hello"'`)
 		}
 		c := callRequest{stickyKey: key}
 		if c.input, err = methodInput(key, body); err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
@@ -20,7 +21,7 @@ type callAnswer struct {
 	Status string `json:"status"`
 	// Output is null unless the run has completed.
 	Output json.RawMessage `json:"output"`
-	// Error is the error of the task FailedTask. Both are empty unless the run has failed or was cancelled.
+	// Error is the error of the task FailedTask, without its stack trace. Both are empty unless the run has failed or was cancelled.
 	Error      string `json:"error,omitempty"`
 	FailedTask string `json:"failed_task,omitempty"`
 	URL        string `json:"url"`
@@ -35,7 +36,7 @@ func newCallAnswer(view state.View, run *state.Run) (callAnswer, error) {
 		return out, err
 	}
 	if t := causeOfEnd(view, run); t != nil {
-		out.Error, out.FailedTask = call.ErrorText(t), taskNameOf(view, t)
+		out.Error, out.FailedTask = taskerror.Message(call.ErrorText(t)), taskNameOf(view, t)
 	}
 	return out, nil
 }

@@ -171,7 +171,7 @@ func TestCallNamesTheFailedTask(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newCallCluster(t)
 		pending := b.start("/api/v1/call/steps", "")
-		b.worker.Failed(t, b.nextTask(), "no paper")
+		b.worker.Failed(t, b.nextTask(), `{"message":"no paper","stack":"Error: no paper\n    at /srv/print.js"}`)
 		if got := wantCall(t, now(t, pending), http.StatusUnprocessableEntity, "FAILED", "null"); got.Error != "no paper" || got.FailedTask != "a" {
 			t.Errorf("got %+v, want the error of task a", got)
 		}
@@ -298,7 +298,8 @@ func TestBadCallsStartNothing(t *testing.T) {
 			{"/api/v1/call/w", "[1]", nil, invalid("body")},
 			{sayPath, `1, "key": "18"`, nil, invalid("body")},
 			{sayPath, strings.Repeat(" ", 5<<20), nil, withStatus(http.StatusRequestEntityTooLarge)},
-			{sayPath + "?wait=5", "", nil, invalid("wait")},
+			{sayPath + "?wait=5", "", nil, invalid("wait").naming("unit")},
+			{sayPath, "hello", nil, invalid("body").naming(`'"hello"'`)},
 			{sayPath + "?wait=61m", "", nil, invalid("wait")},
 			{sayPath + "?metadata=user", "", nil, invalid("metadata")},
 			{sayPath + "?metadata=a:1&metadata=a:2", "", nil, invalid("metadata")},
@@ -317,6 +318,16 @@ func TestBadCallsStartNothing(t *testing.T) {
 			transporttest.Case(t, fmt.Sprintf("%.80s %.80q", c.path, c.headers), func() { wantError(t, b.post(c.path, c.body, c.headers...), c.want) })
 		}
 		b.worker.WantNothing(t)
+	})
+}
+
+func TestWrongRoutesOfCallsNameTheRightOnes(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newCallCluster(t)
+		for _, path := range []string{"/api/v1/call/chat/say", sayPath + "/", "/api/v1/call/chat/a/b/say", "/api/v1/call/"} {
+			wantError(t, b.post(path, ""), withStatus(http.StatusNotFound).naming("POST /api/v1/call/CLASS/KEY/METHOD"))
+		}
+		wantError(t, b.do(http.MethodGet, sayPath, ""), withStatus(http.StatusNotFound).naming("POST /api/v1/call/CLASS/KEY/METHOD"))
 	})
 }
 

@@ -313,5 +313,9 @@ type textAnswer string
 type binaryAnswer [][]byte
 
 func (s *server) notFound(w http.ResponseWriter, r *http.Request) {
-	s.sendError(w, r, &httpError{http.StatusNotFound, "no such route: " + r.Method + " " + input.Shorten(r.URL.Path)})
+	text := "no such route: " + r.Method + " " + input.Shorten(r.URL.Path)
+	if strings.HasPrefix(r.URL.Path, "/api/v1/call") {
+		text += "; " + callRoutesHint
+	}
+	s.sendError(w, r, &httpError{http.StatusNotFound, text})
 }

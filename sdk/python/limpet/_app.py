@@ -1,7 +1,8 @@
 """The app, which collects stateful classes."""
 
+import os
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar, cast, overload
 
 from hatchet_sdk import Hatchet, WorkerLabel
 from hatchet_sdk.runnables.workflow import BaseWorkflow
@@ -9,6 +10,7 @@ from hatchet_sdk.runnables.workflow import BaseWorkflow
 from limpet import _options
 from limpet._call import Declaration, Transport, declaration_of
 from limpet._declare import Class, find_methods
+from limpet._errors import ClusterError
 from limpet._stateful import Stateful
 from limpet._transport import ClusterTransport
 from limpet._worker import Lifespan, Worker
@@ -28,17 +30,40 @@ class App:
     def hatchet(self) -> Hatchet:
         """The client of the SDK. Unless the app was given one, it is created from the environment on first use."""
         if self._hatchet is None:
-            self._hatchet = Hatchet()
+            try:
+                self._hatchet = Hatchet()
+            except ValueError:
+                if "HATCHET_CLIENT_TOKEN" in os.environ:
+                    raise
+                raise ClusterError(
+                    "HATCHET_CLIENT_TOKEN is not set. For `limpet dev`, run: set -a; . ./.limpet-dev/env; set +a"
+                ) from None
         return self._hatchet
 
+    @overload
+    def stateful(self, decorated: type[T], /) -> type[T]: ...
+
+    @overload
     def stateful(
         self,
+        /,
         *,
         name: str | None = None,
         max_keys: int | None = None,
         idle: _options.Duration | None = None,
         age: _options.Duration | None = None,
-    ) -> Callable[[type[T]], type[T]]:
+    ) -> Callable[[type[T]], type[T]]: ...
+
+    def stateful(
+        self,
+        decorated: type[T] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        max_keys: int | None = None,
+        idle: _options.Duration | None = None,
+        age: _options.Duration | None = None,
+    ) -> type[T] | Callable[[type[T]], type[T]]:
         """Declares a class that has one instance for each key.
 
         `name` defaults to the name of the class in lower case. A worker holds up to `max_keys` instances. A key is
@@ -64,7 +89,9 @@ class App:
             owner._limpet_declaration = Declaration(cls, self._get_transport)
             return cast(type[T], owner)
 
-        return declare
+        if decorated is not None and not isinstance(decorated, type):
+            raise TypeError(f"the argument of stateful is {decorated!r}: options need their names, such as name=")
+        return declare if decorated is None else declare(decorated)
 
     def worker(
         self,

@@ -89,7 +89,7 @@ class Method:
         value, parameter = run_input.get("input"), self._parameter
         arguments = self._signature.bind_partial()
         if parameter is None:
-            if value is not None:
+            if value not in (None, {}):  # many HTTP clients send {} if they have no data
                 raise NonRetryableError(f"input is {value!r:.100}: must be absent, as {self.title} has no argument")
         elif "input" in run_input or parameter.default is parameter.empty:
             try:

@@ -124,3 +124,17 @@ async def test_class_without_the_base_class_and_inherited_methods() -> None:
 
     async with FakeCluster(app):
         assert await Plain.key(17).greet() == "hello 17"
+
+
+def test_class_needs_no_parentheses() -> None:
+    app = limpet.App()
+    chat = app.stateful(type("Chat", (limpet.Stateful,), {"say": plain}))
+    assert chat.key("k").say
+    with pytest.raises(TypeError, match="name="):
+        app.stateful("chat")
+
+
+def test_missing_token_names_the_file_of_variables(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("HATCHET_CLIENT_TOKEN", raising=False)
+    with pytest.raises(limpet.ClusterError, match=re.escape(".limpet-dev/env")):
+        limpet.App().worker("chat-1")

@@ -9,6 +9,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/shell"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 )
 
 // quotedLineBreaks matches the line breaks that [shell.Quote] puts at the end of a word.
@@ -77,7 +78,7 @@ func Task(t *limpetv1.Explanation) string {
 	if t.GetPrimary() != "" {
 		text += ": " + t.GetPrimary() + ": " + t.GetReasons()[0].GetSummary()
 	} else if t.GetError() != "" {
-		text += ": " + ErrorWithoutStackTrace(t.GetError())
+		text += ": " + taskerror.Message(t.GetError())
 	}
 	return text
 }

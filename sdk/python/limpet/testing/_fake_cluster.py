@@ -3,9 +3,10 @@
 import asyncio
 import contextlib
 import itertools
+import time
 import uuid
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Self, TypeVar, cast
@@ -21,8 +22,16 @@ from limpet._instances import FREE_RETRIES, Instances
 
 T = TypeVar("T")
 
-# Fences grow across tests, because a store can outlive a test.
-_fences = itertools.count(1)
+
+def _grow_fences() -> Iterator[int]:
+    """Like a cluster's fences, these follow the time in microseconds, so a store can outlive a test."""
+    fence = 0
+    while True:
+        fence = max(fence + 1, time.time_ns() // 1000)
+        yield fence
+
+
+_fences = _grow_fences()
 
 
 @dataclass

@@ -1,4 +1,5 @@
-package output
+// Package taskerror separates the message and the stack trace in the errors that SDKs report for tasks.
+package taskerror
 
 import (
 	"cmp"
@@ -12,8 +13,8 @@ import (
 // stackStart matches the start of the stack trace that the SDKs for Python, Go and TypeScript append to an error.
 var stackStart = regexp.MustCompile(`\n(Traceback \(|goroutine \d+ \[|\s+at )`)
 
-// ErrorWithoutStackTrace returns the error message of a task without the stack trace.
-func ErrorWithoutStackTrace(text string) string {
+// Message returns the error message of a task without the stack trace.
+func Message(text string) string {
 	said := errorMessage(text)
 	if at := stackStart.FindStringIndex(said); at != nil && at[0] > 0 {
 		said = said[:at[0]]
@@ -21,9 +22,9 @@ func ErrorWithoutStackTrace(text string) string {
 	return said
 }
 
-// ErrorWithStackTrace returns the error of a task with its stack trace, which takes several lines. It returns "" if there is no
+// WithStackTrace returns the error of a task with its stack trace, which takes several lines. It returns "" if there is no
 // stack trace.
-func ErrorWithStackTrace(text string) string {
+func WithStackTrace(text string) string {
 	said := errorMessage(text)
 	var e struct{ Stack string }
 	if json.Unmarshal([]byte(text), &e) == nil && e.Stack != "" {
