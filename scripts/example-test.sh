@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests examples/chat and examples/browser. `make example-test` and `make chat-trial` install the tools for this script.
 #
-#	scripts/example-test.sh                   all tests, and a small trial without the model
+#	scripts/example-test.sh                   all tests
 #	scripts/example-test.sh ARGUMENT ...      only the tests that these arguments of pytest select
 #	scripts/example-test.sh --trial FLAG ...  the trial with the model; --help lists the flags
 #
@@ -34,34 +34,36 @@ if [ "${1:-}" = --trial ]; then
 	exec "$venv/bin/python" tests/examples/trial.py "${@:2}"
 fi
 
-mkdir -p "$logs" .cache/counts
-rm -f .cache/counts/examples* "$logs/junit.xml"
-status=0 trial=
-if [ $# -eq 0 ]; then
-	# This trial mostly waits, so it runs during the installation.
-	scripts/install-sdks.sh
-	.cache/venv/bin/python tests/examples/trial.py --echo --users 6 --messages 126 >"$logs/trial.log" 2>&1 &
-	trial=$!
-	trap 'kill "$trial" 2>/dev/null || true' EXIT
-fi
+# run_tests PART ARGUMENT...: runs pytest, and writes the counts to a file for this part.
+run_tests() {
+	local status=0
+	"$venv/bin/python" -m pytest -q -p no:cacheprovider --basetemp "$logs/$1" --junit-xml "$logs/$1.xml" tests/examples "${@:2}" || status=1
+	python3 - "$logs/$1.xml" >".cache/counts/examples-$1" <<-'PY'
+		import sys, xml.etree.ElementTree as xml
+		suite = xml.parse(sys.argv[1]).find("testsuite")
+		tests, failures, errors, skipped = (int(suite.get(name)) for name in ("tests", "failures", "errors", "skipped"))
+		print(tests - failures - errors - skipped, failures + errors, skipped)
+	PY
+	return "$status"
+}
 
+mkdir -p "$logs" .cache/counts
+rm -f .cache/counts/examples-* "$logs"/*.xml
 make --no-print-directory deps DEBIAN="${CHROMIUM:-chromium}=chromium" &
 chromium=$!
 install
 wait "$chromium"
-"$venv/bin/python" -m pytest -q -p no:cacheprovider --junit-xml "$logs/junit.xml" tests/examples "$@" || status=1
-python3 - "$logs/junit.xml" >.cache/counts/examples <<-'PY'
-	import sys, xml.etree.ElementTree as xml
-	suite = xml.parse(sys.argv[1]).find("testsuite")
-	tests, failures, errors, skipped = (int(suite.get(name)) for name in ("tests", "failures", "errors", "skipped"))
-	print(tests - failures - errors - skipped, failures + errors, skipped)
-PY
 
-if [ -n "$trial" ]; then
-	counts="1 0 0"
-	wait "$trial" || counts="0 1 0" status=1
-	trap - EXIT
-	echo "$counts" >.cache/counts/examples-trial
-	cat "$logs/trial.log"
+if [ $# -gt 0 ]; then
+	run_tests selected "$@"
+	exit
 fi
+
+# The model keeps one core busy, so the other tests run at the same time.
+status=0
+run_tests model -k model >"$logs/model.log" 2>&1 &
+model=$!
+run_tests other -k "not model" || status=1
+wait "$model" || status=1
+cat "$logs/model.log"
 exit "$status"

@@ -1,29 +1,24 @@
 import os
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from processes import install_exit_handlers
-from testbed import ROOT, Testbed
+from testbed import Testbed
 
 from cluster import Cluster
 
-LOGS = ROOT / ".cache/examples/tests"
-
 
 @pytest.fixture(scope="session")
-def cluster() -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     install_exit_handlers()
-    shutil.rmtree(LOGS, ignore_errors=True)
-    cluster = Cluster(Path(os.environ["LIMPET_BIN"]), LOGS)
+    cluster = Cluster(Path(os.environ["LIMPET_BIN"]), tmp_path_factory.mktemp("cluster"))
     yield cluster
     cluster.stop()
 
 
 @pytest.fixture
-def bed(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Testbed]:
-    bed = Testbed(cluster, LOGS / request.node.name)
-    bed.directory.mkdir()
+def bed(cluster: Cluster, tmp_path: Path) -> Iterator[Testbed]:
+    bed = Testbed(cluster, tmp_path)
     yield bed
     bed.stop()

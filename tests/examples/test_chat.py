@@ -39,7 +39,7 @@ def send(page: Page, text: str) -> None:
     page.get_by_role("button", name="Send").click()
 
 
-def test_the_cache_does_not_change_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cache_does_not_change_the_answers_of_the_model(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(model, "ANSWER_TOKENS", 4)
 
     def answer(session: model.Session, *texts: str) -> str:
