@@ -2,10 +2,12 @@ package limpet
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
+	"sync"
 	"sync/atomic"
 	"unicode/utf8"
 
@@ -44,7 +46,8 @@ func (m *Method[In, Out]) Call(ctx context.Context, key string, in In, opts ...R
 }
 
 // Start starts a call, and returns when the cluster has stored it. The key has 1 to 256 bytes. In a task or a method, pass
-// its [Context], so that the call is a child run. A method or hook that calls its own key gets [ErrOwnKey].
+// its [Context], so that the call is a child run. If the task is retried, its calls with the same key and argument get the
+// runs of the earlier attempt. A method or hook that calls its own key gets [ErrOwnKey].
 func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...RunOption) (*Call[Out], error) {
 	argument, err := encodeValue(in)
 	if key == "" || len(key) > maxKeyBytes || !utf8.ValidString(key) {
@@ -56,11 +59,36 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 	if err := errors.Join(m.problem, err); err != nil {
 		return nil, fmt.Errorf("limpet: call %s: %w", m.workflow.request.GetName(), err)
 	}
+	if parent, ok := ctx.Value(taskContextKey{}).(*taskContext); ok && parent.durable == nil {
+		childKey := parent.classCalls.nextKey(m.workflow.request.GetName(), key, argument)
+		opts = append([]RunOption{WithRunKey(childKey)}, opts...) // the caller's own key replaces it
+	}
 	run, err := m.workflow.start(ctx, callInput{Key: key, Input: argument}, opts)
 	if err != nil {
 		return nil, err
 	}
 	return &Call[Out]{run}, nil
+}
+
+// callCounter creates the child keys for the calls of one attempt, so that a retry gets the same run for the same call. By
+// default, only the position of a child counts, and a retry could get the run of another key or argument.
+type callCounter struct {
+	// prefix is random in a hook, because each Load must read the store again, and each Save must write again.
+	prefix string
+
+	mu     sync.Mutex
+	counts map[[sha256.Size]byte]int
+}
+
+func (c *callCounter) nextKey(workflow, key string, argument []byte) string {
+	hash := sha256.Sum256(fmt.Appendf(nil, "%s %s %q %s", c.prefix, workflow, key, argument))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.counts == nil {
+		c.counts = map[[sha256.Size]byte]int{}
+	}
+	c.counts[hash]++
+	return fmt.Sprintf("%x-%d", hash[:16], c.counts[hash])
 }
 
 // Call is a call of a method that was started.

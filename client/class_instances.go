@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/google/uuid"
 	"google.golang.org/grpc"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -97,6 +98,9 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 			if err := s.load(task, e, key.Fence); err != nil {
 				return err
 			}
+		}
+		if task.Err() != nil { // Load has outlasted the attempt; the next attempt can use the instance
+			return context.Cause(task)
 		}
 		if save {
 			out, err = s.callAndSave(task, e, method)
@@ -239,6 +243,7 @@ func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, 
 	scope := task.withContext(task.Context)
 	scope.childCount = new(atomic.Int32)
 	scope.childCount.Store(firstNumber + rand.Int32N(numbers)) //nolint:gosec // needs no secure random number
+	scope.classCalls = &callCounter{prefix: uuid.NewString()}
 	err := recovered(func() error { return hook(scope) })
 	if err != nil {
 		s.log.Error("limpet: "+name+" failed", "key", e.key, "error", err)

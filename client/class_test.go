@@ -400,6 +400,69 @@ func TestChildrenOfHooksAreNumberedApart(t *testing.T) {
 	})
 }
 
+// The goroutines of a method can make their calls in another order in each attempt.
+func TestRetryGetsOnlyCallsWithSameKeyAndArgument(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := newCounterService(t)
+		cluster := limpettest.New(t, s.logOption())
+		counters := s.declare(cluster.Client(), limpet.ClassOptions{})
+		var totals []int
+		add := func(ctx limpet.Context, key string, n int) {
+			total, err := s.add.Call(ctx, key, amount{n})
+			if totals = append(totals, total); err != nil {
+				t.Error(err)
+			}
+		}
+		class := limpet.NewClass(cluster.Client(), "relay", func() *withoutHooks { return new(withoutHooks) }, limpet.ClassOptions{})
+		relay := limpet.NewMethod(class, "pass", func(_ *withoutHooks, ctx limpet.Context, _ struct{}) (none struct{}, err error) {
+			if ctx.RetryCount() == 0 {
+				add(ctx, "a", 1)
+				add(ctx, "b", 10)
+				return none, errInjected
+			}
+			add(ctx, "b", 10)
+			add(ctx, "a", 100)
+			add(ctx, "a", 1)
+			add(ctx, "a", 1)
+			return none, nil
+		}, limpet.WithRetries(1))
+		cluster.StartWorker(counters, limpet.WithClasses(class))
+		_, err := relay.Call(t.Context(), "r", struct{}{})
+		if want := []int{1, 10, 10, 101, 1, 102}; !slices.Equal(totals, want) || err != nil {
+			t.Errorf("got the totals %v and the error %v, want %v", totals, err, want)
+		}
+	})
+}
+
+func TestEachHookStartsNewCalls(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, _ := startCounters(t, limpet.WithRetries(1))
+		callAndFail := func(ctx limpet.Context) error {
+			_, err := s.add.Call(ctx, "b", amount{1})
+			return errors.Join(err, errInjected)
+		}
+		s.on("save", callAndFail, callAndFail)
+		s.wantFailure(s.addOnce)
+		if got, err := s.add.Call(t.Context(), "b", amount{0}); got != 2 || err != nil {
+			t.Errorf("got the total %d and the error %v, want 2", got, err)
+		}
+	})
+}
+
+func TestCallThatTimesOutDuringLoadDoesNotStart(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		s, _ := startCounters(t, limpet.WithExecutionTimeout(time.Second))
+		done := make(chan struct{})
+		s.on("load", blockUntil(done))
+		s.wantFailure(s.addOnce)
+		s.wantSteps("load a")
+		close(done)
+		s.wantSteps("")
+		s.wantTotal(s.addOnce, 1)
+		s.wantSteps("add a, save a")
+	})
+}
+
 func TestStoppingWorkerSavesItsKeys(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) {
 		s, cluster := startCounters(t)
@@ -662,6 +725,22 @@ func TestClassNeedsNoHooks(t *testing.T) {
 			}
 			last = got
 			wantNoError(t, cluster.RestartWorker())
+		}
+	})
+}
+
+// HTTP clients often send {} for no argument.
+func TestMethodWithoutArgumentAcceptsEmptyObject(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := limpettest.New(t)
+		class := limpet.NewClass(cluster.Client(), "plain", func() *withoutHooks { return new(withoutHooks) }, limpet.ClassOptions{})
+		limpet.NewMethod(class, "name", (*withoutHooks).Name)
+		cluster.StartWorker(limpet.WithClasses(class))
+		name := limpet.NewCaller[json.RawMessage, string](cluster.Client(), "plain", "name")
+		for argument, isValid := range map[string]bool{`{}`: true, `null`: true, `{"n":1}`: false, `[]`: false} {
+			if _, err := name.Call(t.Context(), "a", json.RawMessage(argument)); (err == nil) != isValid {
+				t.Errorf("%s: got the error %v", argument, err)
+			}
 		}
 	})
 }

@@ -105,6 +105,7 @@ type taskContext struct {
 	workflow         string
 	durable          *durableAttempt // nil if the task is not durable
 	childCount       *atomic.Int32
+	classCalls       *callCounter
 	streamChunkCount *atomic.Int64
 }
 

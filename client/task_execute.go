@@ -123,7 +123,7 @@ func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, dura
 	if !ok {
 		return nil, NonRetryable(fmt.Errorf("worker %q has no task %q", w.name, a.GetActionId()))
 	}
-	task := &taskContext{worker: w, action: a, durable: durable, workflow: w.workflowByAction[action], childCount: new(atomic.Int32), streamChunkCount: new(atomic.Int64)}
+	task := &taskContext{worker: w, action: a, durable: durable, workflow: w.workflowByAction[action], childCount: new(atomic.Int32), classCalls: new(callCounter), streamChunkCount: new(atomic.Int64)}
 	if err := json.Unmarshal([]byte(a.GetActionPayload()), &task.payload); err != nil {
 		return nil, NonRetryable(fmt.Errorf("could not decode the assignment of task %q: %w", a.GetTaskName(), err))
 	}
