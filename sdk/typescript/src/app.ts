@@ -4,6 +4,7 @@ import { ClusterBackend } from './cluster-backend.js';
 import { type ClassOptions, type Definition, define } from './definition.js';
 import { invalid } from './options.js';
 import type { Stateful } from './stateful.js';
+import { messageOf } from './values.js';
 import { Worker, type WorkerOptions } from './worker.js';
 
 /** StatefulClass is a class that an app has declared. */
@@ -32,7 +33,7 @@ export class App {
 
   /** The SDK's client, for ordinary workflows. */
   get hatchet(): HatchetClient {
-    this.client ??= HatchetClient.init();
+    this.client ??= createClient();
     return this.client;
   }
 
@@ -61,5 +62,15 @@ export class App {
     const definition = this.definitions.find(({ name }) => name === declared?.name);
     if (!definition) throw invalid('App', 'the class', declared, "a result of this app's method stateful");
     return definition;
+  }
+}
+
+/** createClient returns a client with the SDK's settings. Without a token, the SDK would suggest another server. */
+function createClient(): HatchetClient {
+  try {
+    return HatchetClient.init();
+  } catch (error) {
+    if (!messageOf(error).includes('token is required')) throw error;
+    throw new Error('HATCHET_CLIENT_TOKEN is not set; for `limpet dev`, run `set -a; . ./.limpet-dev/env; set +a`');
   }
 }

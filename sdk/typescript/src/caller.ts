@@ -78,7 +78,7 @@ const callRules: Record<keyof CallOptions, Rule> = {
   signal: { allowed: 'an AbortSignal', accepts: (value) => value instanceof AbortSignal },
 };
 
-/** checkKey returns a key as text. The SDK would repeat a trigger with an invalid key for 13 seconds before failing. */
+/** checkKey returns a key as text. It throws a TypeError for a key that the cluster would refuse. */
 export function checkKey(definition: Definition, key: unknown): string {
   const text = Number.isSafeInteger(key) ? String(key) : key;
   if (typeof text === 'string' && /^\P{Cs}+$/u.test(text) && !text.includes('\0') && Buffer.byteLength(text) <= 256)

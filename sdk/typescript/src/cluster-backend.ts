@@ -1,10 +1,11 @@
 import { createHash, randomUUID } from 'node:crypto';
 import HatchetError from '@hatchet-dev/typescript-sdk/util/errors/hatchet-error';
+import { type RetrierConfig, retrier } from '@hatchet-dev/typescript-sdk/util/retrier';
 import type { HatchetClient } from '@hatchet-dev/typescript-sdk/v1';
 import { parentRunContextManager } from '@hatchet-dev/typescript-sdk/v1/parent-run-context-vars';
 import { Api, ClusterError } from './api.js';
 import { type Backend, type Call, CallError, type Request } from './caller.js';
-import { RunFollower, reasonOf } from './follow-run.js';
+import { RunFollower } from './follow-run.js';
 import { isInsideHook } from './instances.js';
 import { KeyQueue } from './key-queue.js';
 import { methodWorkflowName } from './workflows.js';
@@ -12,11 +13,17 @@ import { methodWorkflowName } from './workflows.js';
 /** ClusterBackend starts calls through the SDK. Inside a task, a call is a child run, to which the task lends slots. */
 export class ClusterBackend implements Backend {
   readonly #api: Api;
+  readonly #admin: HatchetClient['admin'];
   // Concurrent triggers could overtake each other, so each one waits for the previous trigger of its key.
   readonly #triggers = new KeyQueue();
 
   constructor(private readonly hatchet: HatchetClient) {
     this.#api = new Api(hatchet);
+    // The SDK repeats even a refused trigger for 13 seconds. This view of its client makes one attempt, and logs nothing.
+    this.#admin = Object.assign(Object.create(hatchet.admin), {
+      config: { ...hatchet.config, retrier: { maxAttempts: 1 } },
+      logger: { error() {} },
+    });
   }
 
   async start(request: Request): Promise<Call<unknown>> {
@@ -25,12 +32,23 @@ export class ClusterBackend implements Backend {
     const parent = parentRunContextManager.getContext();
     const options = {
       additionalMetadata: { ...metadataOf(request), 'limpet.request_id': randomUUID() },
-      ...(parent && { childKey: isInsideHook() ? randomUUID() : nextChildKey(parent, request) }),
+      ...(parent && {
+        parentId: parent.parentId,
+        parentTaskRunExternalId: parent.parentTaskRunExternalId,
+        childIndex: parent.childIndex,
+        childKey: isInsideHook() ? randomUUID() : nextChildKey(parent, request),
+      }),
     };
-    const workflow = this.hatchet.workflow({ name });
+    parentRunContextManager.incrementChildIndex(1);
     const run = await this.#triggers.run(`${definition.name}/${key}`, () => {
       request.signal?.throwIfAborted();
-      return workflow.runNoWait({ key, input } as never, options).catch((error) => {
+      parent?.signal?.throwIfAborted();
+      const trigger = () => this.#admin.runWorkflow(name, { key, input }, options);
+      const retries = {
+        ...(this.hatchet.config.retrier as RetrierConfig),
+        shouldRetry: (error: unknown) => !isRefusal(error),
+      };
+      return retrier(trigger, this.hatchet.admin.logger, retries).catch((error) => {
         throw error instanceof HatchetError ? new ClusterError(`can't call ${method.title}: ${error.message}`) : error;
       });
     });
@@ -66,6 +84,22 @@ export class ClusterBackend implements Backend {
         ? new CallError(undefined, 'FAILED', reasonOf((error as Error).message))
         : error;
     }
+  }
+}
+
+/** isRefusal reports whether repeating a trigger is pointless. The SDK keeps the gRPC status only in the message. */
+function isRefusal(error: unknown): boolean {
+  if (!(error instanceof HatchetError)) return true;
+  return /^\S+ (INVALID_ARGUMENT|NOT_FOUND|PERMISSION_DENIED|UNAUTHENTICATED):/.test(error.message);
+}
+
+/** reasonOf returns the message of a failed step. The SDKs add the stack: TypeScript in JSON, and Python as text. */
+export function reasonOf(error: string): string {
+  try {
+    const { message } = JSON.parse(error);
+    return typeof message === 'string' ? message : error;
+  } catch {
+    return error.split('\nTraceback (most recent call last):')[0] ?? error;
   }
 }
 

@@ -65,7 +65,7 @@ export class RunFollower {
   /** hasCompleted throws if the run has failed or was cancelled. */
   #hasCompleted({ status, error }: Answer): boolean {
     if (status !== 'FAILED' && status !== 'CANCELLED') return status === 'COMPLETED';
-    throw new CallError(this.runId, status, reasonOf(error ?? ''));
+    throw new CallError(this.runId, status, error ?? '');
   }
 
   /** pauseAfter waits before the next request, or throws if another request is pointless. */
@@ -81,16 +81,6 @@ export class RunFollower {
       );
     }
     await sleep(error.status === 429 ? 1000 : Math.min(100 + elapsed, 1000));
-  }
-}
-
-/** reasonOf returns the message of a task's error. The SDKs add the stack: TypeScript in JSON, and Python as text. */
-export function reasonOf(error: string): string {
-  try {
-    const { message } = JSON.parse(error);
-    return typeof message === 'string' ? message : error;
-  } catch {
-    return error.split('\nTraceback (most recent call last):')[0] ?? error;
   }
 }
 

@@ -1,5 +1,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
+import { randomInt } from 'node:crypto';
 import { NonRetryableError } from '@hatchet-dev/typescript-sdk/v1';
+import { parentRunContextManager } from '@hatchet-dev/typescript-sdk/v1/parent-run-context-vars';
 import type { Definition, Method } from './definition.js';
 import { KeyQueue } from './key-queue.js';
 import { isObject, show } from './options.js';
@@ -28,15 +30,15 @@ interface Entry extends Binding {
   lastUsed: number;
 }
 
-const running = new AsyncLocalStorage<{ definition: Definition; entry: Entry; task: Task; isHook: boolean }>();
+const running = new AsyncLocalStorage<{ definition: Definition; key: string; isHook: boolean; hasEnded: boolean }>();
 
-/** isInsideKey reports whether the calling code is part of an unfinished task of this key. */
+/** isInsideKey reports whether the calling code is part of an unfinished method or hook of this key. */
 export function isInsideKey(definition: Definition, key: string): boolean {
   const store = running.getStore();
-  return store?.definition === definition && store.entry.key === key && store.entry.task === store.task;
+  return store?.definition === definition && store.key === key && !store.hasEnded;
 }
 
-/** isInsideHook reports whether the calling code is part of `load` or `save`. */
+/** isInsideHook reports whether the calling code is part of a hook. */
 export function isInsideHook(): boolean {
   return running.getStore()?.isHook ?? false;
 }
@@ -177,7 +179,7 @@ export class Instances {
   async #close(entry: Entry): Promise<void> {
     if (this.#entries.get(entry.key) !== entry) return;
     try {
-      await entry.instance?.close?.();
+      await this.#during(entry, undefined, 'hook', () => entry.instance?.close?.());
     } catch (cause) {
       this.#reportFailure('close', entry, cause);
     }
@@ -185,11 +187,13 @@ export class Instances {
   }
 
   /** during runs the user's code, with the task available through the instance. */
-  async #during<T>(entry: Entry, task: Task, kind: 'method' | 'hook', fn: () => T): Promise<Awaited<T>> {
+  async #during<T>(entry: Entry, task: Task | undefined, kind: 'method' | 'hook', fn: () => T): Promise<Awaited<T>> {
+    const store = { definition: this.definition, key: entry.key, isHook: kind === 'hook', hasEnded: false };
     entry.task = task;
     try {
-      return await running.run({ definition: this.definition, entry, task, isHook: kind === 'hook' }, fn);
+      return await running.run(store, () => (store.isHook ? withOwnChildNumbers(fn) : fn()));
     } finally {
+      store.hasEnded = true;
       entry.task = undefined;
       entry.lastUsed = Date.now();
     }
@@ -206,6 +210,16 @@ export class Instances {
   #name(key: string): string {
     return `${this.definition.title} ${show(key)}`;
   }
+}
+
+/**
+ * withOwnChildNumbers calls a hook. The cluster recognizes a child run by its number, and only some attempts run a hook.
+ * With shared numbers, the method would get the children of `load` in the next attempt.
+ */
+function withOwnChildNumbers<T>(hook: () => T): T {
+  const parent = parentRunContextManager.getContext();
+  if (!parent) return hook();
+  return parentRunContextManager.runWithContext({ ...parent, childIndex: randomInt(2 ** 20, 2 ** 30) }, hook);
 }
 
 /** parseLastCall decodes an instance's lastCall. It returns undefined if the user's store had none. */

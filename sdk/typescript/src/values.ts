@@ -1,6 +1,6 @@
 import { NonRetryableError } from '@hatchet-dev/typescript-sdk/v1';
 import type { Method } from './definition.js';
-import { show } from './options.js';
+import { isObject, show } from './options.js';
 
 /** copyAsJson returns a value as its receiver gets it. `what` names the value in errors. */
 export function copyAsJson(value: unknown, what: string): unknown {
@@ -18,6 +18,7 @@ export function copyAsJson(value: unknown, what: string): unknown {
 /** parseArgument returns the argument for a method. It throws if the input doesn't match the method's schema. */
 export async function parseArgument(method: Method, input: unknown): Promise<unknown> {
   if (!method.hasParameter && input !== undefined && input !== null) {
+    if (isObject(input) && Object.keys(input).length === 0) return undefined; // HTTP clients often send {}
     throw new NonRetryableError(`input is ${show(input)}: must be absent, as ${method.title} has no argument`);
   }
   // Callers can send null for a missing argument, but default values of parameters and schemas apply only to undefined.

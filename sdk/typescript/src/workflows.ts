@@ -1,4 +1,5 @@
 import { applyNamespace } from '@hatchet-dev/typescript-sdk/util/apply-namespace';
+import { isTaskRunTerminatedError } from '@hatchet-dev/typescript-sdk/util/errors/task-run-terminated-error';
 import { retrier } from '@hatchet-dev/typescript-sdk/util/retrier';
 import {
   ConcurrencyLimitStrategy,
@@ -106,6 +107,10 @@ async function runTask<T>(
   try {
     return await fn({ key, fence: Number(fence), runId: context.workflowRunId(), signal, context, stream });
   } catch (error) {
+    // A method can await a promise of an earlier call. The SDK reports nothing for its error, so the key would be blocked.
+    if (isTaskRunTerminatedError(error) && !signal.aborted) {
+      throw new Error('the method has awaited a promise that failed when another task was cancelled', { cause: error });
+    }
     throw error instanceof Error ? error : new Error(messageOf(error)); // the SDK reports nothing for other values
   } finally {
     await Promise.all(unsent);

@@ -339,6 +339,78 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     assert.deepEqual(await run('durable'), { total: 12, reason: 'refused' });
   });
 
+  test('hooks start new runs in each attempt, and a method gets its own runs again', async (t) => {
+    const runs: string[] = [];
+    class Log extends Stateful {
+      add(text: string) {
+        runs.push(text);
+      }
+    }
+    class Writer extends Stateful {
+      override async load() {
+        await note.runNoWait({ text: 'load' });
+      }
+      override async close() {
+        await logs.key('k').add('close');
+      }
+      async write() {
+        const run = await note.runNoWait({ text: 'write' });
+        writeRuns.add(await run.runId);
+        if (this.context.retryCount() === 0) throw new Error('again');
+      }
+      override save() {}
+      fail() {
+        throw new Error('again');
+      }
+    }
+    const writeRuns = new Set<string>();
+    const app = newApp();
+    const note = app.hatchet.task({ name: 'note', fn: ({ text }: { text: string }) => void runs.push(text) });
+    const logs = app.stateful(Log);
+    const writers = app.stateful(Writer, { methods: { write: { retries: 1 }, fail: { retries: 1, save: true } } });
+    await startWorker(t, app, { workflows: [note] });
+    const count = (text: string) => runs.filter((other) => other === text).length;
+    await writers.key('k').write();
+    await assert.rejects(writers.key('k').fail(), { reason: 'again' });
+    assert.deepEqual([writeRuns.size, count('close')], [1, 2]);
+    await waitFor('the children', () => count('load') === 2 && count('write') === 1);
+  });
+
+  test('a method that rethrows the cancellation of an earlier call fails', async (t) => {
+    let hasStarted = false;
+    class Cache extends Stateful {
+      pending: Promise<void> | undefined;
+      get() {
+        const { signal } = this;
+        hasStarted = true;
+        this.pending ??= once(signal, 'abort').then(() => signal.throwIfAborted());
+        return this.pending;
+      }
+    }
+    const app = newApp();
+    const cache = app.stateful(Cache).key('k');
+    await startWorker(t, app);
+    const first = await cache.get.start();
+    await waitFor('the method', () => hasStarted);
+    await first.cancel();
+    await assert.rejects(cache.get(), { status: 'FAILED', reason: /another task was cancelled/ });
+  });
+
+  test('a call of a method that no worker has registered is not repeated', async () => {
+    const logged: string[] = [];
+    const logger = () => ({ ...silent, error: (message: string) => void logged.push(message) });
+    const missing = new App(HatchetClient.init({ ...cluster.hatchet.config, logger })).stateful(
+      class Missing extends Stateful {
+        visit() {}
+      },
+    );
+    await assert.rejects(missing.key('k').visit(), {
+      name: 'ClusterError',
+      message: /Missing\.visit: .*missing\.visit/,
+    });
+    assert.deepEqual(logged, []);
+  });
+
   test('a worker refuses wrong options', () => {
     const app = newApp();
     assert.throws(() => app.worker('w'), /no classes/);

@@ -79,6 +79,15 @@ test('callers have inherited methods, but no hooks, accessors or private methods
   assert.deepEqual(Object.keys(new App().stateful(Room).key('k')), ['join', 'say', 'count']);
 });
 
+test('without a token, the error says where limpet dev has one', (t) => {
+  const { env } = process;
+  process.env = {};
+  t.after(() => {
+    process.env = env;
+  });
+  assert.throws(() => new App().hatchet, /HATCHET_CLIENT_TOKEN is not set.*\.limpet-dev\/env/);
+});
+
 test('only a worker creates instances', () => {
   assert.throws(() => new Chat(), /FakeCluster/);
 });

@@ -7,6 +7,7 @@ import { type TestContext, test } from 'node:test';
 import { inspect } from 'node:util';
 import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1/index.js';
 import { Api } from '../dist/api.js';
+import { reasonOf } from '../dist/cluster-backend.js';
 import { RunFollower } from '../dist/follow-run.js';
 import { textsOf } from './support.mjs';
 
@@ -44,10 +45,9 @@ test('waiting for a result survives temporary failures', async (t) => {
   assert.equal(await follower.result(), false);
 });
 
-test('the reason of a failure has no stack, whichever language the worker has', async (t) => {
+test('the reason of a failed step has no stack, whichever language the worker has', () => {
   const errors = ['{"message":"no","stack":"at x"}', 'no\nTraceback (most recent call last):\n  File', 'no'];
-  const follower = await follow(t, ...errors.map((error) => json(422, { status: 'FAILED', error })));
-  for (const _ of errors) await assert.rejects(follower.result(), { name: 'CallError', reason: 'no' });
+  assert.deepEqual(errors.map(reasonOf), ['no', 'no', 'no']);
 });
 
 test('a refusal ends the waiting, with an error that has the run but not the token', async (t) => {

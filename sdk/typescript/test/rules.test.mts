@@ -116,6 +116,22 @@ test('invalid input fails without a retry and without a load', async (t) => {
   assert.equal(await counter.add({ n: 4 } as never), 4);
 });
 
+test('a method without an argument accepts an empty object, which HTTP clients often send', async (t) => {
+  const { counter } = setUp(t);
+  assert.equal(await Reflect.apply(counter.read, undefined, [{}]), 0);
+  for (const input of [[], { n: 1 }]) {
+    await assert.rejects(Reflect.apply(counter.read, undefined, [input]), { reason: /no argument/ });
+  }
+});
+
+test('close can not wait for its own key', { timeout: 60_000 }, async (t) => {
+  const { actions, counters, counter, cluster } = setUp(t);
+  await counter.add(1);
+  actions.close.push(() => counter.read());
+  await cluster.release(counters, 'k');
+  assert.match(cluster.errors.join(), /close of Counter 'k' failed.*own method/);
+});
+
 test('a method that throws keeps its instance, and its retries apply', async (t) => {
   const { steps, actions, counter } = setUp(t, { methods: { add: { retries: 1 } } });
   actions.add.push(fail, fail, () => Promise.reject(new NonRetryableError('final')));
