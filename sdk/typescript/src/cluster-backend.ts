@@ -73,6 +73,9 @@ export class ClusterBackend implements Backend {
 
     // In a durable task, the call is a step. Each attempt must send the same request, so it has no random ID.
     const { definition, method, key, input } = request;
+    if (request.signal) {
+      throw new TypeError(`${method.title}: the option signal can't stop a step of a durable task; remove it`);
+    }
     const name = methodWorkflowName(this.hatchet, definition, method);
     try {
       const options = { additionalMetadata: metadataOf(request) };

@@ -319,6 +319,8 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
       retries: 1,
       fn: async (_, context) => {
         const total = await counters.key('k').add(10);
+        const { signal } = new AbortController();
+        await assert.rejects(counters.key('k', { signal }).add(0), /signal.*durable task/);
         const reason = await counters
           .key('k')
           .refuse()
