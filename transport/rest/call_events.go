@@ -48,7 +48,7 @@ type chunkEvent struct {
 	Text string `json:"text"`
 }
 
-// attemptEvent tells the reader to discard the text of a task. Attempts count from 1.
+// attemptEvent means that the reader must discard the text of a task. Attempts count from 1.
 type attemptEvent struct {
 	Task    string `json:"task"`
 	Attempt int32  `json:"attempt"`
@@ -65,7 +65,7 @@ func acceptsEvents(r *http.Request) bool {
 	return false
 }
 
-// newEventStream returns a stream that begins after the request's Last-Event-ID, or at the start if there is none.
+// newEventStream returns a stream that begins after the request's Last-Event-ID, or at the start without this header.
 func newEventStream(r *http.Request) (*eventStream, error) {
 	e := &eventStream{cursors: map[int]call.OutputCursor{}}
 	id := r.Header.Get(lastEventHeader)

@@ -43,7 +43,7 @@ import (
 type Config struct {
 	Backend  clusterapi.Backend
 	Verifier *auth.Verifier
-	// Hub tells waiting callers when their runs change.
+	// Hub notifies waiting callers when their runs change.
 	Hub *session.Hub
 	// MaxWaitingCalls limits the callers that wait for runs. 0 means [DefaultMaxWaitingCalls].
 	MaxWaitingCalls int
