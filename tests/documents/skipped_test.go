@@ -17,7 +17,7 @@ var skippedCommands = []struct {
 	{regexp.MustCompile(`^make build$`), "TestCommands builds the program before the first page"},
 	{regexp.MustCompile(`^make packages|^(pip|npm) install |^git tag |^tar -xzOf dist/`), "tests/packages checks the packages"},
 	{regexp.MustCompile(`^make (test|long-test|sim-test|soak|model)\b|^go test `), "these are test suites"},
-	{regexp.MustCompile(`\bnpm (ci|start|run worker)\b|^python3 -m venv|^\. \.venv/|\.venv/bin/python |^python |^npx tsx |^gem install|^ruby |^go (-C examples/go )?run `), "TestExamples and scripts/sdk-test.sh run the examples"},
+	{regexp.MustCompile(`\bnpm (ci|start|run worker)\b|^python3 -m venv|^\. \.venv/|\.venv/bin/python |^python |^npx tsx |^node --import tsx |^gem install|^ruby |^go (-C examples/go )?run `), "TestExamples and scripts/sdk-test.sh run the examples"},
 	{regexp.MustCompile(`^limpet (run trigger (agent|chat)|workflow set answer)\b`), "TestExamples and TestPythonPrograms"},
 	{regexp.MustCompile(`^limpet (run release-key|workflow (un)?pause|workflow delete|rate-limit (pause|resume)) `), "they need an object that an earlier page has not created; the tests of cmd/limpet run them"},
 	{regexp.MustCompile(`^curl .*/api/v1/call/order$`), "TestExamples"},
