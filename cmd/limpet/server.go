@@ -64,6 +64,7 @@ func newServer(io stdio) *cobra.Command {
 				return s.withWarnings(err)
 			}
 			tail := logs.NewTail(io.err)
+			defer tail.Detach() // the last line must be the error, because it says what to do
 			p, err := newProgram(s, &labOptions, tail, logs.NewLimited(&hclog.LoggerOptions{
 				Name: s.Name, Level: s.hclogLevel(), Output: tail, JSONFormat: s.LogFormat == "json",
 			}))
@@ -294,6 +295,7 @@ func (p *program) initialMaxLiveBytes() int64 {
 // run opens the ports and serves until ctx is done or a fatal error occurs. It then stops the node without losing data:
 // it ends the streams with the status Unavailable, transfers leadership, and closes the log.
 func (p *program) run(ctx context.Context) error {
+	ctx, endJobs := context.WithCancel(ctx)
 	var lc net.ListenConfig
 	grpcListener, err := lc.Listen(ctx, "tcp", p.settings.GRPC)
 	if err = portError("grpc", p.settings.GRPC, err); err == nil {
@@ -335,6 +337,7 @@ func (p *program) run(ctx context.Context) error {
 			}
 		}
 	}
+	endJobs() // otherwise, the jobs above would report errors of the stopping node
 	if err != nil {
 		p.log.Error("the node stops because of an error", "error", err)
 	}

@@ -12,7 +12,8 @@ const minKeptBytes = 256 << 10
 // Tail passes the log to another writer, and keeps its end. It is safe for use by multiple
 // goroutines.
 type Tail struct {
-	to io.Writer
+	writing sync.Mutex // not mu, so that Lines works while the other writer blocks
+	to      io.Writer
 
 	mu   sync.Mutex
 	text []byte
@@ -29,7 +30,17 @@ func (t *Tail) Write(b []byte) (int, error) {
 		t.text = append(make([]byte, 0, 2*minKeptBytes+len(b)), t.text[excess:]...)
 	}
 	t.mu.Unlock()
+	t.writing.Lock()
+	defer t.writing.Unlock()
 	return t.to.Write(b)
+}
+
+// Detach stops passing the log to the other writer. What the caller writes there afterwards is the end of the output,
+// even if a goroutine still logs.
+func (t *Tail) Detach() {
+	t.writing.Lock()
+	defer t.writing.Unlock()
+	t.to = io.Discard
 }
 
 // Lines returns the last lines of the log, up to 256 KiB. The first line is complete.

@@ -34,3 +34,16 @@ func TestLinesReturnsLastCompleteLines(t *testing.T) {
 		t.Error("the other writer got fewer lines")
 	}
 }
+
+func TestDetachEndsTheOutput(t *testing.T) {
+	var to bytes.Buffer
+	tail := NewTail(&to)
+	_, _ = fmt.Fprintln(tail, "before")
+	tail.Detach()
+	if _, err := fmt.Fprintln(tail, "after"); err != nil {
+		t.Error(err)
+	}
+	if got := to.String(); got != "before\n" {
+		t.Errorf("got %q, want only the line before Detach", got)
+	}
+}
