@@ -18,7 +18,10 @@ func TestScenariosWithPublishedSDKs(t *testing.T) {
 			p.Workers = []sim.WorkerPlan{{Slots: 3, Chips: 2, Zone: "a", Size: 3, SDK: name}, {Slots: 2, Zone: "b", Size: 2, SDK: name}}
 			p.SDKClients = map[string]string{"c1": name, "c2": name, "c3": name}
 			for i, workflow := range []string{"soft", "hard", "soft-parent", "plain", "hard-parent", "soft-wide", "fragile", "upgraded"} {
-				p.Steps = append(p.Steps, sim.Step{At: time.Duration(i) * 2 * time.Second, Operation: sim.Trigger, Targets: []string{workflow}})
+				// By chance, a task fails or a client cancels a run. Two runs of each workflow leave enough tasks that end.
+				for n := range 2 {
+					p.Steps = append(p.Steps, sim.Step{At: time.Duration(2*i+n) * time.Second, Operation: sim.Trigger, Targets: []string{workflow}})
+				}
 			}
 			p.Steps = append(p.Steps, sim.Step{At: 7 * time.Second, For: 2 * time.Second, Operation: sim.CrashLeader})
 			// By chance, no SDK may be connected to the leader. The second crash ends their streams in any case.
