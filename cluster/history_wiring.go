@@ -8,6 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/runindex"
 )
 
 // HistoryConfig limits the history of finished runs on disk.
@@ -49,6 +50,31 @@ func (n *Node) PastRuns(visit func(*state.Archived) bool) error {
 	}
 	return nil
 }
+
+// LatestPast implements [clusterapi.Backend].
+func (n *Node) LatestPast(ctx context.Context, who state.TenantID, id string) (*state.Archived, error) {
+	return n.Past(ctx, who, id)
+}
+
+// PastRows implements [clusterapi.Backend].
+func (n *Node) PastRows(before state.RunEnd, visit runindex.Visitor) error {
+	return n.PastRuns(func(a *state.Archived) bool {
+		row := runindex.RowOf(a.Run, a.Tasks)
+		return before != (state.RunEnd{}) && !row.End.Before(before) || visit(&row, func() (*state.Archived, error) { return a, nil })
+	})
+}
+
+// PastSummary implements [clusterapi.Backend].
+func (n *Node) PastSummary(q runindex.Query) (*runindex.Summary, error) {
+	out := &runindex.Summary{}
+	return out, n.PastRuns(func(a *state.Archived) bool {
+		out.AddRun(q, a)
+		return true
+	})
+}
+
+// IsHistoryComplete implements [clusterapi.Backend].
+func (*Node) IsHistoryComplete() bool { return true }
 
 // HistoryStats returns statistics about this node's history.
 func (n *Node) HistoryStats() clusterapi.HistoryStats { return n.history.Stats() }

@@ -122,6 +122,10 @@ type Run struct {
 	ReleasedFrom WorkerID
 	// Sticky is nil unless the run has a sticky key, or frees one.
 	Sticky *RunKey
+	// ReplayedWall is when a replay or retry last started the finished run again. If the run has ever returned from the
+	// history, EarlierEnd is the end of its latest record there. Both are 0 otherwise, and below level 7.
+	ReplayedWall int64
+	EarlierEnd   Instant
 
 	class string // derived from Labels by classOfLabels; empty without labels
 }
@@ -177,6 +181,8 @@ func (r *Run) Fields(c *codec.Codec) {
 	codec.Name(c, 72, &r.ReleasedFrom)
 	codec.Opt(c, 80, &r.Sticky)
 	codec.Name(c, 81, &r.NamedWorker)
+	codec.Num(c, 82, &r.ReplayedWall)
+	codec.Num(c, 83, &r.EarlierEnd)
 }
 
 // RequirementsKey returns two texts that are equal for runs with the same requirements. A worker that can run all

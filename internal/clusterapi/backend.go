@@ -7,6 +7,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/runindex"
 )
 
 // Backend is the node that transport serves. Package cluster implements it.
@@ -49,9 +50,19 @@ type Backend interface {
 	// caller is the tenant that makes the call. The node processes concurrent searches of several tenants in turn. The
 	// run may belong to another tenant, so the caller of Past must check this.
 	Past(ctx context.Context, caller state.TenantID, id string) (*state.Archived, error)
-	// PastRuns calls visit for the finished runs in this node's history, beginning with the run that ended last, until
-	// visit returns false.
+	// LatestPast is like Past, for callers that start the run again. A run can end several times, and Past may return an
+	// earlier end while this node copies the history. LatestPast returns an error if it can't rule that out.
+	LatestPast(ctx context.Context, caller state.TenantID, id string) (*state.Archived, error)
+	// PastRows calls visit for the finished runs in this node's history, beginning with the run that ended last, until
+	// visit returns false. It visits only the latest end of each run. Unless before is zero, it begins with the last run
+	// that ended before this position. visit may block.
+	PastRows(before state.RunEnd, visit runindex.Visitor) error
+	// PastRuns is like PastRows, but reads the record of each run.
 	PastRuns(visit func(*state.Archived) bool) error
+	// PastSummary returns the numbers of the runs in this node's history, by minute.
+	PastSummary(q runindex.Query) (*runindex.Summary, error)
+	// IsHistoryComplete reports whether this node has copied all finished runs that it has missed.
+	IsHistoryComplete() bool
 
 	// ClusterStatus collects the status of every node.
 	ClusterStatus(ctx context.Context, detail StatusDetail) (ClusterStatus, error)

@@ -64,6 +64,8 @@ type Config struct {
 	MaxCalls int
 	// HistoryNodeDown reports whether a node that is down may have the run with an ID in its history. It can be nil.
 	HistoryNodeDown func(id string) bool
+	// CopiesHistory makes the nodes report that their history is not complete.
+	CopiesHistory bool
 	// Logger may be nil.
 	Logger hclog.Logger
 }
@@ -290,30 +292,6 @@ func (c *Cluster) applyLocked(cmds ...fsm.Command) fsm.Outcome {
 	c.fencedReportCount += out.Fenced
 	c.history = append(c.history, out.Forgotten...)
 	return out
-}
-
-// findArchived returns the archived run that has the given ID, or that contains the task run with this ID. It returns
-// nil if there is none.
-func (c *Cluster) findArchived(id string) *state.Archived {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, a := range c.history {
-		if string(a.Run.ID) == id || slices.ContainsFunc(a.Tasks, func(t *state.TaskRun) bool { return string(t.ID) == id }) {
-			return a
-		}
-	}
-	return nil
-}
-
-func (c *Cluster) visitArchived(visit func(*state.Archived) bool) {
-	c.mu.Lock()
-	list := slices.Clone(c.history)
-	c.mu.Unlock()
-	for _, a := range slices.Backward(list) {
-		if !visit(a) {
-			return
-		}
-	}
 }
 
 // Notify passes effects to all nodes, as an applied entry does.

@@ -291,21 +291,6 @@ func (n *Node) Barrier(ctx context.Context) error {
 	return err
 }
 
-// Past implements [clusterapi.Backend].
-func (n *Node) Past(_ context.Context, _ state.TenantID, id string) (*state.Archived, error) {
-	a := n.cluster.findArchived(id)
-	if down := n.cluster.cfg.HistoryNodeDown; a == nil && down != nil && down(id) {
-		return nil, clusterapi.ErrOnlyOnSilentNodes
-	}
-	return a, nil
-}
-
-// PastRuns implements [clusterapi.Backend].
-func (n *Node) PastRuns(visit func(*state.Archived) bool) error {
-	n.cluster.visitArchived(visit)
-	return nil
-}
-
 // ClusterStatus implements [clusterapi.Backend].
 func (n *Node) ClusterStatus(_ context.Context, detail clusterapi.StatusDetail) (clusterapi.ClusterStatus, error) {
 	view := n.View()

@@ -2634,7 +2634,16 @@ type ListRunsRequest struct {
 	// Value of next in an earlier response, to continue that list.
 	Cursor string `protobuf:"bytes,9,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	// Return only runs with this sticky key, written like chat/17, and the runs that have freed it.
-	StickyKey     string `protobuf:"bytes,10,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	StickyKey string `protobuf:"bytes,10,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	// Return only runs that were started at or after, and at or before these times. 0 for no limit.
+	SinceMs int64 `protobuf:"varint,11,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	UntilMs int64 `protobuf:"varint,12,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	// Apply since_seconds, since_ms and until_ms to the end of a run, not to its start. Unfinished runs don't match then.
+	ByEnd bool `protobuf:"varint,13,opt,name=by_end,json=byEnd,proto3" json:"by_end,omitempty"`
+	// Return only runs with a failed task whose error contains this text, in upper or lower case.
+	Error string `protobuf:"bytes,14,opt,name=error,proto3" json:"error,omitempty"`
+	// Return only the failed runs of this group; see FailureGroup.id.
+	Group         string `protobuf:"bytes,15,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2739,6 +2748,740 @@ func (x *ListRunsRequest) GetStickyKey() string {
 	return ""
 }
 
+func (x *ListRunsRequest) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *ListRunsRequest) GetUntilMs() int64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
+func (x *ListRunsRequest) GetByEnd() bool {
+	if x != nil {
+		return x.ByEnd
+	}
+	return false
+}
+
+func (x *ListRunsRequest) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *ListRunsRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+type CountRunsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Count int64                  `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	// True if the call could not check all runs, so that there can be more.
+	More          bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CountRunsResponse) Reset() {
+	*x = CountRunsResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CountRunsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CountRunsResponse) ProtoMessage() {}
+
+func (x *CountRunsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CountRunsResponse.ProtoReflect.Descriptor instead.
+func (*CountRunsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *CountRunsResponse) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *CountRunsResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+// FailureGroup describes failed runs with the same workflow and failed task, and with errors whose first lines differ only
+// in numbers and IDs.
+type FailureGroup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the group. It is the same in all calls, and at all nodes.
+	Id       string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Workflow string `protobuf:"bytes,2,opt,name=workflow,proto3" json:"workflow,omitempty"`
+	Task     string `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	// First line of the error, with * instead of numbers and IDs.
+	Pattern string `protobuf:"bytes,4,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	Count   int64  `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
+	// Times at which the first and the last run of the group ended.
+	FirstMs int64 `protobuf:"varint,6,opt,name=first_ms,json=firstMs,proto3" json:"first_ms,omitempty"`
+	LastMs  int64 `protobuf:"varint,7,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	// ID of the last run, and the first line of its error.
+	ExampleRun    string `protobuf:"bytes,8,opt,name=example_run,json=exampleRun,proto3" json:"example_run,omitempty"`
+	ExampleError  string `protobuf:"bytes,9,opt,name=example_error,json=exampleError,proto3" json:"example_error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailureGroup) Reset() {
+	*x = FailureGroup{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailureGroup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailureGroup) ProtoMessage() {}
+
+func (x *FailureGroup) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailureGroup.ProtoReflect.Descriptor instead.
+func (*FailureGroup) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *FailureGroup) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *FailureGroup) GetWorkflow() string {
+	if x != nil {
+		return x.Workflow
+	}
+	return ""
+}
+
+func (x *FailureGroup) GetTask() string {
+	if x != nil {
+		return x.Task
+	}
+	return ""
+}
+
+func (x *FailureGroup) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *FailureGroup) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *FailureGroup) GetFirstMs() int64 {
+	if x != nil {
+		return x.FirstMs
+	}
+	return 0
+}
+
+func (x *FailureGroup) GetLastMs() int64 {
+	if x != nil {
+		return x.LastMs
+	}
+	return 0
+}
+
+func (x *FailureGroup) GetExampleRun() string {
+	if x != nil {
+		return x.ExampleRun
+	}
+	return ""
+}
+
+func (x *FailureGroup) GetExampleError() string {
+	if x != nil {
+		return x.ExampleError
+	}
+	return ""
+}
+
+type ListFailuresResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The groups with the most runs come first.
+	Groups []*FailureGroup `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
+	// Number of all matching failed runs, and of their groups, including the groups beyond the limit.
+	TotalRuns   int64 `protobuf:"varint,2,opt,name=total_runs,json=totalRuns,proto3" json:"total_runs,omitempty"`
+	TotalGroups int64 `protobuf:"varint,3,opt,name=total_groups,json=totalGroups,proto3" json:"total_groups,omitempty"`
+	// True if the call could not check all runs, so that there can be more.
+	More          bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListFailuresResponse) Reset() {
+	*x = ListFailuresResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListFailuresResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListFailuresResponse) ProtoMessage() {}
+
+func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListFailuresResponse.ProtoReflect.Descriptor instead.
+func (*ListFailuresResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *ListFailuresResponse) GetGroups() []*FailureGroup {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *ListFailuresResponse) GetTotalRuns() int64 {
+	if x != nil {
+		return x.TotalRuns
+	}
+	return 0
+}
+
+func (x *ListFailuresResponse) GetTotalGroups() int64 {
+	if x != nil {
+		return x.TotalGroups
+	}
+	return 0
+}
+
+func (x *ListFailuresResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+type GetRunStatsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One of hour, day and week; empty for hour.
+	Span string `protobuf:"bytes,1,opt,name=span,proto3" json:"span,omitempty"`
+	// Count only the runs of this workflow.
+	Workflow      string `protobuf:"bytes,2,opt,name=workflow,proto3" json:"workflow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetRunStatsRequest) Reset() {
+	*x = GetRunStatsRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetRunStatsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetRunStatsRequest) ProtoMessage() {}
+
+func (x *GetRunStatsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetRunStatsRequest.ProtoReflect.Descriptor instead.
+func (*GetRunStatsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *GetRunStatsRequest) GetSpan() string {
+	if x != nil {
+		return x.Span
+	}
+	return ""
+}
+
+func (x *GetRunStatsRequest) GetWorkflow() string {
+	if x != nil {
+		return x.Workflow
+	}
+	return ""
+}
+
+// GetRunStatsResponse counts each run once, at its latest end. So a failed run no longer counts as failed after a retry.
+type GetRunStatsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Points in time, oldest first. The last one is the present.
+	Points []*RunPoint `protobuf:"bytes,1,rep,name=points,proto3" json:"points,omitempty"`
+	// Sum of the whole span. Its fields running and waiting describe the present.
+	Total *RunPoint `protobuf:"bytes,2,opt,name=total,proto3" json:"total,omitempty"`
+	// Time between two points.
+	StepSeconds   int64 `protobuf:"varint,3,opt,name=step_seconds,json=stepSeconds,proto3" json:"step_seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetRunStatsResponse) Reset() {
+	*x = GetRunStatsResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetRunStatsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetRunStatsResponse) ProtoMessage() {}
+
+func (x *GetRunStatsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetRunStatsResponse.ProtoReflect.Descriptor instead.
+func (*GetRunStatsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *GetRunStatsResponse) GetPoints() []*RunPoint {
+	if x != nil {
+		return x.Points
+	}
+	return nil
+}
+
+func (x *GetRunStatsResponse) GetTotal() *RunPoint {
+	if x != nil {
+		return x.Total
+	}
+	return nil
+}
+
+func (x *GetRunStatsResponse) GetStepSeconds() int64 {
+	if x != nil {
+		return x.StepSeconds
+	}
+	return 0
+}
+
+// RetryRunsRequest asks for one part of a retry or a replay. A client first calls with preview, and follows next until it
+// is empty. It then calls without preview, beginning with the cursor start. It can repeat each call at any node: a run
+// that has started again since the first call is left out.
+type RetryRunsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Either up to 1,000 runs, by ID or unique prefix of an ID, or a filter. Without a status, the filter selects failed runs,
+	// or with all_tasks all finished runs. Its limit is the maximum number of runs for this call, and its cursor is ignored.
+	Ids    []string         `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"`
+	Filter *ListRunsRequest `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
+	// Run all tasks again, also completed ones. This is a replay.
+	AllTasks bool `protobuf:"varint,3,opt,name=all_tasks,json=allTasks,proto3" json:"all_tasks,omitempty"`
+	// Continue with the newest version of each run's workflow.
+	Latest bool `protobuf:"varint,4,opt,name=latest,proto3" json:"latest,omitempty"`
+	// Action for a HARD sticky run whose state is gone or was freed: skip, restart (run all tasks again) or continue. Empty
+	// for skip.
+	IfStateGone string `protobuf:"bytes,5,opt,name=if_state_gone,json=ifStateGone,proto3" json:"if_state_gone,omitempty"`
+	// Change nothing, and only report what the call would do.
+	Preview bool `protobuf:"varint,6,opt,name=preview,proto3" json:"preview,omitempty"`
+	// Value of next or start in an earlier response.
+	Cursor string `protobuf:"bytes,7,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// Maximum number of runs that start again per second; 0 for 200.
+	Rate          int32 `protobuf:"varint,8,opt,name=rate,proto3" json:"rate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetryRunsRequest) Reset() {
+	*x = RetryRunsRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetryRunsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetryRunsRequest) ProtoMessage() {}
+
+func (x *RetryRunsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetryRunsRequest.ProtoReflect.Descriptor instead.
+func (*RetryRunsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *RetryRunsRequest) GetIds() []string {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+func (x *RetryRunsRequest) GetFilter() *ListRunsRequest {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *RetryRunsRequest) GetAllTasks() bool {
+	if x != nil {
+		return x.AllTasks
+	}
+	return false
+}
+
+func (x *RetryRunsRequest) GetLatest() bool {
+	if x != nil {
+		return x.Latest
+	}
+	return false
+}
+
+func (x *RetryRunsRequest) GetIfStateGone() string {
+	if x != nil {
+		return x.IfStateGone
+	}
+	return ""
+}
+
+func (x *RetryRunsRequest) GetPreview() bool {
+	if x != nil {
+		return x.Preview
+	}
+	return false
+}
+
+func (x *RetryRunsRequest) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
+}
+
+func (x *RetryRunsRequest) GetRate() int32 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
+// RetryRunsResponse describes the runs of one call. Clients add up the numbers of all calls.
+type RetryRunsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// IDs of the selected runs that have started again, or would start in a preview.
+	Runs []string `protobuf:"bytes,1,rep,name=runs,proto3" json:"runs,omitempty"`
+	// Number of their tasks that run again, and of their completed tasks that keep their results.
+	Tasks     int64 `protobuf:"varint,2,opt,name=tasks,proto3" json:"tasks,omitempty"`
+	KeptTasks int64 `protobuf:"varint,3,opt,name=kept_tasks,json=keptTasks,proto3" json:"kept_tasks,omitempty"`
+	// Number of these runs, by the name of their workflow.
+	Workflows []*WorkflowRuns `protobuf:"bytes,4,rep,name=workflows,proto3" json:"workflows,omitempty"`
+	// Selected runs that are left out, by reason.
+	Skipped []*RetryNote `protobuf:"bytes,5,rep,name=skipped,proto3" json:"skipped,omitempty"`
+	// Facts about the runs that start again, for example that their workflow has a newer version.
+	Notes []*RetryNote `protobuf:"bytes,6,rep,name=notes,proto3" json:"notes,omitempty"`
+	// Cursor for the next call; empty after the last part.
+	Next string `protobuf:"bytes,7,opt,name=next,proto3" json:"next,omitempty"`
+	// Cursor of the first part, with which a client carries out what it has previewed.
+	Start         string `protobuf:"bytes,8,opt,name=start,proto3" json:"start,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetryRunsResponse) Reset() {
+	*x = RetryRunsResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetryRunsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetryRunsResponse) ProtoMessage() {}
+
+func (x *RetryRunsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetryRunsResponse.ProtoReflect.Descriptor instead.
+func (*RetryRunsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *RetryRunsResponse) GetRuns() []string {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+func (x *RetryRunsResponse) GetTasks() int64 {
+	if x != nil {
+		return x.Tasks
+	}
+	return 0
+}
+
+func (x *RetryRunsResponse) GetKeptTasks() int64 {
+	if x != nil {
+		return x.KeptTasks
+	}
+	return 0
+}
+
+func (x *RetryRunsResponse) GetWorkflows() []*WorkflowRuns {
+	if x != nil {
+		return x.Workflows
+	}
+	return nil
+}
+
+func (x *RetryRunsResponse) GetSkipped() []*RetryNote {
+	if x != nil {
+		return x.Skipped
+	}
+	return nil
+}
+
+func (x *RetryRunsResponse) GetNotes() []*RetryNote {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
+func (x *RetryRunsResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
+func (x *RetryRunsResponse) GetStart() string {
+	if x != nil {
+		return x.Start
+	}
+	return ""
+}
+
+type WorkflowRuns struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Workflow      string                 `protobuf:"bytes,1,opt,name=workflow,proto3" json:"workflow,omitempty"`
+	Runs          int64                  `protobuf:"varint,2,opt,name=runs,proto3" json:"runs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WorkflowRuns) Reset() {
+	*x = WorkflowRuns{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WorkflowRuns) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WorkflowRuns) ProtoMessage() {}
+
+func (x *WorkflowRuns) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WorkflowRuns.ProtoReflect.Descriptor instead.
+func (*WorkflowRuns) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *WorkflowRuns) GetWorkflow() string {
+	if x != nil {
+		return x.Workflow
+	}
+	return ""
+}
+
+func (x *WorkflowRuns) GetRuns() int64 {
+	if x != nil {
+		return x.Runs
+	}
+	return 0
+}
+
+// RetryNote is a fact about some runs of a retry.
+type RetryNote struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Kind of the fact. Clients offer if_state_gone for the code STATE_GONE, and latest for OLD_VERSION and VERSION_GONE.
+	Code string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	Runs int64  `protobuf:"varint,2,opt,name=runs,proto3" json:"runs,omitempty"`
+	// ID of one of the runs, and a sentence about this run.
+	ExampleRun    string `protobuf:"bytes,3,opt,name=example_run,json=exampleRun,proto3" json:"example_run,omitempty"`
+	Text          string `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetryNote) Reset() {
+	*x = RetryNote{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetryNote) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetryNote) ProtoMessage() {}
+
+func (x *RetryNote) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetryNote.ProtoReflect.Descriptor instead.
+func (*RetryNote) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *RetryNote) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *RetryNote) GetRuns() int64 {
+	if x != nil {
+		return x.Runs
+	}
+	return 0
+}
+
+func (x *RetryNote) GetExampleRun() string {
+	if x != nil {
+		return x.ExampleRun
+	}
+	return ""
+}
+
+func (x *RetryNote) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
 type ListRunsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Runs  []*RunInfo             `protobuf:"bytes,1,rep,name=runs,proto3" json:"runs,omitempty"`
@@ -2753,7 +3496,7 @@ type ListRunsResponse struct {
 
 func (x *ListRunsResponse) Reset() {
 	*x = ListRunsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[35]
+	mi := &file_limpet_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2765,7 +3508,7 @@ func (x *ListRunsResponse) String() string {
 func (*ListRunsResponse) ProtoMessage() {}
 
 func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[35]
+	mi := &file_limpet_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2778,7 +3521,7 @@ func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
 func (*ListRunsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListRunsResponse) GetRuns() []*RunInfo {
@@ -2834,14 +3577,21 @@ type RunInfo struct {
 	// Sticky key of the run, written like chat/17; empty if it has none.
 	StickyKey string `protobuf:"bytes,17,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
 	// True if the run doesn't use this key, but frees its state on the worker.
-	FreesKey      bool `protobuf:"varint,18,opt,name=frees_key,json=freesKey,proto3" json:"frees_key,omitempty"`
+	FreesKey bool `protobuf:"varint,18,opt,name=frees_key,json=freesKey,proto3" json:"frees_key,omitempty"`
+	// Name of the task that failed first, and the first line of its error. Both are empty unless the run has failed.
+	FailedTask string `protobuf:"bytes,19,opt,name=failed_task,json=failedTask,proto3" json:"failed_task,omitempty"`
+	Error      string `protobuf:"bytes,20,opt,name=error,proto3" json:"error,omitempty"`
+	// Number of tasks that have completed or were skipped.
+	Completed int32 `protobuf:"varint,21,opt,name=completed,proto3" json:"completed,omitempty"`
+	// Time at which a replay or retry last started the finished run again; 0 if none has.
+	ReplayedMs    int64 `protobuf:"varint,22,opt,name=replayed_ms,json=replayedMs,proto3" json:"replayed_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RunInfo) Reset() {
 	*x = RunInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[36]
+	mi := &file_limpet_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2853,7 +3603,7 @@ func (x *RunInfo) String() string {
 func (*RunInfo) ProtoMessage() {}
 
 func (x *RunInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[36]
+	mi := &file_limpet_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2866,7 +3616,7 @@ func (x *RunInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunInfo.ProtoReflect.Descriptor instead.
 func (*RunInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RunInfo) GetId() string {
@@ -2995,19 +3745,49 @@ func (x *RunInfo) GetFreesKey() bool {
 	return false
 }
 
+func (x *RunInfo) GetFailedTask() string {
+	if x != nil {
+		return x.FailedTask
+	}
+	return ""
+}
+
+func (x *RunInfo) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *RunInfo) GetCompleted() int32 {
+	if x != nil {
+		return x.Completed
+	}
+	return 0
+}
+
+func (x *RunInfo) GetReplayedMs() int64 {
+	if x != nil {
+		return x.ReplayedMs
+	}
+	return 0
+}
+
 type GetRunRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID or unique prefix of an ID.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Include the events of each task run.
-	Events        bool `protobuf:"varint,2,opt,name=events,proto3" json:"events,omitempty"`
+	Events bool `protobuf:"varint,2,opt,name=events,proto3" json:"events,omitempty"`
+	// Include the text that each task has streamed.
+	Streamed      bool `protobuf:"varint,3,opt,name=streamed,proto3" json:"streamed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetRunRequest) Reset() {
 	*x = GetRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[37]
+	mi := &file_limpet_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3019,7 +3799,7 @@ func (x *GetRunRequest) String() string {
 func (*GetRunRequest) ProtoMessage() {}
 
 func (x *GetRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[37]
+	mi := &file_limpet_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3032,7 +3812,7 @@ func (x *GetRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRunRequest.ProtoReflect.Descriptor instead.
 func (*GetRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetRunRequest) GetId() string {
@@ -3045,6 +3825,13 @@ func (x *GetRunRequest) GetId() string {
 func (x *GetRunRequest) GetEvents() bool {
 	if x != nil {
 		return x.Events
+	}
+	return false
+}
+
+func (x *GetRunRequest) GetStreamed() bool {
+	if x != nil {
+		return x.Streamed
 	}
 	return false
 }
@@ -3071,7 +3858,7 @@ type GetRunResponse struct {
 
 func (x *GetRunResponse) Reset() {
 	*x = GetRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[38]
+	mi := &file_limpet_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3083,7 +3870,7 @@ func (x *GetRunResponse) String() string {
 func (*GetRunResponse) ProtoMessage() {}
 
 func (x *GetRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[38]
+	mi := &file_limpet_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3096,7 +3883,7 @@ func (x *GetRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRunResponse.ProtoReflect.Descriptor instead.
 func (*GetRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetRunResponse) GetRun() *RunInfo {
@@ -3198,14 +3985,18 @@ type TaskRunInfo struct {
 	// What the latest attempt was told about the state of the sticky key: cold, warm or away. Empty without a key.
 	KeyState string `protobuf:"bytes,24,opt,name=key_state,json=keyState,proto3" json:"key_state,omitempty"`
 	// Fence that the latest attempt has received; 0 for none.
-	Fence         int64 `protobuf:"varint,25,opt,name=fence,proto3" json:"fence,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Fence int64 `protobuf:"varint,25,opt,name=fence,proto3" json:"fence,omitempty"`
+	// End of the text that the task has streamed in its latest stream, if requested, and the number of bytes before it that
+	// are left out.
+	Streamed        string `protobuf:"bytes,26,opt,name=streamed,proto3" json:"streamed,omitempty"`
+	StreamedOmitted int64  `protobuf:"varint,27,opt,name=streamed_omitted,json=streamedOmitted,proto3" json:"streamed_omitted,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *TaskRunInfo) Reset() {
 	*x = TaskRunInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[39]
+	mi := &file_limpet_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3217,7 +4008,7 @@ func (x *TaskRunInfo) String() string {
 func (*TaskRunInfo) ProtoMessage() {}
 
 func (x *TaskRunInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[39]
+	mi := &file_limpet_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3230,7 +4021,7 @@ func (x *TaskRunInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskRunInfo.ProtoReflect.Descriptor instead.
 func (*TaskRunInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *TaskRunInfo) GetId() string {
@@ -3408,6 +4199,20 @@ func (x *TaskRunInfo) GetFence() int64 {
 	return 0
 }
 
+func (x *TaskRunInfo) GetStreamed() string {
+	if x != nil {
+		return x.Streamed
+	}
+	return ""
+}
+
+func (x *TaskRunInfo) GetStreamedOmitted() int64 {
+	if x != nil {
+		return x.StreamedOmitted
+	}
+	return 0
+}
+
 // TaskEventInfo is an event in the life of a task run.
 type TaskEventInfo struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -3429,7 +4234,7 @@ type TaskEventInfo struct {
 
 func (x *TaskEventInfo) Reset() {
 	*x = TaskEventInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[40]
+	mi := &file_limpet_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3441,7 +4246,7 @@ func (x *TaskEventInfo) String() string {
 func (*TaskEventInfo) ProtoMessage() {}
 
 func (x *TaskEventInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[40]
+	mi := &file_limpet_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +4259,7 @@ func (x *TaskEventInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskEventInfo.ProtoReflect.Descriptor instead.
 func (*TaskEventInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *TaskEventInfo) GetAtMs() int64 {
@@ -3526,7 +4331,7 @@ type TriggerRunRequest struct {
 
 func (x *TriggerRunRequest) Reset() {
 	*x = TriggerRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[41]
+	mi := &file_limpet_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3538,7 +4343,7 @@ func (x *TriggerRunRequest) String() string {
 func (*TriggerRunRequest) ProtoMessage() {}
 
 func (x *TriggerRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[41]
+	mi := &file_limpet_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3551,7 +4356,7 @@ func (x *TriggerRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TriggerRunRequest.ProtoReflect.Descriptor instead.
 func (*TriggerRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *TriggerRunRequest) GetWorkflow() string {
@@ -3598,7 +4403,7 @@ type TriggerRunResponse struct {
 
 func (x *TriggerRunResponse) Reset() {
 	*x = TriggerRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[42]
+	mi := &file_limpet_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3610,7 +4415,7 @@ func (x *TriggerRunResponse) String() string {
 func (*TriggerRunResponse) ProtoMessage() {}
 
 func (x *TriggerRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[42]
+	mi := &file_limpet_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,7 +4428,7 @@ func (x *TriggerRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TriggerRunResponse.ProtoReflect.Descriptor instead.
 func (*TriggerRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *TriggerRunResponse) GetId() string {
@@ -3644,7 +4449,7 @@ type CancelRunRequest struct {
 
 func (x *CancelRunRequest) Reset() {
 	*x = CancelRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[43]
+	mi := &file_limpet_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3656,7 +4461,7 @@ func (x *CancelRunRequest) String() string {
 func (*CancelRunRequest) ProtoMessage() {}
 
 func (x *CancelRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[43]
+	mi := &file_limpet_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3669,7 +4474,7 @@ func (x *CancelRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRunRequest.ProtoReflect.Descriptor instead.
 func (*CancelRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CancelRunRequest) GetId() string {
@@ -3695,7 +4500,7 @@ type CancelRunResponse struct {
 
 func (x *CancelRunResponse) Reset() {
 	*x = CancelRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[44]
+	mi := &file_limpet_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3707,7 +4512,7 @@ func (x *CancelRunResponse) String() string {
 func (*CancelRunResponse) ProtoMessage() {}
 
 func (x *CancelRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[44]
+	mi := &file_limpet_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3720,7 +4525,7 @@ func (x *CancelRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRunResponse.ProtoReflect.Descriptor instead.
 func (*CancelRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CancelRunResponse) GetTaskRuns() []string {
@@ -3744,7 +4549,7 @@ type ReplayRunRequest struct {
 
 func (x *ReplayRunRequest) Reset() {
 	*x = ReplayRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[45]
+	mi := &file_limpet_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3756,7 +4561,7 @@ func (x *ReplayRunRequest) String() string {
 func (*ReplayRunRequest) ProtoMessage() {}
 
 func (x *ReplayRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[45]
+	mi := &file_limpet_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3769,7 +4574,7 @@ func (x *ReplayRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRunRequest.ProtoReflect.Descriptor instead.
 func (*ReplayRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReplayRunRequest) GetId() string {
@@ -3796,7 +4601,7 @@ func (x *ReplayRunRequest) GetTask() string {
 type ReplayRunResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	TaskRuns []string               `protobuf:"bytes,1,rep,name=task_runs,json=taskRuns,proto3" json:"task_runs,omitempty"`
-	// ID of the new run, if the run had moved to the history. Otherwise empty: the run itself runs again.
+	// Always empty. Releases up to 711d40b3 start a new run for a run in the history, and return its ID.
 	NewRun        string `protobuf:"bytes,2,opt,name=new_run,json=newRun,proto3" json:"new_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3804,7 +4609,7 @@ type ReplayRunResponse struct {
 
 func (x *ReplayRunResponse) Reset() {
 	*x = ReplayRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	mi := &file_limpet_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3816,7 +4621,7 @@ func (x *ReplayRunResponse) String() string {
 func (*ReplayRunResponse) ProtoMessage() {}
 
 func (x *ReplayRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	mi := &file_limpet_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3829,7 +4634,7 @@ func (x *ReplayRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRunResponse.ProtoReflect.Descriptor instead.
 func (*ReplayRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReplayRunResponse) GetTaskRuns() []string {
@@ -3862,7 +4667,7 @@ type ListStepsRequest struct {
 
 func (x *ListStepsRequest) Reset() {
 	*x = ListStepsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[47]
+	mi := &file_limpet_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3874,7 +4679,7 @@ func (x *ListStepsRequest) String() string {
 func (*ListStepsRequest) ProtoMessage() {}
 
 func (x *ListStepsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[47]
+	mi := &file_limpet_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3887,7 +4692,7 @@ func (x *ListStepsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStepsRequest.ProtoReflect.Descriptor instead.
 func (*ListStepsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListStepsRequest) GetId() string {
@@ -3930,7 +4735,7 @@ type ListStepsResponse struct {
 
 func (x *ListStepsResponse) Reset() {
 	*x = ListStepsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[48]
+	mi := &file_limpet_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3942,7 +4747,7 @@ func (x *ListStepsResponse) String() string {
 func (*ListStepsResponse) ProtoMessage() {}
 
 func (x *ListStepsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[48]
+	mi := &file_limpet_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3955,7 +4760,7 @@ func (x *ListStepsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStepsResponse.ProtoReflect.Descriptor instead.
 func (*ListStepsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListStepsResponse) GetSteps() []*StepInfo {
@@ -4009,7 +4814,7 @@ type StepInfo struct {
 
 func (x *StepInfo) Reset() {
 	*x = StepInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[49]
+	mi := &file_limpet_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4021,7 +4826,7 @@ func (x *StepInfo) String() string {
 func (*StepInfo) ProtoMessage() {}
 
 func (x *StepInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[49]
+	mi := &file_limpet_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4034,7 +4839,7 @@ func (x *StepInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepInfo.ProtoReflect.Descriptor instead.
 func (*StepInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *StepInfo) GetTaskRun() string {
@@ -4161,7 +4966,7 @@ type RestoreRunRequest struct {
 
 func (x *RestoreRunRequest) Reset() {
 	*x = RestoreRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[50]
+	mi := &file_limpet_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4173,7 +4978,7 @@ func (x *RestoreRunRequest) String() string {
 func (*RestoreRunRequest) ProtoMessage() {}
 
 func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[50]
+	mi := &file_limpet_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4186,7 +4991,7 @@ func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RestoreRunRequest) GetId() string {
@@ -4213,7 +5018,7 @@ type RestoreRunResponse struct {
 
 func (x *RestoreRunResponse) Reset() {
 	*x = RestoreRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[51]
+	mi := &file_limpet_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4225,7 +5030,7 @@ func (x *RestoreRunResponse) String() string {
 func (*RestoreRunResponse) ProtoMessage() {}
 
 func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[51]
+	mi := &file_limpet_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4238,7 +5043,7 @@ func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunResponse.ProtoReflect.Descriptor instead.
 func (*RestoreRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RestoreRunResponse) GetTaskRuns() []string {
@@ -4260,7 +5065,7 @@ type ReleaseKeyRequest struct {
 
 func (x *ReleaseKeyRequest) Reset() {
 	*x = ReleaseKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[52]
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4272,7 +5077,7 @@ func (x *ReleaseKeyRequest) String() string {
 func (*ReleaseKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[52]
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4285,7 +5090,7 @@ func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ReleaseKeyRequest) GetRun() string {
@@ -4313,7 +5118,7 @@ type ReleaseKeyResponse struct {
 
 func (x *ReleaseKeyResponse) Reset() {
 	*x = ReleaseKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[53]
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4325,7 +5130,7 @@ func (x *ReleaseKeyResponse) String() string {
 func (*ReleaseKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[53]
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4338,7 +5143,7 @@ func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReleaseKeyResponse) GetKey() string {
@@ -4371,7 +5176,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[54]
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4383,7 +5188,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[54]
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4396,7 +5201,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListPinsRequest) GetWorker() string {
@@ -4440,7 +5245,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[55]
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4452,7 +5257,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[55]
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4465,7 +5270,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinInfo {
@@ -4527,7 +5332,7 @@ type PinInfo struct {
 
 func (x *PinInfo) Reset() {
 	*x = PinInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[56]
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +5344,7 @@ func (x *PinInfo) String() string {
 func (*PinInfo) ProtoMessage() {}
 
 func (x *PinInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[56]
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +5357,7 @@ func (x *PinInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinInfo.ProtoReflect.Descriptor instead.
 func (*PinInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PinInfo) GetRunId() string {
@@ -4677,7 +5482,7 @@ type ReleaseRunPinRequest struct {
 
 func (x *ReleaseRunPinRequest) Reset() {
 	*x = ReleaseRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[57]
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4689,7 +5494,7 @@ func (x *ReleaseRunPinRequest) String() string {
 func (*ReleaseRunPinRequest) ProtoMessage() {}
 
 func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[57]
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4702,7 +5507,7 @@ func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReleaseRunPinRequest) GetRunId() string {
@@ -4728,7 +5533,7 @@ type ReleaseRunPinResponse struct {
 
 func (x *ReleaseRunPinResponse) Reset() {
 	*x = ReleaseRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[58]
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4740,7 +5545,7 @@ func (x *ReleaseRunPinResponse) String() string {
 func (*ReleaseRunPinResponse) ProtoMessage() {}
 
 func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[58]
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4753,7 +5558,7 @@ func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ReleaseRunPinResponse) GetRunId() string {
@@ -4775,7 +5580,7 @@ type MoveRunPinRequest struct {
 
 func (x *MoveRunPinRequest) Reset() {
 	*x = MoveRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[59]
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4787,7 +5592,7 @@ func (x *MoveRunPinRequest) String() string {
 func (*MoveRunPinRequest) ProtoMessage() {}
 
 func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[59]
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4800,7 +5605,7 @@ func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinRequest.ProtoReflect.Descriptor instead.
 func (*MoveRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *MoveRunPinRequest) GetRunId() string {
@@ -4834,7 +5639,7 @@ type MoveRunPinResponse struct {
 
 func (x *MoveRunPinResponse) Reset() {
 	*x = MoveRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4846,7 +5651,7 @@ func (x *MoveRunPinResponse) String() string {
 func (*MoveRunPinResponse) ProtoMessage() {}
 
 func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4859,7 +5664,7 @@ func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinResponse.ProtoReflect.Descriptor instead.
 func (*MoveRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *MoveRunPinResponse) GetRunId() string {
@@ -4896,7 +5701,7 @@ type ListStickyKeysRequest struct {
 
 func (x *ListStickyKeysRequest) Reset() {
 	*x = ListStickyKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4908,7 +5713,7 @@ func (x *ListStickyKeysRequest) String() string {
 func (*ListStickyKeysRequest) ProtoMessage() {}
 
 func (x *ListStickyKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4921,7 +5726,7 @@ func (x *ListStickyKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStickyKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListStickyKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListStickyKeysRequest) GetSpace() string {
@@ -4992,7 +5797,7 @@ type ListStickyKeysResponse struct {
 
 func (x *ListStickyKeysResponse) Reset() {
 	*x = ListStickyKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5004,7 +5809,7 @@ func (x *ListStickyKeysResponse) String() string {
 func (*ListStickyKeysResponse) ProtoMessage() {}
 
 func (x *ListStickyKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5017,7 +5822,7 @@ func (x *ListStickyKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStickyKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListStickyKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListStickyKeysResponse) GetKeys() []*StickyKeyInfo {
@@ -5118,7 +5923,7 @@ type StickyKeyInfo struct {
 
 func (x *StickyKeyInfo) Reset() {
 	*x = StickyKeyInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5130,7 +5935,7 @@ func (x *StickyKeyInfo) String() string {
 func (*StickyKeyInfo) ProtoMessage() {}
 
 func (x *StickyKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5143,7 +5948,7 @@ func (x *StickyKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StickyKeyInfo.ProtoReflect.Descriptor instead.
 func (*StickyKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *StickyKeyInfo) GetName() string {
@@ -5283,7 +6088,7 @@ type KeySpaceCount struct {
 
 func (x *KeySpaceCount) Reset() {
 	*x = KeySpaceCount{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5295,7 +6100,7 @@ func (x *KeySpaceCount) String() string {
 func (*KeySpaceCount) ProtoMessage() {}
 
 func (x *KeySpaceCount) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5308,7 +6113,7 @@ func (x *KeySpaceCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeySpaceCount.ProtoReflect.Descriptor instead.
 func (*KeySpaceCount) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *KeySpaceCount) GetSpace() string {
@@ -5348,7 +6153,7 @@ type WorkerKeySpace struct {
 
 func (x *WorkerKeySpace) Reset() {
 	*x = WorkerKeySpace{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5360,7 +6165,7 @@ func (x *WorkerKeySpace) String() string {
 func (*WorkerKeySpace) ProtoMessage() {}
 
 func (x *WorkerKeySpace) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5373,7 +6178,7 @@ func (x *WorkerKeySpace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerKeySpace.ProtoReflect.Descriptor instead.
 func (*WorkerKeySpace) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WorkerKeySpace) GetWorker() string {
@@ -5449,7 +6254,7 @@ type GetStickyKeyRequest struct {
 
 func (x *GetStickyKeyRequest) Reset() {
 	*x = GetStickyKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5461,7 +6266,7 @@ func (x *GetStickyKeyRequest) String() string {
 func (*GetStickyKeyRequest) ProtoMessage() {}
 
 func (x *GetStickyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5474,7 +6279,7 @@ func (x *GetStickyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStickyKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetStickyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *GetStickyKeyRequest) GetName() string {
@@ -5501,7 +6306,7 @@ type GetStickyKeyResponse struct {
 
 func (x *GetStickyKeyResponse) Reset() {
 	*x = GetStickyKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5513,7 +6318,7 @@ func (x *GetStickyKeyResponse) String() string {
 func (*GetStickyKeyResponse) ProtoMessage() {}
 
 func (x *GetStickyKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5526,7 +6331,7 @@ func (x *GetStickyKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStickyKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetStickyKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *GetStickyKeyResponse) GetKey() *StickyKeyInfo {
@@ -5576,7 +6381,7 @@ type ReleaseStickyKeyRequest struct {
 
 func (x *ReleaseStickyKeyRequest) Reset() {
 	*x = ReleaseStickyKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5588,7 +6393,7 @@ func (x *ReleaseStickyKeyRequest) String() string {
 func (*ReleaseStickyKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5601,7 +6406,7 @@ func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ReleaseStickyKeyRequest) GetName() string {
@@ -5632,7 +6437,7 @@ type ReleaseStickyKeyResponse struct {
 
 func (x *ReleaseStickyKeyResponse) Reset() {
 	*x = ReleaseStickyKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5644,7 +6449,7 @@ func (x *ReleaseStickyKeyResponse) String() string {
 func (*ReleaseStickyKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5657,7 +6462,7 @@ func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ReleaseStickyKeyResponse) GetKey() *StickyKeyInfo {
@@ -5695,7 +6500,7 @@ type ListFiltersRequest struct {
 
 func (x *ListFiltersRequest) Reset() {
 	*x = ListFiltersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5707,7 +6512,7 @@ func (x *ListFiltersRequest) String() string {
 func (*ListFiltersRequest) ProtoMessage() {}
 
 func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5720,7 +6525,7 @@ func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersRequest.ProtoReflect.Descriptor instead.
 func (*ListFiltersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ListFiltersRequest) GetWorkflow() string {
@@ -5755,7 +6560,7 @@ type ListFiltersResponse struct {
 
 func (x *ListFiltersResponse) Reset() {
 	*x = ListFiltersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5767,7 +6572,7 @@ func (x *ListFiltersResponse) String() string {
 func (*ListFiltersResponse) ProtoMessage() {}
 
 func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5780,7 +6585,7 @@ func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersResponse.ProtoReflect.Descriptor instead.
 func (*ListFiltersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ListFiltersResponse) GetFilters() []*FilterInfo {
@@ -5816,7 +6621,7 @@ type FilterInfo struct {
 
 func (x *FilterInfo) Reset() {
 	*x = FilterInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5828,7 +6633,7 @@ func (x *FilterInfo) String() string {
 func (*FilterInfo) ProtoMessage() {}
 
 func (x *FilterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5841,7 +6646,7 @@ func (x *FilterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilterInfo.ProtoReflect.Descriptor instead.
 func (*FilterInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *FilterInfo) GetId() string {
@@ -5899,7 +6704,7 @@ type CreateFilterRequest struct {
 
 func (x *CreateFilterRequest) Reset() {
 	*x = CreateFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5911,7 +6716,7 @@ func (x *CreateFilterRequest) String() string {
 func (*CreateFilterRequest) ProtoMessage() {}
 
 func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5924,7 +6729,7 @@ func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterRequest.ProtoReflect.Descriptor instead.
 func (*CreateFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *CreateFilterRequest) GetWorkflow() string {
@@ -5964,7 +6769,7 @@ type CreateFilterResponse struct {
 
 func (x *CreateFilterResponse) Reset() {
 	*x = CreateFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5976,7 +6781,7 @@ func (x *CreateFilterResponse) String() string {
 func (*CreateFilterResponse) ProtoMessage() {}
 
 func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5989,7 +6794,7 @@ func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterResponse.ProtoReflect.Descriptor instead.
 func (*CreateFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *CreateFilterResponse) GetFilter() *FilterInfo {
@@ -6009,7 +6814,7 @@ type DeleteFilterRequest struct {
 
 func (x *DeleteFilterRequest) Reset() {
 	*x = DeleteFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6021,7 +6826,7 @@ func (x *DeleteFilterRequest) String() string {
 func (*DeleteFilterRequest) ProtoMessage() {}
 
 func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6034,7 +6839,7 @@ func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterRequest.ProtoReflect.Descriptor instead.
 func (*DeleteFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DeleteFilterRequest) GetFilter() string {
@@ -6054,7 +6859,7 @@ type DeleteFilterResponse struct {
 
 func (x *DeleteFilterResponse) Reset() {
 	*x = DeleteFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6066,7 +6871,7 @@ func (x *DeleteFilterResponse) String() string {
 func (*DeleteFilterResponse) ProtoMessage() {}
 
 func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6079,7 +6884,7 @@ func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterResponse.ProtoReflect.Descriptor instead.
 func (*DeleteFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *DeleteFilterResponse) GetFilter() *FilterInfo {
@@ -6099,7 +6904,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6111,7 +6916,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6124,7 +6929,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListWebhooksRequest) GetLimit() int32 {
@@ -6145,7 +6950,7 @@ type ListWebhooksResponse struct {
 
 func (x *ListWebhooksResponse) Reset() {
 	*x = ListWebhooksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6157,7 +6962,7 @@ func (x *ListWebhooksResponse) String() string {
 func (*ListWebhooksResponse) ProtoMessage() {}
 
 func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6170,7 +6975,7 @@ func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksResponse.ProtoReflect.Descriptor instead.
 func (*ListWebhooksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ListWebhooksResponse) GetWebhooks() []*WebhookInfo {
@@ -6210,7 +7015,7 @@ type WebhookInfo struct {
 
 func (x *WebhookInfo) Reset() {
 	*x = WebhookInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6222,7 +7027,7 @@ func (x *WebhookInfo) String() string {
 func (*WebhookInfo) ProtoMessage() {}
 
 func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6235,7 +7040,7 @@ func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookInfo.ProtoReflect.Descriptor instead.
 func (*WebhookInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *WebhookInfo) GetName() string {
@@ -6318,7 +7123,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6330,7 +7135,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6343,7 +7148,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -6439,7 +7244,7 @@ type CreateWebhookResponse struct {
 
 func (x *CreateWebhookResponse) Reset() {
 	*x = CreateWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6451,7 +7256,7 @@ func (x *CreateWebhookResponse) String() string {
 func (*CreateWebhookResponse) ProtoMessage() {}
 
 func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6464,7 +7269,7 @@ func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookResponse.ProtoReflect.Descriptor instead.
 func (*CreateWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *CreateWebhookResponse) GetWebhook() *WebhookInfo {
@@ -6483,7 +7288,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6495,7 +7300,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6508,7 +7313,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -6528,7 +7333,7 @@ type DeleteWebhookResponse struct {
 
 func (x *DeleteWebhookResponse) Reset() {
 	*x = DeleteWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6540,7 +7345,7 @@ func (x *DeleteWebhookResponse) String() string {
 func (*DeleteWebhookResponse) ProtoMessage() {}
 
 func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6553,7 +7358,7 @@ func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DeleteWebhookResponse) GetWebhook() *WebhookInfo {
@@ -6577,7 +7382,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6589,7 +7394,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6602,7 +7407,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListSchedulesRequest) GetKind() string {
@@ -6637,7 +7442,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6649,7 +7454,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6662,7 +7467,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleInfo {
@@ -6710,7 +7515,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6722,7 +7527,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6735,7 +7540,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ScheduleInfo) GetId() string {
@@ -6840,7 +7645,7 @@ type CreateScheduleRequest struct {
 
 func (x *CreateScheduleRequest) Reset() {
 	*x = CreateScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6852,7 +7657,7 @@ func (x *CreateScheduleRequest) String() string {
 func (*CreateScheduleRequest) ProtoMessage() {}
 
 func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6865,7 +7670,7 @@ func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleRequest.ProtoReflect.Descriptor instead.
 func (*CreateScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *CreateScheduleRequest) GetWorkflow() string {
@@ -6926,7 +7731,7 @@ type CreateScheduleResponse struct {
 
 func (x *CreateScheduleResponse) Reset() {
 	*x = CreateScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6938,7 +7743,7 @@ func (x *CreateScheduleResponse) String() string {
 func (*CreateScheduleResponse) ProtoMessage() {}
 
 func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6951,7 +7756,7 @@ func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleResponse.ProtoReflect.Descriptor instead.
 func (*CreateScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *CreateScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -6973,7 +7778,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6985,7 +7790,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6998,7 +7803,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *SetScheduleRequest) GetSchedule() string {
@@ -7031,7 +7836,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7043,7 +7848,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7056,7 +7861,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *SetScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -7076,7 +7881,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7088,7 +7893,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7101,7 +7906,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *DeleteScheduleRequest) GetSchedule() string {
@@ -7121,7 +7926,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7133,7 +7938,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7146,7 +7951,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -7168,7 +7973,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7180,7 +7985,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7193,7 +7998,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ListTopicsRequest) GetSearch() string {
@@ -7221,7 +8026,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7233,7 +8038,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7246,7 +8051,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicInfo {
@@ -7281,7 +8086,7 @@ type TopicInfo struct {
 
 func (x *TopicInfo) Reset() {
 	*x = TopicInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7293,7 +8098,7 @@ func (x *TopicInfo) String() string {
 func (*TopicInfo) ProtoMessage() {}
 
 func (x *TopicInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7306,7 +8111,7 @@ func (x *TopicInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicInfo.ProtoReflect.Descriptor instead.
 func (*TopicInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *TopicInfo) GetNamespace() string {
@@ -7361,7 +8166,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7373,7 +8178,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7386,7 +8191,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *DeleteTopicRequest) GetNamespace() string {
@@ -7413,7 +8218,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7425,7 +8230,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7438,7 +8243,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *DeleteTopicResponse) GetTopic() *TopicInfo {
@@ -7460,7 +8265,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7472,7 +8277,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7485,7 +8290,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -7513,7 +8318,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7525,7 +8330,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7538,7 +8343,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -7577,7 +8382,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7589,7 +8394,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7602,7 +8407,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -7673,7 +8478,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7685,7 +8490,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7698,7 +8503,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -7731,7 +8536,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7743,7 +8548,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7756,7 +8561,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -7775,7 +8580,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7787,7 +8592,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7800,7 +8605,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -7820,7 +8625,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7832,7 +8637,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7845,7 +8650,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -7866,7 +8671,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7878,7 +8683,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7891,7 +8696,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -7917,7 +8722,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7929,7 +8734,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7942,7 +8747,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -7962,7 +8767,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7974,7 +8779,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7987,7 +8792,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -8006,7 +8811,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8018,7 +8823,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8031,7 +8836,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -8062,7 +8867,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8074,7 +8879,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8087,7 +8892,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -8163,7 +8968,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8175,7 +8980,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8188,7 +8993,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -8237,7 +9042,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8249,7 +9054,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8262,7 +9067,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -8296,7 +9101,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8308,7 +9113,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8321,7 +9126,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -8373,7 +9178,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8385,7 +9190,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8398,7 +9203,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -8432,7 +9237,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8444,7 +9249,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8457,7 +9262,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -8476,7 +9281,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8488,7 +9293,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8501,7 +9306,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -8533,7 +9338,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8545,7 +9350,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8558,7 +9363,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -8639,7 +9444,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8651,7 +9456,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8664,7 +9469,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 type GetCallerResponse struct {
@@ -8679,7 +9484,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8691,7 +9496,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8704,7 +9509,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -8736,7 +9541,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8748,7 +9553,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8761,7 +9566,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 type ListTenantsResponse struct {
@@ -8774,7 +9579,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8786,7 +9591,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8799,7 +9604,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -8837,7 +9642,7 @@ type TenantInfo struct {
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8849,7 +9654,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8862,7 +9667,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -8959,7 +9764,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8971,7 +9776,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8984,7 +9789,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -9010,7 +9815,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9022,7 +9827,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9035,7 +9840,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -9059,7 +9864,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9071,7 +9876,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9084,7 +9889,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -9117,7 +9922,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9129,7 +9934,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9142,7 +9947,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -9164,7 +9969,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9176,7 +9981,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9189,7 +9994,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -9216,7 +10021,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9228,7 +10033,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9241,7 +10046,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -9259,7 +10064,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9271,7 +10076,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9284,7 +10089,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 type SaveSnapshotResponse struct {
@@ -9298,7 +10103,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9310,7 +10115,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9323,7 +10128,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -9355,7 +10160,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9367,7 +10172,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9380,7 +10185,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -9434,7 +10239,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9446,7 +10251,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9459,7 +10264,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -9478,7 +10283,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9490,7 +10295,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9503,7 +10308,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -9527,7 +10332,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9539,7 +10344,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9552,7 +10357,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -9589,7 +10394,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9601,7 +10406,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9614,7 +10419,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -9867,7 +10672,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"M\n" +
 	"\x16DeleteWorkflowResponse\x123\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x17.limpet.v1.WorkflowInfoR\bworkflow\"\xa0\x02\n" +
+	"\bworkflow\x18\x01 \x01(\v2\x17.limpet.v1.WorkflowInfoR\bworkflow\"\x99\x03\n" +
 	"\x0fListRunsRequest\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\tR\x06status\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x14\n" +
@@ -9880,11 +10685,71 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x06cursor\x18\t \x01(\tR\x06cursor\x12\x1d\n" +
 	"\n" +
 	"sticky_key\x18\n" +
-	" \x01(\tR\tstickyKey\"b\n" +
+	" \x01(\tR\tstickyKey\x12\x19\n" +
+	"\bsince_ms\x18\v \x01(\x03R\asinceMs\x12\x19\n" +
+	"\buntil_ms\x18\f \x01(\x03R\auntilMs\x12\x15\n" +
+	"\x06by_end\x18\r \x01(\bR\x05byEnd\x12\x14\n" +
+	"\x05error\x18\x0e \x01(\tR\x05error\x12\x14\n" +
+	"\x05group\x18\x0f \x01(\tR\x05group\"=\n" +
+	"\x11CountRunsResponse\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\x03R\x05count\x12\x12\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\xf8\x01\n" +
+	"\fFailureGroup\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
+	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x12\n" +
+	"\x04task\x18\x03 \x01(\tR\x04task\x12\x18\n" +
+	"\apattern\x18\x04 \x01(\tR\apattern\x12\x14\n" +
+	"\x05count\x18\x05 \x01(\x03R\x05count\x12\x19\n" +
+	"\bfirst_ms\x18\x06 \x01(\x03R\afirstMs\x12\x17\n" +
+	"\alast_ms\x18\a \x01(\x03R\x06lastMs\x12\x1f\n" +
+	"\vexample_run\x18\b \x01(\tR\n" +
+	"exampleRun\x12#\n" +
+	"\rexample_error\x18\t \x01(\tR\fexampleError\"\x9d\x01\n" +
+	"\x14ListFailuresResponse\x12/\n" +
+	"\x06groups\x18\x01 \x03(\v2\x17.limpet.v1.FailureGroupR\x06groups\x12\x1d\n" +
+	"\n" +
+	"total_runs\x18\x02 \x01(\x03R\ttotalRuns\x12!\n" +
+	"\ftotal_groups\x18\x03 \x01(\x03R\vtotalGroups\x12\x12\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\"D\n" +
+	"\x12GetRunStatsRequest\x12\x12\n" +
+	"\x04span\x18\x01 \x01(\tR\x04span\x12\x1a\n" +
+	"\bworkflow\x18\x02 \x01(\tR\bworkflow\"\x90\x01\n" +
+	"\x13GetRunStatsResponse\x12+\n" +
+	"\x06points\x18\x01 \x03(\v2\x13.limpet.v1.RunPointR\x06points\x12)\n" +
+	"\x05total\x18\x02 \x01(\v2\x13.limpet.v1.RunPointR\x05total\x12!\n" +
+	"\fstep_seconds\x18\x03 \x01(\x03R\vstepSeconds\"\xf7\x01\n" +
+	"\x10RetryRunsRequest\x12\x10\n" +
+	"\x03ids\x18\x01 \x03(\tR\x03ids\x122\n" +
+	"\x06filter\x18\x02 \x01(\v2\x1a.limpet.v1.ListRunsRequestR\x06filter\x12\x1b\n" +
+	"\tall_tasks\x18\x03 \x01(\bR\ballTasks\x12\x16\n" +
+	"\x06latest\x18\x04 \x01(\bR\x06latest\x12\"\n" +
+	"\rif_state_gone\x18\x05 \x01(\tR\vifStateGone\x12\x18\n" +
+	"\apreview\x18\x06 \x01(\bR\apreview\x12\x16\n" +
+	"\x06cursor\x18\a \x01(\tR\x06cursor\x12\x12\n" +
+	"\x04rate\x18\b \x01(\x05R\x04rate\"\x99\x02\n" +
+	"\x11RetryRunsResponse\x12\x12\n" +
+	"\x04runs\x18\x01 \x03(\tR\x04runs\x12\x14\n" +
+	"\x05tasks\x18\x02 \x01(\x03R\x05tasks\x12\x1d\n" +
+	"\n" +
+	"kept_tasks\x18\x03 \x01(\x03R\tkeptTasks\x125\n" +
+	"\tworkflows\x18\x04 \x03(\v2\x17.limpet.v1.WorkflowRunsR\tworkflows\x12.\n" +
+	"\askipped\x18\x05 \x03(\v2\x14.limpet.v1.RetryNoteR\askipped\x12*\n" +
+	"\x05notes\x18\x06 \x03(\v2\x14.limpet.v1.RetryNoteR\x05notes\x12\x12\n" +
+	"\x04next\x18\a \x01(\tR\x04next\x12\x14\n" +
+	"\x05start\x18\b \x01(\tR\x05start\">\n" +
+	"\fWorkflowRuns\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x12\n" +
+	"\x04runs\x18\x02 \x01(\x03R\x04runs\"h\n" +
+	"\tRetryNote\x12\x12\n" +
+	"\x04code\x18\x01 \x01(\tR\x04code\x12\x12\n" +
+	"\x04runs\x18\x02 \x01(\x03R\x04runs\x12\x1f\n" +
+	"\vexample_run\x18\x03 \x01(\tR\n" +
+	"exampleRun\x12\x12\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text\"b\n" +
 	"\x10ListRunsResponse\x12&\n" +
 	"\x04runs\x18\x01 \x03(\v2\x12.limpet.v1.RunInfoR\x04runs\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\x93\x04\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\x89\x05\n" +
 	"\aRunInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x16\n" +
@@ -9909,10 +10774,17 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0erestart_reason\x18\x10 \x01(\tR\rrestartReason\x12\x1d\n" +
 	"\n" +
 	"sticky_key\x18\x11 \x01(\tR\tstickyKey\x12\x1b\n" +
-	"\tfrees_key\x18\x12 \x01(\bR\bfreesKey\"7\n" +
+	"\tfrees_key\x18\x12 \x01(\bR\bfreesKey\x12\x1f\n" +
+	"\vfailed_task\x18\x13 \x01(\tR\n" +
+	"failedTask\x12\x14\n" +
+	"\x05error\x18\x14 \x01(\tR\x05error\x12\x1c\n" +
+	"\tcompleted\x18\x15 \x01(\x05R\tcompleted\x12\x1f\n" +
+	"\vreplayed_ms\x18\x16 \x01(\x03R\n" +
+	"replayedMs\"S\n" +
 	"\rGetRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
-	"\x06events\x18\x02 \x01(\bR\x06events\"\xa3\x02\n" +
+	"\x06events\x18\x02 \x01(\bR\x06events\x12\x1a\n" +
+	"\bstreamed\x18\x03 \x01(\bR\bstreamed\"\xa3\x02\n" +
 	"\x0eGetRunResponse\x12$\n" +
 	"\x03run\x18\x01 \x01(\v2\x12.limpet.v1.RunInfoR\x03run\x12$\n" +
 	"\x03pin\x18\x02 \x01(\v2\x12.limpet.v1.PinInfoR\x03pin\x12,\n" +
@@ -9922,7 +10794,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0fidempotency_key\x18\x06 \x01(\tR\x0eidempotencyKey\x12 \n" +
 	"\fkey_until_ms\x18\a \x01(\x03R\n" +
 	"keyUntilMs\x12\x1a\n" +
-	"\bwarnings\x18\b \x03(\tR\bwarnings\"\xe6\x05\n" +
+	"\bwarnings\x18\b \x03(\tR\bwarnings\"\xad\x06\n" +
 	"\vTaskRunInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -9954,7 +10826,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x05steps\x18\x16 \x01(\x05R\x05steps\x12\x1c\n" +
 	"\tevictions\x18\x17 \x01(\x05R\tevictions\x12\x1b\n" +
 	"\tkey_state\x18\x18 \x01(\tR\bkeyState\x12\x14\n" +
-	"\x05fence\x18\x19 \x01(\x03R\x05fence\"\xcb\x01\n" +
+	"\x05fence\x18\x19 \x01(\x03R\x05fence\x12\x1a\n" +
+	"\bstreamed\x18\x1a \x01(\tR\bstreamed\x12)\n" +
+	"\x10streamed_omitted\x18\x1b \x01(\x03R\x0fstreamedOmitted\"\xcb\x01\n" +
 	"\rTaskEventInfo\x12\x13\n" +
 	"\x05at_ms\x18\x01 \x01(\x03R\x04atMs\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x12\n" +
@@ -10416,7 +11290,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\tlive_runs\x18\x01 \x01(\x03R\bliveRuns\x12\x12\n" +
 	"\x04pins\x18\x02 \x01(\x03R\x04pins\x12\x18\n" +
 	"\aworkers\x18\x03 \x01(\x03R\aworkers\x12\x10\n" +
-	"\x03seq\x18\x04 \x01(\x04R\x03seq2\xd6'\n" +
+	"\x03seq\x18\x04 \x01(\x04R\x03seq2\x80*\n" +
 	"\x05Admin\x12[\n" +
 	"\x10GetClusterStatus\x12\".limpet.v1.GetClusterStatusRequest\x1a#.limpet.v1.GetClusterStatusResponse\x12I\n" +
 	"\n" +
@@ -10436,7 +11310,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0eDeleteWorkflow\x12 .limpet.v1.DeleteWorkflowRequest\x1a!.limpet.v1.DeleteWorkflowResponse\x12R\n" +
 	"\rPauseWorkflow\x12\x1f.limpet.v1.PauseWorkflowRequest\x1a .limpet.v1.PauseWorkflowResponse\x12X\n" +
 	"\x0fUnpauseWorkflow\x12!.limpet.v1.UnpauseWorkflowRequest\x1a\".limpet.v1.UnpauseWorkflowResponse\x12C\n" +
-	"\bListRuns\x12\x1a.limpet.v1.ListRunsRequest\x1a\x1b.limpet.v1.ListRunsResponse\x12=\n" +
+	"\bListRuns\x12\x1a.limpet.v1.ListRunsRequest\x1a\x1b.limpet.v1.ListRunsResponse\x12E\n" +
+	"\tCountRuns\x12\x1a.limpet.v1.ListRunsRequest\x1a\x1c.limpet.v1.CountRunsResponse\x12K\n" +
+	"\fListFailures\x12\x1a.limpet.v1.ListRunsRequest\x1a\x1f.limpet.v1.ListFailuresResponse\x12L\n" +
+	"\vGetRunStats\x12\x1d.limpet.v1.GetRunStatsRequest\x1a\x1e.limpet.v1.GetRunStatsResponse\x12=\n" +
 	"\x06GetRun\x12\x18.limpet.v1.GetRunRequest\x1a\x19.limpet.v1.GetRunResponse\x12>\n" +
 	"\aWaitRun\x12\x18.limpet.v1.GetRunRequest\x1a\x19.limpet.v1.GetRunResponse\x12C\n" +
 	"\bListLogs\x12\x1a.limpet.v1.ListLogsRequest\x1a\x1b.limpet.v1.ListLogsResponse\x12I\n" +
@@ -10444,6 +11321,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"TriggerRun\x12\x1c.limpet.v1.TriggerRunRequest\x1a\x1d.limpet.v1.TriggerRunResponse\x12F\n" +
 	"\tCancelRun\x12\x1b.limpet.v1.CancelRunRequest\x1a\x1c.limpet.v1.CancelRunResponse\x12F\n" +
 	"\tReplayRun\x12\x1b.limpet.v1.ReplayRunRequest\x1a\x1c.limpet.v1.ReplayRunResponse\x12F\n" +
+	"\tRetryRuns\x12\x1b.limpet.v1.RetryRunsRequest\x1a\x1c.limpet.v1.RetryRunsResponse\x12F\n" +
 	"\tListSteps\x12\x1b.limpet.v1.ListStepsRequest\x1a\x1c.limpet.v1.ListStepsResponse\x12I\n" +
 	"\n" +
 	"RestoreRun\x12\x1c.limpet.v1.RestoreRunRequest\x1a\x1d.limpet.v1.RestoreRunResponse\x12I\n" +
@@ -10503,7 +11381,7 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 135)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 144)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
@@ -10540,128 +11418,138 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*DeleteWorkflowRequest)(nil),      // 32: limpet.v1.DeleteWorkflowRequest
 	(*DeleteWorkflowResponse)(nil),     // 33: limpet.v1.DeleteWorkflowResponse
 	(*ListRunsRequest)(nil),            // 34: limpet.v1.ListRunsRequest
-	(*ListRunsResponse)(nil),           // 35: limpet.v1.ListRunsResponse
-	(*RunInfo)(nil),                    // 36: limpet.v1.RunInfo
-	(*GetRunRequest)(nil),              // 37: limpet.v1.GetRunRequest
-	(*GetRunResponse)(nil),             // 38: limpet.v1.GetRunResponse
-	(*TaskRunInfo)(nil),                // 39: limpet.v1.TaskRunInfo
-	(*TaskEventInfo)(nil),              // 40: limpet.v1.TaskEventInfo
-	(*TriggerRunRequest)(nil),          // 41: limpet.v1.TriggerRunRequest
-	(*TriggerRunResponse)(nil),         // 42: limpet.v1.TriggerRunResponse
-	(*CancelRunRequest)(nil),           // 43: limpet.v1.CancelRunRequest
-	(*CancelRunResponse)(nil),          // 44: limpet.v1.CancelRunResponse
-	(*ReplayRunRequest)(nil),           // 45: limpet.v1.ReplayRunRequest
-	(*ReplayRunResponse)(nil),          // 46: limpet.v1.ReplayRunResponse
-	(*ListStepsRequest)(nil),           // 47: limpet.v1.ListStepsRequest
-	(*ListStepsResponse)(nil),          // 48: limpet.v1.ListStepsResponse
-	(*StepInfo)(nil),                   // 49: limpet.v1.StepInfo
-	(*RestoreRunRequest)(nil),          // 50: limpet.v1.RestoreRunRequest
-	(*RestoreRunResponse)(nil),         // 51: limpet.v1.RestoreRunResponse
-	(*ReleaseKeyRequest)(nil),          // 52: limpet.v1.ReleaseKeyRequest
-	(*ReleaseKeyResponse)(nil),         // 53: limpet.v1.ReleaseKeyResponse
-	(*ListPinsRequest)(nil),            // 54: limpet.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),           // 55: limpet.v1.ListPinsResponse
-	(*PinInfo)(nil),                    // 56: limpet.v1.PinInfo
-	(*ReleaseRunPinRequest)(nil),       // 57: limpet.v1.ReleaseRunPinRequest
-	(*ReleaseRunPinResponse)(nil),      // 58: limpet.v1.ReleaseRunPinResponse
-	(*MoveRunPinRequest)(nil),          // 59: limpet.v1.MoveRunPinRequest
-	(*MoveRunPinResponse)(nil),         // 60: limpet.v1.MoveRunPinResponse
-	(*ListStickyKeysRequest)(nil),      // 61: limpet.v1.ListStickyKeysRequest
-	(*ListStickyKeysResponse)(nil),     // 62: limpet.v1.ListStickyKeysResponse
-	(*StickyKeyInfo)(nil),              // 63: limpet.v1.StickyKeyInfo
-	(*KeySpaceCount)(nil),              // 64: limpet.v1.KeySpaceCount
-	(*WorkerKeySpace)(nil),             // 65: limpet.v1.WorkerKeySpace
-	(*GetStickyKeyRequest)(nil),        // 66: limpet.v1.GetStickyKeyRequest
-	(*GetStickyKeyResponse)(nil),       // 67: limpet.v1.GetStickyKeyResponse
-	(*ReleaseStickyKeyRequest)(nil),    // 68: limpet.v1.ReleaseStickyKeyRequest
-	(*ReleaseStickyKeyResponse)(nil),   // 69: limpet.v1.ReleaseStickyKeyResponse
-	(*ListFiltersRequest)(nil),         // 70: limpet.v1.ListFiltersRequest
-	(*ListFiltersResponse)(nil),        // 71: limpet.v1.ListFiltersResponse
-	(*FilterInfo)(nil),                 // 72: limpet.v1.FilterInfo
-	(*CreateFilterRequest)(nil),        // 73: limpet.v1.CreateFilterRequest
-	(*CreateFilterResponse)(nil),       // 74: limpet.v1.CreateFilterResponse
-	(*DeleteFilterRequest)(nil),        // 75: limpet.v1.DeleteFilterRequest
-	(*DeleteFilterResponse)(nil),       // 76: limpet.v1.DeleteFilterResponse
-	(*ListWebhooksRequest)(nil),        // 77: limpet.v1.ListWebhooksRequest
-	(*ListWebhooksResponse)(nil),       // 78: limpet.v1.ListWebhooksResponse
-	(*WebhookInfo)(nil),                // 79: limpet.v1.WebhookInfo
-	(*CreateWebhookRequest)(nil),       // 80: limpet.v1.CreateWebhookRequest
-	(*CreateWebhookResponse)(nil),      // 81: limpet.v1.CreateWebhookResponse
-	(*DeleteWebhookRequest)(nil),       // 82: limpet.v1.DeleteWebhookRequest
-	(*DeleteWebhookResponse)(nil),      // 83: limpet.v1.DeleteWebhookResponse
-	(*ListSchedulesRequest)(nil),       // 84: limpet.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 85: limpet.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),               // 86: limpet.v1.ScheduleInfo
-	(*CreateScheduleRequest)(nil),      // 87: limpet.v1.CreateScheduleRequest
-	(*CreateScheduleResponse)(nil),     // 88: limpet.v1.CreateScheduleResponse
-	(*SetScheduleRequest)(nil),         // 89: limpet.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),        // 90: limpet.v1.SetScheduleResponse
-	(*DeleteScheduleRequest)(nil),      // 91: limpet.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),     // 92: limpet.v1.DeleteScheduleResponse
-	(*ListTopicsRequest)(nil),          // 93: limpet.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),         // 94: limpet.v1.ListTopicsResponse
-	(*TopicInfo)(nil),                  // 95: limpet.v1.TopicInfo
-	(*DeleteTopicRequest)(nil),         // 96: limpet.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),        // 97: limpet.v1.DeleteTopicResponse
-	(*ListRateLimitsRequest)(nil),      // 98: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 99: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 100: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 101: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 102: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 103: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 104: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 105: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 106: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 107: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 108: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 109: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 110: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 111: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 112: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 113: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 114: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 115: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 116: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 117: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 118: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 119: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 120: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 121: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 122: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 123: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 124: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 125: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 126: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 127: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 128: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 129: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 130: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 131: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 132: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 133: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 134: limpet.v1.RestoreSnapshotResponse
-	(*DrainInfo)(nil),                  // 135: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 136: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 137: limpet.v1.DrainKeys
-	(*TenantLimits)(nil),               // 138: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 139: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 140: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 141: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 142: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 143: limpet.v1.ListLogsRequest
-	(*ExplainRequest)(nil),             // 144: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 145: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 146: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 147: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 148: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 149: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 150: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 151: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 152: limpet.v1.ListLogsResponse
-	(*Explanation)(nil),                // 153: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 154: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 155: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 156: limpet.v1.PlanRunResponse
+	(*CountRunsResponse)(nil),          // 35: limpet.v1.CountRunsResponse
+	(*FailureGroup)(nil),               // 36: limpet.v1.FailureGroup
+	(*ListFailuresResponse)(nil),       // 37: limpet.v1.ListFailuresResponse
+	(*GetRunStatsRequest)(nil),         // 38: limpet.v1.GetRunStatsRequest
+	(*GetRunStatsResponse)(nil),        // 39: limpet.v1.GetRunStatsResponse
+	(*RetryRunsRequest)(nil),           // 40: limpet.v1.RetryRunsRequest
+	(*RetryRunsResponse)(nil),          // 41: limpet.v1.RetryRunsResponse
+	(*WorkflowRuns)(nil),               // 42: limpet.v1.WorkflowRuns
+	(*RetryNote)(nil),                  // 43: limpet.v1.RetryNote
+	(*ListRunsResponse)(nil),           // 44: limpet.v1.ListRunsResponse
+	(*RunInfo)(nil),                    // 45: limpet.v1.RunInfo
+	(*GetRunRequest)(nil),              // 46: limpet.v1.GetRunRequest
+	(*GetRunResponse)(nil),             // 47: limpet.v1.GetRunResponse
+	(*TaskRunInfo)(nil),                // 48: limpet.v1.TaskRunInfo
+	(*TaskEventInfo)(nil),              // 49: limpet.v1.TaskEventInfo
+	(*TriggerRunRequest)(nil),          // 50: limpet.v1.TriggerRunRequest
+	(*TriggerRunResponse)(nil),         // 51: limpet.v1.TriggerRunResponse
+	(*CancelRunRequest)(nil),           // 52: limpet.v1.CancelRunRequest
+	(*CancelRunResponse)(nil),          // 53: limpet.v1.CancelRunResponse
+	(*ReplayRunRequest)(nil),           // 54: limpet.v1.ReplayRunRequest
+	(*ReplayRunResponse)(nil),          // 55: limpet.v1.ReplayRunResponse
+	(*ListStepsRequest)(nil),           // 56: limpet.v1.ListStepsRequest
+	(*ListStepsResponse)(nil),          // 57: limpet.v1.ListStepsResponse
+	(*StepInfo)(nil),                   // 58: limpet.v1.StepInfo
+	(*RestoreRunRequest)(nil),          // 59: limpet.v1.RestoreRunRequest
+	(*RestoreRunResponse)(nil),         // 60: limpet.v1.RestoreRunResponse
+	(*ReleaseKeyRequest)(nil),          // 61: limpet.v1.ReleaseKeyRequest
+	(*ReleaseKeyResponse)(nil),         // 62: limpet.v1.ReleaseKeyResponse
+	(*ListPinsRequest)(nil),            // 63: limpet.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),           // 64: limpet.v1.ListPinsResponse
+	(*PinInfo)(nil),                    // 65: limpet.v1.PinInfo
+	(*ReleaseRunPinRequest)(nil),       // 66: limpet.v1.ReleaseRunPinRequest
+	(*ReleaseRunPinResponse)(nil),      // 67: limpet.v1.ReleaseRunPinResponse
+	(*MoveRunPinRequest)(nil),          // 68: limpet.v1.MoveRunPinRequest
+	(*MoveRunPinResponse)(nil),         // 69: limpet.v1.MoveRunPinResponse
+	(*ListStickyKeysRequest)(nil),      // 70: limpet.v1.ListStickyKeysRequest
+	(*ListStickyKeysResponse)(nil),     // 71: limpet.v1.ListStickyKeysResponse
+	(*StickyKeyInfo)(nil),              // 72: limpet.v1.StickyKeyInfo
+	(*KeySpaceCount)(nil),              // 73: limpet.v1.KeySpaceCount
+	(*WorkerKeySpace)(nil),             // 74: limpet.v1.WorkerKeySpace
+	(*GetStickyKeyRequest)(nil),        // 75: limpet.v1.GetStickyKeyRequest
+	(*GetStickyKeyResponse)(nil),       // 76: limpet.v1.GetStickyKeyResponse
+	(*ReleaseStickyKeyRequest)(nil),    // 77: limpet.v1.ReleaseStickyKeyRequest
+	(*ReleaseStickyKeyResponse)(nil),   // 78: limpet.v1.ReleaseStickyKeyResponse
+	(*ListFiltersRequest)(nil),         // 79: limpet.v1.ListFiltersRequest
+	(*ListFiltersResponse)(nil),        // 80: limpet.v1.ListFiltersResponse
+	(*FilterInfo)(nil),                 // 81: limpet.v1.FilterInfo
+	(*CreateFilterRequest)(nil),        // 82: limpet.v1.CreateFilterRequest
+	(*CreateFilterResponse)(nil),       // 83: limpet.v1.CreateFilterResponse
+	(*DeleteFilterRequest)(nil),        // 84: limpet.v1.DeleteFilterRequest
+	(*DeleteFilterResponse)(nil),       // 85: limpet.v1.DeleteFilterResponse
+	(*ListWebhooksRequest)(nil),        // 86: limpet.v1.ListWebhooksRequest
+	(*ListWebhooksResponse)(nil),       // 87: limpet.v1.ListWebhooksResponse
+	(*WebhookInfo)(nil),                // 88: limpet.v1.WebhookInfo
+	(*CreateWebhookRequest)(nil),       // 89: limpet.v1.CreateWebhookRequest
+	(*CreateWebhookResponse)(nil),      // 90: limpet.v1.CreateWebhookResponse
+	(*DeleteWebhookRequest)(nil),       // 91: limpet.v1.DeleteWebhookRequest
+	(*DeleteWebhookResponse)(nil),      // 92: limpet.v1.DeleteWebhookResponse
+	(*ListSchedulesRequest)(nil),       // 93: limpet.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 94: limpet.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),               // 95: limpet.v1.ScheduleInfo
+	(*CreateScheduleRequest)(nil),      // 96: limpet.v1.CreateScheduleRequest
+	(*CreateScheduleResponse)(nil),     // 97: limpet.v1.CreateScheduleResponse
+	(*SetScheduleRequest)(nil),         // 98: limpet.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),        // 99: limpet.v1.SetScheduleResponse
+	(*DeleteScheduleRequest)(nil),      // 100: limpet.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 101: limpet.v1.DeleteScheduleResponse
+	(*ListTopicsRequest)(nil),          // 102: limpet.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),         // 103: limpet.v1.ListTopicsResponse
+	(*TopicInfo)(nil),                  // 104: limpet.v1.TopicInfo
+	(*DeleteTopicRequest)(nil),         // 105: limpet.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),        // 106: limpet.v1.DeleteTopicResponse
+	(*ListRateLimitsRequest)(nil),      // 107: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 108: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 109: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 110: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 111: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 112: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 113: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 114: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 115: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 116: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 117: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 118: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 119: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 120: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 121: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 122: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 123: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 124: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 125: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 126: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 127: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 128: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 129: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 130: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 131: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 132: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 133: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 134: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 135: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 136: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 137: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 138: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 139: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 140: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 141: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 142: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 143: limpet.v1.RestoreSnapshotResponse
+	(*DrainInfo)(nil),                  // 144: limpet.v1.DrainInfo
+	(WorkerMode)(0),                    // 145: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 146: limpet.v1.DrainKeys
+	(*RunPoint)(nil),                   // 147: limpet.v1.RunPoint
+	(*TenantLimits)(nil),               // 148: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 149: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 150: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 151: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 152: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 153: limpet.v1.ListLogsRequest
+	(*ExplainRequest)(nil),             // 154: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 155: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 156: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 157: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 158: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 159: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 160: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 161: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 162: limpet.v1.ListLogsResponse
+	(*Explanation)(nil),                // 163: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 164: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 165: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 166: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
@@ -10669,13 +11557,13 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	2,   // 2: limpet.v1.GetClusterStatusResponse.problems:type_name -> limpet.v1.WorkflowProblem
 	13,  // 3: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
 	16,  // 4: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
-	65,  // 5: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
+	74,  // 5: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
 	13,  // 6: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	135, // 7: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	56,  // 8: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	136, // 9: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	137, // 10: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	135, // 11: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	144, // 7: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	65,  // 8: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
+	145, // 9: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	146, // 10: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	144, // 11: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
 	21,  // 12: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
 	25,  // 13: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
 	23,  // 14: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
@@ -10685,181 +11573,196 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	21,  // 18: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	21,  // 19: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	21,  // 20: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	36,  // 21: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
-	36,  // 22: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
-	56,  // 23: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
-	39,  // 24: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
-	40,  // 25: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
-	36,  // 26: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
-	49,  // 27: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	56,  // 28: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	63,  // 29: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
-	64,  // 30: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
-	65,  // 31: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
-	63,  // 32: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	36,  // 33: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
-	63,  // 34: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	72,  // 35: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	72,  // 36: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	72,  // 37: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	79,  // 38: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	79,  // 39: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	79,  // 40: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	86,  // 41: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	86,  // 42: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	86,  // 43: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	86,  // 44: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	95,  // 45: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	95,  // 46: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	100, // 47: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	100, // 48: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	100, // 49: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	100, // 50: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	109, // 51: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	116, // 52: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	116, // 53: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	121, // 54: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	138, // 55: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	138, // 56: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	121, // 57: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	138, // 58: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	121, // 59: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	121, // 60: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	130, // 61: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	130, // 62: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 63: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	5,   // 64: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	7,   // 65: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	9,   // 66: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	139, // 67: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	140, // 68: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	141, // 69: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	142, // 70: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	11,  // 71: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	14,  // 72: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	17,  // 73: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	19,  // 74: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	30,  // 75: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	32,  // 76: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	26,  // 77: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	28,  // 78: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	34,  // 79: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	37,  // 80: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	37,  // 81: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	143, // 82: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	41,  // 83: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	43,  // 84: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	45,  // 85: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	47,  // 86: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	50,  // 87: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	52,  // 88: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	54,  // 89: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	57,  // 90: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	59,  // 91: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	61,  // 92: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	66,  // 93: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	68,  // 94: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	144, // 95: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	145, // 96: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	146, // 97: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	147, // 98: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	84,  // 99: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	87,  // 100: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	89,  // 101: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	91,  // 102: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	70,  // 103: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	73,  // 104: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	75,  // 105: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	77,  // 106: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	80,  // 107: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	82,  // 108: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	98,  // 109: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	101, // 110: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	103, // 111: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	105, // 112: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	93,  // 113: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	96,  // 114: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	107, // 115: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	110, // 116: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	112, // 117: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	119, // 118: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	122, // 119: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	124, // 120: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	126, // 121: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	114, // 122: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	117, // 123: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	128, // 124: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	131, // 125: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	133, // 126: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 127: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	6,   // 128: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	8,   // 129: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	10,  // 130: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	148, // 131: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	149, // 132: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	150, // 133: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	151, // 134: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	12,  // 135: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	15,  // 136: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	18,  // 137: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	20,  // 138: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	31,  // 139: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	33,  // 140: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	27,  // 141: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	29,  // 142: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	35,  // 143: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	38,  // 144: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	38,  // 145: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	152, // 146: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	42,  // 147: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	44,  // 148: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	46,  // 149: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	48,  // 150: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	51,  // 151: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	53,  // 152: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	55,  // 153: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	58,  // 154: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	60,  // 155: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	62,  // 156: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	67,  // 157: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	69,  // 158: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	153, // 159: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	154, // 160: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	155, // 161: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	156, // 162: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	85,  // 163: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	88,  // 164: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	90,  // 165: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	92,  // 166: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	71,  // 167: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	74,  // 168: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	76,  // 169: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	78,  // 170: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	81,  // 171: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	83,  // 172: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	99,  // 173: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	102, // 174: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	104, // 175: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	106, // 176: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	94,  // 177: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	97,  // 178: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	108, // 179: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	111, // 180: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	113, // 181: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	120, // 182: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	123, // 183: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	125, // 184: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	127, // 185: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	115, // 186: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	118, // 187: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	129, // 188: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	132, // 189: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	134, // 190: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	127, // [127:191] is the sub-list for method output_type
-	63,  // [63:127] is the sub-list for method input_type
-	63,  // [63:63] is the sub-list for extension type_name
-	63,  // [63:63] is the sub-list for extension extendee
-	0,   // [0:63] is the sub-list for field type_name
+	36,  // 21: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
+	147, // 22: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
+	147, // 23: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
+	34,  // 24: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
+	42,  // 25: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
+	43,  // 26: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
+	43,  // 27: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
+	45,  // 28: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
+	45,  // 29: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
+	65,  // 30: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
+	48,  // 31: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
+	49,  // 32: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
+	45,  // 33: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
+	58,  // 34: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
+	65,  // 35: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	72,  // 36: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
+	73,  // 37: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
+	74,  // 38: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
+	72,  // 39: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	45,  // 40: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
+	72,  // 41: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	81,  // 42: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	81,  // 43: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	81,  // 44: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	88,  // 45: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	88,  // 46: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	88,  // 47: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	95,  // 48: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	95,  // 49: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	95,  // 50: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	95,  // 51: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	104, // 52: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	104, // 53: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	109, // 54: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	109, // 55: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	109, // 56: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	109, // 57: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	118, // 58: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	125, // 59: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	125, // 60: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	130, // 61: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	148, // 62: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	148, // 63: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	130, // 64: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	148, // 65: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	130, // 66: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	130, // 67: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	139, // 68: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	139, // 69: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 70: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	5,   // 71: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	7,   // 72: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	9,   // 73: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	149, // 74: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	150, // 75: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	151, // 76: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	152, // 77: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	11,  // 78: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	14,  // 79: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	17,  // 80: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	19,  // 81: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	30,  // 82: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	32,  // 83: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	26,  // 84: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	28,  // 85: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	34,  // 86: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	34,  // 87: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
+	34,  // 88: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
+	38,  // 89: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
+	46,  // 90: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	46,  // 91: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	153, // 92: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	50,  // 93: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	52,  // 94: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	54,  // 95: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	40,  // 96: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
+	56,  // 97: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	59,  // 98: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	61,  // 99: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	63,  // 100: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	66,  // 101: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	68,  // 102: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	70,  // 103: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	75,  // 104: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	77,  // 105: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	154, // 106: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	155, // 107: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	156, // 108: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	157, // 109: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	93,  // 110: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	96,  // 111: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	98,  // 112: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	100, // 113: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	79,  // 114: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	82,  // 115: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	84,  // 116: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	86,  // 117: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	89,  // 118: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	91,  // 119: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	107, // 120: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	110, // 121: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	112, // 122: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	114, // 123: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	102, // 124: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	105, // 125: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	116, // 126: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	119, // 127: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	121, // 128: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	128, // 129: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	131, // 130: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	133, // 131: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	135, // 132: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	123, // 133: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	126, // 134: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	137, // 135: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	140, // 136: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	142, // 137: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 138: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	6,   // 139: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	8,   // 140: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	10,  // 141: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	158, // 142: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	159, // 143: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	160, // 144: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	161, // 145: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	12,  // 146: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	15,  // 147: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	18,  // 148: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	20,  // 149: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	31,  // 150: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	33,  // 151: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	27,  // 152: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	29,  // 153: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	44,  // 154: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	35,  // 155: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	37,  // 156: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	39,  // 157: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	47,  // 158: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	47,  // 159: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	162, // 160: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	51,  // 161: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	53,  // 162: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	55,  // 163: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	41,  // 164: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	57,  // 165: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	60,  // 166: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	62,  // 167: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	64,  // 168: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	67,  // 169: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	69,  // 170: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	71,  // 171: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	76,  // 172: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	78,  // 173: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	163, // 174: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	164, // 175: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	165, // 176: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	166, // 177: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	94,  // 178: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	97,  // 179: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	99,  // 180: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	101, // 181: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	80,  // 182: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	83,  // 183: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	85,  // 184: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	87,  // 185: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	90,  // 186: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	92,  // 187: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	108, // 188: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	111, // 189: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	113, // 190: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	115, // 191: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	103, // 192: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	106, // 193: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	117, // 194: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	120, // 195: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	122, // 196: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	129, // 197: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	132, // 198: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	134, // 199: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	136, // 200: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	124, // 201: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	127, // 202: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	138, // 203: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	141, // 204: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	143, // 205: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	138, // [138:206] is the sub-list for method output_type
+	70,  // [70:138] is the sub-list for method input_type
+	70,  // [70:70] is the sub-list for extension type_name
+	70,  // [70:70] is the sub-list for extension extendee
+	0,   // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -10873,14 +11776,14 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_overview_proto_init()
 	file_limpet_v1_settings_proto_init()
 	file_limpet_v1_admin_proto_msgTypes[30].OneofWrappers = []any{}
-	file_limpet_v1_admin_proto_msgTypes[89].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[98].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   135,
+			NumMessages:   144,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -39,12 +39,16 @@ const (
 	Admin_PauseWorkflow_FullMethodName      = "/limpet.v1.Admin/PauseWorkflow"
 	Admin_UnpauseWorkflow_FullMethodName    = "/limpet.v1.Admin/UnpauseWorkflow"
 	Admin_ListRuns_FullMethodName           = "/limpet.v1.Admin/ListRuns"
+	Admin_CountRuns_FullMethodName          = "/limpet.v1.Admin/CountRuns"
+	Admin_ListFailures_FullMethodName       = "/limpet.v1.Admin/ListFailures"
+	Admin_GetRunStats_FullMethodName        = "/limpet.v1.Admin/GetRunStats"
 	Admin_GetRun_FullMethodName             = "/limpet.v1.Admin/GetRun"
 	Admin_WaitRun_FullMethodName            = "/limpet.v1.Admin/WaitRun"
 	Admin_ListLogs_FullMethodName           = "/limpet.v1.Admin/ListLogs"
 	Admin_TriggerRun_FullMethodName         = "/limpet.v1.Admin/TriggerRun"
 	Admin_CancelRun_FullMethodName          = "/limpet.v1.Admin/CancelRun"
 	Admin_ReplayRun_FullMethodName          = "/limpet.v1.Admin/ReplayRun"
+	Admin_RetryRuns_FullMethodName          = "/limpet.v1.Admin/RetryRuns"
 	Admin_ListSteps_FullMethodName          = "/limpet.v1.Admin/ListSteps"
 	Admin_RestoreRun_FullMethodName         = "/limpet.v1.Admin/RestoreRun"
 	Admin_ReleaseKey_FullMethodName         = "/limpet.v1.Admin/ReleaseKey"
@@ -123,6 +127,12 @@ type AdminClient interface {
 	PauseWorkflow(ctx context.Context, in *PauseWorkflowRequest, opts ...grpc.CallOption) (*PauseWorkflowResponse, error)
 	UnpauseWorkflow(ctx context.Context, in *UnpauseWorkflowRequest, opts ...grpc.CallOption) (*UnpauseWorkflowResponse, error)
 	ListRuns(ctx context.Context, in *ListRunsRequest, opts ...grpc.CallOption) (*ListRunsResponse, error)
+	// Counts the runs that ListRuns would return on all pages. It ignores limit and cursor.
+	CountRuns(ctx context.Context, in *ListRunsRequest, opts ...grpc.CallOption) (*CountRunsResponse, error)
+	// Groups the matching failed runs by workflow, task and error. limit is the maximum number of groups.
+	ListFailures(ctx context.Context, in *ListRunsRequest, opts ...grpc.CallOption) (*ListFailuresResponse, error)
+	// Returns how many runs were active and have ended, over an hour, a day or a week.
+	GetRunStats(ctx context.Context, in *GetRunStatsRequest, opts ...grpc.CallOption) (*GetRunStatsResponse, error)
 	GetRun(ctx context.Context, in *GetRunRequest, opts ...grpc.CallOption) (*GetRunResponse, error)
 	// Returns the run as soon as it has finished.
 	WaitRun(ctx context.Context, in *GetRunRequest, opts ...grpc.CallOption) (*GetRunResponse, error)
@@ -131,6 +141,8 @@ type AdminClient interface {
 	TriggerRun(ctx context.Context, in *TriggerRunRequest, opts ...grpc.CallOption) (*TriggerRunResponse, error)
 	CancelRun(ctx context.Context, in *CancelRunRequest, opts ...grpc.CallOption) (*CancelRunResponse, error)
 	ReplayRun(ctx context.Context, in *ReplayRunRequest, opts ...grpc.CallOption) (*ReplayRunResponse, error)
+	// Continues finished runs at their failed tasks, or runs all their tasks again. Each call handles a part of the runs.
+	RetryRuns(ctx context.Context, in *RetryRunsRequest, opts ...grpc.CallOption) (*RetryRunsResponse, error)
 	// Returns the steps of the durable tasks of a run.
 	ListSteps(ctx context.Context, in *ListStepsRequest, opts ...grpc.CallOption) (*ListStepsResponse, error)
 	// Queues the evicted tasks of a run before their waits end.
@@ -379,6 +391,36 @@ func (c *adminClient) ListRuns(ctx context.Context, in *ListRunsRequest, opts ..
 	return out, nil
 }
 
+func (c *adminClient) CountRuns(ctx context.Context, in *ListRunsRequest, opts ...grpc.CallOption) (*CountRunsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CountRunsResponse)
+	err := c.cc.Invoke(ctx, Admin_CountRuns_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) ListFailures(ctx context.Context, in *ListRunsRequest, opts ...grpc.CallOption) (*ListFailuresResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListFailuresResponse)
+	err := c.cc.Invoke(ctx, Admin_ListFailures_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) GetRunStats(ctx context.Context, in *GetRunStatsRequest, opts ...grpc.CallOption) (*GetRunStatsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetRunStatsResponse)
+	err := c.cc.Invoke(ctx, Admin_GetRunStats_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) GetRun(ctx context.Context, in *GetRunRequest, opts ...grpc.CallOption) (*GetRunResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetRunResponse)
@@ -433,6 +475,16 @@ func (c *adminClient) ReplayRun(ctx context.Context, in *ReplayRunRequest, opts 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReplayRunResponse)
 	err := c.cc.Invoke(ctx, Admin_ReplayRun_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) RetryRuns(ctx context.Context, in *RetryRunsRequest, opts ...grpc.CallOption) (*RetryRunsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RetryRunsResponse)
+	err := c.cc.Invoke(ctx, Admin_RetryRuns_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -896,6 +948,12 @@ type AdminServer interface {
 	PauseWorkflow(context.Context, *PauseWorkflowRequest) (*PauseWorkflowResponse, error)
 	UnpauseWorkflow(context.Context, *UnpauseWorkflowRequest) (*UnpauseWorkflowResponse, error)
 	ListRuns(context.Context, *ListRunsRequest) (*ListRunsResponse, error)
+	// Counts the runs that ListRuns would return on all pages. It ignores limit and cursor.
+	CountRuns(context.Context, *ListRunsRequest) (*CountRunsResponse, error)
+	// Groups the matching failed runs by workflow, task and error. limit is the maximum number of groups.
+	ListFailures(context.Context, *ListRunsRequest) (*ListFailuresResponse, error)
+	// Returns how many runs were active and have ended, over an hour, a day or a week.
+	GetRunStats(context.Context, *GetRunStatsRequest) (*GetRunStatsResponse, error)
 	GetRun(context.Context, *GetRunRequest) (*GetRunResponse, error)
 	// Returns the run as soon as it has finished.
 	WaitRun(context.Context, *GetRunRequest) (*GetRunResponse, error)
@@ -904,6 +962,8 @@ type AdminServer interface {
 	TriggerRun(context.Context, *TriggerRunRequest) (*TriggerRunResponse, error)
 	CancelRun(context.Context, *CancelRunRequest) (*CancelRunResponse, error)
 	ReplayRun(context.Context, *ReplayRunRequest) (*ReplayRunResponse, error)
+	// Continues finished runs at their failed tasks, or runs all their tasks again. Each call handles a part of the runs.
+	RetryRuns(context.Context, *RetryRunsRequest) (*RetryRunsResponse, error)
 	// Returns the steps of the durable tasks of a run.
 	ListSteps(context.Context, *ListStepsRequest) (*ListStepsResponse, error)
 	// Queues the evicted tasks of a run before their waits end.
@@ -1033,6 +1093,15 @@ func (UnimplementedAdminServer) UnpauseWorkflow(context.Context, *UnpauseWorkflo
 func (UnimplementedAdminServer) ListRuns(context.Context, *ListRunsRequest) (*ListRunsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListRuns not implemented")
 }
+func (UnimplementedAdminServer) CountRuns(context.Context, *ListRunsRequest) (*CountRunsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CountRuns not implemented")
+}
+func (UnimplementedAdminServer) ListFailures(context.Context, *ListRunsRequest) (*ListFailuresResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListFailures not implemented")
+}
+func (UnimplementedAdminServer) GetRunStats(context.Context, *GetRunStatsRequest) (*GetRunStatsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetRunStats not implemented")
+}
 func (UnimplementedAdminServer) GetRun(context.Context, *GetRunRequest) (*GetRunResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetRun not implemented")
 }
@@ -1050,6 +1119,9 @@ func (UnimplementedAdminServer) CancelRun(context.Context, *CancelRunRequest) (*
 }
 func (UnimplementedAdminServer) ReplayRun(context.Context, *ReplayRunRequest) (*ReplayRunResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReplayRun not implemented")
+}
+func (UnimplementedAdminServer) RetryRuns(context.Context, *RetryRunsRequest) (*RetryRunsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RetryRuns not implemented")
 }
 func (UnimplementedAdminServer) ListSteps(context.Context, *ListStepsRequest) (*ListStepsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSteps not implemented")
@@ -1501,6 +1573,60 @@ func _Admin_ListRuns_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_CountRuns_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListRunsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).CountRuns(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_CountRuns_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).CountRuns(ctx, req.(*ListRunsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_ListFailures_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListRunsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ListFailures(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ListFailures_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ListFailures(ctx, req.(*ListRunsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_GetRunStats_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetRunStatsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).GetRunStats(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_GetRunStats_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).GetRunStats(ctx, req.(*GetRunStatsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_GetRun_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetRunRequest)
 	if err := dec(in); err != nil {
@@ -1605,6 +1731,24 @@ func _Admin_ReplayRun_Handler(srv interface{}, ctx context.Context, dec func(int
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).ReplayRun(ctx, req.(*ReplayRunRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_RetryRuns_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RetryRunsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RetryRuns(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RetryRuns_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RetryRuns(ctx, req.(*RetryRunsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2405,6 +2549,18 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Admin_ListRuns_Handler,
 		},
 		{
+			MethodName: "CountRuns",
+			Handler:    _Admin_CountRuns_Handler,
+		},
+		{
+			MethodName: "ListFailures",
+			Handler:    _Admin_ListFailures_Handler,
+		},
+		{
+			MethodName: "GetRunStats",
+			Handler:    _Admin_GetRunStats_Handler,
+		},
+		{
 			MethodName: "GetRun",
 			Handler:    _Admin_GetRun_Handler,
 		},
@@ -2427,6 +2583,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReplayRun",
 			Handler:    _Admin_ReplayRun_Handler,
+		},
+		{
+			MethodName: "RetryRuns",
+			Handler:    _Admin_RetryRuns_Handler,
 		},
 		{
 			MethodName: "ListSteps",

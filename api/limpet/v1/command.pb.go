@@ -734,6 +734,55 @@ func (DrainKeys) EnumDescriptor() ([]byte, []int) {
 	return file_limpet_v1_command_proto_rawDescGZIP(), []int{12}
 }
 
+type IfStateGone int32
+
+const (
+	IfStateGone_IF_STATE_GONE_SKIP     IfStateGone = 0
+	IfStateGone_IF_STATE_GONE_RESTART  IfStateGone = 1
+	IfStateGone_IF_STATE_GONE_CONTINUE IfStateGone = 2
+)
+
+// Enum value maps for IfStateGone.
+var (
+	IfStateGone_name = map[int32]string{
+		0: "IF_STATE_GONE_SKIP",
+		1: "IF_STATE_GONE_RESTART",
+		2: "IF_STATE_GONE_CONTINUE",
+	}
+	IfStateGone_value = map[string]int32{
+		"IF_STATE_GONE_SKIP":     0,
+		"IF_STATE_GONE_RESTART":  1,
+		"IF_STATE_GONE_CONTINUE": 2,
+	}
+)
+
+func (x IfStateGone) Enum() *IfStateGone {
+	p := new(IfStateGone)
+	*p = x
+	return p
+}
+
+func (x IfStateGone) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (IfStateGone) Descriptor() protoreflect.EnumDescriptor {
+	return file_limpet_v1_command_proto_enumTypes[13].Descriptor()
+}
+
+func (IfStateGone) Type() protoreflect.EnumType {
+	return &file_limpet_v1_command_proto_enumTypes[13]
+}
+
+func (x IfStateGone) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use IfStateGone.Descriptor instead.
+func (IfStateGone) EnumDescriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{13}
+}
+
 // JudgementFault is the reason why an expression has no result.
 type JudgementFault int32
 
@@ -770,11 +819,11 @@ func (x JudgementFault) String() string {
 }
 
 func (JudgementFault) Descriptor() protoreflect.EnumDescriptor {
-	return file_limpet_v1_command_proto_enumTypes[13].Descriptor()
+	return file_limpet_v1_command_proto_enumTypes[14].Descriptor()
 }
 
 func (JudgementFault) Type() protoreflect.EnumType {
-	return &file_limpet_v1_command_proto_enumTypes[13]
+	return &file_limpet_v1_command_proto_enumTypes[14]
 }
 
 func (x JudgementFault) Number() protoreflect.EnumNumber {
@@ -783,7 +832,7 @@ func (x JudgementFault) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JudgementFault.Descriptor instead.
 func (JudgementFault) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{14}
 }
 
 // Entry is the content of a Raft log entry: the leader's time and a list of commands, which are applied in order.
@@ -6239,7 +6288,20 @@ type ReplayTasks struct {
 	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
 	Ids      []string               `protobuf:"bytes,2,rep,name=ids,proto3" json:"ids,omitempty"`
 	// Operator who did it, for the audit log; empty if it was not an operator.
-	Actor         string `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`
+	Actor string `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`
+	// Runs from the history that the command needs.
+	Past *PastRuns `protobuf:"bytes,4,opt,name=past,proto3" json:"past,omitempty"`
+	// Run only the failed and cancelled tasks of each run again, and the tasks that depend on them. This is a retry.
+	KeepCompleted bool `protobuf:"varint,5,opt,name=keep_completed,json=keepCompleted,proto3" json:"keep_completed,omitempty"`
+	// Continue with the latest version of each run's workflow.
+	Latest bool `protobuf:"varint,6,opt,name=latest,proto3" json:"latest,omitempty"`
+	// Action of a retry for a HARD run whose state is gone.
+	IfStateGone IfStateGone `protobuf:"varint,7,opt,name=if_state_gone,json=ifStateGone,proto3,enum=limpet.v1.IfStateGone" json:"if_state_gone,omitempty"`
+	// If this cluster time is set, the command leaves out runs that have not ended by then, and runs that it would refuse.
+	EndedBy int64 `protobuf:"varint,8,opt,name=ended_by,json=endedBy,proto3" json:"ended_by,omitempty"`
+	// ID that all commands of one request share, so that they get one entry in the audit log, and the text of that entry.
+	Operation     string `protobuf:"bytes,9,opt,name=operation,proto3" json:"operation,omitempty"`
+	Selection     string `protobuf:"bytes,10,opt,name=selection,proto3" json:"selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6295,6 +6357,172 @@ func (x *ReplayTasks) GetActor() string {
 	return ""
 }
 
+func (x *ReplayTasks) GetPast() *PastRuns {
+	if x != nil {
+		return x.Past
+	}
+	return nil
+}
+
+func (x *ReplayTasks) GetKeepCompleted() bool {
+	if x != nil {
+		return x.KeepCompleted
+	}
+	return false
+}
+
+func (x *ReplayTasks) GetLatest() bool {
+	if x != nil {
+		return x.Latest
+	}
+	return false
+}
+
+func (x *ReplayTasks) GetIfStateGone() IfStateGone {
+	if x != nil {
+		return x.IfStateGone
+	}
+	return IfStateGone_IF_STATE_GONE_SKIP
+}
+
+func (x *ReplayTasks) GetEndedBy() int64 {
+	if x != nil {
+		return x.EndedBy
+	}
+	return 0
+}
+
+func (x *ReplayTasks) GetOperation() string {
+	if x != nil {
+		return x.Operation
+	}
+	return ""
+}
+
+func (x *ReplayTasks) GetSelection() string {
+	if x != nil {
+		return x.Selection
+	}
+	return ""
+}
+
+// PastRuns carries finished runs from a node's history to the state machine. Since level 7.
+type PastRuns struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Records in the format of snapshots.
+	Records [][]byte `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
+	// Cluster time of a state that contained none of these runs. The node has read the records afterwards.
+	ReadAt int64 `protobuf:"varint,2,opt,name=read_at,json=readAt,proto3" json:"read_at,omitempty"`
+	// Completed child runs whose records are left out, because their parents need only their IDs.
+	Children      []*PastChild `protobuf:"bytes,3,rep,name=children,proto3" json:"children,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PastRuns) Reset() {
+	*x = PastRuns{}
+	mi := &file_limpet_v1_command_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PastRuns) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PastRuns) ProtoMessage() {}
+
+func (x *PastRuns) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PastRuns.ProtoReflect.Descriptor instead.
+func (*PastRuns) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *PastRuns) GetRecords() [][]byte {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *PastRuns) GetReadAt() int64 {
+	if x != nil {
+		return x.ReadAt
+	}
+	return 0
+}
+
+func (x *PastRuns) GetChildren() []*PastChild {
+	if x != nil {
+		return x.Children
+	}
+	return nil
+}
+
+type PastChild struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	RunId string                 `protobuf:"bytes,1,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	// Key by which the parent task finds the run again.
+	DedupeKey     string `protobuf:"bytes,2,opt,name=dedupe_key,json=dedupeKey,proto3" json:"dedupe_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PastChild) Reset() {
+	*x = PastChild{}
+	mi := &file_limpet_v1_command_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PastChild) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PastChild) ProtoMessage() {}
+
+func (x *PastChild) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PastChild.ProtoReflect.Descriptor instead.
+func (*PastChild) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *PastChild) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
+func (x *PastChild) GetDedupeKey() string {
+	if x != nil {
+		return x.DedupeKey
+	}
+	return ""
+}
+
 // Event is an event that a client has pushed.
 type Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6324,7 +6552,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_limpet_v1_command_proto_msgTypes[51]
+	mi := &file_limpet_v1_command_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6336,7 +6564,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[51]
+	mi := &file_limpet_v1_command_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6349,7 +6577,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{51}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Event) GetId() string {
@@ -6445,7 +6673,7 @@ type PushEvents struct {
 
 func (x *PushEvents) Reset() {
 	*x = PushEvents{}
-	mi := &file_limpet_v1_command_proto_msgTypes[52]
+	mi := &file_limpet_v1_command_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6457,7 +6685,7 @@ func (x *PushEvents) String() string {
 func (*PushEvents) ProtoMessage() {}
 
 func (x *PushEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[52]
+	mi := &file_limpet_v1_command_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6470,7 +6698,7 @@ func (x *PushEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PushEvents.ProtoReflect.Descriptor instead.
 func (*PushEvents) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PushEvents) GetTenantId() string {
@@ -6528,7 +6756,7 @@ type JudgeCondition struct {
 
 func (x *JudgeCondition) Reset() {
 	*x = JudgeCondition{}
-	mi := &file_limpet_v1_command_proto_msgTypes[53]
+	mi := &file_limpet_v1_command_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6540,7 +6768,7 @@ func (x *JudgeCondition) String() string {
 func (*JudgeCondition) ProtoMessage() {}
 
 func (x *JudgeCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[53]
+	mi := &file_limpet_v1_command_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6553,7 +6781,7 @@ func (x *JudgeCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JudgeCondition.ProtoReflect.Descriptor instead.
 func (*JudgeCondition) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *JudgeCondition) GetTaskRunId() string {
@@ -6632,7 +6860,7 @@ type PutSchedules struct {
 
 func (x *PutSchedules) Reset() {
 	*x = PutSchedules{}
-	mi := &file_limpet_v1_command_proto_msgTypes[54]
+	mi := &file_limpet_v1_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6644,7 +6872,7 @@ func (x *PutSchedules) String() string {
 func (*PutSchedules) ProtoMessage() {}
 
 func (x *PutSchedules) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[54]
+	mi := &file_limpet_v1_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6657,7 +6885,7 @@ func (x *PutSchedules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSchedules.ProtoReflect.Descriptor instead.
 func (*PutSchedules) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PutSchedules) GetTenantId() string {
@@ -6709,7 +6937,7 @@ type ScheduleSpec struct {
 
 func (x *ScheduleSpec) Reset() {
 	*x = ScheduleSpec{}
-	mi := &file_limpet_v1_command_proto_msgTypes[55]
+	mi := &file_limpet_v1_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6721,7 +6949,7 @@ func (x *ScheduleSpec) String() string {
 func (*ScheduleSpec) ProtoMessage() {}
 
 func (x *ScheduleSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[55]
+	mi := &file_limpet_v1_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6734,7 +6962,7 @@ func (x *ScheduleSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleSpec.ProtoReflect.Descriptor instead.
 func (*ScheduleSpec) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ScheduleSpec) GetId() string {
@@ -6820,7 +7048,7 @@ type SetSchedules struct {
 
 func (x *SetSchedules) Reset() {
 	*x = SetSchedules{}
-	mi := &file_limpet_v1_command_proto_msgTypes[56]
+	mi := &file_limpet_v1_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6832,7 +7060,7 @@ func (x *SetSchedules) String() string {
 func (*SetSchedules) ProtoMessage() {}
 
 func (x *SetSchedules) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[56]
+	mi := &file_limpet_v1_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6845,7 +7073,7 @@ func (x *SetSchedules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedules.ProtoReflect.Descriptor instead.
 func (*SetSchedules) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SetSchedules) GetTenantId() string {
@@ -6882,7 +7110,7 @@ type ScheduleChange struct {
 
 func (x *ScheduleChange) Reset() {
 	*x = ScheduleChange{}
-	mi := &file_limpet_v1_command_proto_msgTypes[57]
+	mi := &file_limpet_v1_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6894,7 +7122,7 @@ func (x *ScheduleChange) String() string {
 func (*ScheduleChange) ProtoMessage() {}
 
 func (x *ScheduleChange) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[57]
+	mi := &file_limpet_v1_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6907,7 +7135,7 @@ func (x *ScheduleChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleChange.ProtoReflect.Descriptor instead.
 func (*ScheduleChange) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ScheduleChange) GetId() string {
@@ -6943,7 +7171,7 @@ type DeleteSchedules struct {
 
 func (x *DeleteSchedules) Reset() {
 	*x = DeleteSchedules{}
-	mi := &file_limpet_v1_command_proto_msgTypes[58]
+	mi := &file_limpet_v1_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6955,7 +7183,7 @@ func (x *DeleteSchedules) String() string {
 func (*DeleteSchedules) ProtoMessage() {}
 
 func (x *DeleteSchedules) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[58]
+	mi := &file_limpet_v1_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6968,7 +7196,7 @@ func (x *DeleteSchedules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSchedules.ProtoReflect.Descriptor instead.
 func (*DeleteSchedules) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DeleteSchedules) GetTenantId() string {
@@ -7019,7 +7247,7 @@ type FireSchedule struct {
 
 func (x *FireSchedule) Reset() {
 	*x = FireSchedule{}
-	mi := &file_limpet_v1_command_proto_msgTypes[59]
+	mi := &file_limpet_v1_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7031,7 +7259,7 @@ func (x *FireSchedule) String() string {
 func (*FireSchedule) ProtoMessage() {}
 
 func (x *FireSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[59]
+	mi := &file_limpet_v1_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7044,7 +7272,7 @@ func (x *FireSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FireSchedule.ProtoReflect.Descriptor instead.
 func (*FireSchedule) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *FireSchedule) GetScheduleId() string {
@@ -7125,7 +7353,7 @@ type PutRateLimit struct {
 
 func (x *PutRateLimit) Reset() {
 	*x = PutRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[60]
+	mi := &file_limpet_v1_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7137,7 +7365,7 @@ func (x *PutRateLimit) String() string {
 func (*PutRateLimit) ProtoMessage() {}
 
 func (x *PutRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[60]
+	mi := &file_limpet_v1_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7150,7 +7378,7 @@ func (x *PutRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimit.ProtoReflect.Descriptor instead.
 func (*PutRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PutRateLimit) GetTenantId() string {
@@ -7203,7 +7431,7 @@ type PauseRateLimit struct {
 
 func (x *PauseRateLimit) Reset() {
 	*x = PauseRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[61]
+	mi := &file_limpet_v1_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7215,7 +7443,7 @@ func (x *PauseRateLimit) String() string {
 func (*PauseRateLimit) ProtoMessage() {}
 
 func (x *PauseRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[61]
+	mi := &file_limpet_v1_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7228,7 +7456,7 @@ func (x *PauseRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimit.ProtoReflect.Descriptor instead.
 func (*PauseRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PauseRateLimit) GetTenantId() string {
@@ -7271,7 +7499,7 @@ type ResumeRateLimit struct {
 
 func (x *ResumeRateLimit) Reset() {
 	*x = ResumeRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[62]
+	mi := &file_limpet_v1_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7283,7 +7511,7 @@ func (x *ResumeRateLimit) String() string {
 func (*ResumeRateLimit) ProtoMessage() {}
 
 func (x *ResumeRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[62]
+	mi := &file_limpet_v1_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7296,7 +7524,7 @@ func (x *ResumeRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeRateLimit.ProtoReflect.Descriptor instead.
 func (*ResumeRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ResumeRateLimit) GetTenantId() string {
@@ -7332,7 +7560,7 @@ type DeleteRateLimit struct {
 
 func (x *DeleteRateLimit) Reset() {
 	*x = DeleteRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[63]
+	mi := &file_limpet_v1_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7344,7 +7572,7 @@ func (x *DeleteRateLimit) String() string {
 func (*DeleteRateLimit) ProtoMessage() {}
 
 func (x *DeleteRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[63]
+	mi := &file_limpet_v1_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7357,7 +7585,7 @@ func (x *DeleteRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimit.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DeleteRateLimit) GetTenantId() string {
@@ -7395,7 +7623,7 @@ type ReleaseKey struct {
 
 func (x *ReleaseKey) Reset() {
 	*x = ReleaseKey{}
-	mi := &file_limpet_v1_command_proto_msgTypes[64]
+	mi := &file_limpet_v1_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7407,7 +7635,7 @@ func (x *ReleaseKey) String() string {
 func (*ReleaseKey) ProtoMessage() {}
 
 func (x *ReleaseKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[64]
+	mi := &file_limpet_v1_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7420,7 +7648,7 @@ func (x *ReleaseKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKey.ProtoReflect.Descriptor instead.
 func (*ReleaseKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReleaseKey) GetTenantId() string {
@@ -7472,7 +7700,7 @@ type Assign struct {
 
 func (x *Assign) Reset() {
 	*x = Assign{}
-	mi := &file_limpet_v1_command_proto_msgTypes[65]
+	mi := &file_limpet_v1_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7484,7 +7712,7 @@ func (x *Assign) String() string {
 func (*Assign) ProtoMessage() {}
 
 func (x *Assign) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[65]
+	mi := &file_limpet_v1_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7497,7 +7725,7 @@ func (x *Assign) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assign.ProtoReflect.Descriptor instead.
 func (*Assign) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Assign) GetTaskRunId() string {
@@ -7571,7 +7799,7 @@ type ReportStarted struct {
 
 func (x *ReportStarted) Reset() {
 	*x = ReportStarted{}
-	mi := &file_limpet_v1_command_proto_msgTypes[66]
+	mi := &file_limpet_v1_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7583,7 +7811,7 @@ func (x *ReportStarted) String() string {
 func (*ReportStarted) ProtoMessage() {}
 
 func (x *ReportStarted) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[66]
+	mi := &file_limpet_v1_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7596,7 +7824,7 @@ func (x *ReportStarted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportStarted.ProtoReflect.Descriptor instead.
 func (*ReportStarted) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReportStarted) GetTenantId() string {
@@ -7640,7 +7868,7 @@ type ReportCompleted struct {
 
 func (x *ReportCompleted) Reset() {
 	*x = ReportCompleted{}
-	mi := &file_limpet_v1_command_proto_msgTypes[67]
+	mi := &file_limpet_v1_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7652,7 +7880,7 @@ func (x *ReportCompleted) String() string {
 func (*ReportCompleted) ProtoMessage() {}
 
 func (x *ReportCompleted) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[67]
+	mi := &file_limpet_v1_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7665,7 +7893,7 @@ func (x *ReportCompleted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportCompleted.ProtoReflect.Descriptor instead.
 func (*ReportCompleted) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReportCompleted) GetTenantId() string {
@@ -7720,7 +7948,7 @@ type ReportFailed struct {
 
 func (x *ReportFailed) Reset() {
 	*x = ReportFailed{}
-	mi := &file_limpet_v1_command_proto_msgTypes[68]
+	mi := &file_limpet_v1_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7732,7 +7960,7 @@ func (x *ReportFailed) String() string {
 func (*ReportFailed) ProtoMessage() {}
 
 func (x *ReportFailed) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[68]
+	mi := &file_limpet_v1_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7745,7 +7973,7 @@ func (x *ReportFailed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFailed.ProtoReflect.Descriptor instead.
 func (*ReportFailed) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ReportFailed) GetTenantId() string {
@@ -7811,7 +8039,7 @@ type ReportCancelled struct {
 
 func (x *ReportCancelled) Reset() {
 	*x = ReportCancelled{}
-	mi := &file_limpet_v1_command_proto_msgTypes[69]
+	mi := &file_limpet_v1_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7823,7 +8051,7 @@ func (x *ReportCancelled) String() string {
 func (*ReportCancelled) ProtoMessage() {}
 
 func (x *ReportCancelled) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[69]
+	mi := &file_limpet_v1_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7836,7 +8064,7 @@ func (x *ReportCancelled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportCancelled.ProtoReflect.Descriptor instead.
 func (*ReportCancelled) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ReportCancelled) GetTenantId() string {
@@ -7883,7 +8111,7 @@ type RefreshTimeout struct {
 
 func (x *RefreshTimeout) Reset() {
 	*x = RefreshTimeout{}
-	mi := &file_limpet_v1_command_proto_msgTypes[70]
+	mi := &file_limpet_v1_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7895,7 +8123,7 @@ func (x *RefreshTimeout) String() string {
 func (*RefreshTimeout) ProtoMessage() {}
 
 func (x *RefreshTimeout) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[70]
+	mi := &file_limpet_v1_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7908,7 +8136,7 @@ func (x *RefreshTimeout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshTimeout.ProtoReflect.Descriptor instead.
 func (*RefreshTimeout) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RefreshTimeout) GetTenantId() string {
@@ -7960,7 +8188,7 @@ type ReleaseSlot struct {
 
 func (x *ReleaseSlot) Reset() {
 	*x = ReleaseSlot{}
-	mi := &file_limpet_v1_command_proto_msgTypes[71]
+	mi := &file_limpet_v1_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7972,7 +8200,7 @@ func (x *ReleaseSlot) String() string {
 func (*ReleaseSlot) ProtoMessage() {}
 
 func (x *ReleaseSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[71]
+	mi := &file_limpet_v1_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7985,7 +8213,7 @@ func (x *ReleaseSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseSlot.ProtoReflect.Descriptor instead.
 func (*ReleaseSlot) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ReleaseSlot) GetTenantId() string {
@@ -8031,7 +8259,7 @@ type LogLine struct {
 
 func (x *LogLine) Reset() {
 	*x = LogLine{}
-	mi := &file_limpet_v1_command_proto_msgTypes[72]
+	mi := &file_limpet_v1_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8043,7 +8271,7 @@ func (x *LogLine) String() string {
 func (*LogLine) ProtoMessage() {}
 
 func (x *LogLine) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[72]
+	mi := &file_limpet_v1_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8056,7 +8284,7 @@ func (x *LogLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogLine.ProtoReflect.Descriptor instead.
 func (*LogLine) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{72}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *LogLine) GetTaskRunId() string {
@@ -8114,7 +8342,7 @@ type PutLogs struct {
 
 func (x *PutLogs) Reset() {
 	*x = PutLogs{}
-	mi := &file_limpet_v1_command_proto_msgTypes[73]
+	mi := &file_limpet_v1_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8126,7 +8354,7 @@ func (x *PutLogs) String() string {
 func (*PutLogs) ProtoMessage() {}
 
 func (x *PutLogs) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[73]
+	mi := &file_limpet_v1_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8139,7 +8367,7 @@ func (x *PutLogs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutLogs.ProtoReflect.Descriptor instead.
 func (*PutLogs) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{73}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *PutLogs) GetTenantId() string {
@@ -8185,7 +8413,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_limpet_v1_command_proto_msgTypes[74]
+	mi := &file_limpet_v1_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8197,7 +8425,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[74]
+	mi := &file_limpet_v1_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8210,7 +8438,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{74}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Chunk) GetTaskRunId() string {
@@ -8254,7 +8482,7 @@ type PutChunks struct {
 
 func (x *PutChunks) Reset() {
 	*x = PutChunks{}
-	mi := &file_limpet_v1_command_proto_msgTypes[75]
+	mi := &file_limpet_v1_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8266,7 +8494,7 @@ func (x *PutChunks) String() string {
 func (*PutChunks) ProtoMessage() {}
 
 func (x *PutChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[75]
+	mi := &file_limpet_v1_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8279,7 +8507,7 @@ func (x *PutChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutChunks.ProtoReflect.Descriptor instead.
 func (*PutChunks) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{75}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *PutChunks) GetTenantId() string {
@@ -8327,7 +8555,7 @@ type AddWait struct {
 
 func (x *AddWait) Reset() {
 	*x = AddWait{}
-	mi := &file_limpet_v1_command_proto_msgTypes[76]
+	mi := &file_limpet_v1_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8339,7 +8567,7 @@ func (x *AddWait) String() string {
 func (*AddWait) ProtoMessage() {}
 
 func (x *AddWait) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[76]
+	mi := &file_limpet_v1_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8352,7 +8580,7 @@ func (x *AddWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddWait.ProtoReflect.Descriptor instead.
 func (*AddWait) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{76}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *AddWait) GetTenantId() string {
@@ -8414,7 +8642,7 @@ type StepCondition struct {
 
 func (x *StepCondition) Reset() {
 	*x = StepCondition{}
-	mi := &file_limpet_v1_command_proto_msgTypes[77]
+	mi := &file_limpet_v1_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8426,7 +8654,7 @@ func (x *StepCondition) String() string {
 func (*StepCondition) ProtoMessage() {}
 
 func (x *StepCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[77]
+	mi := &file_limpet_v1_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8439,7 +8667,7 @@ func (x *StepCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepCondition.ProtoReflect.Descriptor instead.
 func (*StepCondition) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{77}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *StepCondition) GetKey() string {
@@ -8518,7 +8746,7 @@ type AddChildren struct {
 
 func (x *AddChildren) Reset() {
 	*x = AddChildren{}
-	mi := &file_limpet_v1_command_proto_msgTypes[78]
+	mi := &file_limpet_v1_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8530,7 +8758,7 @@ func (x *AddChildren) String() string {
 func (*AddChildren) ProtoMessage() {}
 
 func (x *AddChildren) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[78]
+	mi := &file_limpet_v1_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8543,7 +8771,7 @@ func (x *AddChildren) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddChildren.ProtoReflect.Descriptor instead.
 func (*AddChildren) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{78}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AddChildren) GetTenantId() string {
@@ -8602,7 +8830,7 @@ type AddMemo struct {
 
 func (x *AddMemo) Reset() {
 	*x = AddMemo{}
-	mi := &file_limpet_v1_command_proto_msgTypes[79]
+	mi := &file_limpet_v1_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8614,7 +8842,7 @@ func (x *AddMemo) String() string {
 func (*AddMemo) ProtoMessage() {}
 
 func (x *AddMemo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[79]
+	mi := &file_limpet_v1_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8627,7 +8855,7 @@ func (x *AddMemo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemo.ProtoReflect.Descriptor instead.
 func (*AddMemo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{79}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *AddMemo) GetTenantId() string {
@@ -8673,7 +8901,7 @@ type SetMemo struct {
 
 func (x *SetMemo) Reset() {
 	*x = SetMemo{}
-	mi := &file_limpet_v1_command_proto_msgTypes[80]
+	mi := &file_limpet_v1_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8685,7 +8913,7 @@ func (x *SetMemo) String() string {
 func (*SetMemo) ProtoMessage() {}
 
 func (x *SetMemo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[80]
+	mi := &file_limpet_v1_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8698,7 +8926,7 @@ func (x *SetMemo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemo.ProtoReflect.Descriptor instead.
 func (*SetMemo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{80}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SetMemo) GetTenantId() string {
@@ -8766,7 +8994,7 @@ type EvictTask struct {
 
 func (x *EvictTask) Reset() {
 	*x = EvictTask{}
-	mi := &file_limpet_v1_command_proto_msgTypes[81]
+	mi := &file_limpet_v1_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8778,7 +9006,7 @@ func (x *EvictTask) String() string {
 func (*EvictTask) ProtoMessage() {}
 
 func (x *EvictTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[81]
+	mi := &file_limpet_v1_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8791,7 +9019,7 @@ func (x *EvictTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictTask.ProtoReflect.Descriptor instead.
 func (*EvictTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{81}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *EvictTask) GetTenantId() string {
@@ -8863,7 +9091,7 @@ type RestoreTask struct {
 
 func (x *RestoreTask) Reset() {
 	*x = RestoreTask{}
-	mi := &file_limpet_v1_command_proto_msgTypes[82]
+	mi := &file_limpet_v1_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8875,7 +9103,7 @@ func (x *RestoreTask) String() string {
 func (*RestoreTask) ProtoMessage() {}
 
 func (x *RestoreTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[82]
+	mi := &file_limpet_v1_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8888,7 +9116,7 @@ func (x *RestoreTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTask.ProtoReflect.Descriptor instead.
 func (*RestoreTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{82}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RestoreTask) GetTenantId() string {
@@ -8921,15 +9149,17 @@ type BranchTask struct {
 	// First step that is taken again.
 	Node int64 `protobuf:"varint,3,opt,name=node,proto3" json:"node,omitempty"`
 	// Branch that contains the earlier steps. 0 for the current one.
-	Branch        int64  `protobuf:"varint,4,opt,name=branch,proto3" json:"branch,omitempty"`
-	Actor         string `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
+	Branch int64  `protobuf:"varint,4,opt,name=branch,proto3" json:"branch,omitempty"`
+	Actor  string `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
+	// Runs from the history that the command needs. Since level 7.
+	Past          *PastRuns `protobuf:"bytes,6,opt,name=past,proto3" json:"past,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BranchTask) Reset() {
 	*x = BranchTask{}
-	mi := &file_limpet_v1_command_proto_msgTypes[83]
+	mi := &file_limpet_v1_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8941,7 +9171,7 @@ func (x *BranchTask) String() string {
 func (*BranchTask) ProtoMessage() {}
 
 func (x *BranchTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[83]
+	mi := &file_limpet_v1_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8954,7 +9184,7 @@ func (x *BranchTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchTask.ProtoReflect.Descriptor instead.
 func (*BranchTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{83}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *BranchTask) GetTenantId() string {
@@ -8992,6 +9222,13 @@ func (x *BranchTask) GetActor() string {
 	return ""
 }
 
+func (x *BranchTask) GetPast() *PastRuns {
+	if x != nil {
+		return x.Past
+	}
+	return nil
+}
+
 // ReleasePin removes the pin of a run. The next assignment pins the run again.
 type ReleasePin struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -9005,7 +9242,7 @@ type ReleasePin struct {
 
 func (x *ReleasePin) Reset() {
 	*x = ReleasePin{}
-	mi := &file_limpet_v1_command_proto_msgTypes[84]
+	mi := &file_limpet_v1_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9017,7 +9254,7 @@ func (x *ReleasePin) String() string {
 func (*ReleasePin) ProtoMessage() {}
 
 func (x *ReleasePin) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[84]
+	mi := &file_limpet_v1_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9030,7 +9267,7 @@ func (x *ReleasePin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleasePin.ProtoReflect.Descriptor instead.
 func (*ReleasePin) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{84}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ReleasePin) GetTenantId() string {
@@ -9075,7 +9312,7 @@ type MovePin struct {
 
 func (x *MovePin) Reset() {
 	*x = MovePin{}
-	mi := &file_limpet_v1_command_proto_msgTypes[85]
+	mi := &file_limpet_v1_command_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9087,7 +9324,7 @@ func (x *MovePin) String() string {
 func (*MovePin) ProtoMessage() {}
 
 func (x *MovePin) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[85]
+	mi := &file_limpet_v1_command_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9100,7 +9337,7 @@ func (x *MovePin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovePin.ProtoReflect.Descriptor instead.
 func (*MovePin) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{85}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *MovePin) GetTenantId() string {
@@ -9152,7 +9389,7 @@ type ReleaseStickyKey struct {
 
 func (x *ReleaseStickyKey) Reset() {
 	*x = ReleaseStickyKey{}
-	mi := &file_limpet_v1_command_proto_msgTypes[86]
+	mi := &file_limpet_v1_command_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9164,7 +9401,7 @@ func (x *ReleaseStickyKey) String() string {
 func (*ReleaseStickyKey) ProtoMessage() {}
 
 func (x *ReleaseStickyKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[86]
+	mi := &file_limpet_v1_command_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9177,7 +9414,7 @@ func (x *ReleaseStickyKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKey.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{86}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ReleaseStickyKey) GetTenantId() string {
@@ -9228,7 +9465,7 @@ type EvictStickyKey struct {
 
 func (x *EvictStickyKey) Reset() {
 	*x = EvictStickyKey{}
-	mi := &file_limpet_v1_command_proto_msgTypes[87]
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9240,7 +9477,7 @@ func (x *EvictStickyKey) String() string {
 func (*EvictStickyKey) ProtoMessage() {}
 
 func (x *EvictStickyKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[87]
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9253,7 +9490,7 @@ func (x *EvictStickyKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictStickyKey.ProtoReflect.Descriptor instead.
 func (*EvictStickyKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{87}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *EvictStickyKey) GetTaskRunId() string {
@@ -9287,7 +9524,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[88]
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9299,7 +9536,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[88]
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9312,7 +9549,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -9368,7 +9605,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9380,7 +9617,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9393,7 +9630,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -9427,7 +9664,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9439,7 +9676,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9452,7 +9689,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -9506,7 +9743,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9518,7 +9755,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9531,7 +9768,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -9582,7 +9819,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9594,7 +9831,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9607,7 +9844,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -10158,11 +10395,27 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x1a\n" +
-	"\bchildren\x18\x05 \x01(\bR\bchildren\"R\n" +
+	"\bchildren\x18\x05 \x01(\bR\bchildren\"\xcd\x02\n" +
 	"\vReplayTasks\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x14\n" +
-	"\x05actor\x18\x03 \x01(\tR\x05actor\"\xc0\x02\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\x12'\n" +
+	"\x04past\x18\x04 \x01(\v2\x13.limpet.v1.PastRunsR\x04past\x12%\n" +
+	"\x0ekeep_completed\x18\x05 \x01(\bR\rkeepCompleted\x12\x16\n" +
+	"\x06latest\x18\x06 \x01(\bR\x06latest\x12:\n" +
+	"\rif_state_gone\x18\a \x01(\x0e2\x16.limpet.v1.IfStateGoneR\vifStateGone\x12\x19\n" +
+	"\bended_by\x18\b \x01(\x03R\aendedBy\x12\x1c\n" +
+	"\toperation\x18\t \x01(\tR\toperation\x12\x1c\n" +
+	"\tselection\x18\n" +
+	" \x01(\tR\tselection\"o\n" +
+	"\bPastRuns\x12\x18\n" +
+	"\arecords\x18\x01 \x03(\fR\arecords\x12\x17\n" +
+	"\aread_at\x18\x02 \x01(\x03R\x06readAt\x120\n" +
+	"\bchildren\x18\x03 \x03(\v2\x14.limpet.v1.PastChildR\bchildren\"A\n" +
+	"\tPastChild\x12\x15\n" +
+	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1d\n" +
+	"\n" +
+	"dedupe_key\x18\x02 \x01(\tR\tdedupeKey\"\xc0\x02\n" +
 	"\x05Event\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
@@ -10381,14 +10634,15 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\vRestoreTask\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x14\n" +
-	"\x05actor\x18\x03 \x01(\tR\x05actor\"\x8b\x01\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\"\xb4\x01\n" +
 	"\n" +
 	"BranchTask\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\x03R\x04node\x12\x16\n" +
 	"\x06branch\x18\x04 \x01(\x03R\x06branch\x12\x14\n" +
-	"\x05actor\x18\x05 \x01(\tR\x05actor\"n\n" +
+	"\x05actor\x18\x05 \x01(\tR\x05actor\x12'\n" +
+	"\x04past\x18\x06 \x01(\v2\x13.limpet.v1.PastRunsR\x04past\"n\n" +
 	"\n" +
 	"ReleasePin\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x15\n" +
@@ -10507,7 +10761,11 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\tDrainKeys\x12\x18\n" +
 	"\x14DRAIN_KEYS_HAND_OVER\x10\x00\x12\x19\n" +
 	"\x15DRAIN_KEYS_UNTIL_IDLE\x10\x01\x12\x13\n" +
-	"\x0fDRAIN_KEYS_KEEP\x10\x02*i\n" +
+	"\x0fDRAIN_KEYS_KEEP\x10\x02*\\\n" +
+	"\vIfStateGone\x12\x16\n" +
+	"\x12IF_STATE_GONE_SKIP\x10\x00\x12\x19\n" +
+	"\x15IF_STATE_GONE_RESTART\x10\x01\x12\x1a\n" +
+	"\x16IF_STATE_GONE_CONTINUE\x10\x02*i\n" +
 	"\x0eJudgementFault\x12\x1f\n" +
 	"\x1bJUDGEMENT_FAULT_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16JUDGEMENT_FAULT_BROKEN\x10\x01\x12\x1a\n" +
@@ -10525,8 +10783,8 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_command_proto_rawDescData
 }
 
-var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 14)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 93)
+var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                // 0: limpet.v1.Strategy
 	(ConditionKind)(0),           // 1: limpet.v1.ConditionKind
@@ -10541,230 +10799,237 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(LeaseCause)(0),              // 10: limpet.v1.LeaseCause
 	(WorkerMode)(0),              // 11: limpet.v1.WorkerMode
 	(DrainKeys)(0),               // 12: limpet.v1.DrainKeys
-	(JudgementFault)(0),          // 13: limpet.v1.JudgementFault
-	(*Entry)(nil),                // 14: limpet.v1.Entry
-	(*Command)(nil),              // 15: limpet.v1.Command
-	(*Bootstrap)(nil),            // 16: limpet.v1.Bootstrap
-	(*RaiseLevel)(nil),           // 17: limpet.v1.RaiseLevel
-	(*RevokeToken)(nil),          // 18: limpet.v1.RevokeToken
-	(*PutTenant)(nil),            // 19: limpet.v1.PutTenant
-	(*TenantLimits)(nil),         // 20: limpet.v1.TenantLimits
-	(*DeleteTenant)(nil),         // 21: limpet.v1.DeleteTenant
-	(*KeepToken)(nil),            // 22: limpet.v1.KeepToken
-	(*PutKey)(nil),               // 23: limpet.v1.PutKey
-	(*PutSettings)(nil),          // 24: limpet.v1.PutSettings
-	(*RecordAct)(nil),            // 25: limpet.v1.RecordAct
-	(*Settings)(nil),             // 26: limpet.v1.Settings
-	(*PutWorkflow)(nil),          // 27: limpet.v1.PutWorkflow
-	(*WorkflowDefinition)(nil),   // 28: limpet.v1.WorkflowDefinition
-	(*StickyKeyDeclaration)(nil), // 29: limpet.v1.StickyKeyDeclaration
-	(*TaskDefinition)(nil),       // 30: limpet.v1.TaskDefinition
-	(*Condition)(nil),            // 31: limpet.v1.Condition
-	(*SetWorkflow)(nil),          // 32: limpet.v1.SetWorkflow
-	(*StickyKeySettings)(nil),    // 33: limpet.v1.StickyKeySettings
-	(*DeleteWorkflow)(nil),       // 34: limpet.v1.DeleteWorkflow
-	(*PauseWorkflow)(nil),        // 35: limpet.v1.PauseWorkflow
-	(*PutFilter)(nil),            // 36: limpet.v1.PutFilter
-	(*DeleteFilter)(nil),         // 37: limpet.v1.DeleteFilter
-	(*PutWebhook)(nil),           // 38: limpet.v1.PutWebhook
-	(*DeleteWebhook)(nil),        // 39: limpet.v1.DeleteWebhook
-	(*WebhookAuth)(nil),          // 40: limpet.v1.WebhookAuth
-	(*SlotRequest)(nil),          // 41: limpet.v1.SlotRequest
-	(*Label)(nil),                // 42: limpet.v1.Label
-	(*LabelWish)(nil),            // 43: limpet.v1.LabelWish
-	(*Concurrency)(nil),          // 44: limpet.v1.Concurrency
-	(*RateLimit)(nil),            // 45: limpet.v1.RateLimit
-	(*Batch)(nil),                // 46: limpet.v1.Batch
-	(*DefaultFilter)(nil),        // 47: limpet.v1.DefaultFilter
-	(*Idempotency)(nil),          // 48: limpet.v1.Idempotency
-	(*RegisterWorker)(nil),       // 49: limpet.v1.RegisterWorker
-	(*AttachSession)(nil),        // 50: limpet.v1.AttachSession
-	(*DetachSession)(nil),        // 51: limpet.v1.DetachSession
-	(*Why)(nil),                  // 52: limpet.v1.Why
-	(*SuspectSessions)(nil),      // 53: limpet.v1.SuspectSessions
-	(*LoseLease)(nil),            // 54: limpet.v1.LoseLease
-	(*RemoveWorker)(nil),         // 55: limpet.v1.RemoveWorker
-	(*PutWorkerLabels)(nil),      // 56: limpet.v1.PutWorkerLabels
-	(*SetWorkerMode)(nil),        // 57: limpet.v1.SetWorkerMode
-	(*ReportExit)(nil),           // 58: limpet.v1.ReportExit
-	(*TriggerRuns)(nil),          // 59: limpet.v1.TriggerRuns
-	(*RunSpec)(nil),              // 60: limpet.v1.RunSpec
-	(*Verdict)(nil),              // 61: limpet.v1.Verdict
-	(*StickyKeyVerdict)(nil),     // 62: limpet.v1.StickyKeyVerdict
-	(*CancelTasks)(nil),          // 63: limpet.v1.CancelTasks
-	(*ReplayTasks)(nil),          // 64: limpet.v1.ReplayTasks
-	(*Event)(nil),                // 65: limpet.v1.Event
-	(*PushEvents)(nil),           // 66: limpet.v1.PushEvents
-	(*JudgeCondition)(nil),       // 67: limpet.v1.JudgeCondition
-	(*PutSchedules)(nil),         // 68: limpet.v1.PutSchedules
-	(*ScheduleSpec)(nil),         // 69: limpet.v1.ScheduleSpec
-	(*SetSchedules)(nil),         // 70: limpet.v1.SetSchedules
-	(*ScheduleChange)(nil),       // 71: limpet.v1.ScheduleChange
-	(*DeleteSchedules)(nil),      // 72: limpet.v1.DeleteSchedules
-	(*FireSchedule)(nil),         // 73: limpet.v1.FireSchedule
-	(*PutRateLimit)(nil),         // 74: limpet.v1.PutRateLimit
-	(*PauseRateLimit)(nil),       // 75: limpet.v1.PauseRateLimit
-	(*ResumeRateLimit)(nil),      // 76: limpet.v1.ResumeRateLimit
-	(*DeleteRateLimit)(nil),      // 77: limpet.v1.DeleteRateLimit
-	(*ReleaseKey)(nil),           // 78: limpet.v1.ReleaseKey
-	(*Assign)(nil),               // 79: limpet.v1.Assign
-	(*ReportStarted)(nil),        // 80: limpet.v1.ReportStarted
-	(*ReportCompleted)(nil),      // 81: limpet.v1.ReportCompleted
-	(*ReportFailed)(nil),         // 82: limpet.v1.ReportFailed
-	(*ReportCancelled)(nil),      // 83: limpet.v1.ReportCancelled
-	(*RefreshTimeout)(nil),       // 84: limpet.v1.RefreshTimeout
-	(*ReleaseSlot)(nil),          // 85: limpet.v1.ReleaseSlot
-	(*LogLine)(nil),              // 86: limpet.v1.LogLine
-	(*PutLogs)(nil),              // 87: limpet.v1.PutLogs
-	(*Chunk)(nil),                // 88: limpet.v1.Chunk
-	(*PutChunks)(nil),            // 89: limpet.v1.PutChunks
-	(*AddWait)(nil),              // 90: limpet.v1.AddWait
-	(*StepCondition)(nil),        // 91: limpet.v1.StepCondition
-	(*AddChildren)(nil),          // 92: limpet.v1.AddChildren
-	(*AddMemo)(nil),              // 93: limpet.v1.AddMemo
-	(*SetMemo)(nil),              // 94: limpet.v1.SetMemo
-	(*EvictTask)(nil),            // 95: limpet.v1.EvictTask
-	(*RestoreTask)(nil),          // 96: limpet.v1.RestoreTask
-	(*BranchTask)(nil),           // 97: limpet.v1.BranchTask
-	(*ReleasePin)(nil),           // 98: limpet.v1.ReleasePin
-	(*MovePin)(nil),              // 99: limpet.v1.MovePin
-	(*ReleaseStickyKey)(nil),     // 100: limpet.v1.ReleaseStickyKey
-	(*EvictStickyKey)(nil),       // 101: limpet.v1.EvictStickyKey
-	(*PublishMessages)(nil),      // 102: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),         // 103: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),        // 104: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),           // 105: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),          // 106: limpet.v1.DeleteTopic
+	(IfStateGone)(0),             // 13: limpet.v1.IfStateGone
+	(JudgementFault)(0),          // 14: limpet.v1.JudgementFault
+	(*Entry)(nil),                // 15: limpet.v1.Entry
+	(*Command)(nil),              // 16: limpet.v1.Command
+	(*Bootstrap)(nil),            // 17: limpet.v1.Bootstrap
+	(*RaiseLevel)(nil),           // 18: limpet.v1.RaiseLevel
+	(*RevokeToken)(nil),          // 19: limpet.v1.RevokeToken
+	(*PutTenant)(nil),            // 20: limpet.v1.PutTenant
+	(*TenantLimits)(nil),         // 21: limpet.v1.TenantLimits
+	(*DeleteTenant)(nil),         // 22: limpet.v1.DeleteTenant
+	(*KeepToken)(nil),            // 23: limpet.v1.KeepToken
+	(*PutKey)(nil),               // 24: limpet.v1.PutKey
+	(*PutSettings)(nil),          // 25: limpet.v1.PutSettings
+	(*RecordAct)(nil),            // 26: limpet.v1.RecordAct
+	(*Settings)(nil),             // 27: limpet.v1.Settings
+	(*PutWorkflow)(nil),          // 28: limpet.v1.PutWorkflow
+	(*WorkflowDefinition)(nil),   // 29: limpet.v1.WorkflowDefinition
+	(*StickyKeyDeclaration)(nil), // 30: limpet.v1.StickyKeyDeclaration
+	(*TaskDefinition)(nil),       // 31: limpet.v1.TaskDefinition
+	(*Condition)(nil),            // 32: limpet.v1.Condition
+	(*SetWorkflow)(nil),          // 33: limpet.v1.SetWorkflow
+	(*StickyKeySettings)(nil),    // 34: limpet.v1.StickyKeySettings
+	(*DeleteWorkflow)(nil),       // 35: limpet.v1.DeleteWorkflow
+	(*PauseWorkflow)(nil),        // 36: limpet.v1.PauseWorkflow
+	(*PutFilter)(nil),            // 37: limpet.v1.PutFilter
+	(*DeleteFilter)(nil),         // 38: limpet.v1.DeleteFilter
+	(*PutWebhook)(nil),           // 39: limpet.v1.PutWebhook
+	(*DeleteWebhook)(nil),        // 40: limpet.v1.DeleteWebhook
+	(*WebhookAuth)(nil),          // 41: limpet.v1.WebhookAuth
+	(*SlotRequest)(nil),          // 42: limpet.v1.SlotRequest
+	(*Label)(nil),                // 43: limpet.v1.Label
+	(*LabelWish)(nil),            // 44: limpet.v1.LabelWish
+	(*Concurrency)(nil),          // 45: limpet.v1.Concurrency
+	(*RateLimit)(nil),            // 46: limpet.v1.RateLimit
+	(*Batch)(nil),                // 47: limpet.v1.Batch
+	(*DefaultFilter)(nil),        // 48: limpet.v1.DefaultFilter
+	(*Idempotency)(nil),          // 49: limpet.v1.Idempotency
+	(*RegisterWorker)(nil),       // 50: limpet.v1.RegisterWorker
+	(*AttachSession)(nil),        // 51: limpet.v1.AttachSession
+	(*DetachSession)(nil),        // 52: limpet.v1.DetachSession
+	(*Why)(nil),                  // 53: limpet.v1.Why
+	(*SuspectSessions)(nil),      // 54: limpet.v1.SuspectSessions
+	(*LoseLease)(nil),            // 55: limpet.v1.LoseLease
+	(*RemoveWorker)(nil),         // 56: limpet.v1.RemoveWorker
+	(*PutWorkerLabels)(nil),      // 57: limpet.v1.PutWorkerLabels
+	(*SetWorkerMode)(nil),        // 58: limpet.v1.SetWorkerMode
+	(*ReportExit)(nil),           // 59: limpet.v1.ReportExit
+	(*TriggerRuns)(nil),          // 60: limpet.v1.TriggerRuns
+	(*RunSpec)(nil),              // 61: limpet.v1.RunSpec
+	(*Verdict)(nil),              // 62: limpet.v1.Verdict
+	(*StickyKeyVerdict)(nil),     // 63: limpet.v1.StickyKeyVerdict
+	(*CancelTasks)(nil),          // 64: limpet.v1.CancelTasks
+	(*ReplayTasks)(nil),          // 65: limpet.v1.ReplayTasks
+	(*PastRuns)(nil),             // 66: limpet.v1.PastRuns
+	(*PastChild)(nil),            // 67: limpet.v1.PastChild
+	(*Event)(nil),                // 68: limpet.v1.Event
+	(*PushEvents)(nil),           // 69: limpet.v1.PushEvents
+	(*JudgeCondition)(nil),       // 70: limpet.v1.JudgeCondition
+	(*PutSchedules)(nil),         // 71: limpet.v1.PutSchedules
+	(*ScheduleSpec)(nil),         // 72: limpet.v1.ScheduleSpec
+	(*SetSchedules)(nil),         // 73: limpet.v1.SetSchedules
+	(*ScheduleChange)(nil),       // 74: limpet.v1.ScheduleChange
+	(*DeleteSchedules)(nil),      // 75: limpet.v1.DeleteSchedules
+	(*FireSchedule)(nil),         // 76: limpet.v1.FireSchedule
+	(*PutRateLimit)(nil),         // 77: limpet.v1.PutRateLimit
+	(*PauseRateLimit)(nil),       // 78: limpet.v1.PauseRateLimit
+	(*ResumeRateLimit)(nil),      // 79: limpet.v1.ResumeRateLimit
+	(*DeleteRateLimit)(nil),      // 80: limpet.v1.DeleteRateLimit
+	(*ReleaseKey)(nil),           // 81: limpet.v1.ReleaseKey
+	(*Assign)(nil),               // 82: limpet.v1.Assign
+	(*ReportStarted)(nil),        // 83: limpet.v1.ReportStarted
+	(*ReportCompleted)(nil),      // 84: limpet.v1.ReportCompleted
+	(*ReportFailed)(nil),         // 85: limpet.v1.ReportFailed
+	(*ReportCancelled)(nil),      // 86: limpet.v1.ReportCancelled
+	(*RefreshTimeout)(nil),       // 87: limpet.v1.RefreshTimeout
+	(*ReleaseSlot)(nil),          // 88: limpet.v1.ReleaseSlot
+	(*LogLine)(nil),              // 89: limpet.v1.LogLine
+	(*PutLogs)(nil),              // 90: limpet.v1.PutLogs
+	(*Chunk)(nil),                // 91: limpet.v1.Chunk
+	(*PutChunks)(nil),            // 92: limpet.v1.PutChunks
+	(*AddWait)(nil),              // 93: limpet.v1.AddWait
+	(*StepCondition)(nil),        // 94: limpet.v1.StepCondition
+	(*AddChildren)(nil),          // 95: limpet.v1.AddChildren
+	(*AddMemo)(nil),              // 96: limpet.v1.AddMemo
+	(*SetMemo)(nil),              // 97: limpet.v1.SetMemo
+	(*EvictTask)(nil),            // 98: limpet.v1.EvictTask
+	(*RestoreTask)(nil),          // 99: limpet.v1.RestoreTask
+	(*BranchTask)(nil),           // 100: limpet.v1.BranchTask
+	(*ReleasePin)(nil),           // 101: limpet.v1.ReleasePin
+	(*MovePin)(nil),              // 102: limpet.v1.MovePin
+	(*ReleaseStickyKey)(nil),     // 103: limpet.v1.ReleaseStickyKey
+	(*EvictStickyKey)(nil),       // 104: limpet.v1.EvictStickyKey
+	(*PublishMessages)(nil),      // 105: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),         // 106: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),        // 107: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),           // 108: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),          // 109: limpet.v1.DeleteTopic
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
-	15,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
-	16,  // 1: limpet.v1.Command.bootstrap:type_name -> limpet.v1.Bootstrap
-	24,  // 2: limpet.v1.Command.put_settings:type_name -> limpet.v1.PutSettings
-	25,  // 3: limpet.v1.Command.record_act:type_name -> limpet.v1.RecordAct
-	23,  // 4: limpet.v1.Command.put_key:type_name -> limpet.v1.PutKey
-	17,  // 5: limpet.v1.Command.raise_level:type_name -> limpet.v1.RaiseLevel
-	18,  // 6: limpet.v1.Command.revoke_token:type_name -> limpet.v1.RevokeToken
-	19,  // 7: limpet.v1.Command.put_tenant:type_name -> limpet.v1.PutTenant
-	21,  // 8: limpet.v1.Command.delete_tenant:type_name -> limpet.v1.DeleteTenant
-	22,  // 9: limpet.v1.Command.keep_token:type_name -> limpet.v1.KeepToken
-	27,  // 10: limpet.v1.Command.put_workflow:type_name -> limpet.v1.PutWorkflow
-	32,  // 11: limpet.v1.Command.set_workflow:type_name -> limpet.v1.SetWorkflow
-	34,  // 12: limpet.v1.Command.delete_workflow:type_name -> limpet.v1.DeleteWorkflow
-	35,  // 13: limpet.v1.Command.pause_workflow:type_name -> limpet.v1.PauseWorkflow
-	36,  // 14: limpet.v1.Command.put_filter:type_name -> limpet.v1.PutFilter
-	37,  // 15: limpet.v1.Command.delete_filter:type_name -> limpet.v1.DeleteFilter
-	38,  // 16: limpet.v1.Command.put_webhook:type_name -> limpet.v1.PutWebhook
-	39,  // 17: limpet.v1.Command.delete_webhook:type_name -> limpet.v1.DeleteWebhook
-	49,  // 18: limpet.v1.Command.register_worker:type_name -> limpet.v1.RegisterWorker
-	50,  // 19: limpet.v1.Command.attach_session:type_name -> limpet.v1.AttachSession
-	51,  // 20: limpet.v1.Command.detach_session:type_name -> limpet.v1.DetachSession
-	53,  // 21: limpet.v1.Command.suspect_sessions:type_name -> limpet.v1.SuspectSessions
-	54,  // 22: limpet.v1.Command.lose_lease:type_name -> limpet.v1.LoseLease
-	55,  // 23: limpet.v1.Command.remove_worker:type_name -> limpet.v1.RemoveWorker
-	56,  // 24: limpet.v1.Command.put_worker_labels:type_name -> limpet.v1.PutWorkerLabels
-	57,  // 25: limpet.v1.Command.set_worker_mode:type_name -> limpet.v1.SetWorkerMode
-	58,  // 26: limpet.v1.Command.report_exit:type_name -> limpet.v1.ReportExit
-	59,  // 27: limpet.v1.Command.trigger_runs:type_name -> limpet.v1.TriggerRuns
-	63,  // 28: limpet.v1.Command.cancel_tasks:type_name -> limpet.v1.CancelTasks
-	64,  // 29: limpet.v1.Command.replay_tasks:type_name -> limpet.v1.ReplayTasks
-	66,  // 30: limpet.v1.Command.push_events:type_name -> limpet.v1.PushEvents
-	67,  // 31: limpet.v1.Command.judge_condition:type_name -> limpet.v1.JudgeCondition
-	68,  // 32: limpet.v1.Command.put_schedules:type_name -> limpet.v1.PutSchedules
-	70,  // 33: limpet.v1.Command.set_schedules:type_name -> limpet.v1.SetSchedules
-	72,  // 34: limpet.v1.Command.delete_schedules:type_name -> limpet.v1.DeleteSchedules
-	73,  // 35: limpet.v1.Command.fire_schedule:type_name -> limpet.v1.FireSchedule
-	74,  // 36: limpet.v1.Command.put_rate_limit:type_name -> limpet.v1.PutRateLimit
-	77,  // 37: limpet.v1.Command.delete_rate_limit:type_name -> limpet.v1.DeleteRateLimit
-	75,  // 38: limpet.v1.Command.pause_rate_limit:type_name -> limpet.v1.PauseRateLimit
-	76,  // 39: limpet.v1.Command.resume_rate_limit:type_name -> limpet.v1.ResumeRateLimit
-	78,  // 40: limpet.v1.Command.release_key:type_name -> limpet.v1.ReleaseKey
-	79,  // 41: limpet.v1.Command.assign:type_name -> limpet.v1.Assign
-	80,  // 42: limpet.v1.Command.report_started:type_name -> limpet.v1.ReportStarted
-	81,  // 43: limpet.v1.Command.report_completed:type_name -> limpet.v1.ReportCompleted
-	82,  // 44: limpet.v1.Command.report_failed:type_name -> limpet.v1.ReportFailed
-	84,  // 45: limpet.v1.Command.refresh_timeout:type_name -> limpet.v1.RefreshTimeout
-	85,  // 46: limpet.v1.Command.release_slot:type_name -> limpet.v1.ReleaseSlot
-	83,  // 47: limpet.v1.Command.report_cancelled:type_name -> limpet.v1.ReportCancelled
-	87,  // 48: limpet.v1.Command.put_logs:type_name -> limpet.v1.PutLogs
-	89,  // 49: limpet.v1.Command.put_chunks:type_name -> limpet.v1.PutChunks
-	90,  // 50: limpet.v1.Command.add_wait:type_name -> limpet.v1.AddWait
-	92,  // 51: limpet.v1.Command.add_children:type_name -> limpet.v1.AddChildren
-	93,  // 52: limpet.v1.Command.add_memo:type_name -> limpet.v1.AddMemo
-	94,  // 53: limpet.v1.Command.set_memo:type_name -> limpet.v1.SetMemo
-	95,  // 54: limpet.v1.Command.evict_task:type_name -> limpet.v1.EvictTask
-	96,  // 55: limpet.v1.Command.restore_task:type_name -> limpet.v1.RestoreTask
-	97,  // 56: limpet.v1.Command.branch_task:type_name -> limpet.v1.BranchTask
-	98,  // 57: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
-	99,  // 58: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
-	100, // 59: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
-	101, // 60: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
-	102, // 61: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	104, // 62: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	105, // 63: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	106, // 64: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	26,  // 65: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	20,  // 66: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	26,  // 67: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	30,  // 68: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	30,  // 69: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
+	17,  // 1: limpet.v1.Command.bootstrap:type_name -> limpet.v1.Bootstrap
+	25,  // 2: limpet.v1.Command.put_settings:type_name -> limpet.v1.PutSettings
+	26,  // 3: limpet.v1.Command.record_act:type_name -> limpet.v1.RecordAct
+	24,  // 4: limpet.v1.Command.put_key:type_name -> limpet.v1.PutKey
+	18,  // 5: limpet.v1.Command.raise_level:type_name -> limpet.v1.RaiseLevel
+	19,  // 6: limpet.v1.Command.revoke_token:type_name -> limpet.v1.RevokeToken
+	20,  // 7: limpet.v1.Command.put_tenant:type_name -> limpet.v1.PutTenant
+	22,  // 8: limpet.v1.Command.delete_tenant:type_name -> limpet.v1.DeleteTenant
+	23,  // 9: limpet.v1.Command.keep_token:type_name -> limpet.v1.KeepToken
+	28,  // 10: limpet.v1.Command.put_workflow:type_name -> limpet.v1.PutWorkflow
+	33,  // 11: limpet.v1.Command.set_workflow:type_name -> limpet.v1.SetWorkflow
+	35,  // 12: limpet.v1.Command.delete_workflow:type_name -> limpet.v1.DeleteWorkflow
+	36,  // 13: limpet.v1.Command.pause_workflow:type_name -> limpet.v1.PauseWorkflow
+	37,  // 14: limpet.v1.Command.put_filter:type_name -> limpet.v1.PutFilter
+	38,  // 15: limpet.v1.Command.delete_filter:type_name -> limpet.v1.DeleteFilter
+	39,  // 16: limpet.v1.Command.put_webhook:type_name -> limpet.v1.PutWebhook
+	40,  // 17: limpet.v1.Command.delete_webhook:type_name -> limpet.v1.DeleteWebhook
+	50,  // 18: limpet.v1.Command.register_worker:type_name -> limpet.v1.RegisterWorker
+	51,  // 19: limpet.v1.Command.attach_session:type_name -> limpet.v1.AttachSession
+	52,  // 20: limpet.v1.Command.detach_session:type_name -> limpet.v1.DetachSession
+	54,  // 21: limpet.v1.Command.suspect_sessions:type_name -> limpet.v1.SuspectSessions
+	55,  // 22: limpet.v1.Command.lose_lease:type_name -> limpet.v1.LoseLease
+	56,  // 23: limpet.v1.Command.remove_worker:type_name -> limpet.v1.RemoveWorker
+	57,  // 24: limpet.v1.Command.put_worker_labels:type_name -> limpet.v1.PutWorkerLabels
+	58,  // 25: limpet.v1.Command.set_worker_mode:type_name -> limpet.v1.SetWorkerMode
+	59,  // 26: limpet.v1.Command.report_exit:type_name -> limpet.v1.ReportExit
+	60,  // 27: limpet.v1.Command.trigger_runs:type_name -> limpet.v1.TriggerRuns
+	64,  // 28: limpet.v1.Command.cancel_tasks:type_name -> limpet.v1.CancelTasks
+	65,  // 29: limpet.v1.Command.replay_tasks:type_name -> limpet.v1.ReplayTasks
+	69,  // 30: limpet.v1.Command.push_events:type_name -> limpet.v1.PushEvents
+	70,  // 31: limpet.v1.Command.judge_condition:type_name -> limpet.v1.JudgeCondition
+	71,  // 32: limpet.v1.Command.put_schedules:type_name -> limpet.v1.PutSchedules
+	73,  // 33: limpet.v1.Command.set_schedules:type_name -> limpet.v1.SetSchedules
+	75,  // 34: limpet.v1.Command.delete_schedules:type_name -> limpet.v1.DeleteSchedules
+	76,  // 35: limpet.v1.Command.fire_schedule:type_name -> limpet.v1.FireSchedule
+	77,  // 36: limpet.v1.Command.put_rate_limit:type_name -> limpet.v1.PutRateLimit
+	80,  // 37: limpet.v1.Command.delete_rate_limit:type_name -> limpet.v1.DeleteRateLimit
+	78,  // 38: limpet.v1.Command.pause_rate_limit:type_name -> limpet.v1.PauseRateLimit
+	79,  // 39: limpet.v1.Command.resume_rate_limit:type_name -> limpet.v1.ResumeRateLimit
+	81,  // 40: limpet.v1.Command.release_key:type_name -> limpet.v1.ReleaseKey
+	82,  // 41: limpet.v1.Command.assign:type_name -> limpet.v1.Assign
+	83,  // 42: limpet.v1.Command.report_started:type_name -> limpet.v1.ReportStarted
+	84,  // 43: limpet.v1.Command.report_completed:type_name -> limpet.v1.ReportCompleted
+	85,  // 44: limpet.v1.Command.report_failed:type_name -> limpet.v1.ReportFailed
+	87,  // 45: limpet.v1.Command.refresh_timeout:type_name -> limpet.v1.RefreshTimeout
+	88,  // 46: limpet.v1.Command.release_slot:type_name -> limpet.v1.ReleaseSlot
+	86,  // 47: limpet.v1.Command.report_cancelled:type_name -> limpet.v1.ReportCancelled
+	90,  // 48: limpet.v1.Command.put_logs:type_name -> limpet.v1.PutLogs
+	92,  // 49: limpet.v1.Command.put_chunks:type_name -> limpet.v1.PutChunks
+	93,  // 50: limpet.v1.Command.add_wait:type_name -> limpet.v1.AddWait
+	95,  // 51: limpet.v1.Command.add_children:type_name -> limpet.v1.AddChildren
+	96,  // 52: limpet.v1.Command.add_memo:type_name -> limpet.v1.AddMemo
+	97,  // 53: limpet.v1.Command.set_memo:type_name -> limpet.v1.SetMemo
+	98,  // 54: limpet.v1.Command.evict_task:type_name -> limpet.v1.EvictTask
+	99,  // 55: limpet.v1.Command.restore_task:type_name -> limpet.v1.RestoreTask
+	100, // 56: limpet.v1.Command.branch_task:type_name -> limpet.v1.BranchTask
+	101, // 57: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
+	102, // 58: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
+	103, // 59: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
+	104, // 60: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
+	105, // 61: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	107, // 62: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	108, // 63: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	109, // 64: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	27,  // 65: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	21,  // 66: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	27,  // 67: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	31,  // 68: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	31,  // 69: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
 	0,   // 70: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	44,  // 71: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	47,  // 72: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	48,  // 73: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	29,  // 74: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	41,  // 75: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	43,  // 76: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	45,  // 77: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	44,  // 78: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	46,  // 79: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	31,  // 80: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	45,  // 71: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 72: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	49,  // 73: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	30,  // 74: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	42,  // 75: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 76: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	46,  // 77: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	45,  // 78: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	47,  // 79: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	32,  // 80: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
 	1,   // 81: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
 	2,   // 82: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
 	3,   // 83: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
 	4,   // 84: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	33,  // 85: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	34,  // 85: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
 	0,   // 86: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
 	5,   // 87: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	40,  // 88: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	41,  // 88: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
 	6,   // 89: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
 	7,   // 90: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
 	8,   // 91: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	42,  // 92: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	43,  // 92: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
 	9,   // 93: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	41,  // 94: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	42,  // 95: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	52,  // 96: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	52,  // 97: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	52,  // 98: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	42,  // 94: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	43,  // 95: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	53,  // 96: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	53,  // 97: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	53,  // 98: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
 	10,  // 99: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	52,  // 100: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	42,  // 101: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	53,  // 100: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	43,  // 101: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
 	11,  // 102: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
 	12,  // 103: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	60,  // 104: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	43,  // 105: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	61,  // 104: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	44,  // 105: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
 	3,   // 106: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	61,  // 107: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	62,  // 108: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	3,   // 109: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	61,  // 110: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	65,  // 111: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	13,  // 112: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	69,  // 113: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	71,  // 114: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 115: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	61,  // 116: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	86,  // 117: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	88,  // 118: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	91,  // 119: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	60,  // 120: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	52,  // 121: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	103, // 122: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	123, // [123:123] is the sub-list for method output_type
-	123, // [123:123] is the sub-list for method input_type
-	123, // [123:123] is the sub-list for extension type_name
-	123, // [123:123] is the sub-list for extension extendee
-	0,   // [0:123] is the sub-list for field type_name
+	62,  // 107: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	63,  // 108: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	66,  // 109: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 110: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	67,  // 111: limpet.v1.PastRuns.children:type_name -> limpet.v1.PastChild
+	3,   // 112: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 113: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	68,  // 114: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 115: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	72,  // 116: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	74,  // 117: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 118: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 119: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	89,  // 120: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	91,  // 121: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	94,  // 122: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	61,  // 123: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	53,  // 124: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	66,  // 125: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	106, // 126: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	127, // [127:127] is the sub-list for method output_type
+	127, // [127:127] is the sub-list for method input_type
+	127, // [127:127] is the sub-list for extension type_name
+	127, // [127:127] is the sub-list for extension extendee
+	0,   // [0:127] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -10845,16 +11110,16 @@ func file_limpet_v1_command_proto_init() {
 	file_limpet_v1_command_proto_msgTypes[21].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[22].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[24].OneofWrappers = []any{}
-	file_limpet_v1_command_proto_msgTypes[57].OneofWrappers = []any{}
-	file_limpet_v1_command_proto_msgTypes[68].OneofWrappers = []any{}
-	file_limpet_v1_command_proto_msgTypes[78].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[59].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[70].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[80].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
-			NumEnums:      14,
-			NumMessages:   93,
+			NumEnums:      15,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

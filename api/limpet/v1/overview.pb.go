@@ -75,7 +75,7 @@ type GetOverviewResponse struct {
 	Waiting []*WaitingGroup `protobuf:"bytes,6,rep,name=waiting,proto3" json:"waiting,omitempty"`
 	// Measurements of this node for the last 15 minutes, oldest first.
 	Series []*SeriesPoint `protobuf:"bytes,7,rep,name=series,proto3" json:"series,omitempty"`
-	// Runs of the last hour, oldest first. If too many runs have ended, the points are closer together and begin later.
+	// Runs of the last hour, oldest first.
 	RunSeries []*RunPoint `protobuf:"bytes,8,rep,name=run_series,json=runSeries,proto3" json:"run_series,omitempty"`
 	// Latest failed runs of the same time, newest first (up to 6).
 	Failures      []*FailedRun `protobuf:"bytes,9,rep,name=failures,proto3" json:"failures,omitempty"`

@@ -21,6 +21,7 @@ import type {
   ListEventsResponse,
   ListLogsRequest,
   ListLogsResponse,
+  RunPoint,
 } from "./overview";
 import type {
   ChangeSettingsRequest,
@@ -478,6 +479,135 @@ export interface ListRunsRequest {
   cursor: string;
   /** Return only runs with this sticky key, written like chat/17, and the runs that have freed it. */
   stickyKey: string;
+  /** Return only runs that were started at or after, and at or before these times. 0 for no limit. */
+  sinceMs: string;
+  untilMs: string;
+  /** Apply since_seconds, since_ms and until_ms to the end of a run, not to its start. Unfinished runs don't match then. */
+  byEnd: boolean;
+  /** Return only runs with a failed task whose error contains this text, in upper or lower case. */
+  error: string;
+  /** Return only the failed runs of this group; see FailureGroup.id. */
+  group: string;
+}
+
+export interface CountRunsResponse {
+  count: string;
+  /** True if the call could not check all runs, so that there can be more. */
+  more: boolean;
+}
+
+/**
+ * FailureGroup describes failed runs with the same workflow and failed task, and with errors whose first lines differ only
+ * in numbers and IDs.
+ */
+export interface FailureGroup {
+  /** ID of the group. It is the same in all calls, and at all nodes. */
+  id: string;
+  workflow: string;
+  task: string;
+  /** First line of the error, with * instead of numbers and IDs. */
+  pattern: string;
+  count: string;
+  /** Times at which the first and the last run of the group ended. */
+  firstMs: string;
+  lastMs: string;
+  /** ID of the last run, and the first line of its error. */
+  exampleRun: string;
+  exampleError: string;
+}
+
+export interface ListFailuresResponse {
+  /** The groups with the most runs come first. */
+  groups: FailureGroup[];
+  /** Number of all matching failed runs, and of their groups, including the groups beyond the limit. */
+  totalRuns: string;
+  totalGroups: string;
+  /** True if the call could not check all runs, so that there can be more. */
+  more: boolean;
+}
+
+export interface GetRunStatsRequest {
+  /** One of hour, day and week; empty for hour. */
+  span: string;
+  /** Count only the runs of this workflow. */
+  workflow: string;
+}
+
+/** GetRunStatsResponse counts each run once, at its latest end. So a failed run no longer counts as failed after a retry. */
+export interface GetRunStatsResponse {
+  /** Points in time, oldest first. The last one is the present. */
+  points: RunPoint[];
+  /** Sum of the whole span. Its fields running and waiting describe the present. */
+  total?:
+    | RunPoint
+    | undefined;
+  /** Time between two points. */
+  stepSeconds: string;
+}
+
+/**
+ * RetryRunsRequest asks for one part of a retry or a replay. A client first calls with preview, and follows next until it
+ * is empty. It then calls without preview, beginning with the cursor start. It can repeat each call at any node: a run
+ * that has started again since the first call is left out.
+ */
+export interface RetryRunsRequest {
+  /**
+   * Either up to 1,000 runs, by ID or unique prefix of an ID, or a filter. Without a status, the filter selects failed runs,
+   * or with all_tasks all finished runs. Its limit is the maximum number of runs for this call, and its cursor is ignored.
+   */
+  ids: string[];
+  filter?:
+    | ListRunsRequest
+    | undefined;
+  /** Run all tasks again, also completed ones. This is a replay. */
+  allTasks: boolean;
+  /** Continue with the newest version of each run's workflow. */
+  latest: boolean;
+  /**
+   * Action for a HARD sticky run whose state is gone or was freed: skip, restart (run all tasks again) or continue. Empty
+   * for skip.
+   */
+  ifStateGone: string;
+  /** Change nothing, and only report what the call would do. */
+  preview: boolean;
+  /** Value of next or start in an earlier response. */
+  cursor: string;
+  /** Maximum number of runs that start again per second; 0 for 200. */
+  rate: number;
+}
+
+/** RetryRunsResponse describes the runs of one call. Clients add up the numbers of all calls. */
+export interface RetryRunsResponse {
+  /** IDs of the selected runs that have started again, or would start in a preview. */
+  runs: string[];
+  /** Number of their tasks that run again, and of their completed tasks that keep their results. */
+  tasks: string;
+  keptTasks: string;
+  /** Number of these runs, by the name of their workflow. */
+  workflows: WorkflowRuns[];
+  /** Selected runs that are left out, by reason. */
+  skipped: RetryNote[];
+  /** Facts about the runs that start again, for example that their workflow has a newer version. */
+  notes: RetryNote[];
+  /** Cursor for the next call; empty after the last part. */
+  next: string;
+  /** Cursor of the first part, with which a client carries out what it has previewed. */
+  start: string;
+}
+
+export interface WorkflowRuns {
+  workflow: string;
+  runs: string;
+}
+
+/** RetryNote is a fact about some runs of a retry. */
+export interface RetryNote {
+  /** Kind of the fact. Clients offer if_state_gone for the code STATE_GONE, and latest for OLD_VERSION and VERSION_GONE. */
+  code: string;
+  runs: string;
+  /** ID of one of the runs, and a sentence about this run. */
+  exampleRun: string;
+  text: string;
 }
 
 export interface ListRunsResponse {
@@ -525,6 +655,13 @@ export interface RunInfo {
   stickyKey: string;
   /** True if the run doesn't use this key, but frees its state on the worker. */
   freesKey: boolean;
+  /** Name of the task that failed first, and the first line of its error. Both are empty unless the run has failed. */
+  failedTask: string;
+  error: string;
+  /** Number of tasks that have completed or were skipped. */
+  completed: number;
+  /** Time at which a replay or retry last started the finished run again; 0 if none has. */
+  replayedMs: string;
 }
 
 export interface GetRunRequest {
@@ -532,6 +669,8 @@ export interface GetRunRequest {
   id: string;
   /** Include the events of each task run. */
   events: boolean;
+  /** Include the text that each task has streamed. */
+  streamed: boolean;
 }
 
 export interface GetRunResponse {
@@ -598,6 +737,12 @@ export interface TaskRunInfo {
   keyState: string;
   /** Fence that the latest attempt has received; 0 for none. */
   fence: string;
+  /**
+   * End of the text that the task has streamed in its latest stream, if requested, and the number of bytes before it that
+   * are left out.
+   */
+  streamed: string;
+  streamedOmitted: string;
 }
 
 /** TaskEventInfo is an event in the life of a task run. */
@@ -651,7 +796,7 @@ export interface ReplayRunRequest {
 
 export interface ReplayRunResponse {
   taskRuns: string[];
-  /** ID of the new run, if the run had moved to the history. Otherwise empty: the run itself runs again. */
+  /** Always empty. Releases up to 711d40b3 start a new run for a run in the history, and return its ID. */
   newRun: string;
 }
 
@@ -1490,6 +1635,12 @@ export interface Admin {
   PauseWorkflow(request: PauseWorkflowRequest): Promise<PauseWorkflowResponse>;
   UnpauseWorkflow(request: UnpauseWorkflowRequest): Promise<UnpauseWorkflowResponse>;
   ListRuns(request: ListRunsRequest): Promise<ListRunsResponse>;
+  /** Counts the runs that ListRuns would return on all pages. It ignores limit and cursor. */
+  CountRuns(request: ListRunsRequest): Promise<CountRunsResponse>;
+  /** Groups the matching failed runs by workflow, task and error. limit is the maximum number of groups. */
+  ListFailures(request: ListRunsRequest): Promise<ListFailuresResponse>;
+  /** Returns how many runs were active and have ended, over an hour, a day or a week. */
+  GetRunStats(request: GetRunStatsRequest): Promise<GetRunStatsResponse>;
   GetRun(request: GetRunRequest): Promise<GetRunResponse>;
   /** Returns the run as soon as it has finished. */
   WaitRun(request: GetRunRequest): Promise<GetRunResponse>;
@@ -1498,6 +1649,8 @@ export interface Admin {
   TriggerRun(request: TriggerRunRequest): Promise<TriggerRunResponse>;
   CancelRun(request: CancelRunRequest): Promise<CancelRunResponse>;
   ReplayRun(request: ReplayRunRequest): Promise<ReplayRunResponse>;
+  /** Continues finished runs at their failed tasks, or runs all their tasks again. Each call handles a part of the runs. */
+  RetryRuns(request: RetryRunsRequest): Promise<RetryRunsResponse>;
   /** Returns the steps of the durable tasks of a run. */
   ListSteps(request: ListStepsRequest): Promise<ListStepsResponse>;
   /** Queues the evicted tasks of a run before their waits end. */

@@ -248,6 +248,20 @@ export namespace DrainKeys {
   export type DRAIN_KEYS_KEEP = typeof DrainKeys.DRAIN_KEYS_KEEP;
 }
 
+export const IfStateGone = {
+  IF_STATE_GONE_SKIP: "IF_STATE_GONE_SKIP",
+  IF_STATE_GONE_RESTART: "IF_STATE_GONE_RESTART",
+  IF_STATE_GONE_CONTINUE: "IF_STATE_GONE_CONTINUE",
+} as const;
+
+export type IfStateGone = typeof IfStateGone[keyof typeof IfStateGone];
+
+export namespace IfStateGone {
+  export type IF_STATE_GONE_SKIP = typeof IfStateGone.IF_STATE_GONE_SKIP;
+  export type IF_STATE_GONE_RESTART = typeof IfStateGone.IF_STATE_GONE_RESTART;
+  export type IF_STATE_GONE_CONTINUE = typeof IfStateGone.IF_STATE_GONE_CONTINUE;
+}
+
 /** JudgementFault is the reason why an expression has no result. */
 export const JudgementFault = {
   JUDGEMENT_FAULT_UNSPECIFIED: "JUDGEMENT_FAULT_UNSPECIFIED",
@@ -1095,6 +1109,37 @@ export interface ReplayTasks {
   ids: string[];
   /** Operator who did it, for the audit log; empty if it was not an operator. */
   actor: string;
+  /** Runs from the history that the command needs. */
+  past?:
+    | PastRuns
+    | undefined;
+  /** Run only the failed and cancelled tasks of each run again, and the tasks that depend on them. This is a retry. */
+  keepCompleted: boolean;
+  /** Continue with the latest version of each run's workflow. */
+  latest: boolean;
+  /** Action of a retry for a HARD run whose state is gone. */
+  ifStateGone: IfStateGone;
+  /** If this cluster time is set, the command leaves out runs that have not ended by then, and runs that it would refuse. */
+  endedBy: string;
+  /** ID that all commands of one request share, so that they get one entry in the audit log, and the text of that entry. */
+  operation: string;
+  selection: string;
+}
+
+/** PastRuns carries finished runs from a node's history to the state machine. Since level 7. */
+export interface PastRuns {
+  /** Records in the format of snapshots. */
+  records: Uint8Array[];
+  /** Cluster time of a state that contained none of these runs. The node has read the records afterwards. */
+  readAt: string;
+  /** Completed child runs whose records are left out, because their parents need only their IDs. */
+  children: PastChild[];
+}
+
+export interface PastChild {
+  runId: string;
+  /** Key by which the parent task finds the run again. */
+  dedupeKey: string;
 }
 
 /** Event is an event that a client has pushed. */
@@ -1537,6 +1582,8 @@ export interface BranchTask {
   /** Branch that contains the earlier steps. 0 for the current one. */
   branch: string;
   actor: string;
+  /** Runs from the history that the command needs. Since level 7. */
+  past?: PastRuns | undefined;
 }
 
 /** ReleasePin removes the pin of a run. The next assignment pins the run again. */

@@ -26,7 +26,7 @@ export interface GetOverviewResponse {
   waiting: WaitingGroup[];
   /** Measurements of this node for the last 15 minutes, oldest first. */
   series: SeriesPoint[];
-  /** Runs of the last hour, oldest first. If too many runs have ended, the points are closer together and begin later. */
+  /** Runs of the last hour, oldest first. */
   runSeries: RunPoint[];
   /** Latest failed runs of the same time, newest first (up to 6). */
   failures: FailedRun[];

@@ -1,0 +1,80 @@
+// Package runindex describes finished runs briefly, so that lists and counts needn't read their records. The history
+// stores a [Row] for each run, and a [Summary] with the numbers of each minute. The services compute the same values for
+// the runs in memory.
+package runindex
+
+import (
+	"cmp"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/limpet-dev/limpet/fsm/say"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/taskerror"
+)
+
+// maxErrorLine limits the line of an error that a row contains, in bytes.
+const maxErrorLine = 200
+
+// Row contains the fields of a finished run by which most lists select it.
+type Row struct {
+	End      state.RunEnd // the time of the end, and the ID of the run
+	Tenant   state.TenantID
+	Workflow state.WorkflowID
+	Version  state.VersionID
+	Status   state.Status
+	// Parent is the task run that has started the run, or empty.
+	Parent state.TaskRunID
+	// The times are in Unix nanoseconds. StartedWall is 0 if no task has started.
+	CreatedWall, StartedWall, FinishedWall int64
+	// If the run has failed, FailedTask is the index of the task that failed first, and Error is the first line of its error.
+	FailedTask int
+	Error      string
+}
+
+// Visitor receives one row, and returns false to end the visit. read returns the record of the run, or nil if the record
+// has been deleted in the meantime. The visitor must not keep the pointer to the row, or call read after it has returned.
+type Visitor func(row *Row, read func() (*state.Archived, error)) bool
+
+// RowOf returns the row of a finished run. It needs the task runs only if the run has failed.
+func RowOf(r *state.Run, tasks []*state.TaskRun) Row {
+	row := Row{
+		End: state.EndOf(r), Tenant: r.Tenant, Workflow: r.Workflow, Version: r.Version, Status: r.Status, Parent: r.ParentTaskRun,
+		CreatedWall: r.CreatedWall, StartedWall: r.StartedWall, FinishedWall: r.FinishedWall,
+	}
+	if r.Status != state.Failed {
+		return row
+	}
+	var first *state.TaskRun
+	for _, t := range tasks {
+		if t.Status == state.Failed && (first == nil || t.FinishedWall < first.FinishedWall) {
+			first = t
+		}
+	}
+	if first != nil {
+		row.FailedTask, row.Error = first.Index, errorLine(say.End(first.Cause, first.Error, first.Why))
+	}
+	return row
+}
+
+// errorLine returns the first line of an error's message. If the error is only a traceback of Python, the message is its
+// last line.
+func errorLine(text string) string {
+	message := strings.TrimSpace(taskerror.Message(text))
+	if strings.HasPrefix(message, "Traceback (") {
+		message = message[strings.LastIndexByte(message, '\n')+1:]
+	}
+	line, _, _ := strings.Cut(message, "\n")
+	if len(line) > maxErrorLine {
+		const ellipsis = "…"
+		end := maxErrorLine - len(ellipsis)
+		for end > 0 && !utf8.RuneStart(line[end]) {
+			end--
+		}
+		line = line[:end] + ellipsis
+	}
+	return strings.ToValidUTF8(strings.TrimSpace(line), "?")
+}
+
+// Duration returns the time from the first start of a task to the end of the run, in nanoseconds.
+func (r *Row) Duration() int64 { return max(0, r.FinishedWall-cmp.Or(r.StartedWall, r.CreatedWall)) }

@@ -1,0 +1,176 @@
+package runindex
+
+import (
+	"cmp"
+	"math"
+	"math/bits"
+	"slices"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// Query selects the runs of a [Summary].
+type Query struct {
+	Tenant   state.TenantID
+	Workflow state.WorkflowID // empty for all workflows
+	Since    Minute           // the first minute that the summary must contain
+	// Without contains earlier ends of runs that have returned to the state. They don't count as ends.
+	Without []state.RunEnd
+}
+
+// Minute is a full minute, counted from 1970. As the key of a [Summary], it stands for the minute that ends then.
+type Minute int64
+
+// never is the minute in which unfinished runs end.
+const never Minute = math.MaxInt64
+
+// MinuteOf returns the first full minute that is not before a time in Unix nanoseconds.
+func MinuteOf(wall int64) Minute { return Minute((wall + int64(time.Minute) - 1) / int64(time.Minute)) }
+
+// Wall returns the minute as a time in Unix nanoseconds.
+func (m Minute) Wall() int64 { return int64(m) * int64(time.Minute) }
+
+// Counts contains the numbers of one minute. Counts can be added up, and can be negative while they correct others.
+type Counts struct {
+	// Completed, Failed and Cancelled count the runs that ended in this minute.
+	Completed, Failed, Cancelled int64
+	// Active is by how many the unfinished runs have increased in this minute. Running is the same for those of them that
+	// had a task on a worker. So the number of such runs at a time is minus the sum of all later minutes.
+	Active, Running int64
+	// Durations describes the completed and failed runs, ordered by class.
+	Durations []Durations
+}
+
+// Durations describes runs whose durations differ by less than an eighth.
+type Durations struct {
+	Class       uint16
+	Runs, Micro int64 // number of the runs, and the sum of their durations in microseconds
+}
+
+// Add adds other to c.
+func (c *Counts) Add(other *Counts) {
+	c.Completed, c.Failed, c.Cancelled = c.Completed+other.Completed, c.Failed+other.Failed, c.Cancelled+other.Cancelled
+	c.Active, c.Running = c.Active+other.Active, c.Running+other.Running
+	for _, d := range other.Durations {
+		c.addDurations(d)
+	}
+}
+
+func (c *Counts) addDurations(d Durations) {
+	i, found := slices.BinarySearchFunc(c.Durations, d.Class, func(x Durations, class uint16) int { return cmp.Compare(x.Class, class) })
+	if !found {
+		c.Durations = slices.Insert(c.Durations, i, d)
+		return
+	}
+	c.Durations[i].Runs += d.Runs
+	c.Durations[i].Micro += d.Micro
+}
+
+// classOf returns the class of a duration. Each power of two has eight classes.
+func classOf(micro int64) uint16 {
+	const exactBits = 4
+	shift := max(0, bits.Len64(uint64(micro))-exactBits)
+	return uint16(shift<<(exactBits-1)) + uint16(micro>>shift)
+}
+
+// Percentile returns the duration that percent of the completed and failed runs did not exceed, or 0 if there are none.
+// The result is the mean of a class, so it is off by less than an eighth.
+func (c *Counts) Percentile(percent int64) time.Duration {
+	rank := ((c.Completed+c.Failed)*percent + 99) / 100
+	for _, d := range c.Durations {
+		if rank -= d.Runs; rank <= 0 && d.Runs > 0 {
+			return time.Duration(d.Micro/d.Runs) * time.Microsecond
+		}
+	}
+	return 0
+}
+
+// Summary contains the numbers of runs by minute. The zero value is empty.
+type Summary struct {
+	Minutes map[Minute]*Counts
+	// Last is the position of the newest run of any tenant that the history had when it made the summary. A caller that adds
+	// the runs in memory must leave out those that ended up to this position, because they may have moved meanwhile.
+	Last state.RunEnd
+}
+
+// At returns the counts of a minute, which the caller may change.
+func (s *Summary) At(m Minute) *Counts {
+	c := s.Minutes[m]
+	if c == nil {
+		if s.Minutes == nil {
+			s.Minutes = map[Minute]*Counts{}
+		}
+		c = &Counts{}
+		s.Minutes[m] = c
+	}
+	return c
+}
+
+// AddRun counts a finished run if q selects it, and advances Last.
+func (s *Summary) AddRun(q Query, a *state.Archived) {
+	row := RowOf(a.Run, nil)
+	if s.Last.Before(row.End) {
+		s.Last = row.End
+	}
+	if row.Tenant != q.Tenant || q.Workflow != "" && row.Workflow != q.Workflow {
+		return
+	}
+	s.AddActivity(a.Run, a.Tasks)
+	if !slices.Contains(q.Without, row.End) {
+		s.AddEnd(&row, 1)
+	}
+}
+
+// AddEnd counts the end of a run if sign is 1, and takes it back if sign is -1.
+func (s *Summary) AddEnd(row *Row, sign int64) {
+	c := s.At(MinuteOf(row.FinishedWall))
+	switch row.Status { //nolint:exhaustive // these are the final statuses of runs
+	case state.Completed:
+		c.Completed += sign
+	case state.Failed:
+		c.Failed += sign
+	default:
+		c.Cancelled += sign
+		return
+	}
+	micro := row.Duration() / int64(time.Microsecond)
+	c.addDurations(Durations{Class: classOf(micro), Runs: sign, Micro: sign * micro})
+}
+
+// AddActivity counts a finished or unfinished run as active from its creation or its latest replay. It counts as running
+// while one of its tasks was on a worker. The times of earlier attempts are not known.
+func (s *Summary) AddActivity(r *state.Run, tasks []*state.TaskRun) {
+	active := spanOf(max(r.CreatedWall, r.ReplayedWall), r.FinishedWall)
+	if active.from >= active.to {
+		return // most runs begin and end within the same minute
+	}
+	s.At(active.from).Active++
+	s.At(active.to).Active--
+	var held []span
+	for _, t := range tasks {
+		if t.AssignedWall != 0 && (t.Status.Held() || t.FinishedWall != 0) {
+			held = append(held, spanOf(t.AssignedWall, t.FinishedWall))
+		}
+	}
+	slices.SortFunc(held, func(a, b span) int { return cmp.Compare(a.from, b.from) })
+	counted := active.from // the minutes before this one have been counted
+	for _, h := range held {
+		if from, to := max(h.from, counted), min(h.to, active.to); from < to {
+			s.At(from).Running++
+			s.At(to).Running--
+			counted = to
+		}
+	}
+}
+
+// span contains the full minutes from from up to, but not including, to.
+type span struct{ from, to Minute }
+
+// spanOf returns the full minutes between two times. If end is 0, the span has no end.
+func spanOf(start, end int64) span {
+	if end == 0 {
+		return span{MinuteOf(start), never}
+	}
+	return span{MinuteOf(start), MinuteOf(end)}
+}
