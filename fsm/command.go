@@ -231,6 +231,9 @@ func FeatureOf(c Command) feature.Feature {
 	if hasCallerKey(c) {
 		return feature.CallerKeys
 	}
+	if usesRunRetries(c) {
+		return feature.RunRetries
+	}
 	if l := c.GetPutTenant().GetLimits(); l != nil && (l.TopicBytes != nil || l.TopicSeconds != nil) {
 		return feature.Topics
 	}
@@ -274,7 +277,7 @@ func DemandOf(c Command) (d Demand) {
 			d.Roots++
 		}
 	}
-	d.Roots += len(c.GetReplayTasks().GetIds())
+	d.Roots += len(c.GetReplayTasks().GetIds()) + len(c.GetReplayTasks().GetChildren())
 	if c.GetBranchTask() != nil {
 		d.Roots++
 	}

@@ -153,7 +153,7 @@ func (m *Machine) mayGiveResult(l *state.DurableLog, r *state.Run) bool {
 	if r.Status != state.Completed {
 		return !r.Status.Final()
 	}
-	_, size := m.resultsOf(r)
+	_, size := resultsOf(m.st.View, r)
 	return checkResultSize(l, 0, size) == nil
 }
 
@@ -245,10 +245,7 @@ func (m *Machine) startChildren(t *state.TaskRun, steps []*state.DurableStep, pl
 // children of a task by these keys.
 func (m *Machine) restoreChildKey(tenant state.TenantID, spec *limpetv1.RunSpec) {
 	if w, ok := m.st.Workflow(tenant, spec.GetWorkflow()); ok {
-		key := dedupeKey(spec, w)
-		if _, isTaken := m.st.ChildRun(key); !isTaken {
-			m.st.AddChildKey(key, state.RunID(spec.GetRunId()))
-		}
+		m.st.RestoreChildKey(dedupeKey(spec, w), state.RunID(spec.GetRunId()))
 	}
 }
 
@@ -357,30 +354,31 @@ func (m *Machine) isChildStep(l *state.DurableLog, run state.RunID) bool {
 
 // endChildSteps ends the steps that wait for a run, and stores its result with them.
 func (m *Machine) endChildSteps(r *state.Run) {
-	s := m.st
-	for _, key := range s.StepsOfChild(r.ID) {
-		old, ok := s.StepByKey(key)
-		if !ok {
-			continue
+	for _, key := range m.st.StepsOfChild(r.ID) {
+		if x, ok := m.st.StepByKey(key); ok {
+			m.endChildStep(new(*x), m.st.View, r)
 		}
-		x, as := *old, state.StepFailed
-		if r.Status == state.Completed {
-			results, size := m.resultsOf(r)
-			l := s.MustDurableLog(x.Task)
-			if x.Why = checkResultSize(l, 0, size); x.Why == nil {
-				x.Results, as = results, state.StepDone
-			}
-		} else {
-			x.Cause, x.Error, x.Why = m.failureOf(r)
-		}
-		m.endStep(&x, as)
 	}
 }
 
+// endChildStep ends a step, which the caller owns, with the result of the finished run r in the view v.
+func (m *Machine) endChildStep(x *state.DurableStep, v state.View, r *state.Run) {
+	as := state.StepFailed
+	if r.Status == state.Completed {
+		results, size := resultsOf(v, r)
+		if x.Why = checkResultSize(m.st.MustDurableLog(x.Task), 0, size); x.Why == nil {
+			x.Results, as = results, state.StepDone
+		}
+	} else {
+		x.Cause, x.Error, x.Why = failureOf(v, r)
+	}
+	m.endStep(x, as)
+}
+
 // failureOf returns the reason why a run has failed or was cancelled: that of its first task with the status of the run.
-func (m *Machine) failureOf(r *state.Run) (cause.End, string, *cause.Reason) {
+func failureOf(v state.View, r *state.Run) (cause.End, string, *cause.Reason) {
 	for _, id := range r.Tasks {
-		if t, ok := m.st.TaskRun(id); ok && t.Status == r.Status {
+		if t, ok := v.TaskRun(id); ok && t.Status == r.Status {
 			return t.Cause, t.Error, t.Why
 		}
 	}
@@ -388,13 +386,13 @@ func (m *Machine) failureOf(r *state.Run) (cause.End, string, *cause.Reason) {
 }
 
 // resultsOf returns the outputs of the tasks of a run, and their size in bytes.
-func (m *Machine) resultsOf(r *state.Run) (out []state.StepResult, size int) {
+func resultsOf(v state.View, r *state.Run) (out []state.StepResult, size int) {
 	for _, id := range r.Tasks {
-		t, ok := m.st.TaskRun(id)
+		t, ok := v.TaskRun(id)
 		if !ok || t.Status != state.Completed {
 			continue
 		}
-		name := m.st.Task(t).Name
+		name := v.Task(t).Name
 		if len(r.Tasks) == 1 {
 			name = ""
 		}
@@ -415,6 +413,7 @@ func (m *Machine) forgetFailedChildren(t state.TaskRunID) {
 		r, ok := s.Run(id)
 		return ok && r.Status == state.Failed && !steps[id]
 	})
+	s.DeleteMarkedChildKeys(t)
 }
 
 // addMemo adds a memo to the steps of a durable task. The worker computes its value and sends it with setMemo.

@@ -76,7 +76,7 @@ func (m *Machine) markUnawaitedSteps(l *state.DurableLog, nodes []int64) *state.
 
 // restoreTask queues an evicted task run because a user asks for it, without waiting until one of its steps ends.
 func (m *Machine) restoreTask(c *limpetv1.RestoreTask) (Result, *Refusal) {
-	t, refusal := m.findDurableTask(c.GetTenantId(), c.GetTaskRunId())
+	t, refusal := findDurableTask(m.st.View, c.GetTenantId(), c.GetTaskRunId())
 	if refusal != nil {
 		return Result{}, refusal
 	}
@@ -91,8 +91,7 @@ func (m *Machine) restoreTask(c *limpetv1.RestoreTask) (Result, *Refusal) {
 
 // findDurableTask returns the task run with an ID. The ID can also belong to a run with a single task. Then the result
 // is the task run of this run.
-func (m *Machine) findDurableTask(tenant, id string) (*state.TaskRun, *Refusal) {
-	s := m.st
+func findDurableTask(s state.View, tenant, id string) (*state.TaskRun, *Refusal) {
 	t, ok := s.TaskRun(state.TaskRunID(id))
 	if r, isRun := s.Run(state.RunID(id)); !ok && isRun && len(r.Tasks) == 1 {
 		t, ok = s.TaskRun(r.Tasks[0])
@@ -106,8 +105,16 @@ func (m *Machine) findDurableTask(tenant, id string) (*state.TaskRun, *Refusal) 
 // branchTask runs a durable task again from one of its steps. Earlier steps keep their results. The steps of the old
 // branch stay in the log, but the task doesn't receive their results any more.
 func (m *Machine) branchTask(c *limpetv1.BranchTask) (Result, *Refusal) {
-	s := m.st
-	t, refusal := m.findDurableTask(c.GetTenantId(), c.GetTaskRunId())
+	past, refusal := m.readPastRuns(c.GetTenantId(), c.GetPast())
+	if refusal != nil {
+		return Result{}, refusal
+	}
+	s := m.st.View
+	record := past[c.GetTaskRunId()]
+	if record != nil {
+		s = s.Past(record)
+	}
+	t, refusal := findDurableTask(s, c.GetTenantId(), c.GetTaskRunId())
 	if refusal != nil {
 		return Result{}, refusal
 	}
@@ -128,16 +135,21 @@ func (m *Machine) branchTask(c *limpetv1.BranchTask) (Result, *Refusal) {
 	if len(l.Forks)+1 >= maxBranches {
 		return Result{}, refuse(CodeExhausted, "task_external_id", c.GetTaskRunId(), cause.BranchesTooMany, itoa(maxBranches))
 	}
-	if refusal := m.checkRoomForReplays(t.Tenant, []state.RunID{t.Run}); refusal != nil {
-		return Result{}, refusal
+	if record == nil {
+		record = s.Archive(s.MustRun(t.Run))
 	}
-	worker, refusal := planWorkerOfReplay(s.View, s.MustRun(t.Run), "task_external_id")
+	plan, refusal := PlanReplay(m.st.View, record, []int{t.Index}, nil, "task_external_id")
+	if refusal == nil {
+		refusal = m.checkRoomForReplays(t.Tenant, []*ReplayPlan{plan})
+	}
 	if refusal != nil {
 		return Result{}, refusal
 	}
-	m.startNewBranch(&l, l.Branch, c.GetNode())
-	m.replayRun(t.Run, []int{t.Index}, worker, taskevent.Event{Kind: taskevent.Replayed})
-	res := Result{IDs: []string{string(t.ID), itoa(c.GetNode()), itoa(l.Branch)}}
+	m.storePlannedRuns([]*ReplayPlan{plan}, past)
+	branched := new(*m.st.MustDurableLog(t.ID))
+	m.startNewBranch(branched, l.Branch, c.GetNode())
+	m.replayRun(t.Run, plan.chosen, plan.worker, taskevent.Event{Kind: taskevent.Replayed})
+	res := Result{IDs: []string{string(t.ID), itoa(c.GetNode()), itoa(branched.Branch)}}
 	m.addBatchAuditRecord(c.GetTenantId(), c.GetActor(), "task branch", res.IDs[:1], "", res)
 	return res, nil
 }

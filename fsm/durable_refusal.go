@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"slices"
+
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -47,28 +49,37 @@ func (m *Machine) prepareStepsForReplay(t *state.TaskRun) {
 	l := *m.st.MustDurableLog(t.ID)
 	l.Replayed = true
 	m.st.SetDurableLog(&l)
-	// A branch without steps of its own has replaced the steps that followed the failures.
-	isNewBranch := false
-	if n := len(l.Forks); n > 0 {
-		_, hasStep := m.st.DurableStep(t.ID, l.Branch, l.Forks[n-1].First)
-		isNewBranch = !hasStep
+	m.withdrawSteps(t.ID, failuresToRetake(m.st.View, t))
+}
+
+// failuresToRetake returns the failed steps that have ended the durable task t. Its replay takes them again.
+func failuresToRetake(s state.View, t *state.TaskRun) []*state.DurableStep {
+	l, hasLog := s.DurableLog(t.ID)
+	if !hasLog || !t.Status.Final() || t.Status == state.Completed {
+		return nil
 	}
-	if t.Status != state.Completed && !isNewBranch {
-		m.withdrawLastFailures(t.ID, true)
+	// A branch without steps of its own has replaced the steps that followed the failures.
+	if n := len(l.Forks); n > 0 {
+		if _, hasStep := s.DurableStep(t.ID, l.Branch, l.Forks[n-1].First); !hasStep {
+			return nil
+		}
+	}
+	return lastFailures(s, l, true)
+}
+
+// withdrawLastRefusals withdraws the refused steps after which a durable task has taken no other step.
+func (m *Machine) withdrawLastRefusals(id state.TaskRunID) {
+	if m.st.Has(feature.RetakenSteps) {
+		m.withdrawSteps(id, lastFailures(m.st.View, m.st.MustDurableLog(id), false))
 	}
 }
 
-// withdrawLastFailures withdraws the refused steps after which a durable task has taken no other step. If withEnded is
-// true, it also withdraws such waits and child runs that have failed.
-func (m *Machine) withdrawLastFailures(id state.TaskRunID, withEnded bool) {
-	s := m.st
-	if !s.Has(feature.RetakenSteps) {
-		return
-	}
-	l := s.MustDurableLog(id)
+// lastFailures returns the refused steps after which a durable task has taken no other step. If withEnded is true, it also
+// returns such waits and child runs that have failed.
+func lastFailures(s state.View, l *state.DurableLog, withEnded bool) []*state.DurableStep {
 	var failed []*state.DurableStep
 	var lastAccepted, nextOrder, lastOldWall int64
-	for x := range s.DurableSteps(id) {
+	for x := range s.DurableSteps(l.Task) {
 		if !l.Contains(x) || x.State == state.StepWithdrawn {
 			continue
 		}
@@ -84,17 +95,23 @@ func (m *Machine) withdrawLastFailures(id state.TaskRunID, withEnded bool) {
 			lastOldWall = max(lastOldWall, x.Wall)
 		}
 	}
-	children := map[state.RunID]bool{} // never iterated, because the order of a map is random
-	for _, x := range failed {
+	return slices.DeleteFunc(failed, func(x *state.DurableStep) bool {
 		isLastRefusal := x.Refused != nil && x.Node > lastAccepted
 		isLastResult := x.Refused == nil && x.Order >= nextOrder && x.EndWall > lastOldWall
-		if isLastRefusal || isLastResult && withEnded {
-			children[x.Child] = true
-			s.SetDurableStep(new(*s.MustDurableLog(id)), &state.DurableStep{
-				Task: id, Branch: x.Branch, Node: x.Node, Kind: x.Kind, State: state.StepWithdrawn, Attempt: notTaken,
-				Key: stepKey(x), Name: x.Name, Wall: x.Wall, Child: x.Child,
-			})
-		}
+		return !isLastRefusal && (!isLastResult || !withEnded)
+	})
+}
+
+// withdrawSteps withdraws failed steps of a durable task, so that its next attempt takes them anew.
+func (m *Machine) withdrawSteps(id state.TaskRunID, steps []*state.DurableStep) {
+	s := m.st
+	children := map[state.RunID]bool{} // never iterated, because the order of a map is random
+	for _, x := range steps {
+		children[x.Child] = true
+		s.SetDurableStep(new(*s.MustDurableLog(id)), &state.DurableStep{
+			Task: id, Branch: x.Branch, Node: x.Node, Kind: x.Kind, State: state.StepWithdrawn, Attempt: notTaken,
+			Key: stepKey(x), Name: x.Name, Wall: x.Wall, Child: x.Child,
+		})
 	}
 	s.DeleteChildKeys(id, func(run state.RunID) bool { return children[run] })
 }

@@ -171,12 +171,6 @@ func planWorkerOfReplay(s state.View, r *state.Run, field string) (*state.Worker
 	return p.desiredWorker, nil
 }
 
-// LacksWorkerForReplay reports whether a replay of the run would be refused, because the worker that it names is gone.
-func LacksWorkerForReplay(s state.View, r *state.Run) bool {
-	_, refusal := planWorkerOfReplay(s, r, "")
-	return refusal != nil
-}
-
 // namesWorker reports whether a command names the worker of a new run.
 func namesWorker(c Command) bool {
 	_, specs := RunSpecsOf(c)

@@ -192,7 +192,7 @@ func (m *Machine) restartRun(t *state.TaskRun, p *state.Pin, why cause.Reason) {
 	loss = truncateReason(loss)
 	because := cause.Because(cause.RestartedWhenLost).From(loss)
 	switch {
-	case !slices.ContainsFunc(r.Tasks, m.hasFinishedWork) || t.Index == v.OnFailure:
+	case !hasFinishedWork(s.View, r) || t.Index == v.OnFailure:
 		m.releasePinToLostWorker(r, p, because)
 	case slices.ContainsFunc(r.Tasks, m.hasUsedUpReassignments): // a restart would repeat that task
 		m.endTaskRun(t, m.statusAfterLostWorker(r, p), m.newEndReasonWithDetail(cause.PinLost, why, s.Task(t).Name))
@@ -206,32 +206,38 @@ func (m *Machine) restartRun(t *state.TaskRun, p *state.Pin, why cause.Reason) {
 		restarted := *r
 		restarted.Restarts, restarted.RestartWhy = r.Restarts+1, &loss
 		m.clearPin(&restarted, p)
-		// Durable tasks start without their earlier steps, which may have created state on the lost worker too.
-		for _, id := range r.Tasks {
-			if old, ok := s.DurableLog(id); ok {
-				l := *old
-				m.startNewBranch(&l, l.Branch, 1)
-				s.DeleteChildKeys(id, nil)
-			}
-		}
+		m.leaveSteps(r)
 		event := taskevent.Event{Kind: taskevent.Replayed, Cause: cause.PinLost, Worker: string(p.Worker), Why: &loss}
 		m.replayRun(r.ID, allTaskIndexes(r), nil, event)
 	}
 }
 
-// hasFinishedWork reports whether a task run has done work that another attempt would not repeat: it has completed, or it
-// is durable and has started a child run or a memo.
-func (m *Machine) hasFinishedWork(id state.TaskRunID) bool {
-	if m.st.MustTaskRun(id).Status == state.Completed {
-		return true
+// leaveSteps makes the durable tasks of a run start without their earlier steps, which may have created state on a worker
+// that the run has lost.
+func (m *Machine) leaveSteps(r *state.Run) {
+	for _, id := range r.Tasks {
+		if old, ok := m.st.DurableLog(id); ok {
+			m.startNewBranch(new(*old), old.Branch, 1)
+			m.st.DeleteChildKeys(id, nil)
+		}
 	}
-	l, hasLog := m.st.DurableLog(id)
-	if !hasLog {
-		return false
-	}
-	for x := range m.st.DurableSteps(id) {
-		if x.Kind != state.StepWait && l.Contains(x) {
+}
+
+// hasFinishedWork reports whether a run has done work that other attempts of its tasks would not repeat: a task has
+// completed, or it is durable and has started a child run or a memo.
+func hasFinishedWork(s state.View, r *state.Run) bool {
+	onFailure := s.MustVersion(r.Version).OnFailure
+	for i, id := range r.Tasks {
+		if i == onFailure && r.Status.Final() {
+			continue // a retry runs this task again only after another failure
+		}
+		if s.MustTaskRun(id).Status == state.Completed {
 			return true
+		}
+		for x := range s.DurableSteps(id) {
+			if x.Kind != state.StepWait && s.MustDurableLog(id).Contains(x) {
+				return true
+			}
 		}
 	}
 	return false

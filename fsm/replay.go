@@ -1,7 +1,9 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -9,78 +11,196 @@ import (
 	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
 
-// replayTasks runs task runs again, together with the task runs that depend on them. If the command names a run, all
-// task runs of the run are replayed. Each starts a new attempt and gets all its retries again. If the run is pinned to
-// a lost worker, its pin is removed. If it has named its worker, the name is then looked up again.
+// A replay runs tasks of a run again, together with the tasks that depend on them. Each starts a new attempt and gets all
+// its retries again. A retry is a replay of the failed and cancelled tasks, so completed tasks keep their results.
+//
+// # Steps
+//
+//  1. readPastRuns decodes the records that the proposing node has read from its history (replay_past.go).
+//  2. [PlanReplay] decides for each run which tasks run again, in which version and on which worker (replay_plan.go and
+//     replay_version.go). It changes nothing, so nodes call it too, for previews.
+//  3. storePlannedRuns returns the runs from the history to the state. From here on, their age makes no difference.
+//  4. replayPlannedRun resets the tasks.
+//
+// # No completed task runs again
+//
+//   - A retry chooses the tasks when it is applied, and leaves out runs that are unfinished or have completed.
+//   - A record counts only if its run isn't in the state, and if it was read less than minRunRetention ago. A run that
+//     another command has returned since then is still in the state, so a later end can't have been missed.
+//   - A retry continues the failed child runs of its tasks too, and the tasks find all their children again. Otherwise,
+//     they would start new children, which repeat the completed tasks of the old ones.
+
+// replayTasks replays or retries runs and task runs. The result contains the IDs of the task runs that start again.
 func (m *Machine) replayTasks(c *limpetv1.ReplayTasks) (Result, *Refusal) {
-	s := m.st
 	if refusal := m.checkTenantExists(c.GetTenantId()); refusal != nil {
 		return Result{}, refusal
 	}
-	chosen := map[state.RunID][]int{}
-	var order []state.RunID
-	seen := map[string]bool{} // never iterated, because the order of a map is random
-	for i, id := range c.GetIds() {
-		if seen[id] {
-			continue
-		}
-		seen[id] = true
-		r, at := findRunAndTaskIndexes(s.View, c.GetTenantId(), id)
-		if r == nil {
-			return Result{}, refuse(CodeNotFound, "external_ids["+itoa(i)+"]", id, cause.ReplayedUnknown)
-		}
-		if _, seen := chosen[r.ID]; !seen {
-			order = append(order, r.ID)
-		}
-		chosen[r.ID] = append(chosen[r.ID], at...)
-	}
-	if refusal := m.checkRoomForReplays(state.TenantID(c.GetTenantId()), order); refusal != nil {
+	past, refusal := m.readPastRuns(c.GetTenantId(), c.GetPast())
+	if refusal != nil {
 		return Result{}, refusal
 	}
-	workers := make([]*state.Worker, len(order))
-	for i, id := range order {
-		var refusal *Refusal
-		if workers[i], refusal = planWorkerOfReplay(s.View, s.MustRun(id), "external_ids"); refusal != nil {
-			return Result{}, refusal
-		}
+	plans, refusal := m.planReplays(c, past)
+	if refusal == nil {
+		plans, refusal = m.planChildRetries(c, past, plans)
 	}
+	if refusal == nil {
+		refusal = m.checkRoomForReplays(state.TenantID(c.GetTenantId()), plans)
+	}
+	if refusal != nil {
+		return Result{}, refusal
+	}
+	m.storePlannedRuns(plans, past)
 	var res Result
-	for i, id := range order {
-		res.IDs = append(res.IDs, m.replayRun(id, chosen[id], workers[i], taskevent.Event{Kind: taskevent.Replayed})...)
+	for _, p := range plans {
+		res.IDs = append(res.IDs, m.replayPlannedRun(p)...)
 	}
 	res.Ignored = len(res.IDs) == 0
-	m.addBatchAuditRecord(c.GetTenantId(), c.GetActor(), "run replay", c.GetIds(), "", res)
+	m.addReplayToAudit(c, plans, res)
 	return res, nil
 }
 
-// checkRoomForReplays refuses replays that would exceed the limits of the tenant. The replay of a finished run counts
-// as a new run. It also refuses to replay the free run of a sticky key.
-func (m *Machine) checkRoomForReplays(tenant state.TenantID, runs []state.RunID) *Refusal {
-	more := requestedRunCounts{field: "external_ids"}
-	for _, id := range runs {
-		r := m.st.MustRun(id)
-		if r.FreesKey() {
-			return refuse(CodeConflict, more.field, string(id), cause.FreeRunNotRepeated, r.Sticky.ID.Name())
+// planReplays plans the replays of the runs and task runs that a command names.
+func (m *Machine) planReplays(c *limpetv1.ReplayTasks, past pastRuns) (plans []*ReplayPlan, refusal *Refusal) {
+	var records []*state.Archived
+	chosen := map[state.RunID][]int{} // never iterated, because the order of a map is random
+	for i, id := range c.GetIds() {
+		a := past.find(m.st.View, c.GetTenantId(), id)
+		if a == nil {
+			return nil, refuse(CodeNotFound, "external_ids["+itoa(i)+"]", id, cause.ReplayedUnknown)
 		}
-		if r.Status.Final() {
-			more.runs, more.bytes = more.runs+1, more.bytes+len(r.Input)+len(r.Metadata)
+		if _, isKnown := chosen[a.Run.ID]; !isKnown {
+			records = append(records, a)
 		}
+		chosen[a.Run.ID] = append(chosen[a.Run.ID], TaskIndexesOf(a.Run, id)...)
+	}
+	for _, a := range records {
+		p, refusal := PlanReplay(m.st.View, a, chosen[a.Run.ID], c, "external_ids")
+		switch {
+		case refusal == nil:
+			plans = append(plans, p)
+		case c.GetEndedBy() == 0:
+			return nil, refusal
+		}
+	}
+	return plans, nil
+}
+
+// planChildRetries adds the plans for the child runs that the planned retries continue. It leaves out children that
+// need no retry, for example because they have just completed.
+func (m *Machine) planChildRetries(c *limpetv1.ReplayTasks, past pastRuns, plans []*ReplayPlan) ([]*ReplayPlan, *Refusal) {
+	if len(c.GetChildren()) == 0 {
+		return plans, nil
+	}
+	isPlanned, isAwaited := map[state.RunID]bool{}, map[state.RunID]bool{} // never iterated, because the order of a map is random
+	note := func(p *ReplayPlan) {
+		isPlanned[p.Record.Run.ID] = true
+		for _, child := range p.Children {
+			isAwaited[child.Run] = isAwaited[child.Run] || child.IsContinued
+		}
+	}
+	for _, p := range plans {
+		note(p)
+	}
+	for i, id := range c.GetChildren() {
+		if isPlanned[state.RunID(id)] || !isAwaited[state.RunID(id)] {
+			continue
+		}
+		a := past.find(m.st.View, c.GetTenantId(), id)
+		if a == nil {
+			return nil, refuse(CodeNotFound, "children["+itoa(i)+"]", id, cause.ReplayedUnknown)
+		}
+		if p, refusal := PlanChildRetry(m.st.View, a, c); refusal == nil {
+			plans = append(plans, p)
+			note(p)
+		}
+	}
+	return plans, nil
+}
+
+// checkRoomForReplays refuses replays that would exceed the limits of the cluster or of the tenant. For the tenant, the
+// replay of a finished run counts as a new run.
+func (m *Machine) checkRoomForReplays(tenant state.TenantID, plans []*ReplayPlan) *Refusal {
+	s, more := m.st, requestedRunCounts{field: "external_ids"}
+	returned, payload, output := 0, 0, 0
+	for _, p := range plans {
+		a := p.Record
+		if a.Run.Status.Final() {
+			more.runs, more.bytes = more.runs+1, more.bytes+len(a.Run.Input)+len(a.Run.Metadata)
+		}
+		if p.isPast {
+			returned, more.tasks = returned+1, more.tasks+len(a.Tasks)
+			payload, output = payload+a.Size()-a.OutputBytes(), output+a.OutputBytes()
+		}
+	}
+	switch {
+	case returned == 0:
+	case !hasRoomForRuns(s.View, returned, more.tasks):
+		return noRoomForRuns(s.View, more.field, returned)
+	case s.PayloadBytes()+payload > s.MaxLiveBytes():
+		return refuse(CodeExhausted, more.field, itoa(payload)+" bytes", cause.NoRoomForPayloads, itoa(s.PayloadBytes()), itoa(s.MaxLiveBytes()))
+	case s.OutputBytes()+output > state.MaxAllLineBytes:
+		return refuse(CodeExhausted, more.field, itoa(output)+" bytes", cause.NoRoomForReturnedOutput)
 	}
 	more.roots = more.runs
 	return m.checkTenantLimits(tenant, more)
 }
 
-// findRunAndTaskIndexes returns the run with an ID, and the indexes of all its task runs. If the ID belongs to a task
-// run, it returns the run of this task run, and only its index.
-func findRunAndTaskIndexes(s state.View, tenant, id string) (*state.Run, []int) {
-	if r, ok := s.Run(state.RunID(id)); ok && string(r.Tenant) == tenant {
-		return r, allTaskIndexes(r)
+// TaskIndexesOf returns the indexes of all task runs of a run if id is the ID of the run, and otherwise the index of the
+// task run with this ID.
+func TaskIndexesOf(r *state.Run, id string) []int {
+	if id == string(r.ID) {
+		return allTaskIndexes(r)
 	}
-	if t, ok := s.TaskRun(state.TaskRunID(id)); ok && string(t.Tenant) == tenant {
-		r := s.MustRun(t.Run)
-		return r, []int{t.Index}
+	return []int{slices.Index(r.Tasks, state.TaskRunID(id))}
+}
+
+// replayPlannedRun replays a run that is in the state, and returns the IDs of the replayed task runs.
+func (m *Machine) replayPlannedRun(p *ReplayPlan) []string {
+	s, r := m.st, p.Record.Run
+	if p.Restarts {
+		m.leaveSteps(r)
 	}
-	return nil, nil
+	replayed := m.replayRun(r.ID, p.chosen, p.worker, taskevent.Event{Kind: taskevent.Replayed})
+	for _, child := range p.Children {
+		if child.key != "" {
+			s.RestoreChildKey(child.key, child.Run)
+		}
+	}
+	return replayed
+}
+
+// addReplayToAudit records a command in the audit log. The commands of one request share an entry, which counts their runs.
+func (m *Machine) addReplayToAudit(c *limpetv1.ReplayTasks, plans []*ReplayPlan, res Result) {
+	action := "run replay"
+	if c.GetKeepCompleted() {
+		action = "run retry"
+	}
+	if c.GetOperation() == "" || len(plans) == 0 {
+		m.addBatchAuditRecord(c.GetTenantId(), c.GetActor(), action, c.GetIds(), "", res)
+		return
+	}
+	tenant := state.TenantID(c.GetTenantId())
+	a := &state.Audit{Tenant: tenant, Actor: c.GetActor(), Action: action, Reason: c.GetSelection(), Operation: c.GetOperation()}
+	earlier := m.st.AuditOfOperation(tenant, a.Operation)
+	if earlier != nil {
+		a = new(*earlier)
+	}
+	first, _, _ := strings.Cut(cmp.Or(a.Target, string(plans[0].Record.Run.ID)), " ")
+	if a.Runs += int64(len(plans)); a.Runs > 1 {
+		first += " and " + itoa(a.Runs-1) + " more"
+	}
+	if a.Target = first; earlier != nil {
+		m.st.ReplaceAudit(a)
+	} else {
+		m.addAuditRecord(a)
+	}
+}
+
+// usesRunRetries reports whether a command has a field that belongs to [feature.RunRetries].
+func usesRunRetries(c Command) bool {
+	r := c.GetReplayTasks()
+	return c.GetBranchTask().GetPast() != nil || r.GetPast() != nil || r.GetKeepCompleted() || r.GetLatest() || r.GetIfStateGone() != 0 ||
+		r.GetEndedBy() != 0 || r.GetOperation() != "" || r.GetSelection() != "" || len(r.GetChildren()) > 0
 }
 
 // allTaskIndexes returns the indexes of all task runs of a run.

@@ -111,7 +111,7 @@ func (m *Machine) leaveLostWorker(r *state.Run) {
 		return
 	}
 	why, policy := pinReasons(s.View, front[0], p)[0], s.OnLost(r)
-	hasWork := slices.ContainsFunc(r.Tasks, m.hasFinishedWork)
+	hasWork := hasFinishedWork(m.st.View, r)
 	switch {
 	case policy == definition.OnLostRepin, policy != definition.OnLostFail && !hasWork:
 		m.clearPin(r, p)

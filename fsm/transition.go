@@ -76,6 +76,7 @@ import (
 //	createTaskRuns      enqueue the task runs without parents, or wait for the keys of the workflow's limits
 //	endRun              free the idempotency key; end the steps of a durable parent; give up places;
 //	                    note the sticky key; schedule the cleanup run; check the drain of the pinned worker
+//	returnRun           none: the run comes back from the history as it has ended, and reopenRun follows
 //	reopenRun           clearPin if the worker is lost, or else cancel the cleanup run there; follow the sticky
 //	                    key; request places again
 //
@@ -310,7 +311,8 @@ func (m *Machine) storeAssigned(accepted acceptedTask, a *assignment, batch []ac
 	next.Deadline = s.Now().Add(s.Settings().DeliveryTimeout)
 	next.Output, next.Error, next.Cause, next.Why = nil, "", cause.EndNone, nil
 	// A durable task forgets its failed children in retryTaskRun instead, because not each of its attempts is a retry.
-	if t.Attempt > 0 && !m.hasDurableLog(t) {
+	// The first attempt after a retry of the run must get the results of the children that were retried with it.
+	if t.Attempt > 0 && !m.hasDurableLog(t) && (s.MustRun(t.Run).ReplayedWall == 0 || t.Failures+t.Requeues > 0) {
 		m.forgetFailedChildren(t.ID)
 	}
 	if a.lender != nil && t.ID == leader.ID {
@@ -419,7 +421,7 @@ func (m *Machine) retryTaskRun(t *state.TaskRun, why endReason, delay time.Durat
 	}
 	if m.hasDurableLog(t) {
 		m.forgetFailedChildren(t.ID)
-		m.withdrawLastFailures(t.ID, false)
+		m.withdrawLastRefusals(t.ID)
 	}
 	m.endAttempt(t, &next, attemptFailed)
 }
@@ -559,6 +561,20 @@ func (m *Machine) endRun(r *state.Run) {
 	}
 }
 
+// returnRun stores a finished run from the history, or replaces the stored run with a record of another version. The caller
+// must replay the run in the same command.
+func (m *Machine) returnRun(a *state.Archived) {
+	if r, ok := m.st.Run(a.Run.ID); ok {
+		m.st.DeleteRun(r)
+	} else {
+		returned := *a
+		returned.Run = new(*a.Run)
+		returned.Run.EarlierEnd = a.Run.FinishedAt
+		a = &returned
+	}
+	m.st.ReturnRun(a)
+}
+
 // reopenRun marks a run as unfinished after resetTaskRun has reset some of its task runs. If needsKeys is true, the
 // caller must leave these task runs blocked: the limiter starts them when it has the keys of the workflow's limits.
 func (m *Machine) reopenRun(r *state.Run, v *state.Version) (needsKeys bool) {
@@ -569,6 +585,9 @@ func (m *Machine) reopenRun(r *state.Run, v *state.Version) (needsKeys bool) {
 	// Only an operator or a client replays a finished run. It may then start again as often as a new run.
 	if r.Status.Final() {
 		next.Restarts, next.RestartWhy = 0, nil
+		if s.Has(feature.RunRetries) {
+			next.ReplayedWall = s.Wall()
+		}
 	}
 	for _, id := range r.Tasks {
 		status := s.MustTaskRun(id).Status

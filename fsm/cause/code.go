@@ -443,6 +443,28 @@ const (
 	NoRoomForRates   Code = "NO_ROOM/RATE_LIMITS"
 )
 
+// Codes for runs that can't be replayed or retried.
+const (
+	RunNotEnded             Code = "RUN_NOT_ENDED"
+	RunStartedAgain         Code = "RUN_STARTED_AGAIN"
+	RunNotFailed            Code = "RUN_NOT_FAILED"
+	StateOnLostWorker       Code = "STATE_GONE/WORKER"
+	StateCleanedUp          Code = "STATE_GONE/CLEANUP"
+	StateOfFreedKey         Code = "STATE_GONE/KEY"
+	RunWorkflowGone         Code = "WORKFLOW_GONE"
+	RunVersionGone          Code = "VERSION_GONE"
+	RunTasksUnknown         Code = "TASKS_UNKNOWN"
+	LatestPlacesOtherwise   Code = "LATEST_UNFIT/PLACEMENT"
+	LatestRepeatsTask       Code = "LATEST_UNFIT/ORDER"
+	LatestLacksFailedTask   Code = "LATEST_UNFIT/TASKS"
+	ChildNotStored          Code = "CHILD_NOT_STORED"
+	ChildNotRetried         Code = "CHILD_NOT_RETRIED"
+	RecordTooLarge          Code = "TOO_LARGE/RECORD"
+	RecordUnfit             Code = "RECORD_UNFIT"
+	RecordOld               Code = "RECORD_OLD"
+	NoRoomForReturnedOutput Code = "NO_ROOM/RETURNED_OUTPUT"
+)
+
 // Codes for problems with topics.
 const (
 	TopicNameEmpty      Code = "MUST_NOT_BE_EMPTY/TOPIC"

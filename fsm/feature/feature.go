@@ -180,6 +180,8 @@ var (
 	Topics = Feature{7, "topics"}
 	// CallerKeys lets the caller of a run choose an idempotency key.
 	CallerKeys = Feature{7, "the header Idempotency-Key"}
+	// RunRetries continues runs at their failed tasks, and lets runs return from the history for a replay or retry.
+	RunRetries = Feature{7, "retries of runs, and replays of runs in the history"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -21,10 +21,12 @@ type Archived struct {
 	// DurableLogs and Steps belong to the durable tasks of the run.
 	DurableLogs []*DurableLog
 	Steps       []*DurableStep
+	// Children contains the keys of the runs that the tasks have spawned. Releases up to 711d40b3 didn't store them.
+	Children []*ChildKey
 }
 
-// archiveOf returns a run together with its task runs, its pin and its output.
-func (v View) archiveOf(r *Run) *Archived {
+// Archive returns a run together with everything that belongs to it.
+func (v View) Archive(r *Run) *Archived {
 	a := &Archived{Run: r, Tasks: make([]*TaskRun, 0, len(r.Tasks))}
 	a.Pin, _ = tablesOf(v).pins.Get(r.ID)
 	_, wrote := tablesOf(v).outputBytesOfRuns.Get(r.ID)
@@ -34,6 +36,7 @@ func (v View) archiveOf(r *Run) *Archived {
 			continue
 		}
 		a.Tasks = append(a.Tasks, t)
+		v.visitSpawnedRuns(id, func(key string, run RunID) { a.Children = append(a.Children, &ChildKey{key, run}) })
 		if l, ok := v.DurableLog(id); ok {
 			a.DurableLogs = append(a.DurableLogs, l)
 			a.Steps = slices.AppendSeq(a.Steps, v.DurableSteps(id))
@@ -58,14 +61,22 @@ func (a *Archived) Size() int {
 	for _, t := range a.Tasks {
 		n += each + t.taskPayloadBytes()
 	}
+	for _, l := range a.DurableLogs {
+		n += l.Bytes
+	}
+	for _, child := range a.Children {
+		n += len(child.Key) + len(child.Run)
+	}
+	return n + a.OutputBytes()
+}
+
+// OutputBytes returns the size of the log lines and the streamed output.
+func (a *Archived) OutputBytes() (n int) {
 	for _, l := range a.Logs {
 		n += l.Cost()
 	}
 	for _, c := range a.Chunks {
 		n += c.Cost()
-	}
-	for _, l := range a.DurableLogs {
-		n += l.Bytes
 	}
 	return n
 }
@@ -92,6 +103,9 @@ func (a *Archived) Encode(b []byte) []byte {
 	}
 	for _, x := range a.Steps {
 		add(kindDurableStep, x)
+	}
+	for _, child := range a.Children {
+		add(kindChild, child)
 	}
 	return b
 }
@@ -133,6 +147,8 @@ func (a *Archived) load(kind byte, body []byte) (err error) {
 		a.DurableLogs, err = appendDecoded(a.DurableLogs, body)
 	case kindDurableStep:
 		a.Steps, err = appendDecoded(a.Steps, body)
+	case kindChild:
+		a.Children, err = appendDecoded(a.Children, body)
 	}
 	return err
 }

@@ -23,6 +23,9 @@ type Audit struct {
 	Reason string
 	// Why is the reason if the cluster acted by itself.
 	Why *cause.Reason
+	// Operation is the ID of a request whose commands share this entry, and Runs is the number of runs that they have changed.
+	Operation string
+	Runs      int64
 }
 
 // Fields implements codec.Object.
@@ -37,6 +40,8 @@ func (a *Audit) Fields(c *codec.Codec) {
 	codec.Str(c, 8, &a.To)
 	codec.Str(c, 9, &a.Reason)
 	codec.Opt(c, 10, &a.Why)
+	codec.Str(c, 11, &a.Operation)
+	codec.Num(c, 12, &a.Runs)
 }
 
 // Audits returns up to limit entries of a tenant, newest first. A limit of 0 returns all stored entries.
@@ -50,6 +55,20 @@ func (v View) Audits(t TenantID, limit int) []*Audit {
 	})
 	return out
 }
+
+// AuditOfOperation returns the entry that the commands of a tenant's request share, or nil.
+func (v View) AuditOfOperation(t TenantID, operation string) (found *Audit) {
+	tablesOf(v).audits.Reverse(func(_ Seq, a *Audit) bool {
+		if a.Tenant == t && a.Operation == operation {
+			found = a
+		}
+		return found == nil
+	})
+	return found
+}
+
+// ReplaceAudit replaces the stored entry that has the same Seq.
+func (s *State) ReplaceAudit(a *Audit) { tablesOf(s.View).audits.Set(a.Seq, a) }
 
 // AddAudit stores an entry of the audit log, and deletes old entries while there are more than limit. Since cluster
 // level 5, the tenant with the most entries loses its oldest one, so a tenant can't displace the entries of others.

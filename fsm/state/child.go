@@ -1,6 +1,47 @@
 package state
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/limpet-dev/limpet/fsm/state/codec"
+)
+
+// ChildKey is the dedupe key by which a task finds a run again that it has spawned. The key begins with the ID of the task
+// run and a slash.
+type ChildKey struct {
+	Key string
+	Run RunID
+}
+
+// Fields implements codec.Object.
+func (x *ChildKey) Fields(c *codec.Codec) {
+	codec.Str(c, 1, &x.Key)
+	codec.Str(c, 2, &x.Run)
+}
+
+// failedMark follows the ID of the task run in the key of a failed child run that has left the state. No trigger finds such
+// a key, so the task's next attempt starts a new run. But a retry of the parent's run continues the failed one.
+const failedMark = "failed/"
+
+// Parent returns the task run that has spawned the run.
+func (x *ChildKey) Parent() TaskRunID {
+	parent, _, _ := strings.Cut(x.Key, "/")
+	return TaskRunID(parent)
+}
+
+// Unmarked returns the key by which a trigger finds the run.
+func (x *ChildKey) Unmarked() string {
+	parent, rest, _ := strings.Cut(x.Key, "/")
+	return parent + "/" + strings.TrimPrefix(rest, failedMark)
+}
+
+// markedChildKey returns the key of a failed child run after it has left the state.
+func markedChildKey(key string) string { return strings.Replace(key, "/", "/"+failedMark, 1) }
+
+// DeleteMarkedChildKeys deletes the keys of a task run's failed child runs that have left the state.
+func (s *State) DeleteMarkedChildKeys(t TaskRunID) {
+	s.DeleteChildKeys(t+"/"+TaskRunID(strings.TrimSuffix(failedMark, "/")), nil)
+}
 
 // childRunKey orders child runs by their parent task run.
 type childRunKey struct {
@@ -113,6 +154,13 @@ func (v View) ChildRunsWithKey(parent TaskRunID, key string) []RunID {
 func (s *State) AddChildKey(key string, run RunID) {
 	tablesOf(s.View).runsByDedupeKey.Set(key, run)
 	tablesOf(s.View).payloadBytes += len(key)
+}
+
+// RestoreChildKey stores the dedupe key of a spawned run again, unless another run has the key.
+func (s *State) RestoreChildKey(key string, run RunID) {
+	if _, isTaken := s.ChildRun(key); !isTaken {
+		s.AddChildKey(key, run)
+	}
 }
 
 // DeleteChildKeys deletes the dedupe keys of the runs that a task run has spawned and for which matches returns true, so

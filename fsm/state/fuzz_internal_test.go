@@ -118,7 +118,7 @@ func FuzzArchived(f *testing.F) {
 	}
 	few := 8
 	tablesOf(s.View).runs.Scan(func(_ RunID, r *Run) bool {
-		f.Add(s.archiveOf(r).Encode(nil))
+		f.Add(s.Archive(r).Encode(nil))
 		few--
 		return few > 0
 	})

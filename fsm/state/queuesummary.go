@@ -151,6 +151,24 @@ func EndOf(r *Run) RunEnd { return RunEnd{r.FinishedAt, r.ID} }
 // Before reports whether e comes before o.
 func (e RunEnd) Before(o RunEnd) bool { return e.At < o.At || e.At == o.At && e.Run < o.Run }
 
+// VisitEndedBefore calls visit for the runs in memory that have ended before a position, latest first, until visit returns
+// false.
+func (v View) VisitEndedBefore(before RunEnd, visit func(*Run) bool) {
+	k := timedObjectKey{before.At, string(before.Run)}
+	tablesOf(v).finishedRuns.Descend(k, func(x timedObjectKey) bool { return x == k || visit(v.MustRun(RunID(x.id))) })
+}
+
+// TasksOf returns the task runs of a run.
+func (v View) TasksOf(r *Run) []*TaskRun {
+	tasks := make([]*TaskRun, 0, len(r.Tasks))
+	for _, id := range r.Tasks {
+		if t, ok := v.TaskRun(id); ok {
+			tasks = append(tasks, t)
+		}
+	}
+	return tasks
+}
+
 // EndedAfter returns up to limit runs in memory that have ended after a position, earliest first.
 func (v View) EndedAfter(after RunEnd, limit int) (out []*Run) {
 	k := timedObjectKey{after.At, string(after.Run)}

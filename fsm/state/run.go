@@ -3,6 +3,7 @@ package state
 import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
@@ -243,7 +244,7 @@ func (s *State) SetRun(r *Run) {
 func (s *State) DeleteRun(r *Run) *Archived {
 	id := r.ID
 	tablesOf(s.View).finishedRuns.Delete(timedObjectKey{r.FinishedAt, string(id)})
-	a := s.archiveOf(r)
+	a := s.Archive(r)
 	lines, _ := tablesOf(s.View).outputBytesOfRuns.Get(id)
 	tablesOf(s.View).outputBytes -= lines
 	size := r.runPayloadBytes()
@@ -268,6 +269,10 @@ func (s *State) DeleteRun(r *Run) *Archived {
 	if r.ChildKey != "" && (!ok || p.Tenant != r.Tenant || r.Status == Failed && !durable) {
 		if child, _ := tablesOf(s.View).runsByDedupeKey.Get(r.ChildKey); child == id {
 			s.deleteChildKey(r.ChildKey)
+			if ok && p.Tenant == r.Tenant && s.Has(feature.RunRetries) {
+				s.deleteChildKey(markedChildKey(r.ChildKey))
+				s.AddChildKey(markedChildKey(r.ChildKey), id)
+			}
 		}
 	}
 	tablesOf(s.View).outputBytesOfRuns.Delete(id)
@@ -277,6 +282,43 @@ func (s *State) DeleteRun(r *Run) *Archived {
 	tablesOf(s.View).runs.Delete(id)
 	s.changeRunCount(r.Version, -1)
 	return a
+}
+
+// ReturnRun is the reverse of DeleteRun. The run gets a new position in the list of runs, so it waits behind the runs that
+// are queued already. The caller must have checked that there is room for its output, and must replay it in the same command.
+func (s *State) ReturnRun(a *Archived) {
+	r := *a.Run
+	r.Seq = s.NextRunSeq()
+	s.SetRun(&r)
+	for _, t := range a.Tasks {
+		s.SetTaskRun(t)
+	}
+	if a.Pin != nil {
+		s.SetPin(r.ID, a.Pin)
+	}
+	for _, l := range a.Logs {
+		s.AddLine(l)
+	}
+	for _, c := range a.Chunks {
+		s.AddChunk(c)
+	}
+	for _, l := range a.DurableLogs {
+		empty := *l
+		empty.Steps, empty.Open, empty.Bytes = 0, 0, 0
+		s.SetDurableLog(&empty)
+	}
+	for _, x := range a.Steps {
+		s.SetDurableStep(new(*s.MustDurableLog(x.Task)), x)
+	}
+	for _, child := range a.Children {
+		s.RestoreChildKey(child.Key, child.Run)
+	}
+	if marked := markedChildKey(r.ChildKey); r.ChildKey != "" {
+		if child, _ := s.ChildRun(marked); child == r.ID {
+			s.deleteChildKey(marked)
+			s.RestoreChildKey(r.ChildKey, r.ID)
+		}
+	}
 }
 
 // Class returns a text that identifies the worker labels from the trigger. It is a part of the class of each task run,

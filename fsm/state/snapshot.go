@@ -84,17 +84,6 @@ func (h *snapshotHeader) Fields(c *codec.Codec) {
 	codec.Num(c, 9, &h.LastFence)
 }
 
-type childRecord struct {
-	Key string
-	Run RunID
-}
-
-// Fields implements codec.Object.
-func (x *childRecord) Fields(c *codec.Codec) {
-	codec.Str(c, 1, &x.Key)
-	codec.Str(c, 2, &x.Run)
-}
-
 // visitRecords visits all objects of the state in the order of a snapshot.
 func (v View) visitRecords(visit recordVisitor) error {
 	if err := visit(kindHeader, &snapshotHeader{snapshotFormat(tablesOf(v).level), tablesOf(v).seq, tablesOf(v).stamp.Instant, tablesOf(v).stamp.Wall, tablesOf(v).clusterID, int64(tablesOf(v).level), tablesOf(v).era, tablesOf(v).formerIDs, tablesOf(v).lastFence}); err != nil {

@@ -166,20 +166,20 @@ func cachedTableInfo[K ~string, T any, P codec.Pointer[T]](kind byte, at func(*t
 }
 
 // childTableInfo returns the tableInfo of the table that maps dedupe keys to spawned runs. Its entries are no objects,
-// so snapshots use the type childRecord for them.
+// so snapshots use the type ChildKey for them.
 func childTableInfo() tableInfo {
 	r := mapTableInfo(func(t *tables) *table.Map[string, RunID] { return &t.runsByDedupeKey })
 	r.kind = kindChild
 	r.scan = func(t *tables, visit recordVisitor) error {
 		var err error
 		t.runsByDedupeKey.Scan(func(k string, r RunID) bool {
-			err = visit(kindChild, &childRecord{k, r})
+			err = visit(kindChild, &ChildKey{k, r})
 			return err == nil
 		})
 		return err
 	}
 	r.load = func(t *tables, c *codec.Codec, body []byte) error {
-		var x childRecord
+		var x ChildKey
 		if err := c.Decode(body, &x); err != nil {
 			return err
 		}

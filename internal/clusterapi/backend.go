@@ -57,8 +57,6 @@ type Backend interface {
 	// visit returns false. It visits only the latest end of each run. Unless before is zero, it begins with the last run
 	// that ended before this position. visit may block.
 	PastRows(before state.RunEnd, visit runindex.Visitor) error
-	// PastRuns is like PastRows, but reads the record of each run.
-	PastRuns(visit func(*state.Archived) bool) error
 	// PastSummary returns the numbers of the runs in this node's history, by minute.
 	PastSummary(q runindex.Query) (*runindex.Summary, error)
 	// IsHistoryComplete reports whether this node has copied all finished runs that it has missed.

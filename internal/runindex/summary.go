@@ -22,8 +22,8 @@ type Query struct {
 // Minute is a full minute, counted from 1970. As the key of a [Summary], it stands for the minute that ends then.
 type Minute int64
 
-// never is the minute in which unfinished runs end.
-const never Minute = math.MaxInt64
+// Never is the minute in which unfinished runs end.
+const Never Minute = math.MaxInt64
 
 // MinuteOf returns the first full minute that is not before a time in Unix nanoseconds.
 func MinuteOf(wall int64) Minute { return Minute((wall + int64(time.Minute) - 1) / int64(time.Minute)) }
@@ -170,7 +170,7 @@ type span struct{ from, to Minute }
 // spanOf returns the full minutes between two times. If end is 0, the span has no end.
 func spanOf(start, end int64) span {
 	if end == 0 {
-		return span{MinuteOf(start), never}
+		return span{MinuteOf(start), Never}
 	}
 	return span{MinuteOf(start), MinuteOf(end)}
 }

@@ -7,22 +7,13 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 )
-
-// callerActor returns the name under which the audit log records the caller. It contains the id of the caller's token.
-func callerActor(ctx context.Context) string {
-	if c, ok := auth.FromContext(ctx); ok && c.TokenID != "" {
-		return call.TokenActor(c.TokenID)
-	}
-	return "operator"
-}
 
 // addToAudit adds an action of the caller to the audit log.
 func (s *Service) addToAudit(ctx context.Context, tenant state.TenantID, action, target, reason string) error {
 	_, err := s.calls.Propose(ctx, "record the action in the audit log", &limpetv1.Command{Kind: &limpetv1.Command_RecordAct{RecordAct: &limpetv1.RecordAct{
-		TenantId: string(tenant), Actor: callerActor(ctx), Action: action, Target: target, Reason: reason,
+		TenantId: string(tenant), Actor: call.CallerActor(ctx), Action: action, Target: target, Reason: reason,
 	}}})
 	return err
 }

@@ -249,7 +249,7 @@ func (s *Service) RestoreRun(ctx context.Context, r *limpetv1.RestoreRunRequest)
 		if t.Status != state.Evicted {
 			continue
 		}
-		restored, err := s.calls.RestoreTask(request.WithPart(ctx, []string{string(t.ID)}), tenant, callerActor(ctx), string(t.ID))
+		restored, err := s.calls.RestoreTask(request.WithPart(ctx, []string{string(t.ID)}), tenant, call.CallerActor(ctx), string(t.ID))
 		if err != nil {
 			return nil, err
 		}
@@ -290,11 +290,10 @@ func (s *Service) replayFromStep(ctx context.Context, tenant state.TenantID, r *
 	if r.GetFromStep() == 0 {
 		return nil, input.Invalid("task", r.GetTask(), "can only be used together with a step", "to run all tasks of the run again, omit it")
 	}
-	run, err := s.findChangeableRun(ctx, tenant, r.GetId())
+	v, run, err := s.findRunInStateOrHistory(ctx, tenant, r.GetId())
 	if err != nil {
 		return nil, err
 	}
-	v := s.view()
 	tasks, err := tasksNamed(v, run, r.GetTask())
 	if err != nil {
 		return nil, err
@@ -313,7 +312,7 @@ func (s *Service) replayFromStep(ctx context.Context, tenant state.TenantID, r *
 		}
 		return nil, input.Invalid("task", r.GetTask(), "several tasks of the run have steps", "name one of "+joinFirstEight(names))
 	}
-	to, err := s.calls.BranchTask(ctx, tenant, callerActor(ctx), call.StepPosition{Task: tasks[0].ID, Node: r.GetFromStep()})
+	to, err := s.calls.BranchTask(ctx, tenant, call.CallerActor(ctx), call.StepPosition{Task: tasks[0].ID, Node: r.GetFromStep()})
 	if no, ok := apierror.RefusalOf(err); ok && no.Field == "node_id" {
 		changed := *no
 		changed.Field = "from_step"

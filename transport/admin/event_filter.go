@@ -54,7 +54,7 @@ func (s *Service) CreateFilter(ctx context.Context, r *limpetv1.CreateFilterRequ
 	if err = input.Name("workflow", r.GetWorkflow()); err != nil {
 		return nil, err
 	}
-	c := &limpetv1.PutFilter{Workflow: r.GetWorkflow(), Scope: &r.Scope, Expression: &r.Expression, Actor: callerActor(ctx)}
+	c := &limpetv1.PutFilter{Workflow: r.GetWorkflow(), Scope: &r.Scope, Expression: &r.Expression, Actor: call.CallerActor(ctx)}
 	if c.Payload, err = call.CheckFilter(ctx, "", r.GetScope(), r.GetExpression(), []byte(r.GetPayload())); err != nil {
 		return nil, err
 	}
@@ -84,7 +84,7 @@ func (s *Service) DeleteFilter(ctx context.Context, r *limpetv1.DeleteFilterRequ
 	case 0:
 		return nil, notFoundError("filter", r.GetFilter(), "no such filter", "see `limpet filter list`")
 	case 1:
-		return &limpetv1.DeleteFilterResponse{Filter: filterInfo(v, found[0])}, s.calls.DeleteFilter(ctx, tenant, callerActor(ctx), string(found[0].ID))
+		return &limpetv1.DeleteFilterResponse{Filter: filterInfo(v, found[0])}, s.calls.DeleteFilter(ctx, tenant, call.CallerActor(ctx), string(found[0].ID))
 	}
 	return nil, input.Invalid("filter", r.GetFilter(), "matches several filter IDs", "use the full ID: `limpet filter list -o wide`")
 }

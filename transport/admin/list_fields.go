@@ -1,13 +1,16 @@
 package admin
 
 import (
+	"slices"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/runindex"
 	"github.com/limpet-dev/limpet/transport/request"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
 func nanosToMillis(wall int64) int64 { return wall / int64(time.Millisecond) }
@@ -43,13 +46,21 @@ func runInfo(v state.View, r *state.Run) *limpetv1.RunInfo {
 	out := &limpetv1.RunInfo{
 		Id: string(r.ID), Status: r.Status.String(), Tasks: int32(len(r.Tasks)), Open: r.Open,
 		CreatedMs: nanosToMillis(r.CreatedWall), StartedMs: nanosToMillis(r.StartedWall), FinishedMs: nanosToMillis(r.FinishedWall),
-		ParentTaskRun: string(r.ParentTaskRun), Restarts: r.Restarts,
+		ParentTaskRun: string(r.ParentTaskRun), Restarts: r.Restarts, ReplayedMs: nanosToMillis(r.ReplayedWall),
+		Workflow: runfilter.WorkflowName(v, r.Workflow, r.Version), Completed: int32(len(r.Tasks)),
+	}
+	if r.Status != state.Completed {
+		tasks := v.TasksOf(r)
+		if row := runindex.RowOf(r, tasks); r.Status == state.Failed {
+			out.FailedTask, out.Error = runfilter.FailedTaskName(v, &row), row.Error
+		}
+		out.Completed = int32(len(slices.DeleteFunc(tasks, func(t *state.TaskRun) bool { return t.Status.Simple() != state.Completed })))
 	}
 	if r.RestartWhy != nil {
 		out.RestartReason = say.Reason(*r.RestartWhy)
 	}
-	if ver, ok := v.Version(r.Version); ok {
-		out.Workflow, out.Sticky = ver.Name, v.StrategyOf(r).String()
+	if _, ok := v.Version(r.Version); ok {
+		out.Sticky = v.StrategyOf(r).String()
 	}
 	if r.Sticky != nil {
 		out.StickyKey, out.FreesKey = r.Sticky.ID.Name(), !r.UsesKey()

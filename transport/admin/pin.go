@@ -93,7 +93,7 @@ func (s *Service) ReleaseRunPin(ctx context.Context, r *limpetv1.ReleaseRunPinRe
 		return nil, err
 	}
 	_, err = s.calls.Propose(ctx, "release the pin", &limpetv1.Command{Kind: &limpetv1.Command_ReleasePin{ReleasePin: &limpetv1.ReleasePin{
-		TenantId: string(tenant), RunId: string(run.ID), Reason: request.CleanReason(r.GetReason()), Actor: callerActor(ctx),
+		TenantId: string(tenant), RunId: string(run.ID), Reason: request.CleanReason(r.GetReason()), Actor: call.CallerActor(ctx),
 	}}})
 	if err != nil {
 		return nil, err
@@ -130,7 +130,7 @@ func (s *Service) MoveRunPin(ctx context.Context, r *limpetv1.MoveRunPinRequest)
 		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "worker", Got: r.GetWorker(), Want: lostWorkerText(v, w), Hint: suitableWorkersHint(v, run)}
 	}
 	_, err = s.calls.Propose(ctx, "move the pin", &limpetv1.Command{Kind: &limpetv1.Command_MovePin{MovePin: &limpetv1.MovePin{
-		TenantId: string(tenant), RunId: string(run.ID), WorkerId: string(w.ID), Reason: request.CleanReason(r.GetReason()), Actor: callerActor(ctx),
+		TenantId: string(tenant), RunId: string(run.ID), WorkerId: string(w.ID), Reason: request.CleanReason(r.GetReason()), Actor: call.CallerActor(ctx),
 	}}})
 	if err != nil {
 		return nil, err

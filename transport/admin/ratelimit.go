@@ -59,7 +59,7 @@ func (s *Service) PutRateLimit(ctx context.Context, r *limpetv1.PutRateLimitRequ
 	if window == 0 {
 		return nil, input.Invalid("window", r.GetWindow(), "must be "+choice.Or(definition.WindowNames()), "")
 	}
-	if err = s.calls.PutRateLimit(ctx, tenant, callerActor(ctx), r.GetKey(), r.GetLimit(), window); err != nil {
+	if err = s.calls.PutRateLimit(ctx, tenant, call.CallerActor(ctx), r.GetKey(), r.GetLimit(), window); err != nil {
 		return nil, err
 	}
 	out := &limpetv1.PutRateLimitResponse{}
@@ -83,9 +83,9 @@ func (s *Service) PauseRateLimit(ctx context.Context, r *limpetv1.PauseRateLimit
 		return nil, err
 	}
 	if r.GetUntilMs() == 0 {
-		err = s.calls.ResumeRateLimit(ctx, tenant, callerActor(ctx), r.GetKey())
+		err = s.calls.ResumeRateLimit(ctx, tenant, call.CallerActor(ctx), r.GetKey())
 	} else {
-		_, err = s.calls.PauseRateLimit(ctx, tenant, callerActor(ctx), r.GetKey(), r.GetUntilMs()*int64(time.Millisecond))
+		_, err = s.calls.PauseRateLimit(ctx, tenant, call.CallerActor(ctx), r.GetKey(), r.GetUntilMs()*int64(time.Millisecond))
 	}
 	if err != nil {
 		return nil, err
@@ -112,5 +112,5 @@ func (s *Service) DeleteRateLimit(ctx context.Context, r *limpetv1.DeleteRateLim
 	if x, ok := v.RateLimit(tenant, r.GetKey()); ok {
 		out.RateLimit = rateLimitInfo(v, x)
 	}
-	return out, s.calls.DeleteRateLimit(ctx, tenant, callerActor(ctx), r.GetKey())
+	return out, s.calls.DeleteRateLimit(ctx, tenant, call.CallerActor(ctx), r.GetKey())
 }

@@ -3,21 +3,15 @@ package admin
 import (
 	"context"
 	"errors"
-	"slices"
-	"strconv"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/ids"
-	"github.com/limpet-dev/limpet/fsm/label"
-	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/internal/keymeta"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
@@ -64,6 +58,11 @@ func (s *Service) GetRun(ctx context.Context, r *limpetv1.GetRunRequest) (*limpe
 	if r.GetEvents() {
 		for _, t := range out.GetTasks() {
 			t.Events = taskEvents(v, state.TaskRunID(t.GetId()))
+		}
+	}
+	if r.GetStreamed() {
+		for _, t := range out.GetTasks() {
+			t.Streamed, t.StreamedOmitted = streamedText(v, state.TaskRunID(t.GetId()), maxStreamedBytes/len(out.GetTasks()))
 		}
 	}
 	return out, nil
@@ -206,7 +205,7 @@ func (s *Service) CancelRun(ctx context.Context, r *limpetv1.CancelRunRequest) (
 		return nil, err
 	}
 	res, err := s.calls.Propose(ctx, "cancel the run", &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
-		TenantId: string(tenant), Ids: []string{string(run.ID)}, Reason: "cancelled by an operator", Actor: callerActor(ctx), Children: r.GetChildren(),
+		TenantId: string(tenant), Ids: []string{string(run.ID)}, Reason: "cancelled by an operator", Actor: call.CallerActor(ctx), Children: r.GetChildren(),
 	}}})
 	if err != nil {
 		return nil, err
@@ -214,8 +213,7 @@ func (s *Service) CancelRun(ctx context.Context, r *limpetv1.CancelRunRequest) (
 	return &limpetv1.CancelRunResponse{TaskRuns: res.IDs}, nil
 }
 
-// ReplayRun runs all tasks of a run again, or a durable task from one of its steps. If the run has moved to the history,
-// ReplayRun starts a new run with the same input, unless the run has steps, whose results the new run wouldn't get.
+// ReplayRun runs all tasks of a run again, or a durable task from one of its steps.
 func (s *Service) ReplayRun(ctx context.Context, r *limpetv1.ReplayRunRequest) (*limpetv1.ReplayRunResponse, error) {
 	tenant, err := call.Tenant(ctx)
 	if err != nil {
@@ -224,29 +222,24 @@ func (s *Service) ReplayRun(ctx context.Context, r *limpetv1.ReplayRunRequest) (
 	if r.GetFromStep() != 0 || r.GetTask() != "" {
 		return s.replayFromStep(ctx, tenant, r)
 	}
-	v, run, err := s.findRunInStateOrHistory(ctx, tenant, r.GetId())
+	_, run, err := s.findRunInStateOrHistory(ctx, tenant, r.GetId())
 	if err != nil {
 		return nil, err
 	}
-	if _, live := s.view().Run(run.ID); !live {
-		if slices.ContainsFunc(run.Tasks, func(t state.TaskRunID) bool { l, ok := v.DurableLog(t); return ok && l.Steps > 0 }) {
-			return nil, &fsm.Refusal{
-				Code: fsm.CodeConflict, Field: "id", Got: string(run.ID), Want: "the run has moved to the history, so a replay would repeat all steps of its durable tasks",
-				Hint: "if you want that, start a new run with `limpet run trigger`",
-			}
-		}
-		return s.replayFromHistory(ctx, tenant, run)
+	tasks, err := s.calls.ReplayTasks(ctx, tenant, call.CallerActor(ctx), []string{string(run.ID)}, nil)
+	if no, ok := errors.AsType[*fsm.Refusal](err); ok && no.Field == "external_ids" {
+		renamed := *no
+		renamed.Field = "id"
+		return nil, &renamed
 	}
-	res, err := s.calls.Propose(ctx, "replay the run", &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{
-		TenantId: string(tenant), Ids: []string{string(run.ID)}, Actor: callerActor(ctx),
-	}}})
 	if err != nil {
 		return nil, err
 	}
-	if run.Status != state.Completed {
-		s.calls.Warn(ctx, keptFailures(s.view(), run)...)
+	v := s.view()
+	if replayed, ok := v.Run(run.ID); ok && run.Status != state.Completed {
+		s.calls.Warn(ctx, keptFailures(v, replayed)...)
 	}
-	return &limpetv1.ReplayRunResponse{TaskRuns: res.IDs}, nil
+	return &limpetv1.ReplayRunResponse{TaskRuns: tasks}, nil
 }
 
 // findChangeableRun returns a run that can still be changed, because it is in the state. If the run has moved to the history,
@@ -371,49 +364,9 @@ func (s *Service) ReleaseKey(ctx context.Context, r *limpetv1.ReleaseKeyRequest)
 		}
 		key, run = x.Key, x.ID
 	}
-	holder, err := s.calls.ReleaseKey(ctx, tenant, callerActor(ctx), key, run)
+	holder, err := s.calls.ReleaseKey(ctx, tenant, call.CallerActor(ctx), key, run)
 	if err != nil {
 		return nil, err
 	}
 	return &limpetv1.ReleaseKeyResponse{Key: key, Run: holder}, nil
-}
-
-// replayFromHistory starts a new run with the input and the settings of a run in the history. If the old run still
-// holds its idempotency key, the new run takes the key over.
-func (s *Service) replayFromHistory(ctx context.Context, tenant state.TenantID, old *state.Run) (*limpetv1.ReplayRunResponse, error) {
-	v := s.view()
-	w, ok := v.WorkflowByID(old.Workflow)
-	if !ok {
-		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "id", Got: string(old.ID), Want: "the workflow of the run no longer exists", Hint: "register it again, and use `limpet run trigger`"}
-	}
-	metadata := old.Metadata
-	if key := old.Sticky; key != nil {
-		if !old.UsesKey() {
-			return nil, refusal.New(fsm.CodeConflict, "id", string(old.ID), cause.Because(cause.FreeRunNotRepeated, key.ID.Name()))
-		}
-		if latest, ok := v.Version(w.Latest); ok && w.KeyRule(latest).Expression == "" { // the workflow may have lost its expression since
-			metadata = keymeta.Replace(metadata, map[string]string{limpetv1.MetadataKey: key.ID.Name(), limpetv1.MetadataRelease: strconv.FormatBool(key.Release)})
-		}
-	}
-	id, err := call.NewID()
-	if err != nil {
-		return nil, err
-	}
-	id, err = s.calls.Trigger(ctx, tenant, &limpetv1.RunSpec{
-		RunId: id, Workflow: w.Name, Input: old.Input, Metadata: metadata, Priority: old.Priority,
-		Labels: label.Encode(old.Labels), OnLost: limpetv1.OnLost(old.OnLost), Repeats: string(old.ID),
-	})
-	if no, ok := apierror.RefusalOf(err); ok {
-		return nil, no
-	}
-	if err != nil {
-		return nil, err
-	}
-	out := &limpetv1.ReplayRunResponse{NewRun: id}
-	if r, ok := s.view().Run(state.RunID(id)); ok {
-		for _, t := range r.Tasks {
-			out.TaskRuns = append(out.TaskRuns, string(t))
-		}
-	}
-	return out, nil
 }

@@ -1,7 +1,9 @@
 package admin
 
 import (
+	"cmp"
 	"context"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -10,6 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/runfilter"
@@ -22,10 +25,11 @@ const (
 	maxListCost = 200_000
 )
 
-// runFilter converts the conditions of a request to a filter. It ignores the statuses in the request, because ListRuns
-// handles them.
-func (s *Service) runFilter(v state.View, tenant state.TenantID, r *limpetv1.ListRunsRequest) (*runfilter.Filter, error) {
+// runFilter converts the conditions of a request to a filter. It ignores the statuses in the request, because each call
+// allows others. since_seconds counts back from now.
+func runFilter(v state.View, tenant state.TenantID, r *limpetv1.ListRunsRequest, now time.Time) (*runfilter.Filter, error) {
 	f := runfilter.New(tenant)
+	f.ByEnd = r.GetByEnd()
 	f.WorkflowName, f.IDPrefix, f.Parent = r.GetWorkflow(), strings.ToLower(r.GetIdPrefix()), r.GetParent()
 	if r.GetWorker() != "" {
 		w, err := findWorker(v, tenant, r.GetWorker())
@@ -47,27 +51,43 @@ func (s *Service) runFilter(v state.View, tenant state.TenantID, r *limpetv1.Lis
 		}
 		f.Search.Pairs = []runfilter.Pair{{Key: key, Value: value}}
 	}
-	since, err := input.DurationOf("since_seconds", r.GetSinceSeconds(), time.Second)
-	if err != nil {
-		return nil, err
+	return f, cmp.Or(setTimeRange(f, r, now), input.OptionalName("parent", f.Parent), f.SetError("error", r.GetError()), f.SetGroup("group", r.GetGroup()))
+}
+
+// setTimeRange sets the times of a filter from a request.
+func setTimeRange(f *runfilter.Filter, r *limpetv1.ListRunsRequest, now time.Time) error {
+	const latestMillis = math.MaxInt64/int64(time.Millisecond) - 1
+	within, err := input.DurationOf("since_seconds", r.GetSinceSeconds(), time.Second)
+	if err = cmp.Or(err, input.Range("since_ms", r.GetSinceMs(), 0, latestMillis), input.Range("until_ms", r.GetUntilMs(), 0, latestMillis)); err != nil {
+		return err
 	}
-	if since > 0 {
-		f.Since = s.cfg.Now().Add(-since).UnixNano()
+	if f.Since = r.GetSinceMs() * int64(time.Millisecond); within > 0 {
+		f.Since = max(f.Since, now.Add(-within).UnixNano())
 	}
-	return f, input.OptionalName("parent", f.Parent)
+	if r.GetUntilMs() > 0 {
+		f.Until = (r.GetUntilMs()+1)*int64(time.Millisecond) - 1
+	}
+	if f.Since > f.Until {
+		return input.Invalid("until_ms", time.UnixMilli(r.GetUntilMs()).UTC().Format(time.RFC3339),
+			"must not be before the start of the range, which is "+time.Unix(0, f.Since).UTC().Format(time.RFC3339), "")
+	}
+	return nil
 }
 
 // runPosition is the place in a list of runs at which the next page starts: after a run in memory, or after a run in
 // the history.
 type runPosition struct {
-	seq     state.Seq
-	endedAt int64 // end of the run in Unix nanoseconds; 0 for a run in memory
-	id      state.RunID
+	seq state.Seq
+	end state.RunEnd // zero for a run in memory
 }
 
+// endSeparator stands between the time and the ID in the text of a position. Releases up to 711d40b3 use a dot, and another
+// clock.
+const endSeparator = "~"
+
 func (p runPosition) String() string {
-	if p.endedAt != 0 {
-		return strconv.FormatInt(p.endedAt, 36) + "." + string(p.id)
+	if p.end.Run != "" {
+		return strconv.FormatInt(int64(p.end.At), 36) + endSeparator + string(p.end.Run)
 	}
 	return strconv.FormatUint(uint64(p.seq), 36)
 }
@@ -76,20 +96,35 @@ func parsePosition(text string) (p runPosition, err error) {
 	if text == "" {
 		return p, nil
 	}
-	const base, bits = 36, 64
-	ended, id, past := strings.Cut(text, ".")
-	if past {
-		p.endedAt, err = strconv.ParseInt(ended, base, bits)
-		p.id = state.RunID(id)
+	const base, bits = 36, 63
+	number, id, isPast := strings.Cut(text, endSeparator)
+	n, err := strconv.ParseUint(number, base, bits)
+	if isPast {
+		p.end = state.RunEnd{At: state.Instant(n), Run: state.RunID(id)}
 	} else {
-		var n uint64
-		n, err = strconv.ParseUint(text, base, bits)
 		p.seq = state.Seq(n)
 	}
-	if err != nil || p == (runPosition{}) || past && !ids.Valid(id) {
-		return p, input.Invalid("cursor", text, "must be the value of `next` from an earlier answer", "omit it to start with the newest run")
+	if err != nil || p == (runPosition{}) || isPast && !ids.Valid(id) {
+		return p, invalidCursor(text)
 	}
 	return p, nil
+}
+
+func invalidCursor(text string) error {
+	return input.Invalid("cursor", text, "must be the value of `next` from an earlier answer", "omit it to start with the newest run")
+}
+
+// findPosition converts a cursor. It also accepts a cursor in the history from a node of an earlier release.
+func (s *Service) findPosition(ctx context.Context, tenant state.TenantID, cursor string) (runPosition, error) {
+	if _, id, isOld := strings.Cut(cursor, "."); isOld && ids.Valid(id) {
+		if _, a, err := call.Past(ctx, s.cfg.Backend, tenant, id); a != nil || err != nil {
+			if err != nil {
+				return runPosition{}, err
+			}
+			return runPosition{end: state.EndOf(a.Run)}, nil
+		}
+	}
+	return parsePosition(cursor)
 }
 
 // runPage collects one page of a list of runs.
@@ -115,20 +150,25 @@ func (l *runPage) matches(v state.View, r *state.Run) bool {
 	return findBlockingTask(v, r) != nil
 }
 
-// canContainEndedRuns reports whether the page can contain finished runs, so that the history must be searched.
-func (l *runPage) canContainEndedRuns() bool {
-	return len(l.statuses) == 0 && !l.includesWaiting || slices.ContainsFunc(l.statuses, state.Status.Final)
+// pastFilter returns the filter for the history, or nil if the page can't contain finished runs.
+func (l *runPage) pastFilter() *runfilter.Filter {
+	if l.includesWaiting && len(l.statuses) == 0 {
+		return nil
+	}
+	f := *l.filter
+	f.Statuses = l.statuses
+	return &f
 }
 
-// add adds a run to the page if the filter matches it. It returns false when the page is full or the call has reached
-// its cost limit.
-func (l *runPage) add(v state.View, r *state.Run, at runPosition) bool {
-	meant := l.matches(v, r)
-	if full := len(l.answer.GetRuns()) == l.limit; meant && full || l.cost+l.filter.Cost() > maxListCost {
-		l.answer.More, l.answer.Next = true, l.lastPosition.String()
+// addInMemory adds a run in memory to the page if the filter matches it. It returns false when the page is full or the call
+// has reached its cost limit.
+func (l *runPage) addInMemory(v state.View, r *state.Run) bool {
+	matches := l.matches(v, r)
+	if matches && l.isFull() || l.cost+l.filter.Cost() > maxListCost {
+		l.endAt(l.lastPosition)
 		return false
 	}
-	if meant {
+	if matches {
 		info := runInfo(v, r)
 		if !r.Status.Final() {
 			why := l.waitReasons.reasonFor(v, r)
@@ -137,62 +177,112 @@ func (l *runPage) add(v state.View, r *state.Run, at runPosition) bool {
 		}
 		l.answer.Runs = append(l.answer.Runs, info)
 	}
-	l.lastPosition = at
+	l.lastPosition = runPosition{seq: r.Seq}
 	return true
 }
 
-// ListRuns returns the runs of the tenant. Runs in memory come first, the newest first. Runs in the history follow,
-// beginning with the run that ended last.
-func (s *Service) ListRuns(ctx context.Context, r *limpetv1.ListRunsRequest) (*limpetv1.ListRunsResponse, error) {
+// addPast adds a matching run from the history to the page. It returns false when the page is full.
+func (l *runPage) addPast(p *call.PastRun) bool {
+	if l.isFull() {
+		l.endAt(l.lastPosition)
+		return false
+	}
+	if v, a := p.Load(); a != nil {
+		l.answer.Runs = append(l.answer.Runs, runInfo(v, a.Run))
+	}
+	l.lastPosition = runPosition{end: p.End}
+	return true
+}
+
+func (l *runPage) isFull() bool { return len(l.answer.GetRuns()) == l.limit }
+
+// endAt makes the next page begin after a position.
+func (l *runPage) endAt(p runPosition) { l.answer.More, l.answer.Next = true, p.String() }
+
+// newRunPage returns an empty page for the conditions of a request.
+func (s *Service) newRunPage(ctx context.Context, v state.View, r *limpetv1.ListRunsRequest) (*runPage, error) {
 	tenant, err := call.Tenant(ctx)
 	if err != nil {
 		return nil, err
 	}
-	v := s.view()
 	statuses, waiting, err := parseStatuses(r.GetStatus())
 	if err != nil {
 		return nil, err
 	}
-	f, err := s.runFilter(v, tenant, r)
+	f, err := runFilter(v, tenant, r, s.cfg.Now())
 	if err != nil {
 		return nil, err
 	}
 	if !waiting { // with waiting, a run can also match without one of these statuses, so runPage.matches checks them
 		f.Statuses = statuses
 	}
-	from, err := parsePosition(r.GetCursor())
+	return &runPage{filter: f, statuses: statuses, includesWaiting: waiting, limit: rowLimit(r.GetLimit(), defaultLimit), answer: &limpetv1.ListRunsResponse{}}, nil
+}
+
+// ListRuns returns the runs of the tenant. Runs in memory come first, the newest first. Runs in the history follow,
+// beginning with the run that ended last.
+func (s *Service) ListRuns(ctx context.Context, r *limpetv1.ListRunsRequest) (*limpetv1.ListRunsResponse, error) {
+	v := s.view()
+	l, err := s.newRunPage(ctx, v, r)
 	if err != nil {
 		return nil, err
 	}
-	l := &runPage{filter: f, statuses: statuses, includesWaiting: waiting, limit: rowLimit(r.GetLimit(), defaultLimit), answer: &limpetv1.ListRunsResponse{}, lastPosition: from}
-	if from.endedAt == 0 {
+	from, err := s.findPosition(ctx, l.filter.Tenant, r.GetCursor())
+	if err != nil {
+		return nil, err
+	}
+	if l.lastPosition = from; from.end.Run == "" {
 		v.RunsBefore(from.seq, func(run *state.Run) bool {
-			return ctx.Err() == nil && run.CreatedWall >= f.Since-int64(time.Minute) && l.add(v, run, runPosition{seq: run.Seq}) // search one minute more, because the clocks of different leaders can differ
+			// A run that has returned from the history is at the position of its replay.
+			isTooOld := !l.filter.ByEnd && max(run.CreatedWall, run.ReplayedWall) < l.filter.Since-int64(call.ClockTolerance)
+			return ctx.Err() == nil && !isTooOld && l.addInMemory(v, run)
 		})
 	}
-	if l.answer.GetMore() || !l.canContainEndedRuns() {
+	f := l.pastFilter()
+	if l.answer.GetMore() || f == nil {
 		return l.answer, nil
 	}
-	return l.answer, s.addPastRuns(ctx, v, l, from)
+	resume, err := s.calls.VisitPast(ctx, v, f, from.end, l.addPast)
+	if resume != nil {
+		l.endAt(runPosition{end: *resume})
+	}
+	return l.answer, err
 }
 
-// addPastRuns continues the page with runs in the history.
-func (s *Service) addPastRuns(ctx context.Context, v state.View, l *runPage, from runPosition) error {
-	passed := from.endedAt == 0
-	more, err := call.PastRuns(ctx, s.cfg.Backend, func(a *state.Archived) bool {
-		run := a.Run
-		if run.FinishedWall < l.filter.Since {
-			return false
+// CountRuns counts the runs that ListRuns would return on all its pages.
+func (s *Service) CountRuns(ctx context.Context, r *limpetv1.ListRunsRequest) (*limpetv1.CountRunsResponse, error) {
+	v, out := s.view(), &limpetv1.CountRunsResponse{}
+	l, err := s.newRunPage(ctx, v, r)
+	if err != nil {
+		return nil, err
+	}
+	out.More, err = visitRunsInMemory(ctx, v, l.filter, func(run *state.Run) {
+		if l.matches(v, run) {
+			out.Count++
 		}
-		if !passed && run.FinishedWall >= from.endedAt {
-			passed = run.ID == from.id
-			return true
-		}
-		if _, still := v.Run(run.ID); still {
-			return true
-		}
-		return l.add(v.Past(a), run, runPosition{endedAt: run.FinishedWall, id: run.ID})
 	})
-	l.answer.More = l.answer.GetMore() || more
-	return err
+	f := l.pastFilter()
+	if err != nil || out.GetMore() || f == nil {
+		return out, err
+	}
+	resume, err := s.calls.VisitPast(ctx, v, f, state.RunEnd{}, func(*call.PastRun) bool {
+		out.Count++
+		return true
+	})
+	out.More = resume != nil
+	return out, err
+}
+
+// visitRunsInMemory calls visit for all runs of the filter's tenant. more is true if it has stopped early, because visit has
+// used up the filter's limit for metadata.
+func visitRunsInMemory(ctx context.Context, v state.View, f *runfilter.Filter, visit func(*state.Run)) (more bool, err error) {
+	for r := range v.Runs(true) {
+		if err := cpubudget.Yield(ctx); err != nil || f.Search.IsExhausted() {
+			return true, err
+		}
+		if r.Tenant == f.Tenant {
+			visit(r)
+		}
+	}
+	return false, nil
 }

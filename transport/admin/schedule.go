@@ -99,7 +99,7 @@ func (s *Service) CreateSchedule(ctx context.Context, r *limpetv1.CreateSchedule
 	if err = s.checkCronName(ctx, tenant, spec); err != nil {
 		return nil, err
 	}
-	made, err := s.calls.PutSchedules(ctx, tenant, callerActor(ctx), spec)
+	made, err := s.calls.PutSchedules(ctx, tenant, call.CallerActor(ctx), spec)
 	if err != nil {
 		return nil, err
 	}
@@ -141,7 +141,7 @@ func (s *Service) SetSchedule(ctx context.Context, r *limpetv1.SetScheduleReques
 		return nil, err
 	}
 	change := &limpetv1.ScheduleChange{Id: string(x.ID), Enabled: r.Enabled, Due: r.GetAtMs() * int64(time.Millisecond)}
-	if err := s.calls.SetSchedules(ctx, tenant, callerActor(ctx), change); err != nil {
+	if err := s.calls.SetSchedules(ctx, tenant, call.CallerActor(ctx), change); err != nil {
 		return nil, err
 	}
 	v := s.view()
@@ -158,7 +158,7 @@ func (s *Service) DeleteSchedule(ctx context.Context, r *limpetv1.DeleteSchedule
 		return nil, err
 	}
 	before := scheduleInfo(s.view(), x)
-	return &limpetv1.DeleteScheduleResponse{Schedule: before}, s.calls.DeleteSchedules(ctx, tenant, callerActor(ctx), string(x.ID))
+	return &limpetv1.DeleteScheduleResponse{Schedule: before}, s.calls.DeleteSchedules(ctx, tenant, call.CallerActor(ctx), string(x.ID))
 }
 
 // findSchedule returns the schedule with this id, a unique prefix of it, or the name of a cron.

@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // Snapshots saves and restores the state of the whole cluster.
@@ -133,7 +134,7 @@ func (s *Service) RestoreSnapshot(ctx context.Context, r *limpetv1.RestoreSnapsh
 	if s.cfg.Snapshots == nil {
 		return nil, errNoSnapshots()
 	}
-	restore := clusterapi.Restore{Replace: r.GetReplace(), Foreign: r.GetOtherCluster(), Actor: callerActor(ctx)}
+	restore := clusterapi.Restore{Replace: r.GetReplace(), Foreign: r.GetOtherCluster(), Actor: call.CallerActor(ctx)}
 	if copy(restore.Sum[:], r.GetSha256()) != len(restore.Sum) || len(r.GetSha256()) != len(restore.Sum) {
 		return nil, input.Invalid("sha256", fmt.Sprintf("%x", r.GetSha256()), "must have 32 bytes", "use the checksum from the answer to the upload")
 	}

@@ -127,7 +127,7 @@ func (s *Service) ReleaseStickyKey(ctx context.Context, r *limpetv1.ReleaseStick
 	}
 	notSaved := s.whyNotSaved(s.view(), id) // the release can delete the binding at once
 	res, err := s.calls.Propose(ctx, "release the sticky key", &limpetv1.Command{Kind: &limpetv1.Command_ReleaseStickyKey{ReleaseStickyKey: &limpetv1.ReleaseStickyKey{
-		TenantId: string(tenant), Space: id.Space(), Key: id.Key(), Reason: request.CleanReason(r.GetReason()), Actor: callerActor(ctx),
+		TenantId: string(tenant), Space: id.Space(), Key: id.Key(), Reason: request.CleanReason(r.GetReason()), Actor: call.CallerActor(ctx),
 	}}})
 	if err != nil {
 		return nil, err

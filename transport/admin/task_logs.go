@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
+	"unicode/utf8"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -68,4 +70,25 @@ func (s *Service) findLoggedTasks(ctx context.Context, tenant state.TenantID, id
 		return v, nil, err
 	}
 	return view, []*state.TaskRun{t}, nil
+}
+
+// maxStreamedBytes limits the streamed text of all tasks in the answer of GetRun.
+const maxStreamedBytes = 256 << 10
+
+// streamedText returns up to limit bytes from the end of a task run's latest stream, and the number of bytes before them.
+// Bytes that aren't UTF-8 are replaced.
+func streamedText(v state.View, task state.TaskRunID, limit int) (text string, omitted int64) {
+	last := v.LastChunk(task)
+	if last == nil {
+		return "", 0
+	}
+	var all []byte
+	for c := range v.Chunks(task, last.Attempt, 0) {
+		all = append(all, c.Message...)
+	}
+	start := max(0, len(all)-limit)
+	for start > 0 && start < len(all) && !utf8.RuneStart(all[start]) {
+		start++
+	}
+	return strings.ToValidUTF8(string(all[start:]), string(utf8.RuneError)), int64(start)
 }

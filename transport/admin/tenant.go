@@ -4,6 +4,7 @@ import (
 	"context"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // ListTenants returns all tenants of the cluster.
@@ -17,7 +18,7 @@ func (s *Service) ListTenants(ctx context.Context, _ *limpetv1.ListTenantsReques
 
 // CreateTenant creates a tenant.
 func (s *Service) CreateTenant(ctx context.Context, r *limpetv1.CreateTenantRequest) (*limpetv1.CreateTenantResponse, error) {
-	t, err := s.calls.CreateTenant(ctx, callerActor(ctx), r.GetName(), r.GetLimits())
+	t, err := s.calls.CreateTenant(ctx, call.CallerActor(ctx), r.GetName(), r.GetLimits())
 	if err != nil {
 		return nil, err
 	}
@@ -26,7 +27,7 @@ func (s *Service) CreateTenant(ctx context.Context, r *limpetv1.CreateTenantRequ
 
 // SetTenant changes the name or the limits of a tenant.
 func (s *Service) SetTenant(ctx context.Context, r *limpetv1.SetTenantRequest) (*limpetv1.SetTenantResponse, error) {
-	t, err := s.calls.SetTenant(ctx, callerActor(ctx), r.GetTenant(), r.GetName(), r.GetLimits())
+	t, err := s.calls.SetTenant(ctx, call.CallerActor(ctx), r.GetTenant(), r.GetName(), r.GetLimits())
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +36,7 @@ func (s *Service) SetTenant(ctx context.Context, r *limpetv1.SetTenantRequest) (
 
 // DeleteTenant deletes a tenant with its workflows, workers and tokens.
 func (s *Service) DeleteTenant(ctx context.Context, r *limpetv1.DeleteTenantRequest) (*limpetv1.DeleteTenantResponse, error) {
-	t, err := s.calls.DeleteTenant(ctx, callerActor(ctx), r.GetTenant(), r.GetCancelRuns())
+	t, err := s.calls.DeleteTenant(ctx, call.CallerActor(ctx), r.GetTenant(), r.GetCancelRuns())
 	if err != nil {
 		return nil, err
 	}

@@ -112,7 +112,7 @@ func (s *Service) CreateToken(ctx context.Context, r *limpetv1.CreateTokenReques
 		what += ", for tenant " + r.GetTenant()
 	}
 	if err := s.storeTokenRecord(ctx, &limpetv1.KeepToken{
-		TenantId: string(tenant), TokenId: id, Name: r.GetName(), Role: string(role), Ttl: int64(ttl), ActorTenantId: string(own), Actor: callerActor(ctx), Reason: what,
+		TenantId: string(tenant), TokenId: id, Name: r.GetName(), Role: string(role), Ttl: int64(ttl), ActorTenantId: string(own), Actor: call.CallerActor(ctx), Reason: what,
 	}); err != nil {
 		return nil, fmt.Errorf("no token was created, because its record could not be stored: %w", err)
 	}

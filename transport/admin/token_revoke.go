@@ -43,7 +43,7 @@ func (s *Service) RevokeToken(ctx context.Context, r *limpetv1.RevokeTokenReques
 	if err != nil {
 		return nil, err
 	}
-	cmd.Actor, cmd.Reason = callerActor(ctx), r.GetReason()
+	cmd.Actor, cmd.Reason = call.CallerActor(ctx), r.GetReason()
 	res, err := s.calls.Propose(ctx, "revoke the token", &limpetv1.Command{Kind: &limpetv1.Command_RevokeToken{RevokeToken: cmd}})
 	if err != nil {
 		return nil, err
@@ -214,7 +214,7 @@ func (s *Service) revokeOldKeys(ctx context.Context, r *limpetv1.RevokeTokenRequ
 		return nil, refused("would also revoke your own token, which was signed with an earlier key", "use the current admin.token of a node, or create a token with `limpet token create --role admin`")
 	}
 	res, err := s.calls.Propose(ctx, "revoke the tokens of earlier keys", &limpetv1.Command{Kind: &limpetv1.Command_RevokeToken{RevokeToken: &limpetv1.RevokeToken{
-		TenantId: string(tenant), OnlyKeyId: present, Actor: callerActor(ctx), Reason: r.GetReason(),
+		TenantId: string(tenant), OnlyKeyId: present, Actor: call.CallerActor(ctx), Reason: r.GetReason(),
 	}}})
 	if err != nil {
 		return nil, err

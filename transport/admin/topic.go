@@ -44,7 +44,7 @@ func (s *Service) DeleteTopic(ctx context.Context, r *limpetv1.DeleteTopicReques
 		out.Topic = topicInfo(v, x)
 	}
 	_, err = s.calls.Propose(ctx, "delete a topic", &limpetv1.Command{Kind: &limpetv1.Command_DeleteTopic{
-		DeleteTopic: &limpetv1.DeleteTopic{TenantId: string(name.Tenant), Namespace: name.Namespace, Topic: name.Name, Actor: callerActor(ctx)},
+		DeleteTopic: &limpetv1.DeleteTopic{TenantId: string(name.Tenant), Namespace: name.Namespace, Topic: name.Name, Actor: call.CallerActor(ctx)},
 	}})
 	return out, err
 }

@@ -44,7 +44,7 @@ func (s *Service) CreateWebhook(ctx context.Context, r *limpetv1.CreateWebhookRe
 	if err != nil {
 		return nil, err
 	}
-	x, err := s.calls.CreateWebhook(ctx, s.cfg.Keys, tenant, callerActor(ctx), r)
+	x, err := s.calls.CreateWebhook(ctx, s.cfg.Keys, tenant, call.CallerActor(ctx), r)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func (s *Service) DeleteWebhook(ctx context.Context, r *limpetv1.DeleteWebhookRe
 	if err = input.Name("name", r.GetName()); err != nil {
 		return nil, err
 	}
-	x, err := s.calls.DeleteWebhook(ctx, tenant, callerActor(ctx), r.GetName())
+	x, err := s.calls.DeleteWebhook(ctx, tenant, call.CallerActor(ctx), r.GetName())
 	if err != nil {
 		return nil, err
 	}

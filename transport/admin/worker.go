@@ -116,7 +116,7 @@ func (s *Service) SetMode(ctx context.Context, r *limpetv1.SetModeRequest) (*lim
 		return nil, err
 	}
 	_, err = s.calls.Propose(ctx, "set the mode of the worker", &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
-		TenantId: string(tenant), WorkerId: string(w.ID), Mode: r.GetMode(), Actor: callerActor(ctx), Reason: request.CleanReason(r.GetReason()),
+		TenantId: string(tenant), WorkerId: string(w.ID), Mode: r.GetMode(), Actor: call.CallerActor(ctx), Reason: request.CleanReason(r.GetReason()),
 		Deadline: int64(deadline), Keys: r.GetKeys(),
 	}}})
 	if err != nil {

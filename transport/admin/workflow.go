@@ -53,7 +53,7 @@ func (s *Service) SetWorkflowPolicy(ctx context.Context, r *limpetv1.SetWorkflow
 	if err != nil {
 		return nil, err
 	}
-	set := &limpetv1.SetWorkflow{TenantId: string(tenant), Workflow: r.GetWorkflow(), Actor: callerActor(ctx)}
+	set := &limpetv1.SetWorkflow{TenantId: string(tenant), Workflow: r.GetWorkflow(), Actor: call.CallerActor(ctx)}
 	switch {
 	case hasKeySettings(r) && (r.Cleanup != nil || r.GetCancelled() != "" || r.GetOnLost() != ""):
 		err = input.Invalid("key", r.GetKey(), "the settings for sticky keys can't be combined with cleanup, cancelled or on_lost", "use one call for each")
@@ -95,7 +95,7 @@ func (s *Service) SetWorkflowPolicy(ctx context.Context, r *limpetv1.SetWorkflow
 // PauseWorkflow pauses a workflow. Its tasks are not assigned to workers until the pause ends. Tasks that have started
 // continue.
 func (s *Service) PauseWorkflow(ctx context.Context, r *limpetv1.PauseWorkflowRequest) (*limpetv1.PauseWorkflowResponse, error) {
-	c := &limpetv1.PauseWorkflow{Workflow: r.GetWorkflow(), Paused: true, Actor: callerActor(ctx)}
+	c := &limpetv1.PauseWorkflow{Workflow: r.GetWorkflow(), Paused: true, Actor: call.CallerActor(ctx)}
 	ttl, err := input.Duration("queue_ttl", r.GetQueueTtl())
 	if err != nil {
 		return nil, err
@@ -118,7 +118,7 @@ func (s *Service) PauseWorkflow(ctx context.Context, r *limpetv1.PauseWorkflowRe
 
 // UnpauseWorkflow ends the pause of a workflow.
 func (s *Service) UnpauseWorkflow(ctx context.Context, r *limpetv1.UnpauseWorkflowRequest) (*limpetv1.UnpauseWorkflowResponse, error) {
-	w, err := s.pauseWorkflow(ctx, &limpetv1.PauseWorkflow{Workflow: r.GetWorkflow(), Actor: callerActor(ctx)})
+	w, err := s.pauseWorkflow(ctx, &limpetv1.PauseWorkflow{Workflow: r.GetWorkflow(), Actor: call.CallerActor(ctx)})
 	if err != nil {
 		return nil, err
 	}
@@ -150,7 +150,7 @@ func (s *Service) DeleteWorkflow(ctx context.Context, r *limpetv1.DeleteWorkflow
 		}
 	}
 	if _, err := s.calls.Propose(ctx, "delete the workflow", &limpetv1.Command{Kind: &limpetv1.Command_DeleteWorkflow{DeleteWorkflow: &limpetv1.DeleteWorkflow{
-		TenantId: string(tenant), Workflow: r.GetWorkflow(), Actor: callerActor(ctx), Force: r.GetForce(),
+		TenantId: string(tenant), Workflow: r.GetWorkflow(), Actor: call.CallerActor(ctx), Force: r.GetForce(),
 	}}}); err != nil {
 		return nil, err
 	}

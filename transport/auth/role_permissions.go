@@ -372,6 +372,7 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"GET /api/v1/stable/tenants/{tenant}/durable-tasks/{task}":  {inspect, Expensive},
 	"POST /api/v1/stable/tenants/{tenant}/durable-tasks/branch": {run, Cheap},
 	"POST /api/v1/stable/tasks/{task}/restore":                  {run, Cheap},
+	"POST /api/v1/stable/tenants/{tenant}/tasks/retry":          {run, Expensive},
 	"POST /api/v1/stable/tenants/{tenant}/tasks/replay":         {run, Expensive}, // searches all runs for those that match a filter
 	"GET /api/v1/stable/tenants/{tenant}/task-metrics":          {inspect, Expensive},
 }

@@ -1,9 +1,11 @@
 package call
 
 import (
+	"context"
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/auth"
 )
 
 // tokenPrefix is the beginning of a caller's name in the audit log if the caller used a token. The id of the token
@@ -12,6 +14,14 @@ const tokenPrefix = "token "
 
 // TokenActor returns the name under which the audit log records the holder of a token.
 func TokenActor(tokenID string) string { return tokenPrefix + tokenID }
+
+// CallerActor returns the name under which the audit log records the caller.
+func CallerActor(ctx context.Context) string {
+	if c, ok := auth.FromContext(ctx); ok && c.TokenID != "" {
+		return TokenActor(c.TokenID)
+	}
+	return "operator"
+}
 
 // ActorTokenID returns the token id that a caller's name in the audit log contains. The name can have the form of
 // [TokenActor] or of [DisplayActor]. ActorTokenID returns other names unchanged.

@@ -5,12 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"slices"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
@@ -26,86 +27,97 @@ const (
 // CancelTasks cancels the runs and task runs with the given ids, and the unfinished runs that match the filter, which
 // may be nil. It returns the ids of the cancelled task runs. After an error, some task runs may be cancelled.
 func (d *Cluster) CancelTasks(ctx context.Context, t state.TenantID, actor string, ids []string, f *runfilter.Filter) ([]string, error) {
-	ids, err := d.appendMatchingIDs(ctx, ids, f, findRunsToCancel)
-	if err != nil {
-		return nil, err
-	}
-	return d.changeTasks(ctx, t, "cancel", ids, func(ids []string) fsm.Command {
-		return &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
-			TenantId: string(t), Ids: RemovePastRuns(ctx, d.Backend, t, ids), Reason: "cancelled by request", Actor: actor,
-		}}}
-	})
-}
-
-// ReplayTasks repeats task runs together with the tasks that depend on them, and complete runs. It is like
-// [Cluster.CancelTasks], but a filter without statuses selects only runs that have ended.
-func (d *Cluster) ReplayTasks(ctx context.Context, t state.TenantID, actor string, ids []string, f *runfilter.Filter) ([]string, error) {
-	ids, err := d.appendMatchingIDs(ctx, ids, f, d.findRunsToReplay)
-	if err != nil {
-		return nil, err
-	}
-	return d.changeTasks(ctx, t, "replay", ids, func(ids []string) fsm.Command {
-		return &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{TenantId: string(t), Ids: ids, Actor: actor}}}
-	})
-}
-
-func findRunsToCancel(ctx context.Context, v state.View, f *runfilter.Filter) ([]string, error) {
-	return f.ToCancel(ctx, v)
-}
-
-// findRunsToReplay returns the ids of the runs that a filter selects for a replay. It leaves out runs that the cluster
-// would refuse, because a filter can't exclude them, and one of them would stop the replay of all others.
-func (d *Cluster) findRunsToReplay(ctx context.Context, v state.View, f *runfilter.Filter) ([]string, error) {
-	ids, err := f.ToReplay(ctx, v)
-	var withoutWorker []string
-	ids = slices.DeleteFunc(ids, func(id string) bool {
-		r := v.MustRun(state.RunID(id))
-		if fsm.LacksWorkerForReplay(v, r) {
-			withoutWorker = append(withoutWorker, id)
-			return true
+	if f != nil {
+		// The filter must also find runs that the caller has just started through another node.
+		if err := d.WaitUpToDate(ctx); err != nil {
+			return nil, err
 		}
-		return r.FreesKey()
-	})
-	if len(withoutWorker) > 0 {
-		d.Warn(ctx, fmt.Sprintf("%d run(s) were not replayed, because the worker in their metadata %s is gone; the first is %s",
-			len(withoutWorker), limpetv1.MetadataWorker, withoutWorker[0]))
+		more, err := f.ToCancel(ctx, d.Backend.View())
+		if err != nil {
+			return nil, err
+		}
+		ids = append(ids, more...)
 	}
-	return ids, err
-}
-
-// appendMatchingIDs adds the ids of runs that match a filter to the given ids. The parameter list is the function that
-// finds them. If the filter is nil, appendMatchingIDs returns the given ids unchanged.
-func (d *Cluster) appendMatchingIDs(
-	ctx context.Context, ids []string, f *runfilter.Filter, list func(context.Context, state.View, *runfilter.Filter) ([]string, error),
-) ([]string, error) {
-	if f == nil {
-		return ids, nil
-	}
-	// The filter must also find runs that the caller has just started through another node.
-	if err := d.WaitUpToDate(ctx); err != nil {
-		return nil, err
-	}
-	more, err := list(ctx, d.Backend.View(), f)
-	return append(ids, more...), err
-}
-
-// changeTasks proposes one command for each batch of ids, and returns the ids of the task runs that were changed. The
-// function command returns the command for a batch, and what names the operation in errors.
-func (d *Cluster) changeTasks(ctx context.Context, t state.TenantID, what string, ids []string, command func(ids []string) fsm.Command) ([]string, error) {
 	out := []string{}
 	for at, batch := range splitIntoBatches(d.Backend.View(), ids) {
-		res, err := d.Propose(request.WithPart(ctx, batch), what, command(batch))
-		if no, ok := errors.AsType[*fsm.Refusal](err); ok {
-			if past := RefusalForPastRun(ctx, d.Backend, t, no); past != no {
-				err = past
-			}
-		}
+		res, err := d.Propose(request.WithPart(ctx, batch), "cancel", &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
+			TenantId: string(t), Ids: RemovePastRuns(ctx, d.Backend, t, batch), Reason: "cancelled by request", Actor: actor,
+		}}})
 		if err != nil {
-			return nil, addProgressToError(err, what, ids, at, len(out))
+			return nil, addProgressToError(d.betterRefusal(ctx, t, err), "cancel", ids, at, len(out))
 		}
 		out = append(out, res.IDs...)
 	}
 	return out, nil
+}
+
+// maxPastRunsPerReplay limits how many runs the filter of one call can select in the history. The call doesn't pace them.
+const maxPastRunsPerReplay = 20_000
+
+// ReplaySelection replays or retries the runs and task runs with the given ids, and the runs that match the filter, which
+// may be nil. A filter without statuses selects only runs that have ended. A selected run that can't start again is left
+// out, because a filter can't exclude it. After an error, some runs may have started again.
+func (r *Replay) ReplaySelection(ctx context.Context, ids []string, f *runfilter.Filter) error {
+	r.named = len(ids)
+	if f != nil {
+		more, err := r.selectRuns(ctx, f)
+		if err != nil {
+			return err
+		}
+		ids, r.Options.Selection = append(ids, more...), f.Describe(r.cluster.Backend.View())
+	}
+	done, err := r.Apply(ctx, ids)
+	if err != nil {
+		return addProgressToError(err, r.verb(), ids, done, len(r.TaskRuns))
+	}
+	return nil
+}
+
+// selectRuns returns the ids of the runs in the state and in the history that a filter selects.
+func (r *Replay) selectRuns(ctx context.Context, f *runfilter.Filter) ([]string, error) {
+	// The filter must also find runs that the caller has just started through another node.
+	if err := r.cluster.WaitUpToDate(ctx); err != nil {
+		return nil, err
+	}
+	view := r.cluster.Backend.View()
+	ids, err := f.ToReplay(ctx, view)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.cluster.RequireWholeHistory(f); err != nil {
+		return nil, err
+	}
+	limit := len(ids) + maxPastRunsPerReplay
+	resume, err := r.cluster.VisitPast(ctx, view, f, state.RunEnd{}, func(p *PastRun) bool {
+		ids = append(ids, string(p.End.Run))
+		return len(ids) <= limit
+	})
+	if err == nil && (len(ids) > limit || resume != nil) {
+		err = input.Invalid("filter", f.Describe(view), fmt.Sprintf("selects or checks too many runs in the history; one request can %s %d", r.verb(), maxPastRunsPerReplay),
+			"select a shorter time, or use `limpet run "+r.verb()+"`, which has no limit")
+	}
+	return ids, err
+}
+
+// ReplayTasks repeats task runs together with the tasks that depend on them, and complete runs; see
+// [Replay.ReplaySelection]. It returns the ids of the replayed task runs, and warns about runs that it leaves out.
+func (d *Cluster) ReplayTasks(ctx context.Context, t state.TenantID, actor string, ids []string, f *runfilter.Filter) ([]string, error) {
+	r, err := d.NewReplay(ctx, &limpetv1.ReplayTasks{TenantId: string(t), Actor: actor})
+	if err != nil {
+		return nil, err
+	}
+	if err := r.ReplaySelection(ctx, ids, f); err != nil {
+		return nil, err
+	}
+	for _, left := range r.Result.GetSkipped() {
+		if left.GetCode() != cause.FreeRunNotRepeated.Name() {
+			d.Warn(ctx, fmt.Sprintf("%d run(s) were not replayed, for example %s: %s", left.GetRuns(), left.GetExampleRun(), left.GetText()))
+		}
+	}
+	for _, note := range r.Result.GetNotes() {
+		d.Warn(ctx, fmt.Sprintf("%d replayed run(s), for example %s: %s", note.GetRuns(), note.GetExampleRun(), note.GetText()))
+	}
+	return append([]string{}, r.TaskRuns...), nil
 }
 
 // addProgressToError adds to err how many of the ids were processed before the batch that starts at the index at, and
@@ -117,8 +129,11 @@ func addProgressToError(err error, what string, ids []string, at, acted int) err
 	}
 	done := fmt.Sprintf("only the first %d of %d IDs were processed (%d task runs); the other %d were not, starting with %q", at, len(ids), acted, len(ids)-at, ids[at])
 	todo := "then send only the IDs that were not processed"
-	if what == "cancel" {
+	switch what {
+	case "cancel":
 		todo = "then send the same request: it does not change runs that have ended"
+	case "retry":
+		todo = "then send the same request: it runs no completed task again"
 	}
 	no, ok := errors.AsType[*fsm.Refusal](err)
 	if !ok {

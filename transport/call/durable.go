@@ -36,11 +36,21 @@ func (d *Cluster) BranchTask(ctx context.Context, t state.TenantID, actor string
 	if err := input.NotNegative("branch_id", from.Branch); err != nil {
 		return to, err
 	}
-	res, err := d.Propose(ctx, "branch task run "+string(from.Task), &limpetv1.Command{Kind: &limpetv1.Command_BranchTask{
-		BranchTask: &limpetv1.BranchTask{TenantId: string(t), TaskRunId: string(from.Task), Node: from.Node, Branch: from.Branch, Actor: actor},
-	}})
+	res, err := d.proposeWithPast(ctx, t, "branch task run "+string(from.Task), func(past *pastCollector) (fsm.Command, []string, error) {
+		a, err := past.find(ctx, string(from.Task))
+		if a != nil {
+			if plan, no := fsm.PlanReplay(past.view, a, fsm.TaskIndexesOf(a.Run, string(from.Task)), nil, ""); no == nil {
+				_, err = past.addRun(ctx, a, plan, nil)
+			} else {
+				past.addRecord(a) // the state machine refuses the command, and names the right field
+			}
+		}
+		return &limpetv1.Command{Kind: &limpetv1.Command_BranchTask{BranchTask: &limpetv1.BranchTask{
+			TenantId: string(t), TaskRunId: string(from.Task), Node: from.Node, Branch: from.Branch, Actor: actor, Past: past.message(),
+		}}}, []string{string(from.Task)}, err
+	})
 	if err != nil {
-		return to, d.betterRefusal(ctx, t, err)
+		return to, err
 	}
 	to.Task, to.Node = state.TaskRunID(res.IDs[0]), from.Node
 	to.Branch, err = strconv.ParseInt(res.IDs[2], 10, 64)

@@ -42,7 +42,7 @@ func (s *server) replayTasks(r *http.Request, tenant state.TenantID) (any, error
 	if err != nil {
 		return nil, err
 	}
-	ids, err = s.calls.ReplayTasks(r.Context(), tenant, operatorName(r), ids, f)
+	ids, err = s.calls.ReplayTasks(r.Context(), tenant, callerName(r), ids, f)
 	return changedTasksAnswer{ids}, err
 }
 
@@ -62,7 +62,7 @@ func (s *server) decodeCancelOrReplay(r *http.Request) (*cancelOrReplayRequest, 
 	switch {
 	case !found:
 	case in.Filter != nil:
-		return nil, unknownConditionError(body, name)
+		return nil, unknownConditionError(body, name, reflect.TypeFor[cancelOrReplayRequest]())
 	default:
 		s.warnOfUnknownMembers(r, body, in)
 	}
@@ -71,8 +71,8 @@ func (s *server) decodeCancelOrReplay(r *http.Request) (*cancelOrReplayRequest, 
 
 // unknownConditionError returns the error for an unknown member of a request with a filter. The error lists the allowed
 // members.
-func unknownConditionError(body []byte, name string) error {
-	conditions, members := memberNamesOf(reflect.TypeFor[runFilterRequest]()), memberNamesOf(reflect.TypeFor[cancelOrReplayRequest]())
+func unknownConditionError(body []byte, name string, request reflect.Type) error {
+	conditions, members := memberNamesOf(reflect.TypeFor[runFilterRequest]()), memberNamesOf(request)
 	var top map[string]json.RawMessage
 	_ = json.Unmarshal(body, &top) // decode has already parsed it
 	isKnown := func(member string) bool { return strings.EqualFold(member, name) }
@@ -107,6 +107,11 @@ func (s *server) readSelection(r *http.Request, tenant state.TenantID) (ids []st
 	if err != nil {
 		return nil, nil, err
 	}
+	return in.selection(tenant)
+}
+
+// selection converts the IDs and the filter. The filter is nil if the request has none.
+func (in *cancelOrReplayRequest) selection(tenant state.TenantID) (ids []string, f *runfilter.Filter, err error) {
 	if in.Filter == nil && len(in.IDs) == 0 {
 		return nil, nil, input.Invalid("externalIds", "", "must contain the ID of at least one run or task run", "or set filter instead")
 	}

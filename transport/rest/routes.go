@@ -95,6 +95,7 @@ func (s *server) routes() []route {
 		{"GET " + stable + "/durable-tasks/{task}", s.listSteps}, // path of older SDKs
 		{"POST " + inside + "/tasks/cancel", s.cancelTasks},
 		{"POST " + inside + "/tasks/replay", s.replayTasks},
+		{"POST " + inside + "/tasks/retry", s.retryRuns},
 		{"GET " + inside + "/task-metrics", s.getTaskMetrics},
 	}...)
 }

@@ -38,13 +38,12 @@ type row struct {
 }
 
 const (
-	// lookaheadRuns and lookaheadBytes limit how many runs of the history a list reads after the current page. It reads them
-	// only to count the pages. If the history is longer, the answer reports too few pages, but at least one after the
-	// current page.
+	// lookaheadRows limits how many rows a list counts after the current page. If there are more, the answer reports too few
+	// pages, but at least one after the current page.
+	lookaheadRows = 10_000
+	// lookaheadRuns and lookaheadBytes limit in the same way how many records of the history a list reads to count rows.
 	lookaheadRuns  = 500
 	lookaheadBytes = 4 << 20
-	// lookaheadRows limits in the same way how many rows of the state a list counts after the current page.
-	lookaheadRows = 10_000
 )
 
 // historyLookahead is the number of runs and bytes that may still be read after the current page.
@@ -89,23 +88,34 @@ func (s *server) listRuns(r *http.Request, tenant state.TenantID) (any, error) {
 	}
 	out := runList{Rows: p.describe(newDescriber(view, payloads))}
 	ahead := historyLookahead{runs: lookaheadRuns, bytes: lookaheadBytes}
-	_, err := s.eachPastRun(ctx, view, f, func(past state.View, a *state.Archived) bool {
-		if len(p.picked) == limit && !ahead.countRun(a) {
-			p.total = max(p.total, offset+limit+1) // the number of further rows is unknown, so report one more page
-			return false
-		}
-		for at := range list(ctx, past, f) {
-			if !p.add(at) {
-				continue
+	if p.total <= offset+limit+lookaheadRows {
+		more, err := s.eachPastRun(ctx, view, f, tasks, func(run *call.PastRun) bool {
+			isFull := len(p.picked) == limit
+			if !tasks && !f.NeedsRecord(run.Row) && (isFull || p.total < offset) {
+				p.total++
+				return p.total <= offset+limit+lookaheadRows
 			}
-			if size += at.size(past, payloads); size <= maxAnswerSize {
-				out.Rows = append(out.Rows, newDescriber(past, payloads).row(at))
+			past, a := run.Load()
+			if a != nil && isFull && !ahead.countRun(a) {
+				p.total = max(p.total, offset+limit+1) // the number of further rows is unknown, so report one more page
+				return false
 			}
+			for at := range loadedRows(ctx, run, f, tasks) {
+				if !p.add(at) {
+					continue
+				}
+				if size += at.size(past, payloads); size <= maxAnswerSize {
+					out.Rows = append(out.Rows, newDescriber(past, payloads).row(at))
+				}
+			}
+			return size <= maxAnswerSize
+		})
+		if err != nil {
+			return nil, err
 		}
-		return true
-	})
-	if err != nil {
-		return nil, err
+		if more && len(p.picked) < limit {
+			s.warn(r, "the list lacks the oldest runs of the history; use a shorter time, or add statuses or workflows")
+		}
 	}
 	if err := checkAnswerSize(size, hint); err != nil {
 		return nil, err
@@ -145,21 +155,33 @@ func (d *describer) row(at row) taskSummary {
 	return d.run(at.run)
 }
 
-// eachPastRun calls visit for the runs in this node's history until visit returns false. Each run comes with a view that
-// contains only this run. eachPastRun skips runs that are still in the given view. more reports whether the history goes
-// back further than [call.PastRuns] reads. If the search in the metadata had to stop before the end, eachPastRun
-// returns an error, because the list would be incomplete.
-func (s *server) eachPastRun(ctx context.Context, view state.View, f *runfilter.Filter, visit func(state.View, *state.Archived) bool) (more bool, err error) {
-	if err = f.Search.CheckLimits(ctx); err != nil {
+// eachPastRun calls visit for the matching runs in this node's history until visit returns false. If tasks is true, it visits
+// the runs that may have matching task runs. more reports whether it has stopped at the limit for records. If the search in
+// the metadata had to stop before the end, eachPastRun returns an error, because the list would be incomplete.
+func (s *server) eachPastRun(ctx context.Context, view state.View, f *runfilter.Filter, tasks bool, visit func(*call.PastRun) bool) (more bool, err error) {
+	if err = f.Search.CheckLimits(ctx); err != nil || !f.HasFinalStatus() {
 		return false, err
 	}
-	more, err = call.PastRuns(ctx, s.Backend, func(a *state.Archived) bool {
-		if _, ok := view.Run(a.Run.ID); !ok && !visit(view.Past(a), a) {
-			return false
+	ofRuns := f
+	if tasks && !slices.Equal(f.Statuses, []state.Status{state.Failed}) { // only a failed task gives its status to its run
+		ofRuns = new(*f)
+		ofRuns.Statuses = nil
+	}
+	resume, err := s.calls.VisitPast(ctx, view, ofRuns, state.RunEnd{}, visit)
+	return resume != nil, cmp.Or(err, ofRuns.Search.CheckLimits(ctx), f.Search.CheckLimits(ctx))
+}
+
+// loadedRows iterates over the rows of a run that eachPastRun has visited.
+func loadedRows(ctx context.Context, run *call.PastRun, f *runfilter.Filter, tasks bool) iter.Seq[row] {
+	return func(yield func(row) bool) {
+		switch past, a := run.Load(); {
+		case a == nil:
+		case tasks:
+			taskRows(ctx, past, f)(yield)
+		default:
+			yield(row{run: a.Run})
 		}
-		return f.Search.CheckLimits(ctx) == nil
-	})
-	return more, cmp.Or(err, f.Search.CheckLimits(ctx))
+	}
 }
 
 type runCount struct {
@@ -173,7 +195,8 @@ func (s *server) countRuns(r *http.Request, tenant state.TenantID) (any, error) 
 	q := newQuery(r)
 	f, rows := q.readRunFilter(tenant), runRows
 	f.Worker = state.WorkerID(q.id("worker_id"))
-	if q.flag("only_tasks", false) {
+	tasks := q.flag("only_tasks", false)
+	if tasks {
 		rows = taskRows
 	}
 	if q.err != nil {
@@ -184,8 +207,12 @@ func (s *server) countRuns(r *http.Request, tenant state.TenantID) (any, error) 
 		out.Count++
 	}
 	var err error
-	out.More, err = s.eachPastRun(ctx, view, f, func(past state.View, _ *state.Archived) bool {
-		for range rows(ctx, past, f) {
+	out.More, err = s.eachPastRun(ctx, view, f, tasks, func(run *call.PastRun) bool {
+		if !tasks {
+			out.Count++
+			return true
+		}
+		for range loadedRows(ctx, run, f, tasks) {
 			out.Count++
 		}
 		return true
@@ -193,18 +220,26 @@ func (s *server) countRuns(r *http.Request, tenant state.TenantID) (any, error) 
 	return out, err
 }
 
-// listRunIDs returns the IDs of all runs in the state that match the filter of the request. It leaves out the history.
+// listRunIDs returns the IDs of all runs that match the filter of the request.
 func (s *server) listRunIDs(r *http.Request, tenant state.TenantID) (any, error) {
 	q := newQuery(r)
 	f := q.readRunFilter(tenant)
 	if q.err != nil {
 		return nil, q.err
 	}
-	ctx, ids := r.Context(), []string{}
-	for run := range f.Runs(ctx, s.Backend.View()) {
+	const bytesPerID, hint = 39, "use a shorter time, or add statuses or workflows"
+	ctx, view, ids := r.Context(), s.Backend.View(), []string{}
+	for run := range f.Runs(ctx, view) {
 		ids = append(ids, string(run.ID))
 	}
-	return ids, f.Search.CheckLimits(ctx)
+	more, err := s.eachPastRun(ctx, view, f, false, func(run *call.PastRun) bool {
+		ids = append(ids, string(run.End.Run))
+		return len(ids)*bytesPerID <= maxAnswerSize
+	})
+	if more {
+		s.warn(r, "the list lacks the oldest runs of the history; "+hint)
+	}
+	return ids, cmp.Or(err, checkAnswerSize(len(ids)*bytesPerID, hint))
 }
 
 // getTaskMetrics counts the runs that match the filter of the request, by status. Despite the name of the route, a run
@@ -216,19 +251,15 @@ func (s *server) getTaskMetrics(r *http.Request, tenant state.TenantID) (any, er
 		return nil, q.err
 	}
 	ctx, view, counts, evicted := r.Context(), s.Backend.View(), map[string]int{}, 0
-	count := func(v state.View) {
-		for run := range f.Runs(ctx, v) {
-			counts[sdkStatusName(run.Status)]++
-			if run.Status.Simple() == state.Running && hasEvictedTask(v, run) {
-				evicted++
-			}
+	for run := range f.Runs(ctx, view) {
+		counts[sdkStatusName(run.Status)]++
+		if run.Status.Simple() == state.Running && hasEvictedTask(view, run) {
+			evicted++
 		}
 	}
-	count(view)
-	more, err := s.eachPastRun(ctx, view, f, func(past state.View, a *state.Archived) bool {
-		count(past)
-		// The history is ordered by the end of the runs, so all further runs were created too early.
-		return a.Run.FinishedWall >= f.Since
+	more, err := s.eachPastRun(ctx, view, f, false, func(run *call.PastRun) bool {
+		counts[sdkStatusName(run.Status)]++
+		return true
 	})
 	if err != nil {
 		return nil, err

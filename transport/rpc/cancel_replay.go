@@ -29,7 +29,7 @@ func (a *adminService) ReplayTasks(ctx context.Context, r *compatv1.ReplayTasksR
 	if err != nil {
 		return nil, err
 	}
-	ids, err = a.cluster.ReplayTasks(ctx, t, "", ids, f)
+	ids, err = a.cluster.ReplayTasks(ctx, t, call.CallerActor(ctx), ids, f)
 	return &compatv1.ReplayTasksResponse{ReplayedTasks: ids}, err
 }
 

@@ -42,10 +42,13 @@ func (s *Search) BytesRead() int { return s.bytesRead }
 // such as payloads.
 func (s *Search) AddCost(bytes int) { s.bytesRead += bytes }
 
+// IsExhausted reports whether the search has read more bytes than one call may.
+func (s *Search) IsExhausted() bool { return s.bytesRead > maxSearchBytes }
+
 // CheckLimits returns an error if the search must stop. This is so if ctx has ended, if the search has read more than
 // maxSearchBytes bytes, or if the node is too busy. The results are incomplete then, and must not be returned.
 func (s *Search) CheckLimits(ctx context.Context) error {
-	if s.bytesRead > maxSearchBytes {
+	if s.IsExhausted() {
 		return input.Invalid("metadata", strconv.Itoa(s.bytesRead)+" bytes", "the search would read more than "+strconv.Itoa(maxSearchBytes)+" bytes of metadata",
 			"add other conditions to the filter, for example a time range, states or workflows")
 	}

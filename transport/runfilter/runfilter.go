@@ -1,6 +1,7 @@
 // Package runfilter selects runs for the lists of all services, and for the calls that cancel or replay many runs.
 //
-// A new condition needs a field in [Filter], a line in its check, and a line in each service that offers the condition.
+// A new condition needs a field in [Filter], a line in its check, in [Filter.NeedsRecord] or [Filter.MatchesRow], and in
+// [Filter.Describe], and a line in each service that offers the condition.
 package runfilter
 
 import (
@@ -15,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/runindex"
 )
 
 // maxListLength limits the length of each list in a filter, because every run is compared with the whole list.
@@ -32,6 +34,7 @@ type Filter struct {
 	Tenant       state.TenantID
 	Statuses     []state.Status     // as returned by [state.Status.Simple]
 	Since, Until int64              // time of creation in Unix nanoseconds, inclusive
+	ByEnd        bool               // Since and Until apply to the end of a run instead, so unfinished runs don't match
 	Workflows    []state.WorkflowID // any of these
 	WorkflowName string
 	Worker       state.WorkerID // the worker that one of the run's task runs is assigned to, or was assigned to last
@@ -41,10 +44,13 @@ type Filter struct {
 	Keys         []string    // any of these idempotency keys
 	StickyKey    state.KeyID // also selects the free runs of the key
 	IDPrefix     string
+	Error        string // a text in lower case that the error of a failed task contains
+	Group        string // the ID of a [Failure]
 	Running      RunningFilter
 	Search       Search // conditions for the metadata
 
-	cost int
+	cost    int
+	hasName map[state.VersionID]bool // whether each version that was seen belongs to the workflow WorkflowName
 }
 
 // RunningFilter selects unfinished runs and task runs by whether a worker executes them.
@@ -151,21 +157,70 @@ func emptyOrContains[T comparable](list []T, x T) bool {
 	return len(list) == 0 || slices.Contains(list, x)
 }
 
+// HasFinalStatus reports whether the filter can select runs or task runs that have ended.
+func (f *Filter) HasFinalStatus() bool {
+	return len(f.Statuses) == 0 || slices.ContainsFunc(f.Statuses, state.Status.Final)
+}
+
+// MatchesRow reports whether a finished run meets the conditions that its row can answer. v contains the workflows.
+func (f *Filter) MatchesRow(v state.View, row *runindex.Row) bool {
+	return f.HasStatus(row.Status) && f.matchesRowExceptStatus(v, row) && f.Running == "" &&
+		(f.Error == "" || row.Status == state.Failed) && (f.Group == "" || row.Status == state.Failed && FailureOf(v, row).ID() == f.Group)
+}
+
+// NeedsRecord reports whether [Filter.Matches] must check a run whose row matches.
+func (f *Filter) NeedsRecord(row *runindex.Row) bool {
+	return f.Worker != "" || f.PinnedTo != "" || f.Parent != "" || f.Event != "" || len(f.Keys) > 0 || f.StickyKey != "" ||
+		len(f.Search.Pairs) > 0 || f.Error != "" && !strings.Contains(strings.ToLower(row.Error), f.Error)
+}
+
+func (f *Filter) matchesRowExceptStatus(v state.View, row *runindex.Row) bool {
+	at := row.CreatedWall
+	if f.ByEnd {
+		at = row.FinishedWall
+	}
+	if row.Tenant != f.Tenant || at < f.Since || at > f.Until || f.ByEnd && !row.Status.Final() ||
+		!emptyOrContains(f.Workflows, row.Workflow) || !strings.HasPrefix(string(row.End.Run), f.IDPrefix) {
+		return false
+	}
+	if f.WorkflowName == "" {
+		return true
+	}
+	matches, isKnown := f.hasName[row.Version]
+	if !isKnown {
+		name := WorkflowName(v, row.Workflow, row.Version)
+		matches = name != "" && v.IsSameWorkflow(row.Tenant, name, f.WorkflowName)
+		if f.hasName == nil {
+			f.hasName = map[state.VersionID]bool{}
+		}
+		f.hasName[row.Version] = matches
+	}
+	return matches
+}
+
+// WorkflowName returns the name of a run's workflow, also if the version of the run was deleted. It is empty if the
+// workflow was deleted.
+func WorkflowName(v state.View, workflow state.WorkflowID, version state.VersionID) string {
+	if known, ok := v.Version(version); ok {
+		return known.Name
+	}
+	if w, ok := v.WorkflowByID(workflow); ok {
+		return w.Name
+	}
+	return ""
+}
+
 func (f *Filter) matchesExceptStatus(v state.View, r *state.Run) bool {
-	if r.Tenant != f.Tenant || r.CreatedWall < f.Since || r.CreatedWall > f.Until || !emptyOrContains(f.Workflows, r.Workflow) ||
+	if row := runindex.RowOf(r, nil); !f.matchesRowExceptStatus(v, &row) ||
 		f.Parent != "" && f.Parent != string(r.ParentTaskRun) && f.Parent != string(r.ParentRun) ||
-		f.Event != "" && f.Event != r.EventID || len(f.Keys) > 0 && (r.Key == "" || !slices.Contains(f.Keys, r.Key)) ||
-		!strings.HasPrefix(string(r.ID), f.IDPrefix) {
+		f.Event != "" && f.Event != r.EventID || len(f.Keys) > 0 && (r.Key == "" || !slices.Contains(f.Keys, r.Key)) {
 		return false
 	}
 	if f.StickyKey != "" && (r.Sticky == nil || r.Sticky.ID != f.StickyKey) {
 		return false
 	}
-	if f.WorkflowName != "" {
-		f.cost++
-		if version, ok := v.Version(r.Version); !ok || !v.IsSameWorkflow(r.Tenant, version.Name, f.WorkflowName) {
-			return false
-		}
+	if (f.Error != "" || f.Group != "") && !f.matchesFailure(v, r) {
+		return false
 	}
 	if f.PinnedTo != "" {
 		f.cost += pinCost

@@ -6300,8 +6300,10 @@ type ReplayTasks struct {
 	// If this cluster time is set, the command leaves out runs that have not ended by then, and runs that it would refuse.
 	EndedBy int64 `protobuf:"varint,8,opt,name=ended_by,json=endedBy,proto3" json:"ended_by,omitempty"`
 	// ID that all commands of one request share, so that they get one entry in the audit log, and the text of that entry.
-	Operation     string `protobuf:"bytes,9,opt,name=operation,proto3" json:"operation,omitempty"`
-	Selection     string `protobuf:"bytes,10,opt,name=selection,proto3" json:"selection,omitempty"`
+	Operation string `protobuf:"bytes,9,opt,name=operation,proto3" json:"operation,omitempty"`
+	Selection string `protobuf:"bytes,10,opt,name=selection,proto3" json:"selection,omitempty"`
+	// Child runs that a retry continues together with their parents. Each comes after its parent.
+	Children      []string `protobuf:"bytes,11,rep,name=children,proto3" json:"children,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6406,15 +6408,20 @@ func (x *ReplayTasks) GetSelection() string {
 	return ""
 }
 
+func (x *ReplayTasks) GetChildren() []string {
+	if x != nil {
+		return x.Children
+	}
+	return nil
+}
+
 // PastRuns carries finished runs from a node's history to the state machine. Since level 7.
 type PastRuns struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Records in the format of snapshots.
 	Records [][]byte `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
 	// Cluster time of a state that contained none of these runs. The node has read the records afterwards.
-	ReadAt int64 `protobuf:"varint,2,opt,name=read_at,json=readAt,proto3" json:"read_at,omitempty"`
-	// Completed child runs whose records are left out, because their parents need only their IDs.
-	Children      []*PastChild `protobuf:"bytes,3,rep,name=children,proto3" json:"children,omitempty"`
+	ReadAt        int64 `protobuf:"varint,2,opt,name=read_at,json=readAt,proto3" json:"read_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6463,66 +6470,6 @@ func (x *PastRuns) GetReadAt() int64 {
 	return 0
 }
 
-func (x *PastRuns) GetChildren() []*PastChild {
-	if x != nil {
-		return x.Children
-	}
-	return nil
-}
-
-type PastChild struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	RunId string                 `protobuf:"bytes,1,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
-	// Key by which the parent task finds the run again.
-	DedupeKey     string `protobuf:"bytes,2,opt,name=dedupe_key,json=dedupeKey,proto3" json:"dedupe_key,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PastChild) Reset() {
-	*x = PastChild{}
-	mi := &file_limpet_v1_command_proto_msgTypes[52]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PastChild) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PastChild) ProtoMessage() {}
-
-func (x *PastChild) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[52]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PastChild.ProtoReflect.Descriptor instead.
-func (*PastChild) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{52}
-}
-
-func (x *PastChild) GetRunId() string {
-	if x != nil {
-		return x.RunId
-	}
-	return ""
-}
-
-func (x *PastChild) GetDedupeKey() string {
-	if x != nil {
-		return x.DedupeKey
-	}
-	return ""
-}
-
 // Event is an event that a client has pushed.
 type Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6552,7 +6499,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_limpet_v1_command_proto_msgTypes[53]
+	mi := &file_limpet_v1_command_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6564,7 +6511,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[53]
+	mi := &file_limpet_v1_command_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6577,7 +6524,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Event) GetId() string {
@@ -6673,7 +6620,7 @@ type PushEvents struct {
 
 func (x *PushEvents) Reset() {
 	*x = PushEvents{}
-	mi := &file_limpet_v1_command_proto_msgTypes[54]
+	mi := &file_limpet_v1_command_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6685,7 +6632,7 @@ func (x *PushEvents) String() string {
 func (*PushEvents) ProtoMessage() {}
 
 func (x *PushEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[54]
+	mi := &file_limpet_v1_command_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6698,7 +6645,7 @@ func (x *PushEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PushEvents.ProtoReflect.Descriptor instead.
 func (*PushEvents) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PushEvents) GetTenantId() string {
@@ -6756,7 +6703,7 @@ type JudgeCondition struct {
 
 func (x *JudgeCondition) Reset() {
 	*x = JudgeCondition{}
-	mi := &file_limpet_v1_command_proto_msgTypes[55]
+	mi := &file_limpet_v1_command_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6768,7 +6715,7 @@ func (x *JudgeCondition) String() string {
 func (*JudgeCondition) ProtoMessage() {}
 
 func (x *JudgeCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[55]
+	mi := &file_limpet_v1_command_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6781,7 +6728,7 @@ func (x *JudgeCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JudgeCondition.ProtoReflect.Descriptor instead.
 func (*JudgeCondition) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *JudgeCondition) GetTaskRunId() string {
@@ -6860,7 +6807,7 @@ type PutSchedules struct {
 
 func (x *PutSchedules) Reset() {
 	*x = PutSchedules{}
-	mi := &file_limpet_v1_command_proto_msgTypes[56]
+	mi := &file_limpet_v1_command_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6872,7 +6819,7 @@ func (x *PutSchedules) String() string {
 func (*PutSchedules) ProtoMessage() {}
 
 func (x *PutSchedules) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[56]
+	mi := &file_limpet_v1_command_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6885,7 +6832,7 @@ func (x *PutSchedules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSchedules.ProtoReflect.Descriptor instead.
 func (*PutSchedules) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PutSchedules) GetTenantId() string {
@@ -6937,7 +6884,7 @@ type ScheduleSpec struct {
 
 func (x *ScheduleSpec) Reset() {
 	*x = ScheduleSpec{}
-	mi := &file_limpet_v1_command_proto_msgTypes[57]
+	mi := &file_limpet_v1_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6949,7 +6896,7 @@ func (x *ScheduleSpec) String() string {
 func (*ScheduleSpec) ProtoMessage() {}
 
 func (x *ScheduleSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[57]
+	mi := &file_limpet_v1_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6962,7 +6909,7 @@ func (x *ScheduleSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleSpec.ProtoReflect.Descriptor instead.
 func (*ScheduleSpec) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ScheduleSpec) GetId() string {
@@ -7048,7 +6995,7 @@ type SetSchedules struct {
 
 func (x *SetSchedules) Reset() {
 	*x = SetSchedules{}
-	mi := &file_limpet_v1_command_proto_msgTypes[58]
+	mi := &file_limpet_v1_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7060,7 +7007,7 @@ func (x *SetSchedules) String() string {
 func (*SetSchedules) ProtoMessage() {}
 
 func (x *SetSchedules) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[58]
+	mi := &file_limpet_v1_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7073,7 +7020,7 @@ func (x *SetSchedules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedules.ProtoReflect.Descriptor instead.
 func (*SetSchedules) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SetSchedules) GetTenantId() string {
@@ -7110,7 +7057,7 @@ type ScheduleChange struct {
 
 func (x *ScheduleChange) Reset() {
 	*x = ScheduleChange{}
-	mi := &file_limpet_v1_command_proto_msgTypes[59]
+	mi := &file_limpet_v1_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7122,7 +7069,7 @@ func (x *ScheduleChange) String() string {
 func (*ScheduleChange) ProtoMessage() {}
 
 func (x *ScheduleChange) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[59]
+	mi := &file_limpet_v1_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7135,7 +7082,7 @@ func (x *ScheduleChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleChange.ProtoReflect.Descriptor instead.
 func (*ScheduleChange) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ScheduleChange) GetId() string {
@@ -7171,7 +7118,7 @@ type DeleteSchedules struct {
 
 func (x *DeleteSchedules) Reset() {
 	*x = DeleteSchedules{}
-	mi := &file_limpet_v1_command_proto_msgTypes[60]
+	mi := &file_limpet_v1_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7183,7 +7130,7 @@ func (x *DeleteSchedules) String() string {
 func (*DeleteSchedules) ProtoMessage() {}
 
 func (x *DeleteSchedules) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[60]
+	mi := &file_limpet_v1_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7196,7 +7143,7 @@ func (x *DeleteSchedules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSchedules.ProtoReflect.Descriptor instead.
 func (*DeleteSchedules) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DeleteSchedules) GetTenantId() string {
@@ -7247,7 +7194,7 @@ type FireSchedule struct {
 
 func (x *FireSchedule) Reset() {
 	*x = FireSchedule{}
-	mi := &file_limpet_v1_command_proto_msgTypes[61]
+	mi := &file_limpet_v1_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7259,7 +7206,7 @@ func (x *FireSchedule) String() string {
 func (*FireSchedule) ProtoMessage() {}
 
 func (x *FireSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[61]
+	mi := &file_limpet_v1_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7272,7 +7219,7 @@ func (x *FireSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FireSchedule.ProtoReflect.Descriptor instead.
 func (*FireSchedule) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *FireSchedule) GetScheduleId() string {
@@ -7353,7 +7300,7 @@ type PutRateLimit struct {
 
 func (x *PutRateLimit) Reset() {
 	*x = PutRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[62]
+	mi := &file_limpet_v1_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7365,7 +7312,7 @@ func (x *PutRateLimit) String() string {
 func (*PutRateLimit) ProtoMessage() {}
 
 func (x *PutRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[62]
+	mi := &file_limpet_v1_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7378,7 +7325,7 @@ func (x *PutRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimit.ProtoReflect.Descriptor instead.
 func (*PutRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *PutRateLimit) GetTenantId() string {
@@ -7431,7 +7378,7 @@ type PauseRateLimit struct {
 
 func (x *PauseRateLimit) Reset() {
 	*x = PauseRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[63]
+	mi := &file_limpet_v1_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7443,7 +7390,7 @@ func (x *PauseRateLimit) String() string {
 func (*PauseRateLimit) ProtoMessage() {}
 
 func (x *PauseRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[63]
+	mi := &file_limpet_v1_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7456,7 +7403,7 @@ func (x *PauseRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimit.ProtoReflect.Descriptor instead.
 func (*PauseRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PauseRateLimit) GetTenantId() string {
@@ -7499,7 +7446,7 @@ type ResumeRateLimit struct {
 
 func (x *ResumeRateLimit) Reset() {
 	*x = ResumeRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[64]
+	mi := &file_limpet_v1_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7511,7 +7458,7 @@ func (x *ResumeRateLimit) String() string {
 func (*ResumeRateLimit) ProtoMessage() {}
 
 func (x *ResumeRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[64]
+	mi := &file_limpet_v1_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7524,7 +7471,7 @@ func (x *ResumeRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeRateLimit.ProtoReflect.Descriptor instead.
 func (*ResumeRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ResumeRateLimit) GetTenantId() string {
@@ -7560,7 +7507,7 @@ type DeleteRateLimit struct {
 
 func (x *DeleteRateLimit) Reset() {
 	*x = DeleteRateLimit{}
-	mi := &file_limpet_v1_command_proto_msgTypes[65]
+	mi := &file_limpet_v1_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7572,7 +7519,7 @@ func (x *DeleteRateLimit) String() string {
 func (*DeleteRateLimit) ProtoMessage() {}
 
 func (x *DeleteRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[65]
+	mi := &file_limpet_v1_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7585,7 +7532,7 @@ func (x *DeleteRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimit.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DeleteRateLimit) GetTenantId() string {
@@ -7623,7 +7570,7 @@ type ReleaseKey struct {
 
 func (x *ReleaseKey) Reset() {
 	*x = ReleaseKey{}
-	mi := &file_limpet_v1_command_proto_msgTypes[66]
+	mi := &file_limpet_v1_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7635,7 +7582,7 @@ func (x *ReleaseKey) String() string {
 func (*ReleaseKey) ProtoMessage() {}
 
 func (x *ReleaseKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[66]
+	mi := &file_limpet_v1_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7648,7 +7595,7 @@ func (x *ReleaseKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKey.ProtoReflect.Descriptor instead.
 func (*ReleaseKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReleaseKey) GetTenantId() string {
@@ -7700,7 +7647,7 @@ type Assign struct {
 
 func (x *Assign) Reset() {
 	*x = Assign{}
-	mi := &file_limpet_v1_command_proto_msgTypes[67]
+	mi := &file_limpet_v1_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7712,7 +7659,7 @@ func (x *Assign) String() string {
 func (*Assign) ProtoMessage() {}
 
 func (x *Assign) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[67]
+	mi := &file_limpet_v1_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7725,7 +7672,7 @@ func (x *Assign) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assign.ProtoReflect.Descriptor instead.
 func (*Assign) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Assign) GetTaskRunId() string {
@@ -7799,7 +7746,7 @@ type ReportStarted struct {
 
 func (x *ReportStarted) Reset() {
 	*x = ReportStarted{}
-	mi := &file_limpet_v1_command_proto_msgTypes[68]
+	mi := &file_limpet_v1_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7811,7 +7758,7 @@ func (x *ReportStarted) String() string {
 func (*ReportStarted) ProtoMessage() {}
 
 func (x *ReportStarted) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[68]
+	mi := &file_limpet_v1_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7824,7 +7771,7 @@ func (x *ReportStarted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportStarted.ProtoReflect.Descriptor instead.
 func (*ReportStarted) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ReportStarted) GetTenantId() string {
@@ -7868,7 +7815,7 @@ type ReportCompleted struct {
 
 func (x *ReportCompleted) Reset() {
 	*x = ReportCompleted{}
-	mi := &file_limpet_v1_command_proto_msgTypes[69]
+	mi := &file_limpet_v1_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7880,7 +7827,7 @@ func (x *ReportCompleted) String() string {
 func (*ReportCompleted) ProtoMessage() {}
 
 func (x *ReportCompleted) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[69]
+	mi := &file_limpet_v1_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7893,7 +7840,7 @@ func (x *ReportCompleted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportCompleted.ProtoReflect.Descriptor instead.
 func (*ReportCompleted) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReportCompleted) GetTenantId() string {
@@ -7948,7 +7895,7 @@ type ReportFailed struct {
 
 func (x *ReportFailed) Reset() {
 	*x = ReportFailed{}
-	mi := &file_limpet_v1_command_proto_msgTypes[70]
+	mi := &file_limpet_v1_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7960,7 +7907,7 @@ func (x *ReportFailed) String() string {
 func (*ReportFailed) ProtoMessage() {}
 
 func (x *ReportFailed) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[70]
+	mi := &file_limpet_v1_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7973,7 +7920,7 @@ func (x *ReportFailed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFailed.ProtoReflect.Descriptor instead.
 func (*ReportFailed) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReportFailed) GetTenantId() string {
@@ -8039,7 +7986,7 @@ type ReportCancelled struct {
 
 func (x *ReportCancelled) Reset() {
 	*x = ReportCancelled{}
-	mi := &file_limpet_v1_command_proto_msgTypes[71]
+	mi := &file_limpet_v1_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8051,7 +7998,7 @@ func (x *ReportCancelled) String() string {
 func (*ReportCancelled) ProtoMessage() {}
 
 func (x *ReportCancelled) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[71]
+	mi := &file_limpet_v1_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8064,7 +8011,7 @@ func (x *ReportCancelled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportCancelled.ProtoReflect.Descriptor instead.
 func (*ReportCancelled) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ReportCancelled) GetTenantId() string {
@@ -8111,7 +8058,7 @@ type RefreshTimeout struct {
 
 func (x *RefreshTimeout) Reset() {
 	*x = RefreshTimeout{}
-	mi := &file_limpet_v1_command_proto_msgTypes[72]
+	mi := &file_limpet_v1_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8123,7 +8070,7 @@ func (x *RefreshTimeout) String() string {
 func (*RefreshTimeout) ProtoMessage() {}
 
 func (x *RefreshTimeout) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[72]
+	mi := &file_limpet_v1_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8136,7 +8083,7 @@ func (x *RefreshTimeout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshTimeout.ProtoReflect.Descriptor instead.
 func (*RefreshTimeout) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{72}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RefreshTimeout) GetTenantId() string {
@@ -8188,7 +8135,7 @@ type ReleaseSlot struct {
 
 func (x *ReleaseSlot) Reset() {
 	*x = ReleaseSlot{}
-	mi := &file_limpet_v1_command_proto_msgTypes[73]
+	mi := &file_limpet_v1_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8200,7 +8147,7 @@ func (x *ReleaseSlot) String() string {
 func (*ReleaseSlot) ProtoMessage() {}
 
 func (x *ReleaseSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[73]
+	mi := &file_limpet_v1_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8213,7 +8160,7 @@ func (x *ReleaseSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseSlot.ProtoReflect.Descriptor instead.
 func (*ReleaseSlot) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{73}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ReleaseSlot) GetTenantId() string {
@@ -8259,7 +8206,7 @@ type LogLine struct {
 
 func (x *LogLine) Reset() {
 	*x = LogLine{}
-	mi := &file_limpet_v1_command_proto_msgTypes[74]
+	mi := &file_limpet_v1_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8271,7 +8218,7 @@ func (x *LogLine) String() string {
 func (*LogLine) ProtoMessage() {}
 
 func (x *LogLine) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[74]
+	mi := &file_limpet_v1_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8284,7 +8231,7 @@ func (x *LogLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogLine.ProtoReflect.Descriptor instead.
 func (*LogLine) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{74}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *LogLine) GetTaskRunId() string {
@@ -8342,7 +8289,7 @@ type PutLogs struct {
 
 func (x *PutLogs) Reset() {
 	*x = PutLogs{}
-	mi := &file_limpet_v1_command_proto_msgTypes[75]
+	mi := &file_limpet_v1_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8354,7 +8301,7 @@ func (x *PutLogs) String() string {
 func (*PutLogs) ProtoMessage() {}
 
 func (x *PutLogs) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[75]
+	mi := &file_limpet_v1_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8367,7 +8314,7 @@ func (x *PutLogs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutLogs.ProtoReflect.Descriptor instead.
 func (*PutLogs) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{75}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *PutLogs) GetTenantId() string {
@@ -8413,7 +8360,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_limpet_v1_command_proto_msgTypes[76]
+	mi := &file_limpet_v1_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8425,7 +8372,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[76]
+	mi := &file_limpet_v1_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8438,7 +8385,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{76}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Chunk) GetTaskRunId() string {
@@ -8482,7 +8429,7 @@ type PutChunks struct {
 
 func (x *PutChunks) Reset() {
 	*x = PutChunks{}
-	mi := &file_limpet_v1_command_proto_msgTypes[77]
+	mi := &file_limpet_v1_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8494,7 +8441,7 @@ func (x *PutChunks) String() string {
 func (*PutChunks) ProtoMessage() {}
 
 func (x *PutChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[77]
+	mi := &file_limpet_v1_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8507,7 +8454,7 @@ func (x *PutChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutChunks.ProtoReflect.Descriptor instead.
 func (*PutChunks) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{77}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *PutChunks) GetTenantId() string {
@@ -8555,7 +8502,7 @@ type AddWait struct {
 
 func (x *AddWait) Reset() {
 	*x = AddWait{}
-	mi := &file_limpet_v1_command_proto_msgTypes[78]
+	mi := &file_limpet_v1_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8567,7 +8514,7 @@ func (x *AddWait) String() string {
 func (*AddWait) ProtoMessage() {}
 
 func (x *AddWait) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[78]
+	mi := &file_limpet_v1_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8580,7 +8527,7 @@ func (x *AddWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddWait.ProtoReflect.Descriptor instead.
 func (*AddWait) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{78}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *AddWait) GetTenantId() string {
@@ -8642,7 +8589,7 @@ type StepCondition struct {
 
 func (x *StepCondition) Reset() {
 	*x = StepCondition{}
-	mi := &file_limpet_v1_command_proto_msgTypes[79]
+	mi := &file_limpet_v1_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8654,7 +8601,7 @@ func (x *StepCondition) String() string {
 func (*StepCondition) ProtoMessage() {}
 
 func (x *StepCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[79]
+	mi := &file_limpet_v1_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8667,7 +8614,7 @@ func (x *StepCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepCondition.ProtoReflect.Descriptor instead.
 func (*StepCondition) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{79}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *StepCondition) GetKey() string {
@@ -8746,7 +8693,7 @@ type AddChildren struct {
 
 func (x *AddChildren) Reset() {
 	*x = AddChildren{}
-	mi := &file_limpet_v1_command_proto_msgTypes[80]
+	mi := &file_limpet_v1_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8758,7 +8705,7 @@ func (x *AddChildren) String() string {
 func (*AddChildren) ProtoMessage() {}
 
 func (x *AddChildren) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[80]
+	mi := &file_limpet_v1_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8771,7 +8718,7 @@ func (x *AddChildren) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddChildren.ProtoReflect.Descriptor instead.
 func (*AddChildren) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{80}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *AddChildren) GetTenantId() string {
@@ -8830,7 +8777,7 @@ type AddMemo struct {
 
 func (x *AddMemo) Reset() {
 	*x = AddMemo{}
-	mi := &file_limpet_v1_command_proto_msgTypes[81]
+	mi := &file_limpet_v1_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8842,7 +8789,7 @@ func (x *AddMemo) String() string {
 func (*AddMemo) ProtoMessage() {}
 
 func (x *AddMemo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[81]
+	mi := &file_limpet_v1_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8855,7 +8802,7 @@ func (x *AddMemo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemo.ProtoReflect.Descriptor instead.
 func (*AddMemo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{81}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AddMemo) GetTenantId() string {
@@ -8901,7 +8848,7 @@ type SetMemo struct {
 
 func (x *SetMemo) Reset() {
 	*x = SetMemo{}
-	mi := &file_limpet_v1_command_proto_msgTypes[82]
+	mi := &file_limpet_v1_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8913,7 +8860,7 @@ func (x *SetMemo) String() string {
 func (*SetMemo) ProtoMessage() {}
 
 func (x *SetMemo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[82]
+	mi := &file_limpet_v1_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8926,7 +8873,7 @@ func (x *SetMemo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemo.ProtoReflect.Descriptor instead.
 func (*SetMemo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{82}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SetMemo) GetTenantId() string {
@@ -8994,7 +8941,7 @@ type EvictTask struct {
 
 func (x *EvictTask) Reset() {
 	*x = EvictTask{}
-	mi := &file_limpet_v1_command_proto_msgTypes[83]
+	mi := &file_limpet_v1_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9006,7 +8953,7 @@ func (x *EvictTask) String() string {
 func (*EvictTask) ProtoMessage() {}
 
 func (x *EvictTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[83]
+	mi := &file_limpet_v1_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9019,7 +8966,7 @@ func (x *EvictTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictTask.ProtoReflect.Descriptor instead.
 func (*EvictTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{83}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *EvictTask) GetTenantId() string {
@@ -9091,7 +9038,7 @@ type RestoreTask struct {
 
 func (x *RestoreTask) Reset() {
 	*x = RestoreTask{}
-	mi := &file_limpet_v1_command_proto_msgTypes[84]
+	mi := &file_limpet_v1_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9103,7 +9050,7 @@ func (x *RestoreTask) String() string {
 func (*RestoreTask) ProtoMessage() {}
 
 func (x *RestoreTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[84]
+	mi := &file_limpet_v1_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9116,7 +9063,7 @@ func (x *RestoreTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTask.ProtoReflect.Descriptor instead.
 func (*RestoreTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{84}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RestoreTask) GetTenantId() string {
@@ -9159,7 +9106,7 @@ type BranchTask struct {
 
 func (x *BranchTask) Reset() {
 	*x = BranchTask{}
-	mi := &file_limpet_v1_command_proto_msgTypes[85]
+	mi := &file_limpet_v1_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9171,7 +9118,7 @@ func (x *BranchTask) String() string {
 func (*BranchTask) ProtoMessage() {}
 
 func (x *BranchTask) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[85]
+	mi := &file_limpet_v1_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9184,7 +9131,7 @@ func (x *BranchTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchTask.ProtoReflect.Descriptor instead.
 func (*BranchTask) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{85}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *BranchTask) GetTenantId() string {
@@ -9242,7 +9189,7 @@ type ReleasePin struct {
 
 func (x *ReleasePin) Reset() {
 	*x = ReleasePin{}
-	mi := &file_limpet_v1_command_proto_msgTypes[86]
+	mi := &file_limpet_v1_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9254,7 +9201,7 @@ func (x *ReleasePin) String() string {
 func (*ReleasePin) ProtoMessage() {}
 
 func (x *ReleasePin) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[86]
+	mi := &file_limpet_v1_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9267,7 +9214,7 @@ func (x *ReleasePin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleasePin.ProtoReflect.Descriptor instead.
 func (*ReleasePin) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{86}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ReleasePin) GetTenantId() string {
@@ -9312,7 +9259,7 @@ type MovePin struct {
 
 func (x *MovePin) Reset() {
 	*x = MovePin{}
-	mi := &file_limpet_v1_command_proto_msgTypes[87]
+	mi := &file_limpet_v1_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9324,7 +9271,7 @@ func (x *MovePin) String() string {
 func (*MovePin) ProtoMessage() {}
 
 func (x *MovePin) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[87]
+	mi := &file_limpet_v1_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9337,7 +9284,7 @@ func (x *MovePin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovePin.ProtoReflect.Descriptor instead.
 func (*MovePin) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{87}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *MovePin) GetTenantId() string {
@@ -9389,7 +9336,7 @@ type ReleaseStickyKey struct {
 
 func (x *ReleaseStickyKey) Reset() {
 	*x = ReleaseStickyKey{}
-	mi := &file_limpet_v1_command_proto_msgTypes[88]
+	mi := &file_limpet_v1_command_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9401,7 +9348,7 @@ func (x *ReleaseStickyKey) String() string {
 func (*ReleaseStickyKey) ProtoMessage() {}
 
 func (x *ReleaseStickyKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[88]
+	mi := &file_limpet_v1_command_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9414,7 +9361,7 @@ func (x *ReleaseStickyKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKey.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ReleaseStickyKey) GetTenantId() string {
@@ -9465,7 +9412,7 @@ type EvictStickyKey struct {
 
 func (x *EvictStickyKey) Reset() {
 	*x = EvictStickyKey{}
-	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	mi := &file_limpet_v1_command_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9477,7 +9424,7 @@ func (x *EvictStickyKey) String() string {
 func (*EvictStickyKey) ProtoMessage() {}
 
 func (x *EvictStickyKey) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	mi := &file_limpet_v1_command_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9490,7 +9437,7 @@ func (x *EvictStickyKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictStickyKey.ProtoReflect.Descriptor instead.
 func (*EvictStickyKey) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *EvictStickyKey) GetTaskRunId() string {
@@ -9524,7 +9471,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9536,7 +9483,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9549,7 +9496,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -9605,7 +9552,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9617,7 +9564,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9630,7 +9577,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -9664,7 +9611,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9676,7 +9623,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9689,7 +9636,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -9743,7 +9690,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9755,7 +9702,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9768,7 +9715,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -9819,7 +9766,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9831,7 +9778,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9844,7 +9791,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -10395,7 +10342,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x1a\n" +
-	"\bchildren\x18\x05 \x01(\bR\bchildren\"\xcd\x02\n" +
+	"\bchildren\x18\x05 \x01(\bR\bchildren\"\xe9\x02\n" +
 	"\vReplayTasks\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x14\n" +
@@ -10407,15 +10354,11 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\bended_by\x18\b \x01(\x03R\aendedBy\x12\x1c\n" +
 	"\toperation\x18\t \x01(\tR\toperation\x12\x1c\n" +
 	"\tselection\x18\n" +
-	" \x01(\tR\tselection\"o\n" +
+	" \x01(\tR\tselection\x12\x1a\n" +
+	"\bchildren\x18\v \x03(\tR\bchildren\"=\n" +
 	"\bPastRuns\x12\x18\n" +
 	"\arecords\x18\x01 \x03(\fR\arecords\x12\x17\n" +
-	"\aread_at\x18\x02 \x01(\x03R\x06readAt\x120\n" +
-	"\bchildren\x18\x03 \x03(\v2\x14.limpet.v1.PastChildR\bchildren\"A\n" +
-	"\tPastChild\x12\x15\n" +
-	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1d\n" +
-	"\n" +
-	"dedupe_key\x18\x02 \x01(\tR\tdedupeKey\"\xc0\x02\n" +
+	"\aread_at\x18\x02 \x01(\x03R\x06readAt\"\xc0\x02\n" +
 	"\x05Event\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
@@ -10784,7 +10727,7 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                // 0: limpet.v1.Strategy
 	(ConditionKind)(0),           // 1: limpet.v1.ConditionKind
@@ -10853,49 +10796,48 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*CancelTasks)(nil),          // 64: limpet.v1.CancelTasks
 	(*ReplayTasks)(nil),          // 65: limpet.v1.ReplayTasks
 	(*PastRuns)(nil),             // 66: limpet.v1.PastRuns
-	(*PastChild)(nil),            // 67: limpet.v1.PastChild
-	(*Event)(nil),                // 68: limpet.v1.Event
-	(*PushEvents)(nil),           // 69: limpet.v1.PushEvents
-	(*JudgeCondition)(nil),       // 70: limpet.v1.JudgeCondition
-	(*PutSchedules)(nil),         // 71: limpet.v1.PutSchedules
-	(*ScheduleSpec)(nil),         // 72: limpet.v1.ScheduleSpec
-	(*SetSchedules)(nil),         // 73: limpet.v1.SetSchedules
-	(*ScheduleChange)(nil),       // 74: limpet.v1.ScheduleChange
-	(*DeleteSchedules)(nil),      // 75: limpet.v1.DeleteSchedules
-	(*FireSchedule)(nil),         // 76: limpet.v1.FireSchedule
-	(*PutRateLimit)(nil),         // 77: limpet.v1.PutRateLimit
-	(*PauseRateLimit)(nil),       // 78: limpet.v1.PauseRateLimit
-	(*ResumeRateLimit)(nil),      // 79: limpet.v1.ResumeRateLimit
-	(*DeleteRateLimit)(nil),      // 80: limpet.v1.DeleteRateLimit
-	(*ReleaseKey)(nil),           // 81: limpet.v1.ReleaseKey
-	(*Assign)(nil),               // 82: limpet.v1.Assign
-	(*ReportStarted)(nil),        // 83: limpet.v1.ReportStarted
-	(*ReportCompleted)(nil),      // 84: limpet.v1.ReportCompleted
-	(*ReportFailed)(nil),         // 85: limpet.v1.ReportFailed
-	(*ReportCancelled)(nil),      // 86: limpet.v1.ReportCancelled
-	(*RefreshTimeout)(nil),       // 87: limpet.v1.RefreshTimeout
-	(*ReleaseSlot)(nil),          // 88: limpet.v1.ReleaseSlot
-	(*LogLine)(nil),              // 89: limpet.v1.LogLine
-	(*PutLogs)(nil),              // 90: limpet.v1.PutLogs
-	(*Chunk)(nil),                // 91: limpet.v1.Chunk
-	(*PutChunks)(nil),            // 92: limpet.v1.PutChunks
-	(*AddWait)(nil),              // 93: limpet.v1.AddWait
-	(*StepCondition)(nil),        // 94: limpet.v1.StepCondition
-	(*AddChildren)(nil),          // 95: limpet.v1.AddChildren
-	(*AddMemo)(nil),              // 96: limpet.v1.AddMemo
-	(*SetMemo)(nil),              // 97: limpet.v1.SetMemo
-	(*EvictTask)(nil),            // 98: limpet.v1.EvictTask
-	(*RestoreTask)(nil),          // 99: limpet.v1.RestoreTask
-	(*BranchTask)(nil),           // 100: limpet.v1.BranchTask
-	(*ReleasePin)(nil),           // 101: limpet.v1.ReleasePin
-	(*MovePin)(nil),              // 102: limpet.v1.MovePin
-	(*ReleaseStickyKey)(nil),     // 103: limpet.v1.ReleaseStickyKey
-	(*EvictStickyKey)(nil),       // 104: limpet.v1.EvictStickyKey
-	(*PublishMessages)(nil),      // 105: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),         // 106: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),        // 107: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),           // 108: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),          // 109: limpet.v1.DeleteTopic
+	(*Event)(nil),                // 67: limpet.v1.Event
+	(*PushEvents)(nil),           // 68: limpet.v1.PushEvents
+	(*JudgeCondition)(nil),       // 69: limpet.v1.JudgeCondition
+	(*PutSchedules)(nil),         // 70: limpet.v1.PutSchedules
+	(*ScheduleSpec)(nil),         // 71: limpet.v1.ScheduleSpec
+	(*SetSchedules)(nil),         // 72: limpet.v1.SetSchedules
+	(*ScheduleChange)(nil),       // 73: limpet.v1.ScheduleChange
+	(*DeleteSchedules)(nil),      // 74: limpet.v1.DeleteSchedules
+	(*FireSchedule)(nil),         // 75: limpet.v1.FireSchedule
+	(*PutRateLimit)(nil),         // 76: limpet.v1.PutRateLimit
+	(*PauseRateLimit)(nil),       // 77: limpet.v1.PauseRateLimit
+	(*ResumeRateLimit)(nil),      // 78: limpet.v1.ResumeRateLimit
+	(*DeleteRateLimit)(nil),      // 79: limpet.v1.DeleteRateLimit
+	(*ReleaseKey)(nil),           // 80: limpet.v1.ReleaseKey
+	(*Assign)(nil),               // 81: limpet.v1.Assign
+	(*ReportStarted)(nil),        // 82: limpet.v1.ReportStarted
+	(*ReportCompleted)(nil),      // 83: limpet.v1.ReportCompleted
+	(*ReportFailed)(nil),         // 84: limpet.v1.ReportFailed
+	(*ReportCancelled)(nil),      // 85: limpet.v1.ReportCancelled
+	(*RefreshTimeout)(nil),       // 86: limpet.v1.RefreshTimeout
+	(*ReleaseSlot)(nil),          // 87: limpet.v1.ReleaseSlot
+	(*LogLine)(nil),              // 88: limpet.v1.LogLine
+	(*PutLogs)(nil),              // 89: limpet.v1.PutLogs
+	(*Chunk)(nil),                // 90: limpet.v1.Chunk
+	(*PutChunks)(nil),            // 91: limpet.v1.PutChunks
+	(*AddWait)(nil),              // 92: limpet.v1.AddWait
+	(*StepCondition)(nil),        // 93: limpet.v1.StepCondition
+	(*AddChildren)(nil),          // 94: limpet.v1.AddChildren
+	(*AddMemo)(nil),              // 95: limpet.v1.AddMemo
+	(*SetMemo)(nil),              // 96: limpet.v1.SetMemo
+	(*EvictTask)(nil),            // 97: limpet.v1.EvictTask
+	(*RestoreTask)(nil),          // 98: limpet.v1.RestoreTask
+	(*BranchTask)(nil),           // 99: limpet.v1.BranchTask
+	(*ReleasePin)(nil),           // 100: limpet.v1.ReleasePin
+	(*MovePin)(nil),              // 101: limpet.v1.MovePin
+	(*ReleaseStickyKey)(nil),     // 102: limpet.v1.ReleaseStickyKey
+	(*EvictStickyKey)(nil),       // 103: limpet.v1.EvictStickyKey
+	(*PublishMessages)(nil),      // 104: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),         // 105: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),        // 106: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),           // 107: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),          // 108: limpet.v1.DeleteTopic
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -10928,41 +10870,41 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	60,  // 27: limpet.v1.Command.trigger_runs:type_name -> limpet.v1.TriggerRuns
 	64,  // 28: limpet.v1.Command.cancel_tasks:type_name -> limpet.v1.CancelTasks
 	65,  // 29: limpet.v1.Command.replay_tasks:type_name -> limpet.v1.ReplayTasks
-	69,  // 30: limpet.v1.Command.push_events:type_name -> limpet.v1.PushEvents
-	70,  // 31: limpet.v1.Command.judge_condition:type_name -> limpet.v1.JudgeCondition
-	71,  // 32: limpet.v1.Command.put_schedules:type_name -> limpet.v1.PutSchedules
-	73,  // 33: limpet.v1.Command.set_schedules:type_name -> limpet.v1.SetSchedules
-	75,  // 34: limpet.v1.Command.delete_schedules:type_name -> limpet.v1.DeleteSchedules
-	76,  // 35: limpet.v1.Command.fire_schedule:type_name -> limpet.v1.FireSchedule
-	77,  // 36: limpet.v1.Command.put_rate_limit:type_name -> limpet.v1.PutRateLimit
-	80,  // 37: limpet.v1.Command.delete_rate_limit:type_name -> limpet.v1.DeleteRateLimit
-	78,  // 38: limpet.v1.Command.pause_rate_limit:type_name -> limpet.v1.PauseRateLimit
-	79,  // 39: limpet.v1.Command.resume_rate_limit:type_name -> limpet.v1.ResumeRateLimit
-	81,  // 40: limpet.v1.Command.release_key:type_name -> limpet.v1.ReleaseKey
-	82,  // 41: limpet.v1.Command.assign:type_name -> limpet.v1.Assign
-	83,  // 42: limpet.v1.Command.report_started:type_name -> limpet.v1.ReportStarted
-	84,  // 43: limpet.v1.Command.report_completed:type_name -> limpet.v1.ReportCompleted
-	85,  // 44: limpet.v1.Command.report_failed:type_name -> limpet.v1.ReportFailed
-	87,  // 45: limpet.v1.Command.refresh_timeout:type_name -> limpet.v1.RefreshTimeout
-	88,  // 46: limpet.v1.Command.release_slot:type_name -> limpet.v1.ReleaseSlot
-	86,  // 47: limpet.v1.Command.report_cancelled:type_name -> limpet.v1.ReportCancelled
-	90,  // 48: limpet.v1.Command.put_logs:type_name -> limpet.v1.PutLogs
-	92,  // 49: limpet.v1.Command.put_chunks:type_name -> limpet.v1.PutChunks
-	93,  // 50: limpet.v1.Command.add_wait:type_name -> limpet.v1.AddWait
-	95,  // 51: limpet.v1.Command.add_children:type_name -> limpet.v1.AddChildren
-	96,  // 52: limpet.v1.Command.add_memo:type_name -> limpet.v1.AddMemo
-	97,  // 53: limpet.v1.Command.set_memo:type_name -> limpet.v1.SetMemo
-	98,  // 54: limpet.v1.Command.evict_task:type_name -> limpet.v1.EvictTask
-	99,  // 55: limpet.v1.Command.restore_task:type_name -> limpet.v1.RestoreTask
-	100, // 56: limpet.v1.Command.branch_task:type_name -> limpet.v1.BranchTask
-	101, // 57: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
-	102, // 58: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
-	103, // 59: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
-	104, // 60: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
-	105, // 61: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	107, // 62: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	108, // 63: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	109, // 64: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	68,  // 30: limpet.v1.Command.push_events:type_name -> limpet.v1.PushEvents
+	69,  // 31: limpet.v1.Command.judge_condition:type_name -> limpet.v1.JudgeCondition
+	70,  // 32: limpet.v1.Command.put_schedules:type_name -> limpet.v1.PutSchedules
+	72,  // 33: limpet.v1.Command.set_schedules:type_name -> limpet.v1.SetSchedules
+	74,  // 34: limpet.v1.Command.delete_schedules:type_name -> limpet.v1.DeleteSchedules
+	75,  // 35: limpet.v1.Command.fire_schedule:type_name -> limpet.v1.FireSchedule
+	76,  // 36: limpet.v1.Command.put_rate_limit:type_name -> limpet.v1.PutRateLimit
+	79,  // 37: limpet.v1.Command.delete_rate_limit:type_name -> limpet.v1.DeleteRateLimit
+	77,  // 38: limpet.v1.Command.pause_rate_limit:type_name -> limpet.v1.PauseRateLimit
+	78,  // 39: limpet.v1.Command.resume_rate_limit:type_name -> limpet.v1.ResumeRateLimit
+	80,  // 40: limpet.v1.Command.release_key:type_name -> limpet.v1.ReleaseKey
+	81,  // 41: limpet.v1.Command.assign:type_name -> limpet.v1.Assign
+	82,  // 42: limpet.v1.Command.report_started:type_name -> limpet.v1.ReportStarted
+	83,  // 43: limpet.v1.Command.report_completed:type_name -> limpet.v1.ReportCompleted
+	84,  // 44: limpet.v1.Command.report_failed:type_name -> limpet.v1.ReportFailed
+	86,  // 45: limpet.v1.Command.refresh_timeout:type_name -> limpet.v1.RefreshTimeout
+	87,  // 46: limpet.v1.Command.release_slot:type_name -> limpet.v1.ReleaseSlot
+	85,  // 47: limpet.v1.Command.report_cancelled:type_name -> limpet.v1.ReportCancelled
+	89,  // 48: limpet.v1.Command.put_logs:type_name -> limpet.v1.PutLogs
+	91,  // 49: limpet.v1.Command.put_chunks:type_name -> limpet.v1.PutChunks
+	92,  // 50: limpet.v1.Command.add_wait:type_name -> limpet.v1.AddWait
+	94,  // 51: limpet.v1.Command.add_children:type_name -> limpet.v1.AddChildren
+	95,  // 52: limpet.v1.Command.add_memo:type_name -> limpet.v1.AddMemo
+	96,  // 53: limpet.v1.Command.set_memo:type_name -> limpet.v1.SetMemo
+	97,  // 54: limpet.v1.Command.evict_task:type_name -> limpet.v1.EvictTask
+	98,  // 55: limpet.v1.Command.restore_task:type_name -> limpet.v1.RestoreTask
+	99,  // 56: limpet.v1.Command.branch_task:type_name -> limpet.v1.BranchTask
+	100, // 57: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
+	101, // 58: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
+	102, // 59: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
+	103, // 60: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
+	104, // 61: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	106, // 62: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	107, // 63: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	108, // 64: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
 	27,  // 65: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
 	21,  // 66: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
 	27,  // 67: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
@@ -11009,27 +10951,26 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	63,  // 108: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
 	66,  // 109: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
 	13,  // 110: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	67,  // 111: limpet.v1.PastRuns.children:type_name -> limpet.v1.PastChild
-	3,   // 112: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 113: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	68,  // 114: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 115: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	72,  // 116: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	74,  // 117: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 118: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 119: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	89,  // 120: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	91,  // 121: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	94,  // 122: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	61,  // 123: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	53,  // 124: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	66,  // 125: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	106, // 126: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	127, // [127:127] is the sub-list for method output_type
-	127, // [127:127] is the sub-list for method input_type
-	127, // [127:127] is the sub-list for extension type_name
-	127, // [127:127] is the sub-list for extension extendee
-	0,   // [0:127] is the sub-list for field type_name
+	3,   // 111: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 112: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	67,  // 113: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 114: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	71,  // 115: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	73,  // 116: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 117: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 118: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	88,  // 119: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	90,  // 120: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	93,  // 121: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	61,  // 122: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	53,  // 123: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	66,  // 124: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	105, // 125: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	126, // [126:126] is the sub-list for method output_type
+	126, // [126:126] is the sub-list for method input_type
+	126, // [126:126] is the sub-list for extension type_name
+	126, // [126:126] is the sub-list for extension extendee
+	0,   // [0:126] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -11110,16 +11051,16 @@ func file_limpet_v1_command_proto_init() {
 	file_limpet_v1_command_proto_msgTypes[21].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[22].OneofWrappers = []any{}
 	file_limpet_v1_command_proto_msgTypes[24].OneofWrappers = []any{}
-	file_limpet_v1_command_proto_msgTypes[59].OneofWrappers = []any{}
-	file_limpet_v1_command_proto_msgTypes[70].OneofWrappers = []any{}
-	file_limpet_v1_command_proto_msgTypes[80].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[58].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[69].OneofWrappers = []any{}
+	file_limpet_v1_command_proto_msgTypes[79].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      15,
-			NumMessages:   95,
+			NumMessages:   94,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

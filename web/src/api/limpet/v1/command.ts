@@ -1124,6 +1124,8 @@ export interface ReplayTasks {
   /** ID that all commands of one request share, so that they get one entry in the audit log, and the text of that entry. */
   operation: string;
   selection: string;
+  /** Child runs that a retry continues together with their parents. Each comes after its parent. */
+  children: string[];
 }
 
 /** PastRuns carries finished runs from a node's history to the state machine. Since level 7. */
@@ -1132,14 +1134,6 @@ export interface PastRuns {
   records: Uint8Array[];
   /** Cluster time of a state that contained none of these runs. The node has read the records afterwards. */
   readAt: string;
-  /** Completed child runs whose records are left out, because their parents need only their IDs. */
-  children: PastChild[];
-}
-
-export interface PastChild {
-  runId: string;
-  /** Key by which the parent task finds the run again. */
-  dedupeKey: string;
 }
 
 /** Event is an event that a client has pushed. */

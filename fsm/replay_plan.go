@@ -1,0 +1,187 @@
+package fsm
+
+import (
+	"slices"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// ReplayPlan describes what a replay or retry does with one run.
+type ReplayPlan struct {
+	// Record contains the run, in the version in which it continues.
+	Record *state.Archived
+	// Tasks is the number of tasks that run again, and Kept the number of completed tasks that don't. Neither counts the
+	// on-failure task.
+	Tasks, Kept int
+	// HasMoved is true if the run changes to the latest version. IsOutdated is true if it keeps another one.
+	HasMoved, IsOutdated bool
+	// StateGone is set if the state that a retry's completed tasks have left on a worker is gone. If Restarts is true, all
+	// tasks run again for this reason.
+	StateGone *cause.Reason
+	Restarts  bool
+	// Children are the child runs that the command needs.
+	Children []PlannedChild
+
+	isPast bool          // the run isn't in the state
+	chosen []int         // indexes of the tasks that run again, without those that depend on them
+	worker *state.Worker // the worker to which the run is pinned again, or nil
+}
+
+// PlannedChild is a child run that the replay of its parent needs.
+type PlannedChild struct {
+	Run state.RunID
+	// IsContinued is true if the child must be retried too, unless it is unfinished or has completed.
+	IsContinued bool
+	// IsStep is true if a durable task needs the result of the child. If the child is in the history, the command must
+	// contain its record.
+	IsStep bool
+
+	key string // the dedupe key by which a task that isn't durable finds the child again
+}
+
+// PlanReplay plans the replay or retry of the run in a, which is in the state s or comes from the history. chosen contains
+// the indexes of the tasks that the caller has named. c contains the options, and can be nil. A refusal names field.
+func PlanReplay(s state.View, a *state.Archived, chosen []int, c *limpetv1.ReplayTasks, field string) (*ReplayPlan, *Refusal) {
+	r := a.Run
+	reject := func(why cause.Reason) (*ReplayPlan, *Refusal) {
+		return nil, refuseWithReason(CodeConflict, field, string(r.ID), why)
+	}
+	isRetry := c.GetKeepCompleted()
+	switch endedBy := state.Instant(c.GetEndedBy()); {
+	case r.FreesKey():
+		return reject(cause.Because(cause.FreeRunNotRepeated, r.Sticky.ID.Name()))
+	case !r.Status.Final() && (isRetry || endedBy != 0):
+		return reject(cause.Because(cause.RunNotEnded))
+	case isRetry && r.Status == state.Completed:
+		return reject(cause.Because(cause.RunNotFailed))
+	case endedBy != 0 && r.FinishedAt > endedBy:
+		return reject(cause.Because(cause.RunStartedAgain))
+	}
+	_, isInState := s.Run(r.ID)
+	p := &ReplayPlan{Record: a, isPast: !isInState, chosen: chosen}
+	if why := p.chooseVersion(s, c); why != nil {
+		return reject(*why)
+	}
+	own := s.Past(p.Record)
+	if isRetry {
+		if why := p.chooseFailedTasks(own, s, c.GetIfStateGone()); why != nil {
+			return reject(*why)
+		}
+	}
+	var refusal *Refusal
+	if p.worker, refusal = planWorkerOfReplay(own, p.Record.Run, field); refusal != nil {
+		return nil, refusal
+	}
+	p.countTasksAndFindChildren(own, isRetry && !p.Restarts)
+	return p, nil
+}
+
+// PlanChildRetry plans the retry of a child run that is continued with its parent. It doesn't matter when the child has
+// ended, because the parent would start a new child otherwise.
+func PlanChildRetry(s state.View, a *state.Archived, c *limpetv1.ReplayTasks) (*ReplayPlan, *Refusal) {
+	return PlanReplay(s, a, allTaskIndexes(a.Run), &limpetv1.ReplayTasks{KeepCompleted: true, Latest: c.GetLatest(), IfStateGone: c.GetIfStateGone()}, "children")
+}
+
+// chooseFailedTasks chooses the tasks of a retry. own contains the planned run, and s all runs in the state.
+func (p *ReplayPlan) chooseFailedTasks(own, s state.View, ifStateGone limpetv1.IfStateGone) *cause.Reason {
+	r, v := p.Record.Run, own.MustVersion(p.Record.Run.Version)
+	p.StateGone = whyStateIsGone(own, s, r)
+	needsState := own.StrategyOf(r) == definition.StrategyHard && own.OnLost(r) != definition.OnLostRepin
+	switch {
+	case p.StateGone == nil:
+	case ifStateGone == limpetv1.IfStateGone_IF_STATE_GONE_RESTART:
+		p.chosen, p.Restarts = allTaskIndexes(r), true
+		return nil
+	case ifStateGone != limpetv1.IfStateGone_IF_STATE_GONE_CONTINUE && needsState:
+		return p.StateGone
+	}
+	p.chosen = nil
+	for i, t := range p.Record.Tasks {
+		if t.Status != state.Completed && t.Status != state.Skipped && i != v.OnFailure {
+			p.chosen = append(p.chosen, i)
+		}
+	}
+	if len(p.chosen) == 0 {
+		if p.HasMoved || v.OnFailure < 0 {
+			return new(cause.Because(cause.LatestLacksFailedTask, v.Name))
+		}
+		p.chosen = []int{v.OnFailure} // only this task was cancelled
+	}
+	for _, i := range withDependentTasks(v, p.chosen) {
+		if p.Record.Tasks[i].Status == state.Completed && i != v.OnFailure {
+			return new(cause.Because(cause.LatestRepeatsTask, v.Name, v.Tasks[i].Name))
+		}
+	}
+	return nil
+}
+
+// whyStateIsGone returns why the worker of a finished run lacks the state that its finished work has left there, or nil.
+// own contains the run, and s all runs in the state.
+func whyStateIsGone(own, s state.View, r *state.Run) *cause.Reason {
+	pin, isPinned := own.Pin(r.ID)
+	if !isPinned || !hasFinishedWork(own, r) {
+		return nil
+	}
+	if r.UsesKey() {
+		b, isBound := s.Binding(r.Sticky.ID)
+		if !isBound || b.Worker != pin.Worker || b.Since > r.FinishedAt || isWorkerLost(s, b.Worker) || !reopensForRuns(b, hostOfBinding(s, b)) || !canWithdrawFreeRun(s, b) {
+			return new(cause.Because(cause.StateOfFreedKey, r.Sticky.ID.Name()))
+		}
+		return nil
+	}
+	if replayRemovesPin(s, pin) {
+		name := string(pin.Worker)
+		if w, isKnown := s.Worker(pin.Worker); isKnown {
+			name = truncate(w.Name, maxQuotedValue)
+		}
+		return new(cause.Because(cause.StateOnLostWorker, name))
+	}
+	if r.CleanupRun == "" {
+		return nil
+	}
+	// A replay cancels a cleanup run that no worker has got yet.
+	if cleanup, ok := s.Run(r.CleanupRun); ok && cleanup.Status == state.Queued && !s.MustTaskRun(cleanup.Tasks[0]).Status.Held() {
+		return nil
+	}
+	return new(cause.Because(cause.StateCleanedUp, string(r.CleanupRun)))
+}
+
+// countTasksAndFindChildren sets Tasks, Kept and Children. own contains the planned run.
+func (p *ReplayPlan) countTasksAndFindChildren(own state.View, continuesChildren bool) {
+	a, v := p.Record, own.MustVersion(p.Record.Run.Version)
+	isReset := map[state.TaskRunID]bool{} // never iterated, because the order of a map is random
+	reset := withDependentTasks(v, p.chosen)
+	for i, t := range a.Tasks {
+		_, isReset[t.ID] = slices.BinarySearch(reset, i)
+		switch {
+		case i == v.OnFailure:
+			isReset[t.ID] = false // it may not run again, so its children are left alone
+		case isReset[t.ID]:
+			p.Tasks++
+		case t.Status == state.Completed:
+			p.Kept++
+		}
+		if !isReset[t.ID] {
+			continue
+		}
+		for _, x := range failuresToRetake(own, t) {
+			if x.Child != "" {
+				p.Children = append(p.Children, PlannedChild{Run: x.Child, IsContinued: continuesChildren, IsStep: true})
+			}
+		}
+	}
+	for _, x := range a.Steps {
+		if x.Child != "" && x.State == state.StepOpen {
+			isAwaited := isReset[x.Task] && own.MustDurableLog(x.Task).Contains(x)
+			p.Children = append(p.Children, PlannedChild{Run: x.Child, IsContinued: continuesChildren && isAwaited, IsStep: true})
+		}
+	}
+	for _, child := range a.Children {
+		if _, isDurable := own.DurableLog(child.Parent()); continuesChildren && isReset[child.Parent()] && !isDurable {
+			p.Children = append(p.Children, PlannedChild{Run: child.Run, IsContinued: true, key: child.Unmarked()})
+		}
+	}
+}

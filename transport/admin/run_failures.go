@@ -1,0 +1,81 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"math"
+	"slices"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/runfilter"
+)
+
+// maxFailureGroups limits the memory of a call, in case that errors differ in more than numbers and IDs.
+const maxFailureGroups = 50_000
+
+// ListFailures groups the matching failed runs by workflow, task and error.
+func (s *Service) ListFailures(ctx context.Context, r *limpetv1.ListRunsRequest) (*limpetv1.ListFailuresResponse, error) {
+	v := s.view()
+	page, err := s.newRunPage(ctx, v, r)
+	if err != nil {
+		return nil, err
+	}
+	f := page.filter
+	if f.Statuses = []state.Status{state.Failed}; r.GetStatus() != "" && (page.includesWaiting || !slices.Equal(page.statuses, f.Statuses)) {
+		return nil, input.Invalid("status", r.GetStatus(), "must be failed, or empty", "")
+	}
+	out, groups := &limpetv1.ListFailuresResponse{}, map[runfilter.Failure]*limpetv1.FailureGroup{}
+	resume, err := s.visitEndedRuns(ctx, v, f, state.RunEnd{}, func(row *runindex.Row) bool {
+		failure, at := runfilter.FailureOf(v, row), nanosToMillis(row.FinishedWall)
+		g := groups[failure]
+		if g == nil {
+			if out.More = len(groups) == maxFailureGroups; out.GetMore() {
+				return false
+			}
+			g = &limpetv1.FailureGroup{
+				Id: failure.ID(), Workflow: runfilter.WorkflowName(v, row.Workflow, row.Version), Task: failure.Task, Pattern: failure.Pattern,
+				FirstMs: at, ExampleRun: string(row.End.Run), ExampleError: row.Error,
+			}
+			groups[failure] = g
+		}
+		g.Count, g.FirstMs, g.LastMs = g.GetCount()+1, min(g.GetFirstMs(), at), max(g.GetLastMs(), at)
+		out.TotalRuns++
+		return true
+	})
+	if err != nil {
+		return nil, err
+	}
+	sorted := slices.SortedFunc(maps.Values(groups), func(a, b *limpetv1.FailureGroup) int {
+		return cmp.Or(cmp.Compare(b.GetCount(), a.GetCount()), cmp.Compare(b.GetLastMs(), a.GetLastMs()), cmp.Compare(a.GetId(), b.GetId()))
+	})
+	out.Groups, out.TotalGroups, out.More = sorted[:min(len(sorted), page.limit)], int64(len(sorted)), out.GetMore() || resume != nil
+	return out, nil
+}
+
+// visitEndedRuns calls visit for the matching runs that have ended, in memory and in the history, beginning with the run that
+// ended last, until visit returns false. Unless before is zero, it begins before this position. If it has to stop because
+// the search costs too much, it returns the position at which another call can continue.
+func (s *Service) visitEndedRuns(
+	ctx context.Context, v state.View, f *runfilter.Filter, before state.RunEnd, visit func(*runindex.Row) bool,
+) (resume *state.RunEnd, err error) {
+	wantsMore := true
+	v.VisitEndedBefore(cmp.Or(before, state.RunEnd{At: math.MaxInt64}), func(r *state.Run) bool {
+		if f.Matches(v, r) {
+			wantsMore = visit(new(runindex.RowOf(r, v.TasksOf(r))))
+		}
+		if err = cpubudget.Yield(ctx); wantsMore && f.Search.IsExhausted() {
+			resume = new(state.EndOf(r))
+		}
+		return wantsMore && resume == nil && err == nil
+	})
+	if !wantsMore || resume != nil || err != nil {
+		return resume, err
+	}
+	return s.calls.VisitPast(ctx, v, f, before, func(p *call.PastRun) bool { return visit(p.Row) })
+}
