@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 
 	"google.golang.org/grpc"
 
@@ -288,6 +289,34 @@ func (c *Client) Cancel(ctx context.Context, ids ...string) error {
 		_, err := compatv1.NewAdminServiceClient(conn).CancelTasks(ctx, &compatv1.CancelTasksRequest{ExternalIds: ids})
 		return err
 	})
+}
+
+// Retry continues failed or cancelled runs at the tasks that have not completed. It ignores runs that are unfinished or have
+// completed, so it is safe to repeat. If runs can't continue, for example because the state of a sticky run is gone, Retry
+// continues the others and returns an error with the reasons.
+func (c *Client) Retry(ctx context.Context, ids ...string) error {
+	const maxIDsPerRequest = 1000
+	var refused []error
+	for part := range slices.Chunk(ids, maxIDsPerRequest) {
+		req := &limpetv1.RetryRunsRequest{Ids: part}
+		for hasMore := true; hasMore; hasMore = req.GetCursor() != "" {
+			var res *limpetv1.RetryRunsResponse
+			err := c.call(ctx, "retry runs", func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+				res, err = limpetv1.NewAdminClient(conn).RetryRuns(ctx, req)
+				return err
+			})
+			if err != nil {
+				return err
+			}
+			for _, left := range res.GetSkipped() {
+				if !slices.Contains([]string{"RUN_NOT_ENDED", "RUN_NOT_FAILED", "RUN_STARTED_AGAIN"}, left.GetCode()) {
+					refused = append(refused, fmt.Errorf("retry runs: %d run(s) can't continue, such as %s: %s", left.GetRuns(), left.GetExampleRun(), left.GetText()))
+				}
+			}
+			req.Cursor = res.GetNext()
+		}
+	}
+	return errors.Join(refused...)
 }
 
 // Replay executes runs again. For the id of a task run, it executes this task and the tasks that

@@ -65,14 +65,20 @@ func (c *client) confirm(yes bool, what string) error {
 	if err != nil {
 		return err
 	}
-	_, _ = fmt.Fprintf(c.io.err, "You are about to %s.\nThis cannot be undone. Cluster: %s. Continue? [y/N] ", what, input.Line(strings.Join(at, ", ")))
+	agrees, err := c.askYesOrNo(fmt.Sprintf("You are about to %s.\nThis cannot be undone. Cluster: %s. Continue?", what, input.Line(strings.Join(at, ", "))))
+	if err == nil && !agrees {
+		return errors.New("nothing was changed")
+	}
+	return err
+}
+
+// askYesOrNo asks a question on the terminal, before the command has changed anything.
+func (c *client) askYesOrNo(question string) (agrees bool, err error) {
+	_, _ = fmt.Fprintf(c.io.err, "%s [y/N] ", question)
 	answer, err := bufio.NewReader(c.io.in).ReadString('\n')
 	if err != nil {
-		return fmt.Errorf("nothing was changed: read the answer: %w", err)
+		return false, fmt.Errorf("nothing was changed: read the answer: %w", err)
 	}
-	switch strings.ToLower(strings.TrimSpace(answer)) {
-	case "y", "yes":
-		return nil
-	}
-	return errors.New("nothing was changed")
+	answer = strings.ToLower(strings.TrimSpace(answer))
+	return answer == "y" || answer == "yes", nil
 }

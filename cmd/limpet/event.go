@@ -52,7 +52,7 @@ func (c *client) pushEvent(ctx context.Context, req *compat.PushEventRequest) er
 		// The event has already been sent, so the command succeeds even if it can't list the runs that the event has
 		// started.
 		a := limpetv1.NewAdminClient(conn)
-		started := runFilter{metadata: "hatchet__event_id=" + e.GetEventId(), since: time.Minute, limit: math.MaxInt32}
+		started := runFilter{metadata: "hatchet__event_id=" + e.GetEventId(), since: timeFlag{ago: time.Minute}, limit: math.MaxInt32}
 		runs, _, unread := started.list(ctx, a)
 		missed, waiting := eventsWithoutRun(ctx, a, header), eventListeners(header)
 		if c.isForPrograms() {

@@ -58,8 +58,12 @@ func flagConditions(cmd *cobra.Command, args []string) []flagCondition {
 			{[]string{"times"}, value("random") == "true", "with --random"},
 			{[]string{"newer"}, !strings.Contains(value("scenario"), "upgrade"), "without the scenario upgrade"},
 		}
-	case "run cancel", "run replay":
+	case "run cancel":
 		return []flagCondition{{[]string{"limit"}, len(args) > 0, "with a RUN"}}
+	case "run replay", "run retry":
+		return []flagCondition{{[]string{"limit", "rate", "by-end"}, len(args) > 0, "with a RUN"}}
+	case "run list":
+		return []flagCondition{{[]string{"limit"}, value("count") == "true", "with --count"}}
 	case "webhook create":
 		hasOwnHeaders := value("auth") == "hmac" && slices.Contains([]string{"stripe", "slack", "svix"}, value("source"))
 		return []flagCondition{
@@ -123,7 +127,7 @@ func isInputOfNewRuns(cmd *cobra.Command, flag string) bool {
 	return false
 }
 
-// selectsRunsToChange reports whether a flag belongs to the filter of a command that cancels or replays runs.
+// selectsRunsToChange reports whether a flag belongs to the filter of a command that cancels, replays or retries runs.
 func selectsRunsToChange(cmd *cobra.Command, flag string) bool {
 	return cmd.Annotations[bulkAnnotation] != "" && slices.Contains(runFilterFlags(), flag)
 }

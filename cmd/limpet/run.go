@@ -22,7 +22,7 @@ import (
 )
 
 func newRun(c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "run", Short: "List, inspect, start, cancel and replay runs"}
+	cmd := &cobra.Command{Use: "run", Short: "List, inspect, start, cancel and retry runs"}
 	req := &limpetv1.TriggerRunRequest{}
 	var wait bool
 	var onLost string
@@ -52,26 +52,23 @@ func newRun(c *client) *cobra.Command {
 	trigger.Flags().StringVar(&onLost, "on-lost", "", "action if the worker of a HARD run is lost: "+choice.Or(definition.OnLostNames()))
 	trigger.Flags().BoolVar(&wait, "wait", false, "wait until the run ends; exit with 7 if it failed, 8 if it was cancelled")
 
-	cmd.AddCommand(newListRuns(c), trigger,
+	cmd.AddCommand(newListRuns(c), newListFailures(c), trigger,
 		newGetRun(c),
-		newTraceRun(c), newListSteps(c), newLogs(c), newCancelRun(c), newReplayRun(c), newRestoreRun(c), newReleaseIdempotencyKey(c),
+		newTraceRun(c), newListSteps(c), newLogs(c), newCancelRun(c), newRetryRun(c), newReplayRun(c), newRestoreRun(c), newReleaseIdempotencyKey(c),
 	)
 	return cmd
 }
 
 func newCancelRun(c *client) *cobra.Command {
 	var children bool
-	all := &bulkAction{statuses: []string{"queued", "running"}, verb: "cancel", pastParticiple: "cancelled", apply: func(ctx context.Context, a limpetv1.AdminClient, id string) error {
-		_, err := a.CancelRun(ctx, &limpetv1.CancelRunRequest{Id: id, Children: children})
-		return err
-	}}
+	all := &runSelection{}
 	cmd := &cobra.Command{
 		Use: "cancel RUN", Short: "Cancel a run, or all runs that match a filter",
 		Annotations: map[string]string{"id": "RUN"},
 		Example:     "  limpet run cancel 01978f\n  limpet run cancel --workflow train --since 1h",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return c.runBulkAction(cmd.Context(), all)
+				return c.cancelRuns(cmd.Context(), all, children)
 			}
 			return c.cancelRun(cmd.Context(), args[0], children)
 		},
@@ -83,25 +80,22 @@ func newCancelRun(c *client) *cobra.Command {
 
 func newReplayRun(c *client) *cobra.Command {
 	req := &limpetv1.ReplayRunRequest{}
-	all := &bulkAction{statuses: []string{"failed", "cancelled", "completed"}, verb: "replay", pastParticiple: "replayed", apply: func(ctx context.Context, a limpetv1.AdminClient, id string) error {
-		_, err := a.ReplayRun(ctx, &limpetv1.ReplayRunRequest{Id: id})
-		return err
-	}}
+	all := &runRetry{allTasks: true}
 	cmd := &cobra.Command{
 		Use: "replay RUN", Short: "Run all tasks of a run again, or of all runs that match a filter",
 		Long: `Run all tasks of a run again, or of all runs that match a filter. If the run is pinned to a lost worker, the pin is removed.
 
-If the run has moved to the history, a new run starts with the same input. Filters don't match such runs.
+A run keeps its ID, also in the history. To run only the tasks that have not completed, use "limpet run retry".
 
 With --from-step, a durable task runs again from this step. Its earlier steps keep their results.`,
-		Annotations: map[string]string{"id": "RUN"},
+		Annotations: map[string]string{"id": "RUN", "ids": "RUN"},
 		Example:     "  limpet run replay 01978f\n  limpet run replay 01978f --from-step 3\n  limpet run replay --status failed --since 1h",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := checkFromStep(cmd, len(args) > 0, req.GetFromStep()); err != nil {
 				return err
 			}
-			if len(args) == 0 {
-				return c.runBulkAction(cmd.Context(), all)
+			if len(args) == 0 || all.latest || all.isPlan {
+				return c.retryRuns(cmd.Context(), all, args)
 			}
 			req.Id = args[0]
 			return c.replayRun(cmd.Context(), req)
@@ -110,6 +104,8 @@ With --from-step, a durable task runs again from this step. Its earlier steps ke
 	all.bind(cmd)
 	cmd.Flags().Int64Var(&req.FromStep, "from-step", 0, "run a durable task again from this step; see limpet run steps")
 	cmd.Flags().StringVar(&req.Task, "task", "", "name of the task for --from-step, if several tasks of the run have steps")
+	cmd.MarkFlagsMutuallyExclusive("from-step", "latest")
+	cmd.MarkFlagsMutuallyExclusive("from-step", "dry-run")
 	return cmd
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,24 +14,21 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/internal/input"
 )
 
-// bulkAction cancels or replays all runs that match a filter.
-type bulkAction struct {
+// runSelection contains the flags of a command that changes all runs that match a filter.
+type runSelection struct {
 	runFilter
 
-	yes            bool
-	statuses       []string // runs with these statuses can be changed
-	verb           string   // "cancel" or "replay"
-	pastParticiple string   // past participle of verb
-	apply          func(ctx context.Context, a limpetv1.AdminClient, id string) error
+	yes bool
 }
 
 // bulkAnnotation marks the commands that change all runs that match a filter.
 const bulkAnnotation = "bulk action"
 
 // bind adds the flags of the filter. The command accepts either a filter or the ID of a run.
-func (b *bulkAction) bind(cmd *cobra.Command) {
+func (b *runSelection) bind(cmd *cobra.Command) {
 	b.runFilter.bind(cmd)
 	cmd.Annotations[bulkAnnotation] = "yes"
 	cmd.Flags().Int32Var(&b.limit, "limit", 0, "maximum number of runs that a filter selects (default: all)")
@@ -49,43 +47,50 @@ func (b *bulkAction) bind(cmd *cobra.Command) {
 	}
 }
 
-func (b *bulkAction) hasFilter(cmd *cobra.Command) bool {
+func (b *runSelection) hasFilter(cmd *cobra.Command) bool {
 	return slices.ContainsFunc(runFilterFlags(), cmd.Flags().Changed)
 }
 
-// selectRuns returns up to b.limit runs that match the filter, and whether there are more. It omits runs that can't be
-// changed. It requests all statuses in one call: with one call for each status, a run that changes its status in
-// between would be returned twice.
-func (b *bulkAction) selectRuns(ctx context.Context, a limpetv1.AdminClient) (runs []*limpetv1.RunInfo, more bool, err error) {
+// cancellableStatuses returns the statuses by which a filter can select runs to cancel.
+func cancellableStatuses() []string { return []string{"queued", "running"} }
+
+// selectUnfinishedRuns returns up to b.limit unfinished runs that match the filter, and whether there are more. It requests
+// all statuses in one call: with one call for each status, a run that changes its status in between would be returned twice.
+func (b *runSelection) selectUnfinishedRuns(ctx context.Context, a limpetv1.AdminClient) (runs []*limpetv1.RunInfo, more bool, err error) {
 	f := b.runFilter
-	// A free run can't be replayed. Cancelling it would lose the state of the key whose runs the user means.
-	f.withoutFreeRuns = b.verb == "replay" || f.key != ""
+	// Cancelling a free run would lose the state of the key whose runs the user means.
+	f.withoutFreeRuns = f.key != ""
 	if f.status == "" {
-		f.status = strings.Join(b.statuses, ",")
+		f.status = strings.Join(cancellableStatuses(), ",")
 	}
 	return f.list(ctx, a)
 }
 
-func (c *client) runBulkAction(ctx context.Context, b *bulkAction) error {
+// cancelRuns cancels all runs that match a filter. If children is true, it also cancels the runs that they have started.
+func (c *client) cancelRuns(ctx context.Context, b *runSelection, children bool) error {
 	if err := checkLimit(b.limit); err != nil {
 		return err
 	}
 	for status := range strings.SplitSeq(b.status, ",") {
-		if status != "" && !slices.Contains(b.statuses, strings.ToLower(strings.TrimSpace(status))) {
-			return &exitError{code: exitUsage, err: fmt.Errorf("--status is %q: must be %s", status, choice.Or(b.statuses))}
+		if status != "" && !slices.Contains(cancellableStatuses(), strings.ToLower(strings.TrimSpace(status))) {
+			return &exitError{code: exitUsage, err: fmt.Errorf("--status is %q: must be %s", status, choice.Or(cancellableStatuses()))}
 		}
 	}
 	var runs []*limpetv1.RunInfo
 	var more bool
 	err := c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) (err error) {
-		runs, more, err = b.selectRuns(ctx, a)
+		runs, more, err = b.selectUnfinishedRuns(ctx, a)
 		return err
 	})
 	if err != nil {
 		return err
 	}
+	var workflows []*limpetv1.WorkflowRuns
+	for _, r := range runs {
+		workflows = addWorkflowRuns(workflows, r.GetWorkflow(), 1)
+	}
 	if len(runs) > 0 {
-		if err := c.confirm(b.yes, fmt.Sprintf("%s %d run(s) (%s)", b.verb, len(runs), countByWorkflow(runs))); err != nil {
+		if err := c.confirm(b.yes, fmt.Sprintf("cancel %d run(s) (%s)", len(runs), countByWorkflow(workflows))); err != nil {
 			return err
 		}
 	}
@@ -98,7 +103,7 @@ func (c *client) runBulkAction(ctx context.Context, b *bulkAction) error {
 		for _, r := range runs {
 			room <- struct{}{}
 			all.Go(func() {
-				err := b.apply(ctx, a, r.GetId())
+				_, err := a.CancelRun(ctx, &limpetv1.CancelRunRequest{Id: r.GetId(), Children: children})
 				mu.Lock()
 				defer mu.Unlock()
 				if err == nil {
@@ -113,35 +118,39 @@ func (c *client) runBulkAction(ctx context.Context, b *bulkAction) error {
 		return ctx.Err()
 	})
 	slices.Sort(did)
-	if said := c.printResult(map[string]any{b.pastParticiple: did, "failed": failed}, "%s %d run(s)", b.pastParticiple, len(did)); said != nil || err != nil {
+	if said := c.printResult(map[string]any{"cancelled": did, "failed": failed}, "cancelled %d run(s)", len(did)); said != nil || err != nil {
 		return errors.Join(said, err)
 	}
 	if failed > 0 {
-		return fmt.Errorf("could not %s %d run(s): %w", b.verb, failed, first)
+		return fmt.Errorf("could not cancel %d run(s): %w", failed, first)
 	}
 	if more {
-		return c.printNote("... the filter selects more runs; to %s them too, repeat the command or raise --limit", b.verb)
+		return c.printNote("... the filter selects more runs; to cancel them too, repeat the command or raise --limit")
 	}
 	return nil
 }
 
 // countByWorkflow lists the workflows with the most runs, each with its number of runs. Users see the list when they
 // are asked to confirm.
-func countByWorkflow(runs []*limpetv1.RunInfo) string {
+func countByWorkflow(workflows []*limpetv1.WorkflowRuns) string {
 	const most = 5
-	count, names := map[string]int{}, []string{}
-	for _, r := range runs {
-		if count[r.GetWorkflow()]++; count[r.GetWorkflow()] == 1 {
-			names = append(names, r.GetWorkflow())
-		}
-	}
-	slices.SortStableFunc(names, func(a, b string) int { return count[b] - count[a] })
+	sorted := slices.SortedStableFunc(slices.Values(workflows), func(a, b *limpetv1.WorkflowRuns) int { return cmp.Compare(b.GetRuns(), a.GetRuns()) })
 	var out []string
-	for _, name := range names[:min(most, len(names))] {
-		out = append(out, fmt.Sprintf("%s: %d", name, count[name]))
+	for _, w := range sorted[:min(most, len(sorted))] {
+		out = append(out, fmt.Sprintf("%s: %d", input.Line(w.GetWorkflow()), w.GetRuns()))
 	}
-	if len(names) > most {
-		out = append(out, fmt.Sprintf("and %d more workflows", len(names)-most))
+	if len(sorted) > most {
+		out = append(out, fmt.Sprintf("and %d more workflows", len(sorted)-most))
 	}
 	return strings.Join(out, ", ")
+}
+
+// addWorkflowRuns adds runs to the number of a workflow in a list.
+func addWorkflowRuns(list []*limpetv1.WorkflowRuns, workflow string, runs int64) []*limpetv1.WorkflowRuns {
+	i := slices.IndexFunc(list, func(w *limpetv1.WorkflowRuns) bool { return w.GetWorkflow() == workflow })
+	if i < 0 {
+		return append(list, &limpetv1.WorkflowRuns{Workflow: workflow, Runs: runs})
+	}
+	list[i].Runs += runs
+	return list
 }

@@ -10,66 +10,135 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
 // runFilter contains the flags that select runs.
 type runFilter struct {
-	status, workflow, worker, metadata, parent, key string
-	since                                           time.Duration
-	limit                                           int32
-	withoutFreeRuns                                 bool
+	status, workflow, worker, metadata, parent, key, errorText, group string
+	since, until                                                      timeFlag
+	byEnd                                                             bool
+	limit                                                             int32
+	withoutFreeRuns                                                   bool
 }
 
-// runFilterFlags returns the names of the flags that [runFilter.bind] defines.
+// runFilterFlags returns the names of the flags with which [runFilter.bind] selects runs.
 func runFilterFlags() []string {
-	return []string{"status", "workflow", "worker", "label", "parent", "key", "since"}
+	return []string{"status", "workflow", "worker", "label", "parent", "key", "since", "until", "error", "group"}
 }
 
+// bind adds the flags. If byEnd is set already, the command is only about failed runs and the times of their failures.
 func (f *runFilter) bind(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	if cmd.Annotations == nil {
 		cmd.Annotations = map[string]string{}
 	}
 	cmd.Annotations["metadata"], cmd.Annotations["since_seconds"] = "--label", "--since"
-	cmd.Annotations["sticky_key"] = "--key"
-	statuses := strings.Join(choice.Lower(choice.Names(runfilter.AllStatuses())), ", ")
-	flags.StringVar(&f.status, "status", "", "select runs by status: "+statuses+", waiting, or several")
+	cmd.Annotations["sticky_key"], cmd.Annotations["until_ms"] = "--key", "--until"
+	event := "failed"
+	if !f.byEnd {
+		event = "started"
+		statuses := strings.Join(choice.Lower(choice.Names(runfilter.AllStatuses())), ", ")
+		flags.StringVar(&f.status, "status", "", "select runs by status: "+statuses+", waiting, or several")
+		flags.BoolVar(&f.byEnd, "by-end", false, "apply --since and --until to the end of runs, not to their start")
+	}
 	flags.StringVar(&f.workflow, "workflow", "", "select runs of this workflow")
 	flags.StringVar(&f.worker, "worker", "", "select runs pinned to this worker: name, ID or the start of an ID")
 	flags.StringVar(&f.metadata, "label", "", "select runs with this `KEY=VALUE` in their metadata")
 	flags.StringVar(&f.parent, "parent", "", "select child runs and cleanup runs of this `RUN`")
 	flags.StringVar(&f.key, "key", "", "select runs with the sticky key `SPACE/KEY`; only lists include its free runs")
-	flags.DurationVar(&f.since, "since", 0, "select runs that were started within this time, for example 24h")
+	flags.Var(&f.since, "since", "select runs that "+event+" since this time, such as 24h, saturday or 2026-12-26")
+	flags.Var(&f.until, "until", "select runs that "+event+" up to this time; a day counts up to its end")
+	flags.StringVar(&f.errorText, "error", "", "select runs with a failed task whose error contains this `TEXT`")
+	flags.StringVar(&f.group, "group", "", "select the failed runs of this `GROUP`; see limpet run failures")
+}
+
+// request returns the conditions of the filter. A duration in --since counts back from the node's clock.
+func (f *runFilter) request() *limpetv1.ListRunsRequest {
+	req := &limpetv1.ListRunsRequest{
+		Status: f.status, Workflow: f.workflow, Worker: f.worker, Metadata: f.metadata, Parent: f.parent, StickyKey: f.key, Limit: f.limit,
+		SinceSeconds: int64(math.Ceil(f.since.ago.Seconds())), ByEnd: f.byEnd, Error: f.errorText, Group: f.group,
+	}
+	if !f.since.first.IsZero() {
+		req.SinceMs = f.since.first.UnixMilli()
+	}
+	if !f.until.last.IsZero() {
+		req.UntilMs = f.until.last.UnixMilli()
+	} else if f.until.text != "" {
+		req.UntilMs = max(1, time.Now().Add(-f.until.ago).UnixMilli())
+	}
+	return req
 }
 
 func newListRuns(c *client) *cobra.Command {
-	f := &runFilter{limit: 50}
+	f, onlyCount := &runFilter{limit: 50}, false
 	l := list[*limpetv1.RunInfo]{
 		short: "List runs, newest first", limit: &f.limit,
-		example: "  limpet run list --status failed --since 24h\n  limpet run list --worker gpu-1 --watch",
+		example: "  limpet run list --status failed --since 24h\n  limpet run list --since saturday --until saturday --error timeout\n  limpet run list --worker gpu-1 --watch",
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.RunInfo, string, error) {
 			runs, more, err := f.list(ctx, a)
-			if len(runs) == 0 && *f != (runFilter{limit: f.limit}) {
+			switch {
+			case len(runs) == 0 && *f != (runFilter{limit: f.limit}):
 				return nil, "no runs match the filter; to list all runs, use `limpet run list` without flags", err
+			case more && !c.isForPrograms():
+				return runs, f.totalNote(ctx, a, len(runs)), err
+			case len(runs) > 1 && !c.noHeaders:
+				return runs, fmt.Sprintf("%d runs in total", len(runs)), err
 			}
-			return runs, moreNote(more, "runs"), err
+			return runs, "", err
 		},
 		emptyText: "no runs found; to start one, use `limpet run trigger WORKFLOW`", header: runHeader, row: runRow,
 	}
 	cmd := l.command(c)
 	f.bind(cmd)
+	cmd.Flags().BoolVar(&onlyCount, "count", false, "print only the number of matching runs")
+	printList := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if !onlyCount {
+			return printList(cmd, args)
+		}
+		return c.printRunCount(cmd.Context(), f)
+	}
+	cmd.MarkFlagsMutuallyExclusive("count", "watch")
 	return cmd
+}
+
+func (c *client) printRunCount(ctx context.Context, f *runFilter) error {
+	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
+		res, err := a.CountRuns(ctx, f.request())
+		if err != nil {
+			return err
+		}
+		return c.printResult(map[string]any{"count": res.GetCount(), "more": res.GetMore()}, "%s%d", atLeast(res.GetMore()), res.GetCount())
+	})
+}
+
+// totalNote returns the note below a list that has reached its limit. It contains the total, unless the node can't count.
+func (f *runFilter) totalNote(ctx context.Context, a limpetv1.AdminClient, listed int) string {
+	res, err := a.CountRuns(ctx, f.request())
+	if err != nil || res.GetCount() <= int64(listed) {
+		return moreNote(true, "runs")
+	}
+	return fmt.Sprintf("%s (%s%d in total)", moreNote(true, "runs"), atLeast(res.GetMore()), res.GetCount())
 }
 
 // list returns up to f.limit runs that match the filter, newest first, and whether there are more. It may need several
 // calls, because a node searches a limited number of runs per call.
 func (f *runFilter) list(ctx context.Context, a limpetv1.AdminClient) (out []*limpetv1.RunInfo, more bool, err error) {
-	req := &limpetv1.ListRunsRequest{Status: f.status, Workflow: f.workflow, Worker: f.worker, Metadata: f.metadata, Parent: f.parent, StickyKey: f.key, SinceSeconds: int64(math.Ceil(f.since.Seconds()))}
+	req := f.request()
+	if req.GetSinceMs() != 0 || req.GetUntilMs() != 0 || req.GetByEnd() || req.GetError() != "" || req.GetGroup() != "" {
+		// An older node would ignore these conditions. It doesn't know this call either, which is cheap for queued runs.
+		if _, err := a.CountRuns(ctx, &limpetv1.ListRunsRequest{Status: "queued", IdPrefix: "none"}); status.Code(err) == codes.Unimplemented {
+			return nil, false, errors.New("the node can't select runs by dates, --until, --by-end, --error or --group; upgrade it")
+		}
+	}
 	for {
 		req.Limit = f.limit - int32(len(out))
 		res, err := a.ListRuns(ctx, req)
@@ -88,16 +157,20 @@ func (f *runFilter) list(ctx context.Context, a limpetv1.AdminClient) (out []*li
 	}
 }
 
-const runHeader = "RUN WORKFLOW STATUS STICKY PINNED-TO DONE AGE WAITING-FOR +DURATION +WORKER-ID +PARENT-TASK +KEY"
+const runHeader = "RUN WORKFLOW STATUS STICKY PINNED-TO DONE AGE WAITING-FOR +DURATION +WORKER-ID +PARENT-TASK +KEY FAILED-TASK ERROR"
 
 func runRow(r *limpetv1.RunInfo) []string {
 	took := "-"
 	if r.GetFinishedMs() > 0 && r.GetStartedMs() > 0 {
 		took = formatSeconds(float64(r.GetFinishedMs()-r.GetStartedMs()) / 1000)
 	}
+	done := r.GetTasks() - r.GetOpen()
+	if r.GetStatus() == state.Failed.String() || r.GetStatus() == state.Cancelled.String() {
+		done = r.GetCompleted()
+	}
 	return []string{
 		r.GetId(), r.GetWorkflow(), r.GetStatus(), r.GetSticky(), orDash(r.GetPinnedName()),
-		fmt.Sprintf("%d/%d", r.GetTasks()-r.GetOpen(), r.GetTasks()), formatAge(r.GetCreatedMs()), orDash(r.GetWaitsFor()), took, orDash(r.GetPinnedTo()), orDash(r.GetParentTaskRun()),
-		output.Key(r.GetStickyKey()),
+		fmt.Sprintf("%d/%d", done, r.GetTasks()), formatAge(r.GetCreatedMs()), orDash(r.GetWaitsFor()), took, orDash(r.GetPinnedTo()), orDash(r.GetParentTaskRun()),
+		output.Key(r.GetStickyKey()), orDash(r.GetFailedTask()), orDash(r.GetError()),
 	}
 }

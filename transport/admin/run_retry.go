@@ -20,10 +20,6 @@ import (
 )
 
 const (
-	// defaultRetryRate is the number of runs per second that a retry starts again. It leaves most of a small cluster, and of
-	// the services that the tasks call, to new runs.
-	defaultRetryRate = 200
-	maxRetryRate     = 100_000
 	// maxRunsPerRetry limits the runs of one call. A call that changes runs also handles only those of one second.
 	maxRunsPerRetry = 1000
 	// commandsPerSecond is the number of steps in which a retry starts the runs of one second.
@@ -83,7 +79,7 @@ func (s *Service) RetryRuns(ctx context.Context, r *limpetv1.RetryRunsRequest) (
 	options.EndedBy, replay.IsPreview = int64(cursor.endedBy), r.GetPreview()
 	replay.Result.Start = (&retryCursor{operation: cursor.operation, endedBy: cursor.endedBy, nowMillis: cursor.nowMillis}).String()
 
-	rate, limit := int(cmp.Or(r.GetRate(), defaultRetryRate)), maxRunsPerRetry
+	rate, limit := int(cmp.Or(r.GetRate(), call.DefaultRetryRate)), maxRunsPerRetry
 	if !r.GetPreview() {
 		limit = min(limit, rate)
 	}
@@ -123,7 +119,7 @@ func retryOptions(r *limpetv1.RetryRunsRequest) (options *limpetv1.ReplayTasks, 
 		cursor, err = parseRetryCursor(r.GetCursor())
 	}
 	options.Operation = cursor.operation
-	return options, cursor, cmp.Or(err, input.Range("rate", r.GetRate(), 0, maxRetryRate))
+	return options, cursor, cmp.Or(err, input.Range("rate", r.GetRate(), 0, call.MaxRetryRate))
 }
 
 // selectByIDs returns up to limit of the named runs that earlier calls have not handled.

@@ -19,11 +19,15 @@ import (
 
 // Codes of the notes about runs that start again. A run that is left out has the code of its refusal.
 const (
-	noteOldVersion = "OLD_VERSION"
-	noteNewVersion = "NEW_VERSION"
-	noteRestarted  = "RESTARTED"
-	noteChildRun   = "CHILD_RUN"
+	NoteOldVersion = "OLD_VERSION"
+	NoteNewVersion = "NEW_VERSION"
+	NoteRestarted  = "RESTARTED"
+	NoteChildRun   = "CHILD_RUN"
 )
+
+// DefaultRetryRate is the number of runs per second that a retry starts again. It leaves most of a small cluster, and of the
+// services that the tasks call, to new runs. MaxRetryRate is the highest rate that a request can choose.
+const DefaultRetryRate, MaxRetryRate = 200, 100_000
 
 // IfStateGoneNames returns the actions for a sticky run whose state is gone, in the order of [limpetv1.IfStateGone].
 func IfStateGoneNames() []string { return []string{"skip", "restart", "continue"} }
@@ -222,18 +226,18 @@ func (r *Replay) addRun(b *replayBatch, p *fsm.ReplayPlan) {
 	out.Workflows[i].Runs++
 	switch {
 	case p.IsOutdated:
-		addNote(&out.Notes, noteOldVersion, id, versionText(b.view, run))
+		addNote(&out.Notes, NoteOldVersion, id, versionText(b.view, run))
 	case p.HasMoved && !r.Options.GetLatest():
-		addNote(&out.Notes, noteNewVersion, id, "the run's version of the workflow was deleted, so it uses the latest version")
+		addNote(&out.Notes, NoteNewVersion, id, "the run's version of the workflow was deleted, so it uses the latest version")
 	}
 	switch {
 	case p.Restarts:
-		addNote(&out.Notes, noteRestarted, id, say.Reason(*p.StateGone)+", so it starts from the first task")
+		addNote(&out.Notes, NoteRestarted, id, say.Reason(*p.StateGone)+", so it starts from the first task")
 	case p.StateGone != nil:
 		addNote(&out.Notes, p.StateGone.Code.Name(), id, say.Reason(*p.StateGone)+"; it continues without this state")
 	}
 	if b.isChild[run.ID] {
-		addNote(&out.Notes, noteChildRun, id, "the run is a failed child of another run in this retry, and continues with it")
+		addNote(&out.Notes, NoteChildRun, id, "the run is a failed child of another run in this retry, and continues with it")
 	}
 }
 
