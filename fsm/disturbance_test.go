@@ -90,6 +90,8 @@ func disturbances() []disturbance {
 		{"cancel of a task", "cancel TASK"},
 		{"timeout", "start TASK\nsleep 1m"},
 		{"replay", "replay r"},
+		{"retry", "cancel r\nretry r continue"},
+		{"retry from the history", "cancel r\narchive\nretry r continue"},
 		{"eviction", "wait TASK event/go\nevict TASK"},
 		{"move", "move r OTHER"},
 		{"release", "release r"},
@@ -162,7 +164,7 @@ func (t namedTB) Fatalf(format string, args ...any) {
 func (p *scenarioPlayer) branch(t *testing.T, name string) *scenarioPlayer {
 	t.Helper()
 	return &scenarioPlayer{actionsOfWorkflows: p.actionsOfWorkflows, testCluster: &testCluster{
-		t: namedTB{t, name}, m: p.m.Clone(), now: p.now, createdIDs: p.createdIDs, entries: slices.Clip(p.entries),
+		t: namedTB{t, name}, m: p.m.Clone(), now: p.now, createdIDs: p.createdIDs, entries: slices.Clip(p.entries), history: slices.Clip(p.history),
 		names: maps.Clone(p.names), incarnation: maps.Clone(p.incarnation),
 	}}
 }
@@ -180,7 +182,10 @@ func (p *scenarioPlayer) restore() {
 func (p *scenarioPlayer) disturb(d disturbance) {
 	p.t.Helper()
 	v := p.m.Peek()
-	r, _ := v.Run(state.RunID(p.id("r")))
+	r, ok := v.Run(state.RunID(p.id("r")))
+	if !ok { // it had completed before it moved to the history
+		return
+	}
 	var task *state.TaskRun
 	for _, id := range r.Tasks {
 		if task, _ = v.TaskRun(id); !task.Status.Final() {

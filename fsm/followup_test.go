@@ -22,6 +22,7 @@ type stepCheck struct {
 	before, after state.View
 	effects       []fsm.Effect
 	news          []fsm.News
+	history       []*state.Archived
 	problems      []string
 }
 
@@ -96,6 +97,13 @@ func (c *stepCheck) checkRunIsAnnounced(r *state.Run) {
 
 func (c *stepCheck) checkPinIsAnnounced(r *state.Run) {
 	old, wasPinned := c.before.Pin(r.ID)
+	if _, existed := c.before.Run(r.ID); !existed {
+		for _, a := range c.history { // a run returns with the pin of its latest record
+			if a.Run.ID == r.ID {
+				old, wasPinned = a.Pin, a.Pin != nil
+			}
+		}
+	}
 	p, isPinned := c.after.Pin(r.ID)
 	if old == p || wasPinned && isPinned && old.Worker == p.Worker {
 		return

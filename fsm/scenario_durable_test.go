@@ -32,7 +32,7 @@ func (p *scenarioPlayer) playDurable(verb string, args []string) bool {
 	if !slices.Contains([]string{"wait", "spawn", "memo", "remember", "evict", "restore", "branch"}, verb) {
 		return false
 	}
-	t := p.task(args[0])
+	t := p.taskAtAnyAge(args[0])
 	id, attempt, ended, words := string(t.ID), t.Attempt, int64(0), []string{}
 	if l, ok := p.m.Peek().DurableLog(t.ID); ok {
 		ended = l.Ended
@@ -87,7 +87,7 @@ func (p *scenarioPlayer) playDurable(verb string, args []string) bool {
 	case "restore":
 		c.Kind = &limpetv1.Command_RestoreTask{RestoreTask: &limpetv1.RestoreTask{TenantId: testTenant, TaskRunId: id, Actor: "ops"}}
 	case "branch":
-		x := &limpetv1.BranchTask{TenantId: testTenant, TaskRunId: id, Node: int64(atoi(p.t, words[0])), Actor: "ops"}
+		x := &limpetv1.BranchTask{TenantId: testTenant, TaskRunId: id, Node: int64(atoi(p.t, words[0])), Actor: "ops", Past: p.pastRuns()}
 		if len(words) > 1 {
 			x.Branch = int64(atoi(p.t, words[1]))
 		}

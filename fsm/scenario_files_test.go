@@ -26,7 +26,9 @@ import (
 //	trigger RUN WORKFLOW [parent=RUN.TASK] [desired=WORKER] [key=K] [label=k:v]
 //	start|complete|fail|give-up RUN.TASK [ATTEMPT] [output=JSON]
 //	detach|attach|lose|pause|resume|drain|leave WORKER
-//	cancel|replay RUN[.TASK] | release RUN | sleep 5s
+//	cancel RUN[.TASK] | release RUN | sleep 5s
+//	replay|retry RUN[.TASK] ... [latest] [restart|continue] | archive   archive moves all finished runs to the history
+//	? replayed   the task runs that the last command has started again
 //	cancel-children on|off | push KEY [scope=SCOPE] [JSON] | refresh RUN.TASK 5s | release-slot RUN.TASK
 //	register NAME SLOTS ...   without attaching; identity=I incarnation=P generation=G
 //	exit WORKER | leave WORKER INCARNATION | own-drain WORKER INCARNATION | drain WORKER 10s | move RUN WORKER | on-lost WORKFLOW wait|fail|repin
@@ -195,8 +197,10 @@ func (p *scenarioPlayer) play(verb string, args []string) {
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReleasePin{ReleasePin: &limpetv1.ReleasePin{TenantId: testTenant, RunId: p.id(args[0]), Reason: "test"}}})
 	case "cancel-children":
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{Settings: &limpetv1.Settings{CancelChildren: args[0] == "on"}}}})
-	case "replay":
-		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{TenantId: testTenant, Ids: []string{p.idOf(args[0])}}}})
+	case "replay", "retry":
+		p.apply(p.replayCommand(verb, args))
+	case "archive":
+		p.archive()
 	case "push":
 		e := &limpetv1.Event{Id: p.nextID(), Key: args[0], Wall: int64(p.now) + 1}
 		for _, a := range args[1:] {
@@ -438,6 +442,8 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 		return fmt.Sprint(v.RetryCount(p.task(args[1]).ID, p.task(args[1]).Attempt))
 	case "result":
 		return p.namesForIDs(fmt.Sprintf("%s %t", strings.Join(p.last.IDs, " "), p.last.Ignored))
+	case "replayed":
+		return p.describeReplayed()
 	case "same":
 		return fmt.Sprint(p.names[args[1]] == p.names[args[2]])
 	case "lease", "slots", "labels":

@@ -34,6 +34,7 @@ type testCluster struct {
 	effects           []fsm.Effect // of the latest entry
 	fencedReportCount int
 	entries           []*fsm.Entry
+	history           []*state.Archived // the runs that have left the state, oldest first
 	// If withoutScheduler is true, apply doesn't call the scheduler.
 	withoutScheduler bool
 	// If skipsInvariantChecks is true, apply doesn't check the invariants, which saves time.
@@ -141,6 +142,7 @@ func (b *testCluster) checkStep(step func() fsm.Outcome) []fsm.Result {
 		before = b.m.View()
 	}
 	out := step()
+	b.history = append(b.history, out.Forgotten...)
 	b.fencedReportCount, b.effects = b.fencedReportCount+out.Fenced, append(b.effects, out.Effects...)
 	if lists := fsm.UnfinishedWork(b.m); len(lists) > 0 {
 		b.t.Fatalf("work is left for the next command in %s", lists)
@@ -148,7 +150,7 @@ func (b *testCluster) checkStep(step func() fsm.Outcome) []fsm.Result {
 	if b.skipsInvariantChecks || len(out.Results) == 0 && out.Timers == 0 {
 		return out.Results
 	}
-	if late := (&stepCheck{before: before, after: b.m.Peek(), effects: out.Effects, news: fsm.NewsOf(b.m)}).run(); len(late) > 0 {
+	if late := (&stepCheck{before: before, after: b.m.Peek(), effects: out.Effects, news: fsm.NewsOf(b.m), history: b.history}).run(); len(late) > 0 {
 		b.t.Fatalf("too late: %s", b.namesForIDs(strings.Join(late, "; ")))
 	}
 	return out.Results

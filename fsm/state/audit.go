@@ -57,6 +57,8 @@ func (v View) Audits(t TenantID, limit int) []*Audit {
 }
 
 // AuditOfOperation returns the entry that the commands of a tenant's request share, or nil.
+//
+//go:noinline
 func (v View) AuditOfOperation(t TenantID, operation string) (found *Audit) {
 	tablesOf(v).audits.Reverse(func(_ Seq, a *Audit) bool {
 		if a.Tenant == t && a.Operation == operation {
@@ -68,6 +70,8 @@ func (v View) AuditOfOperation(t TenantID, operation string) (found *Audit) {
 }
 
 // ReplaceAudit replaces the stored entry that has the same Seq.
+//
+//go:noinline
 func (s *State) ReplaceAudit(a *Audit) { tablesOf(s.View).audits.Set(a.Seq, a) }
 
 // AddAudit stores an entry of the audit log, and deletes old entries while there are more than limit. Since cluster

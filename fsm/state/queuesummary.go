@@ -153,6 +153,8 @@ func (e RunEnd) Before(o RunEnd) bool { return e.At < o.At || e.At == o.At && e.
 
 // VisitEndedBefore calls visit for the runs in memory that have ended before a position, latest first, until visit returns
 // false.
+//
+//go:noinline
 func (v View) VisitEndedBefore(before RunEnd, visit func(*Run) bool) {
 	k := timedObjectKey{before.At, string(before.Run)}
 	tablesOf(v).finishedRuns.Descend(k, func(x timedObjectKey) bool { return x == k || visit(v.MustRun(RunID(x.id))) })

@@ -59,7 +59,8 @@ var layers = []layer{
 	{dir: "internal/devcluster", allowedDirs: []string{"api", "client", "internal/files", "internal/textfile", "internal/tlsfiles", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "internal/invariant"},
 	// The packages cluster and transport both import internal/clusterapi, which uses the types of the state.
-	{dir: "internal/clusterapi", allowedDirs: []string{"fsm"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
+	{dir: "internal/clusterapi", allowedDirs: []string{"fsm", "internal/runindex"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
+	{dir: "internal/runindex", allowedDirs: []string{"fsm", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	// Nodes and tests evaluate the expressions in the state with this package.
 	{dir: "internal/triggerexpr", allowedDirs: []string{"api", "fsm", "internal/cpubudget", "internal/expression", "internal/keymeta"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	// This package checks sticky keys with the rules of the state machine.

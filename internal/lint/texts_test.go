@@ -21,10 +21,10 @@ var textFunctions = []string{
 	"HasPrefix", "HasSuffix", "Contains", "ContainsAny", "Index", "LastIndex", "EqualFold", "Cut", "CutPrefix", "CutSuffix", "Compare", "Count",
 }
 
-// filesThatExamineTexts contains files that can examine texts: a search in logs, the frozen rules of an old release,
+// filesThatExamineTexts contains files that can examine texts: the searches in logs and errors, the frozen rules of an old release,
 // a client, which finds the code of an error only at the start of its message, and a helper of tests, which looks for
 // names and values in messages.
-var filesThatExamineTexts = []string{"transport/rest/logs.go", "fsm/format1/workers.go", "faults/lab/sdks.go", "transport/transporttest/status.go"}
+var filesThatExamineTexts = []string{"transport/rest/logs.go", "transport/runfilter/failure.go", "fsm/format1/workers.go", "faults/lab/sdks.go", "transport/transporttest/status.go"}
 
 func TestCodeDoesNotDependOnTextsForPeople(t *testing.T) {
 	all := sources(t)

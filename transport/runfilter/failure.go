@@ -66,6 +66,10 @@ func (f *Filter) SetError(field, text string) error {
 	return nil
 }
 
+func (f *Filter) matchesErrorText(text string) bool {
+	return f.Error == "" || strings.Contains(strings.ToLower(text), f.Error)
+}
+
 // matchesFailure reports whether a run meets the conditions Error and Group.
 func (f *Filter) matchesFailure(v state.View, r *state.Run) bool {
 	f.cost += len(r.Tasks)
@@ -73,7 +77,7 @@ func (f *Filter) matchesFailure(v state.View, r *state.Run) bool {
 	if f.Group != "" && (r.Status != state.Failed || FailureOf(v, new(runindex.RowOf(r, tasks))).ID() != f.Group) {
 		return false
 	}
-	contains := func(text string) bool { return strings.Contains(strings.ToLower(text), f.Error) }
+	contains := f.matchesErrorText
 	return f.Error == "" || slices.ContainsFunc(tasks, func(t *state.TaskRun) bool {
 		if t.Status != state.Failed {
 			return false

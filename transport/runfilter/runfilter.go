@@ -171,7 +171,7 @@ func (f *Filter) MatchesRow(v state.View, row *runindex.Row) bool {
 // NeedsRecord reports whether [Filter.Matches] must check a run whose row matches.
 func (f *Filter) NeedsRecord(row *runindex.Row) bool {
 	return f.Worker != "" || f.PinnedTo != "" || f.Parent != "" || f.Event != "" || len(f.Keys) > 0 || f.StickyKey != "" ||
-		len(f.Search.Pairs) > 0 || f.Error != "" && !strings.Contains(strings.ToLower(row.Error), f.Error)
+		len(f.Search.Pairs) > 0 || !f.matchesErrorText(row.Error)
 }
 
 func (f *Filter) matchesRowExceptStatus(v state.View, row *runindex.Row) bool {
