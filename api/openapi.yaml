@@ -514,7 +514,7 @@ paths:
     get:
       operationId: listRunIDs
       tags: [runs]
-      summary: Gives the ids of all runs that are selected, newest first.
+      summary: Lists the IDs of all selected runs, including the history, newest first.
       parameters:
         - {$ref: "#/components/parameters/since"}
         - {$ref: "#/components/parameters/until"}
@@ -1480,7 +1480,8 @@ paths:
       summary: Runs task runs, and what depends on them, again.
       description: >-
         By the ids of runs or task runs, by a filter over runs, or by both. A
-        filter that names no states selects final runs only.
+        filter that names no states selects final runs only. Runs in the history
+        keep their IDs; a filter can select up to 20,000 of them.
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/Targets"}}}
@@ -1488,6 +1489,25 @@ paths:
         "200":
           description: The task runs that start anew.
           content: {application/json: {schema: {$ref: "#/components/schemas/TaskIDs"}}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/stable/tenants/{tenant}/tasks/retry:
+    parameters: [{$ref: "#/components/parameters/tenant"}]
+    post:
+      operationId: retryRuns
+      tags: [runs]
+      summary: Continues failed or cancelled runs at the tasks that have not completed.
+      description: >-
+        A filter without statuses selects failed runs, and can select up to 20,000
+        runs in the history. It is safe to repeat the request, because no completed
+        task runs again.
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/RetryRequest"}}}
+      responses:
+        "200":
+          description: The runs that have started again, and those that were left out.
+          content: {application/json: {schema: {$ref: "#/components/schemas/RetryResult"}}}
         default: {$ref: "#/components/responses/Error"}
 
   /api/v1/stable/tenants/{tenant}/task-metrics:
@@ -2422,7 +2442,7 @@ components:
       required: [count]
       properties:
         count: {type: integer, minimum: 0}
-        more: {type: boolean, description: There may be more, for the history goes further back than is counted.}
+        more: {type: boolean, description: "There may be more runs, because the filter needs more records of the history than one request reads."}
     EventV0:
       type: object
       required: [metadata, tenantId, key, workflowRunSummary]
@@ -2811,6 +2831,35 @@ components:
           description: Runs and task runs.
           items: {$ref: "#/components/schemas/ID"}
         filter: {$ref: "#/components/schemas/RunFilter"}
+    RetryRequest:
+      type: object
+      description: IDs, a filter, or both. Unknown members are refused.
+      properties:
+        externalIds:
+          type: array
+          description: Runs. The ID of a task run stands for its run.
+          items: {$ref: "#/components/schemas/ID"}
+        filter: {$ref: "#/components/schemas/RunFilter"}
+        latest: {type: boolean, description: Continue with the newest version of each run's workflow.}
+        ifStateGone: {type: string, enum: [skip, restart, continue], default: skip, description: Action for a HARD sticky run whose state is gone or was freed.}
+        preview: {type: boolean, description: "Change nothing, and only report what the request would do."}
+    RetryResult:
+      type: object
+      required: [runs, tasks, keptTasks, skipped, notes]
+      properties:
+        runs: {type: array, items: {$ref: "#/components/schemas/ID"}}
+        tasks: {type: integer, description: Number of tasks that run again.}
+        keptTasks: {type: integer, description: Number of completed tasks that keep their results.}
+        skipped: {type: array, description: "Runs that were left out, by reason.", items: {$ref: "#/components/schemas/RetryNote"}}
+        notes: {type: array, description: Facts about the runs that have started again., items: {$ref: "#/components/schemas/RetryNote"}}
+    RetryNote:
+      type: object
+      required: [code, runs, exampleRun, text]
+      properties:
+        code: {type: string, description: "Kind of the fact, for example STATE_GONE."}
+        runs: {type: integer}
+        exampleRun: {$ref: "#/components/schemas/ID"}
+        text: {type: string, description: A sentence about the example.}
     RunFilter:
       type: object
       description: What is left out selects all.

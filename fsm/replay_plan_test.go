@@ -307,7 +307,7 @@ func TestARunReturnsWithAllItsData(t *testing.T) {
 	before := p.m.View().Archive(p.m.View().MustRun(state.RunID(p.id("r"))))
 	p.playText("archive\n? r => none\nreplay r")
 	after := p.m.View().Archive(p.m.View().MustRun(state.RunID(p.id("r"))))
-	if string(after.Run.Input) != `{"in":1}` || after.Run.CreatedWall != before.Run.CreatedWall || after.Run.EarlierEnd != before.Run.FinishedAt || after.Run.ReplayedWall == 0 {
+	if string(after.Run.Input) != `{"in":1}` || after.Run.CreatedWall != before.Run.CreatedWall || after.Run.EarlierEnd != int64(before.Run.FinishedAt) || after.Run.ReplayedWall == 0 {
 		t.Errorf("the run has returned as %+v", after.Run)
 	}
 	if len(after.Logs) != 1 || len(after.Chunks) != 1 || after.OutputBytes() != p.m.View().OutputBytes() || len(after.Tasks[0].Past) < len(before.Tasks[0].Events()) {

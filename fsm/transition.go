@@ -569,7 +569,7 @@ func (m *Machine) returnRun(a *state.Archived) {
 	} else {
 		returned := *a
 		returned.Run = new(*a.Run)
-		returned.Run.EarlierEnd = a.Run.FinishedAt
+		returned.Run.EarlierEnd = int64(a.Run.FinishedAt)
 		a = &returned
 	}
 	m.st.ReturnRun(a)

@@ -46,31 +46,36 @@ func (n *bulkNode) CancelRun(ctx context.Context, r *limpetv1.CancelRunRequest) 
 	return &limpetv1.CancelRunResponse{}, n.change(ctx, r.GetId())
 }
 
-func (n *bulkNode) ReplayRun(ctx context.Context, r *limpetv1.ReplayRunRequest) (*limpetv1.ReplayRunResponse, error) {
-	return &limpetv1.ReplayRunResponse{}, n.change(ctx, r.GetId())
-}
-
 // More runs fail, and more succeed, than the command changes at a time.
 func TestBulkActionContinuesAfterRunsThatFail(t *testing.T) {
 	t.Parallel()
-	for _, verb := range []string{"cancel", "replay"} {
-		node := &bulkNode{requestIDs: map[string]bool{}}
-		code, out, errs := runCLI(t, "run", verb, "--workflow", "w", "--yes", "-o", "json", "--addr", serveAdmin(t, node), "--token", "x")
-		var got struct {
-			Cancelled, Replayed []string
-			Failed              int
-		}
-		if err := json.Unmarshal([]byte(out), &got); err != nil {
-			t.Fatalf("%s: %v in %s%s", verb, err, out, errs)
-		}
-		changed := slices.Compact(slices.Concat(got.Cancelled, got.Replayed))
-		if code != exitFailure || got.Failed != 40 || len(changed) != 40 || strings.Contains(out, "bad-") || !strings.Contains(errs, "bad-") {
-			t.Errorf("%s: exit %d with %s%s, want exit 1, 40 changed runs, 40 failures, and the ID of one that failed", verb, code, out, errs)
-		}
-		node.mu.Lock()
-		if len(node.requestIDs) != 80 {
-			t.Errorf("%s: the calls had %d request IDs, want one for each run", verb, len(node.requestIDs))
-		}
-		node.mu.Unlock()
+	node := &bulkNode{requestIDs: map[string]bool{}}
+	code, out, errs := runCLI(t, "run", "cancel", "--workflow", "w", "--yes", "-o", "json", "--addr", serveAdmin(t, node), "--token", "x")
+	var got struct {
+		Cancelled []string
+		Failed    int
+	}
+	if err := json.Unmarshal([]byte(out), &got); err != nil {
+		t.Fatalf("%v in %s%s", err, out, errs)
+	}
+	if code != exitFailure || got.Failed != 40 || len(slices.Compact(got.Cancelled)) != 40 || strings.Contains(out, "bad-") || !strings.Contains(errs, "bad-") {
+		t.Errorf("exit %d with %s%s, want exit 1, 40 changed runs, 40 failures, and the ID of one that failed", code, out, errs)
+	}
+	node.mu.Lock()
+	defer node.mu.Unlock()
+	if len(node.requestIDs) != 80 {
+		t.Errorf("the calls had %d request IDs, want one for each run", len(node.requestIDs))
+	}
+}
+
+// A node of an earlier release ignores conditions that it doesn't know, so the command would cancel too many runs.
+func TestNewConditionsAreNotSentToAnOldNode(t *testing.T) {
+	t.Parallel()
+	node := &bulkNode{requestIDs: map[string]bool{}}
+	code, _, errs := runCLI(t, "run", "cancel", "--until", "1h", "--yes", "--addr", serveAdmin(t, node), "--token", "x")
+	node.mu.Lock()
+	defer node.mu.Unlock()
+	if code != exitFailure || len(node.requestIDs) != 0 || !strings.Contains(errs, "--until") {
+		t.Errorf("exit %d after %d cancellations: %s", code, len(node.requestIDs), errs)
 	}
 }

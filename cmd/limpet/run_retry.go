@@ -235,17 +235,17 @@ func (c *client) printRetry(r *runRetry, res *limpetv1.RetryRunsResponse, isOneR
 	if r.isPlan {
 		headline, tense = "would "+verb, "would run"
 	}
-	if isOneRun && len(refused) > 0 {
-		return &exitError{code: exitConflict, err: fmt.Errorf("run %s can't be %s: %s", refused[0].GetExampleRun(), participle, input.Line(explainRetryNote(r, refused[0], true)))}
-	}
 	if err := c.printResult(retryFacts(r, res, countNotedRuns(refused)), "%s %d run(s)", headline, len(res.GetRuns())); err != nil {
 		return err
+	}
+	if isOneRun && countNotedRuns(refused) > 0 {
+		return &exitError{code: exitConflict, err: errors.New(input.Line(explainRetryNote(r, refused[0], true)))}
 	}
 	if !c.isForPrograms() {
 		c.printRetryDetails(r, res, tense)
 	}
 	switch {
-	case len(refused) > 0 && !r.isPlan:
+	case countNotedRuns(refused) > 0 && !r.isPlan:
 		return fmt.Errorf("could not %s %d run(s)", verb, countNotedRuns(refused))
 	case res.GetNext() != "":
 		return c.printNote("... the filter selects more runs; to %s them too, raise --limit", verb)
@@ -287,25 +287,29 @@ func (c *client) printRetryDetails(r *runRetry, res *limpetv1.RetryRunsResponse,
 		_ = c.printNote("%d task(s) %s again; %d completed task(s) keep their results", res.GetTasks(), tense, res.GetKeptTasks())
 	}
 	for _, n := range res.GetNotes() {
-		_ = c.printNote("note: %d run(s), such as %s: %s", n.GetRuns(), n.GetExampleRun(), explainRetryNote(r, n, false))
+		_ = c.printNote("note: %s", explainRetryNote(r, n, false))
 	}
 	for _, n := range res.GetSkipped() {
-		_ = c.printNote("left out: %d run(s), such as %s: %s", n.GetRuns(), n.GetExampleRun(), explainRetryNote(r, n, true))
+		_ = c.printNote("left out: %s", explainRetryNote(r, n, true))
 	}
 }
 
-// explainRetryNote returns the text of a note, with the flag that changes it.
+// explainRetryNote returns the runs and the text of a note, with the flag that changes it.
 func explainRetryNote(r *runRetry, n *limpetv1.RetryNote, isSkipped bool) string {
+	text := fmt.Sprintf("%d runs, such as %s: %s", n.GetRuns(), n.GetExampleRun(), n.GetText())
+	if n.GetRuns() == 1 {
+		text = fmt.Sprintf("run %s: %s", n.GetExampleRun(), n.GetText())
+	}
 	switch code := n.GetCode(); {
 	case code == call.NoteOldVersion, code == cause.RunVersionGone.Name():
-		return n.GetText() + "; --latest uses the latest version"
+		return text + "; --latest uses the latest version"
 	case code != cause.StateOnLostWorker.Name():
 	case isSkipped:
-		return n.GetText() + "; add --if-state-gone restart to start from the first task, or --if-state-gone continue to go on without the state"
+		return text + "; add --if-state-gone restart to start from the first task, or --if-state-gone continue to go on without the state"
 	case r.ifStateGone == "":
-		return n.GetText() + "; --if-state-gone restart starts from the first task"
+		return text + "; --if-state-gone restart starts from the first task"
 	}
-	return n.GetText()
+	return text
 }
 
 // retryProgress shows how many runs have started again: in one line on a terminal, and otherwise in a line every few seconds.

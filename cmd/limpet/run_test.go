@@ -98,12 +98,12 @@ func TestRunListDoesNotDependOnPageSize(t *testing.T) {
 	}
 }
 
-// Without --limit, `run cancel` and `run replay` must change all runs that match the filter, even if there are more
+// Without --limit, `run cancel` must change all runs that match the filter, even if there are more
 // than 1,000.
 func TestAFilterSelectsAllRunsUnlessThereIsALimit(t *testing.T) {
 	const runs = 2500
 	for limit, want := range map[string]int{"": runs, "10": 10} {
-		b, cmd := &bulkAction{statuses: []string{"failed"}}, &cobra.Command{}
+		b, cmd := &runSelection{}, &cobra.Command{}
 		b.bind(cmd)
 		args := []string{"--workflow", "w"}
 		if limit != "" {
@@ -112,7 +112,7 @@ func TestAFilterSelectsAllRunsUnlessThereIsALimit(t *testing.T) {
 		if err := errors.Join(cmd.ParseFlags(args), cmd.ValidateArgs(nil)); err != nil {
 			t.Fatal(err)
 		}
-		got, more, err := b.selectRuns(t.Context(), pagedRunsClient{runs: runs, page: 1000})
+		got, more, err := b.selectUnfinishedRuns(t.Context(), pagedRunsClient{runs: runs, page: 1000})
 		if len(got) != want || more != (want < runs) || err != nil {
 			t.Errorf("with the limit %q, it selects %d runs, more: %t, %v", limit, len(got), more, err)
 		}

@@ -124,9 +124,10 @@ type Run struct {
 	// Sticky is nil unless the run has a sticky key, or frees one.
 	Sticky *RunKey
 	// ReplayedWall is when a replay or retry last started the finished run again. If the run has ever returned from the
-	// history, EarlierEnd is the end of its latest record there. Both are 0 otherwise, and below level 7.
+	// history, EarlierEnd is the end of its latest record there. Both are 0 otherwise, and below level 7. EarlierEnd is
+	// no Instant, because the restore of a backup must not move it.
 	ReplayedWall int64
-	EarlierEnd   Instant
+	EarlierEnd   int64
 
 	class string // derived from Labels by classOfLabels; empty without labels
 }

@@ -114,22 +114,6 @@ func TestRestoreRun(t *testing.T) {
 	})
 }
 
-// A new run would start the child runs again, although a replay promises their stored results.
-func TestRunWithStepsIsNotReplayedFromHistory(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		b := newTestCluster(t)
-		task := b.cluster.StartDurableTask(t, b.node.Client(t))
-		task.Remember(t, "payment", `"paid"`)
-		task.Stream.Completed(t, task.Assignment, `{}`)
-		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutSettings{PutSettings: &limpetv1.PutSettings{
-			Settings: &limpetv1.Settings{RetentionAge: 1, ExecutionTimeout: int64(time.Hour)},
-		}}})
-		b.cluster.Advance(16 * time.Second)
-		_, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: string(task.Run)})
-		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "id", string(task.Run), "limpet run trigger"))
-	})
-}
-
 // startDurableTasks starts a run with three durable tasks. Each of them has stored a value and waits for an event.
 func (b *testCluster) startDurableTasks(t *testing.T) (run string, tasks []transporttest.DurableTask) {
 	t.Helper()

@@ -81,7 +81,7 @@ func TestRunAndWorkerHaveAllFields(t *testing.T) {
 		}
 		wantMessage(t, "the run", got, &limpetv1.GetRunResponse{
 			Run: &limpetv1.RunInfo{
-				Id: made.GetId(), Workflow: "flow", Status: "RUNNING", Sticky: "HARD", PinnedTo: string(id), PinnedName: "gpu-1", CreatedMs: began, StartedMs: began + 1000, Tasks: 2, Open: 1,
+				Id: made.GetId(), Workflow: "flow", Status: "RUNNING", Sticky: "HARD", PinnedTo: string(id), PinnedName: "gpu-1", CreatedMs: began, StartedMs: began + 1000, Tasks: 2, Open: 1, Completed: 1,
 				WaitsFor: "PIN_WORKER_LOST", WaitsDetail: "gpu-1",
 			},
 			Pin: pin, Input: `{"a":1}`, Metadata: `{"b":"c"}`,

@@ -151,6 +151,7 @@ func above(query, field string, limit int64) filter {
 
 // lists returns all lists of the service. TestEveryFieldOfAListIsTested fails if one is missing.
 func (s *sampleCluster) lists() []list {
+	halfway := s.cluster.Wall().Add(-10 * time.Minute).UnixMilli()
 	const rounds = transporttest.SampleRounds
 	where, parent, view := transporttest.Where, string(s.Parent), s.cluster.View()
 	middle, _ := view.Event(s.Events[5])
@@ -169,6 +170,9 @@ func (s *sampleCluster) lists() []list {
 			where("parent="+parent, "parent_task_run", parent),
 			where("id_prefix="+string(s.Runs[2]), "id", string(s.Runs[2])),
 			above("since_seconds=540", "created_ms", s.cluster.Wall().Add(-540*time.Second).UnixMilli()-1),
+			above(fmt.Sprint("since_ms=", halfway), "created_ms", halfway-1),
+			{Query: fmt.Sprint("until_ms=", halfway), Matches: func(r row) bool { return !above("", "created_ms", halfway).Matches(r) }},
+			where("error=NO+PAPER", "error", "no paper"),
 			{Query: "metadata=size%3Dlarge", Matches: func(r row) bool {
 				run, _ := s.FindRun(r.Text("id"))
 				return bytes.Contains(run.Run.Metadata, []byte("large"))
@@ -241,6 +245,10 @@ func TestEveryFieldOfAListIsTested(t *testing.T) {
 		tested := map[string][]string{
 			"ListWaiting":    {"code", "limit"},                                                                     // see TestWaitingTasksByCodeAndLimit
 			"ListStickyKeys": {"space", "worker", "state", "prefix", "limit", "cursor"}, "ListRuns": {"sticky_key"}, // see TestStickyKeysByFilterAndPage
+		}
+		tested["ListRuns"] = append(tested["ListRuns"], "by_end", "group") // see TestFailuresAreGrouped
+		for _, field := range strings.Fields("status workflow limit worker metadata id_prefix since_seconds parent cursor sticky_key since_ms until_ms by_end error group") {
+			tested["ListFailures"] = append(tested["ListFailures"], field) // see TestCountsAndFailuresHaveTheFiltersOfTheList
 		}
 		for _, l := range newSampleCluster(t).lists() {
 			queries := []string{"limit&cursor", l.options}
@@ -396,7 +404,7 @@ func TestEveryAnswerIsTheSameAfterASnapshot(t *testing.T) {
 		keys.say("chat/2")
 		parent := string(s.Parent)
 		queries := map[string][]string{
-			"GetClusterStatus": {""}, "GetOverview": {""}, "GetCaller": {""}, "ListWaiting": {""},
+			"GetClusterStatus": {""}, "GetOverview": {""}, "GetCaller": {""}, "ListWaiting": {""}, "ListFailures": {""}, "GetRunStats": {"span=day"},
 			"GetWorker": {"worker=gpu-0", "worker=cpu-5"}, "PlanDrain": {"worker=gpu-0", "worker=talker"},
 			"ListStickyKeys": {""}, "GetStickyKey": {"name=chat/1", "name=chat/2"},
 			"GetRun":  {"id=" + parent + "&events=true", "id=" + string(s.Runs[0]), "id=" + string(s.Runs[10]), "id=" + string(s.Durable.Run)},
@@ -451,6 +459,26 @@ func TestRowsEqualTheAnswersForSingleObjects(t *testing.T) {
 				if diff := cmp.Diff(s.call(c.get, c.field+"="+r.Text(c.key))[c.single], map[string]any(r)); diff != "" {
 					t.Errorf("a row of %s differs from the answer of %s (-single +row):\n%s", c.method, c.get, diff)
 				}
+			}
+		}
+	})
+}
+
+func TestCountsAndFailuresHaveTheFiltersOfTheList(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := newSampleCluster(t)
+		l := s.lists()[0]
+		for _, f := range append(l.filters, filter{}, filter{Query: "by_end=true&since_seconds=540"}, filter{Query: "sticky_key=chat/1"}) {
+			runs := l.rowsIn(s.call("ListRuns", f.Query))
+			if got := s.call("CountRuns", f.Query, "limit=1"); got.Text("count") != strings.TrimLeft(fmt.Sprint(len(runs)), "0") {
+				t.Errorf("%q: the count is %v, want %d", f.Query, got, len(runs))
+			}
+			failed := len(transporttest.Where("", "status", "FAILED").Select(runs))
+			if strings.HasPrefix(f.Query, "status=") {
+				continue
+			}
+			if got := s.call("ListFailures", f.Query); got.Text("total_runs") != strings.TrimLeft(fmt.Sprint(failed), "0") {
+				t.Errorf("%q: the failures are %v, want %d runs", f.Query, got, failed)
 			}
 		}
 	})

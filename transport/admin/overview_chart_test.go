@@ -14,6 +14,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/runindex"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -146,36 +147,29 @@ func TestOverviewCountsRunsOverTime(t *testing.T) {
 	})
 }
 
-// nodeWithHistory is a node with a given history. Reading a run from it takes readTime.
+// nodeWithHistory is a node with a given history.
 type nodeWithHistory struct {
 	*transporttest.Node
 
-	runs     []*state.Archived // latest first
-	readTime time.Duration
+	runs []*state.Archived
 }
 
-func (n *nodeWithHistory) PastRuns(visit func(*state.Archived) bool) error {
+func (n *nodeWithHistory) PastSummary(q runindex.Query) (*runindex.Summary, error) {
+	sum := &runindex.Summary{}
 	for _, a := range n.runs {
-		if time.Sleep(n.readTime); !visit(a) {
-			break
-		}
+		sum.AddRun(q, a)
 	}
-	return nil
+	return sum, nil
 }
 
-// seriesOfHistory returns the series of the overview for a history with the given runs, latest first.
-func (b *testCluster) seriesOfHistory(t *testing.T, readTime time.Duration, runs []*state.Run) []*limpetv1.RunPoint {
-	t.Helper()
-	n := &nodeWithHistory{Node: b.node, readTime: readTime}
+// withHistory returns the service of a node whose history has the given runs.
+func (b *testCluster) withHistory(runs []*state.Run) *admin.Service {
+	n := &nodeWithHistory{Node: b.node}
 	for i, r := range runs {
 		r.ID, r.Tenant = state.RunID(fmt.Sprint("run-", i)), b.cluster.Tenant
 		n.runs = append(n.runs, &state.Archived{Run: r})
 	}
-	got, err := admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: n.Wall}).GetOverview(b.ctx, &limpetv1.GetOverviewRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return got.GetRunSeries()
+	return admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: n.Wall})
 }
 
 // The duration of a run begins with its first task. Cancelled runs have no duration.
@@ -191,41 +185,50 @@ func TestOverviewShowsDurationsOfRuns(t *testing.T) {
 		for seconds := 18; seconds > 0; seconds-- {
 			runs = append(runs, ended(state.Completed, seconds))
 		}
-		series := b.seriesOfHistory(t, 0, runs)
+		overview, err := b.withHistory(runs).GetOverview(b.ctx, &limpetv1.GetOverviewRequest{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		series := overview.GetRunSeries()
 		for i, got := range series {
 			want := &limpetv1.RunPoint{AtMs: got.GetAtMs()}
 			if i == len(series)-3 { // the last two points are the present and the latest full minute
-				want = &limpetv1.RunPoint{AtMs: end.UnixMilli(), Completed: 18, Failed: 2, Cancelled: 1, MedianMs: 10_000, P95Ms: 19_000}
+				want = &limpetv1.RunPoint{AtMs: end.UnixMilli(), Completed: 18, Failed: 2, Cancelled: 1, MedianMs: 10_000, P95Ms: 19_500} // 19 s and 20 s are in one class
 			}
 			wantMessage(t, fmt.Sprint("point ", i), got, want)
 		}
 	})
 }
 
-// The node can read five runs in the time that it has. The series must not show a time for which it lacks runs.
-func TestSlowHistoryShortensTheSeries(t *testing.T) {
-	for _, c := range []struct{ betweenRuns, span, step time.Duration }{
-		{30 * time.Second, 150 * time.Second, 5 * time.Second},
-		{2 * time.Minute, 10 * time.Minute, time.Minute},
-		{5 * time.Minute, 25 * time.Minute, time.Minute},
-		{20 * time.Minute, 58 * time.Minute, time.Minute}, // the third run is older than the series
-	} {
-		testkit.Within(t, 600*time.Millisecond, func(t *testing.T) {
-			b := newTestCluster(t)
-			now := b.cluster.Wall().Truncate(time.Minute).Add(time.Minute)
-			b.cluster.Advance(now.Sub(b.cluster.Wall()))
-			var runs []*state.Run
-			for i := range 100 {
-				end := now.Add(-time.Duration(i+1) * c.betweenRuns).UnixNano()
-				runs = append(runs, &state.Run{Status: state.Completed, CreatedWall: end, FinishedWall: end})
+// A run of 20 minutes has failed every 10 minutes, for eight days.
+func TestStatsCoverTheirWholeSpan(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		var runs []*state.Run
+		for i := range 8 * 24 * 6 {
+			end := b.cluster.Wall().Add(-5*time.Minute - time.Duration(i)*10*time.Minute)
+			runs = append(runs, &state.Run{Status: state.Failed, CreatedWall: end.Add(-20 * time.Minute).UnixNano(), FinishedWall: end.UnixNano()})
+		}
+		service := b.withHistory(runs)
+		for span, want := range map[string]int32{"": 6, "hour": 6, "day": 24 * 6, "week": 7 * 24 * 6} {
+			got, err := service.GetRunStats(b.ctx, &limpetv1.GetRunStatsRequest{Span: span})
+			if err != nil || got.GetTotal().GetFailed() != want || got.GetTotal().GetMedianMs() != 20*60*1000 || got.GetTotal().GetWaiting() != 0 {
+				t.Fatalf("%s: got the total %v and the error %v, want %d failed runs of 20 minutes", span, got.GetTotal(), err, want)
 			}
-			series := b.seriesOfHistory(t, 100*time.Millisecond, runs)
-			first, second := time.UnixMilli(series[0].GetAtMs()), time.UnixMilli(series[1].GetAtMs())
-			if now.Sub(first) != c.span || second.Sub(first) != c.step {
-				t.Errorf("%+v: the series begins %v ago, with steps of %v", c, now.Sub(first), second.Sub(first))
+			var sum int32
+			for i, p := range got.GetPoints() {
+				sum += p.GetFailed()
+				if i > 0 && i < len(got.GetPoints())-1 && p.GetAtMs()-got.GetPoints()[i-1].GetAtMs() != 1000*got.GetStepSeconds() {
+					t.Errorf("%s: point %d doesn't follow the previous one after one step", span, i)
+				}
 			}
-		})
-	}
+			if first := got.GetPoints()[0]; sum != want || first.GetWaiting() != 2 {
+				t.Errorf("%s: the points have %d failed runs, and the first one %d waiting runs; want %d and 2", span, sum, first.GetWaiting(), want)
+			}
+		}
+		_, err := service.GetRunStats(b.ctx, &limpetv1.GetRunStatsRequest{Span: "month"})
+		transporttest.WantError(t, err, refusal(codes.InvalidArgument, "span", "month", "week"))
+	})
 }
 
 // The count has used up its time slice, and another tenant waits for the only permit.
@@ -273,7 +276,7 @@ func TestOverviewShowsTheFailedTaskOfARun(t *testing.T) {
 			t.Fatal(got.GetFailures(), err)
 		}
 		wantMessage(t, "the failure", got.GetFailures()[0], &limpetv1.FailedRun{
-			Id: string(run), Workflow: "print", FinishedMs: b.cluster.Wall().UnixMilli(), Task: "b", Error: "x" + strings.Repeat("ä", 99),
+			Id: string(run), Workflow: "print", FinishedMs: b.cluster.Wall().UnixMilli(), Task: "b", Error: "x" + strings.Repeat("ä", 98) + "…",
 		})
 	})
 }

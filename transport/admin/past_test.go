@@ -57,8 +57,6 @@ func TestRunInHistoryCanBeRead(t *testing.T) {
 	})
 }
 
-// In an earlier build, a failed run in the history could not be replayed while it held its idempotency key. The error
-// told the user to start the workflow again, and the new run was refused because of the key.
 func TestReplayFromHistoryKeepsIdempotencyKey(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestCluster(t)
@@ -86,23 +84,19 @@ func TestReplayFromHistoryKeepsIdempotencyKey(t *testing.T) {
 			t.Errorf("second run with the same key: got error %v, want a refusal that names the command", err)
 		}
 		again, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: first.GetId()})
-		if err != nil || again.GetNewRun() == "" || len(again.GetTaskRuns()) != 1 {
+		if err != nil || again.GetNewRun() != "" || len(again.GetTaskRuns()) != 1 {
 			t.Fatalf("ReplayRun: got %v, error %v", again, err)
 		}
-		old, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: first.GetId()})
-		if err != nil || old.GetIdempotencyKey() != "a" || old.GetKeyUntilMs() != 0 {
-			t.Errorf("old run: got %v, error %v", old, err)
+		now, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: first.GetId()})
+		if err != nil || now.GetRun().GetStatus() != "QUEUED" || now.GetMetadata() != order.GetMetadata() || now.GetIdempotencyKey() != "a" || now.GetKeyUntilMs() == 0 {
+			t.Errorf("the replayed run: got %v, error %v", now, err)
 		}
-		now, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: again.GetNewRun()})
-		if err != nil || now.GetInput() != old.GetInput() || now.GetMetadata() != old.GetMetadata() || now.GetIdempotencyKey() != "a" || now.GetKeyUntilMs() == 0 {
-			t.Errorf("new run: got %v, error %v", now, err)
-		}
-		for _, r := range []*limpetv1.ReleaseKeyRequest{{}, {Run: first.GetId(), Key: "a"}, {Run: first.GetId()}, {Key: "b"}, {Run: "x"}} {
+		for _, r := range []*limpetv1.ReleaseKeyRequest{{}, {Run: first.GetId(), Key: "a"}, {Key: "b"}, {Run: "x"}} {
 			if _, err := b.admin.ReleaseKey(b.ctx, r); err == nil {
 				t.Errorf("%v was accepted", r)
 			}
 		}
-		if got, err := b.admin.ReleaseKey(b.ctx, &limpetv1.ReleaseKeyRequest{Run: again.GetNewRun()[:35]}); err != nil || got.GetKey() != "a" || got.GetRun() != again.GetNewRun() {
+		if got, err := b.admin.ReleaseKey(b.ctx, &limpetv1.ReleaseKeyRequest{Run: first.GetId()[:35]}); err != nil || got.GetKey() != "a" || got.GetRun() != first.GetId() {
 			t.Errorf("ReleaseKey: got %v, error %v", got, err)
 		}
 		if _, err = b.admin.TriggerRun(b.ctx, order); err != nil {
@@ -123,12 +117,10 @@ func TestReplayFromHistoryKeepsStickyKey(t *testing.T) {
 			Settings: &limpetv1.Settings{RetentionAge: 1, ExecutionTimeout: int64(time.Hour)},
 		}}})
 		b.cluster.Advance(16 * time.Second)
-		for _, when := range []string{"with the declaration", "without the declaration"} {
-			again, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: old})
-			if r, ok := b.cluster.View().Run(state.RunID(again.GetNewRun())); !ok || r.Sticky == nil || r.Sticky.ID.Name() != "chat/a/1" {
-				t.Errorf("%s: got the run %+v, error %v", when, r, err)
-			}
-			client.PutWorkflow(t, workflowWith("say", &compatv1.CreateTaskOpts{}))
+		client.PutWorkflow(t, workflowWith("say", &compatv1.CreateTaskOpts{}))
+		_, err := b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: old})
+		if r, ok := b.cluster.View().Run(state.RunID(old)); !ok || r.Sticky == nil || r.Sticky.ID.Name() != "chat/a/1" {
+			t.Errorf("got the run %+v, error %v", r, err)
 		}
 	})
 }

@@ -53,14 +53,14 @@ func (s *Service) GetRunStats(ctx context.Context, r *limpetv1.GetRunStatsReques
 // runStats adds the runs in memory to the summaries of the history, and divides the span before now into points.
 func (s *Service) runStats(ctx context.Context, v state.View, q runindex.Query, span statsSpan, now time.Time) (*limpetv1.GetRunStatsResponse, error) {
 	present := runindex.MinuteOf(now.UnixNano())
-	q.Since = present - span.length
+	q.Since = present - span.length + 1
 	var own []*state.Run
 	for r := range v.Runs(false) {
 		if r.Tenant != q.Tenant || q.Workflow != "" && r.Workflow != q.Workflow {
 			continue
 		}
 		if own = append(own, r); r.EarlierEnd != 0 {
-			q.Without = append(q.Without, state.RunEnd{At: r.EarlierEnd, Run: r.ID})
+			q.Without = append(q.Without, state.RunEnd{At: state.Instant(r.EarlierEnd), Run: r.ID})
 		}
 	}
 	sum, err := s.cfg.Backend.PastSummary(q)

@@ -49,7 +49,7 @@ func TestManyRunsAreChangedInSeveralCommands(t *testing.T) {
 		{&clusterapi.SaturatedError{After: time.Second}, transporttest.Error{Code: codes.ResourceExhausted, Names: progress}, time.Second},
 	} {
 		for _, replay := range []bool{false, true} {
-			node := echoingNode{&laggingNode{applied: fsm.NewMachine()}, c.secondErr}
+			node := echoingNode{&laggingNode{applied: fsm.NewMachine(), committed: fsm.NewMachine()}, c.secondErr}
 			d := &call.Cluster{Backend: node}
 			change := d.CancelTasks
 			if replay {

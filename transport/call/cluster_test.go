@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/runindex"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -54,6 +55,13 @@ func (n *laggingNode) ProposeWithin(_ context.Context, hold time.Duration, cmd f
 func (n *laggingNode) Past(context.Context, state.TenantID, string) (*state.Archived, error) {
 	return n.archived, nil
 }
+
+func (n *laggingNode) LatestPast(context.Context, state.TenantID, string) (*state.Archived, error) {
+	return n.archived, nil
+}
+
+func (*laggingNode) PastRows(state.RunEnd, runindex.Visitor) error { return nil }
+func (*laggingNode) IsHistoryComplete() bool                       { return true }
 
 // newLaggingNode returns a node that has not yet applied the registration of a worker and the start of a run.
 func newLaggingNode(t *testing.T) (n *laggingNode, worker, run string) {
@@ -195,7 +203,7 @@ func TestTenantNeedsToken(t *testing.T) {
 	}
 }
 
-func TestRunInTheHistoryCanBeReadButNotChanged(t *testing.T) {
+func TestRunInTheHistoryCanBeReadButNotRestored(t *testing.T) {
 	const run, task = "00000000-0000-7000-8000-000000000011", "00000000-0000-7000-8000-000000000012"
 	n, _, _ := newLaggingNode(t)
 	n.archived = &state.Archived{Run: &state.Run{ID: run, Tenant: tenant}, Tasks: []*state.TaskRun{{ID: task, Run: run, Tenant: tenant}}}
@@ -211,10 +219,6 @@ func TestRunInTheHistoryCanBeReadButNotChanged(t *testing.T) {
 	transporttest.WantError(t, err, transporttest.Error{Code: codes.NotFound, Cause: cause.RunNotHere})
 
 	n.result.Refusal = &fsm.Refusal{Code: fsm.CodeNotFound, Field: "id", Got: task}
-	_, restore := d.RestoreTask(ctx, tenant, "", task)
-	_, branch := d.BranchTask(ctx, tenant, "", call.StepPosition{Task: task, Node: 1})
-	_, replay := d.ReplayTasks(ctx, tenant, "", []string{task}, nil)
-	for _, err := range []error{restore, branch, replay} {
-		transporttest.WantError(t, err, transporttest.Error{Code: codes.FailedPrecondition, Got: task, Names: []string{run}})
-	}
+	_, err = d.RestoreTask(ctx, tenant, "", task)
+	transporttest.WantError(t, err, transporttest.Error{Code: codes.FailedPrecondition, Got: task, Names: []string{run}})
 }

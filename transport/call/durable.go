@@ -61,7 +61,9 @@ func (d *Cluster) BranchTask(ctx context.Context, t state.TenantID, actor string
 // returned error says so.
 func (d *Cluster) betterRefusal(ctx context.Context, t state.TenantID, err error) error {
 	if no, ok := errors.AsType[*fsm.Refusal](err); ok {
-		return RefusalForPastRun(ctx, d.Backend, t, no)
+		if better := RefusalForPastRun(ctx, d.Backend, t, no); better != no {
+			return better
+		}
 	}
 	return err
 }

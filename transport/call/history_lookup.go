@@ -62,7 +62,7 @@ func RefusalForPastRun(ctx context.Context, b clusterapi.Backend, tenant state.T
 	return &fsm.Refusal{
 		Code: fsm.CodeConflict, Field: no.Field, Got: no.Got,
 		Want: "the run ended with status " + a.Run.Status.String() + " and moved to the history",
-		Hint: "`limpet run retry` continues a failed run, and `limpet run replay` runs all its tasks again",
+		Hint: "to run all its tasks again, use `limpet run replay " + string(a.Run.ID) + "`; `limpet run retry` runs only the failed ones",
 	}
 }
 

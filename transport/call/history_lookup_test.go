@@ -13,7 +13,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/runindex"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -24,7 +26,7 @@ type historyNode struct {
 	clusterapi.Backend
 
 	run     *state.Archived
-	copies  int // how often PastRuns visits the run
+	copies  int // how often PastRows visits the run
 	err     error
 	lookups int
 }
@@ -40,10 +42,16 @@ func (n *historyNode) Past(context.Context, state.TenantID, string) (*state.Arch
 	return n.run, n.err
 }
 
-func (n *historyNode) PastRuns(visit func(*state.Archived) bool) error {
-	for i := 0; i < n.copies && visit(n.run); i++ {
+func (n *historyNode) PastRows(_ state.RunEnd, visit runindex.Visitor) error {
+	for i := 0; i < n.copies && transporttest.VisitRow(n.run, visit); i++ {
 	}
 	return n.err
+}
+
+func (*historyNode) IsHistoryComplete() bool { return true }
+
+func (n *historyNode) visitPast(ctx context.Context, visit func(*call.PastRun) bool) (*state.RunEnd, error) {
+	return (&call.Cluster{Backend: n}).VisitPast(ctx, n.View(), runfilter.New("own"), state.RunEnd{}, visit)
 }
 
 func TestOnlyOwnRunsAreFoundInTheHistory(t *testing.T) {
@@ -87,22 +95,28 @@ func TestSearchesInTheHistoryAreLimited(t *testing.T) {
 			t.Errorf("%v became %v after %d searches, want it unchanged without a search", no, got, n.lookups)
 		}
 	}
-	if left := call.RemovePastRuns(t.Context(), n, "own", slices.Repeat([]string{pastRunID}, 103)); len(left) != 3 || n.lookups != 100 {
-		t.Errorf("%d of 103 IDs remain after %d searches, want 3 after 100", len(left), n.lookups)
+	n.run = nil
+	if left := call.RemovePastRuns(t.Context(), n, "own", slices.Repeat([]string{pastRunID}, 103)); len(left) != 103 || n.lookups != 1 {
+		t.Errorf("%d of 103 unknown IDs remain after %d searches, want all after one", len(left), n.lookups)
 	}
 }
 
-func TestListsReadOnlyAPartOfTheHistory(t *testing.T) {
+func TestASearchReadsAllRowsButOnlySomeRecords(t *testing.T) {
 	const mebibyte = 1 << 20
 	for _, c := range []struct {
 		copies, size, visits int
-		more                 bool
-	}{{10_000, 1000, 10_000, false}, {10_001, 1000, 10_000, true}, {512, mebibyte, 512, false}, {600, mebibyte, 512, true}} {
+		loads, resumes       bool
+	}{{60_000, 1000, 60_000, false, false}, {49_999, 1000, 49_999, true, false}, {60_000, 1000, 50_000, true, true}, {512, mebibyte, 512, true, false}, {600, mebibyte, 513, true, true}} {
 		n, visits := newHistoryNode(), 0
 		n.copies, n.run.Run.Input = c.copies, make([]byte, c.size-n.run.Size())
-		more, err := call.PastRuns(t.Context(), n, func(*state.Archived) bool { visits++; return true })
-		if err != nil || more != c.more || visits != c.visits {
-			t.Errorf("%+v: got %d visits, more: %t, and the error %v", c, visits, more, err)
+		resume, err := n.visitPast(t.Context(), func(p *call.PastRun) bool {
+			if visits++; c.loads {
+				p.Load()
+			}
+			return true
+		})
+		if err != nil || (resume != nil) != c.resumes || visits != c.visits {
+			t.Errorf("%+v: got %d visits, the position %v, and the error %v", c, visits, resume, err)
 		}
 	}
 }
@@ -112,11 +126,11 @@ func TestIncompleteReadOfTheHistoryIsAnError(t *testing.T) {
 	n.copies = 5
 	ctx, leave := context.WithCancel(t.Context())
 	defer leave()
-	_, err := call.PastRuns(ctx, n, func(*state.Archived) bool { visits++; leave(); return true })
+	_, err := n.visitPast(ctx, func(*call.PastRun) bool { visits++; leave(); return true })
 	if !errors.Is(err, context.Canceled) || visits != 1 {
 		t.Errorf("after the caller has left: got %d visits and the error %v, want 1 and a cancellation", visits, err)
 	}
 	n.err = io.ErrUnexpectedEOF
-	_, err = call.PastRuns(t.Context(), n, func(*state.Archived) bool { return true })
+	_, err = n.visitPast(t.Context(), func(*call.PastRun) bool { return true })
 	transporttest.WantError(t, err, transporttest.Unavailable(n.err))
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/runindex"
@@ -97,6 +98,9 @@ func (d *Cluster) VisitPast(
 		if s.rows++; s.rows%rowsPerYield == 0 {
 			s.err = cpubudget.Yield(ctx)
 		}
+		if ctx.Err() != nil {
+			return false
+		}
 		if s.err != nil || !f.MatchesRow(view, row) || s.isInState(row.End.Run) {
 			return s.err == nil
 		}
@@ -124,9 +128,9 @@ func (d *Cluster) VisitPast(
 }
 
 // RequireWholeHistory returns an error if a filter can select finished runs that this node hasn't copied yet. A change
-// must not leave them out.
+// must not leave them out. During an upgrade, a replay can't use the history anyway.
 func (d *Cluster) RequireWholeHistory(f *runfilter.Filter) error {
-	if f.HasFinalStatus() && !d.Backend.IsHistoryComplete() {
+	if f.HasFinalStatus() && d.Backend.View().Has(feature.RunRetries) && !d.Backend.IsHistoryComplete() {
 		return apierror.Unavailable("node %q is still copying the history from the other nodes; try again soon, or at another node", d.Backend.Name())
 	}
 	return nil

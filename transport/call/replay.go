@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -130,7 +131,8 @@ func (r *Replay) nextBatch(ctx context.Context, past *pastCollector, ids []strin
 		case err != nil:
 			return nil, err
 		case a == nil && i < named:
-			b.size, b.ids = i+1, append(b.ids, id)
+			b.size = min(len(ids), maxIDsPerCommand)
+			b.ids = append(b.ids, ids[i:b.size]...)
 			return b, nil // the state machine refuses the command, and names the id
 		case a == nil: // the history has deleted the run since the search
 			b.size, past.hasUnknown = i+1, false
@@ -178,6 +180,13 @@ func (r *Replay) command(past *pastCollector, b *replayBatch) fsm.Command {
 	c := &limpetv1.ReplayTasks{TenantId: r.Options.GetTenantId(), Actor: r.Options.GetActor()}
 	if past.view.Has(feature.RunRetries) { // during an upgrade, runs in memory can still be replayed
 		c = proto.CloneOf(r.Options)
+		if c.GetLatest() {
+			c.Selection += " version=latest"
+		}
+		if action := c.GetIfStateGone(); action != 0 {
+			c.Selection += " if-state-gone=" + IfStateGoneNames()[action]
+		}
+		c.Selection = strings.TrimSpace(c.GetSelection())
 	}
 	c.Ids, c.Children, c.Past = b.ids, b.children, past.message()
 	return &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: c}}

@@ -76,16 +76,51 @@ func TestArchivedRunsAreListedLast(t *testing.T) {
 	})
 }
 
-func TestArchivedRunCannotBeReplayed(t *testing.T) {
+func TestArchivedRunIsReplayedUnderItsID(t *testing.T) {
+	for name, selection := range map[string]string{"by ID": `{"externalIds":["RUN"]}`, "by filter": `{"filter":{"statuses":["FAILED"]}}`} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				h := newClusterWithRuns(t)
+				h.archiveRuns()
+				body := strings.Replace(selection, "RUN", string(h.failedRun), 1)
+				var got struct{ IDs []string }
+				if h.post("tasks/cancel", body, &got); len(got.IDs) != 0 {
+					t.Errorf("the cancellation of a run in the history ended %v, want no runs", got.IDs)
+				}
+				h.post("tasks/replay", body, &got)
+				if r, ok := h.cluster.View().Run(h.failedRun); !ok || r.Status.Final() || !slices.Contains(got.IDs, string(r.Tasks[0])) {
+					t.Errorf("the run is %+v after the replay of %v, want it unfinished", r, got.IDs)
+				}
+			})
+		})
+	}
+}
+
+func TestRetryOverHTTP(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		h := newClusterWithRuns(t)
 		h.archiveRuns()
-		body := `{"externalIds":["` + string(h.failedRun) + `"]}`
-		wantError(t, h.do(http.MethodPost, h.tenantPath("tasks/replay"), body), conflict("external_ids[0]").naming("limpet run replay "+string(h.failedRun)))
-		var got struct{ IDs []string }
-		h.post("tasks/cancel", body, &got)
-		if len(got.IDs) != 0 {
-			t.Errorf("the cancellation of a run in the history ended %v, want no runs", got.IDs)
+		type answer struct {
+			Runs    []string
+			Skipped []struct{ Code, ExampleRun string }
+		}
+		retry := func(body string) (got answer) {
+			h.post("tasks/retry", body, &got)
+			return got
+		}
+		for _, body := range []string{`{"filter":{},"preview":true}`, `{"filter":{}}`} {
+			if got := retry(body); !slices.Equal(got.Runs, []string{string(h.failedRun)}) {
+				t.Errorf("%s has the answer %+v, want the failed run", body, got)
+			}
+		}
+		got := retry(fmt.Sprintf(`{"externalIds":[%q,%q]}`, h.failedRun, h.completedOrder))
+		if len(got.Runs) != 0 || len(got.Skipped) != 2 || got.Skipped[0].Code != "RUN_NOT_ENDED" || got.Skipped[1].Code != "RUN_NOT_FAILED" {
+			t.Errorf("the second retry has the answer %+v, want both runs left out", got)
+		}
+		for field, body := range map[string]string{
+			"filter.statuses": `{"filter":{"statuses":["COMPLETED"]}}`, "ifStateGone": `{"filter":{},"ifStateGone":"ask"}`, "body": `{"filter":{},"previw":true}`, "externalIds": `{}`,
+		} {
+			wantError(t, h.do(http.MethodPost, h.tenantPath("tasks/retry"), body), invalid(field))
 		}
 	})
 }

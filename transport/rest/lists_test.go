@@ -191,14 +191,6 @@ func (s *sampleCluster) lists() []list {
 	}
 }
 
-// rowsInMemory returns the rows whose runs are not in the history.
-func (s *sampleCluster) rowsInMemory(rows []row) []row {
-	return filter{Matches: func(r row) bool {
-		_, inMemory := s.FindRun(r.Text("workflowRunExternalId"))
-		return inMemory
-	}}.Select(rows)
-}
-
 func (s *sampleCluster) checkCount(query string, want int) {
 	s.tb.Helper()
 	var got struct{ Count int }
@@ -216,7 +208,7 @@ func (s *sampleCluster) checkCountAndIDs(query string, want []row) {
 	s.checkCountsByStatus(query, want)
 	var got []string
 	s.get(s.tenantPath("workflow-runs/external-ids?"+query), &got)
-	if ids := transporttest.Column(s.rowsInMemory(want), "workflowRunExternalId"); !slices.Equal(got, ids) {
+	if ids := transporttest.Column(want, "workflowRunExternalId"); !slices.Equal(got, ids) {
 		s.tb.Errorf("the IDs for %q are %q, want %q", query, got, ids)
 	}
 }

@@ -13,6 +13,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // nodeWithLongHistory is a node with a history of many runs. It counts how many of them are read.
@@ -25,10 +27,16 @@ const someTenant = state.TenantID("11111111-1111-4111-8111-111111111111")
 
 func (*nodeWithLongHistory) View() state.View { return fsm.NewMachine().View() }
 
-func (l *nodeWithLongHistory) PastRuns(visit func(*state.Archived) bool) error {
+func (*nodeWithLongHistory) IsHistoryComplete() bool { return true }
+
+func (l *nodeWithLongHistory) PastRows(_ state.RunEnd, visit runindex.Visitor) error {
 	for range l.runs {
-		l.runsRead++
-		if !visit(&state.Archived{Run: &state.Run{ID: state.RunID(uuid.NewString()), Tenant: someTenant, Status: state.Completed, Input: make([]byte, l.size)}}) {
+		r := &state.Run{ID: state.RunID(uuid.NewString()), Tenant: someTenant, Status: state.Completed, Key: "k"}
+		if !visit(new(runindex.RowOf(r, nil)), func() (*state.Archived, error) {
+			l.runsRead++
+			r.Input = make([]byte, l.size)
+			return &state.Archived{Run: r}, nil
+		}) {
 			break
 		}
 	}
@@ -37,20 +45,27 @@ func (l *nodeWithLongHistory) PastRuns(visit func(*state.Archived) bool) error {
 
 // In an earlier build, a request for the first page read the whole history just to count the pages.
 func TestRunPageReadsLittleHistory(t *testing.T) {
-	for _, x := range []struct{ runs, size, offset, pages, read int }{
-		{0, 0, 0, 1, 0},
-		{10, 0, 0, 1, 10},
-		{11, 0, 0, 2, 11},
-		{400, 0, 0, 40, 400},
-		{9_000, 0, 0, 51, 511},
-		{9_000, 0, 8_000, 851, 8_511},
-		{9_000, 1 << 20, 0, 2, 14},
-		{9_000, 8 << 20, 20, 4, 31},
+	const byKey = "k" // only the record has the key
+	for _, x := range []struct {
+		key                             string
+		runs, size, offset, pages, read int
+	}{
+		{"", 0, 0, 0, 1, 0},
+		{"", 11, 0, 0, 2, 10},
+		{"", 9_000, 8 << 20, 8_000, 900, 10},
+		{"", 50_000, 0, 0, 1002, 10},
+		{byKey, 10, 0, 0, 1, 10},
+		{byKey, 11, 0, 0, 2, 11},
+		{byKey, 400, 0, 0, 40, 400},
+		{byKey, 9_000, 0, 0, 51, 511},
+		{byKey, 9_000, 0, 8_000, 851, 8_511},
+		{byKey, 9_000, 1 << 20, 0, 2, 14},
+		{byKey, 9_000, 8 << 20, 20, 4, 31},
 	} {
 		t.Run(fmt.Sprint(x), func(t *testing.T) {
 			l := &nodeWithLongHistory{runs: x.runs, size: x.size}
-			s := &server{Config: Config{Backend: l}}
-			r := httptest.NewRequestWithContext(context.Background(), http.MethodGet, fmt.Sprintf("/?limit=10&include_payloads=false&offset=%d", x.offset), nil)
+			s := &server{Config: Config{Backend: l}, calls: &call.Cluster{Backend: l}}
+			r := httptest.NewRequestWithContext(context.Background(), http.MethodGet, fmt.Sprintf("/?limit=10&include_payloads=false&offset=%d&idempotency_keys=%s", x.offset, x.key), nil)
 			got, err := s.listRuns(r, someTenant)
 			if err != nil {
 				t.Fatal(err)

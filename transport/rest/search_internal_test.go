@@ -10,6 +10,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/runindex"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
@@ -37,8 +38,8 @@ type nodeWithEndlessHistory struct {
 	runsRead   int
 }
 
-func (e *nodeWithEndlessHistory) PastRuns(visit func(*state.Archived) bool) error {
-	for visit(&state.Archived{Run: &state.Run{ID: "x"}}) {
+func (e *nodeWithEndlessHistory) PastRows(_ state.RunEnd, visit runindex.Visitor) error {
+	for transporttest.VisitRow(&state.Archived{Run: &state.Run{ID: "x", Tenant: testTenant, Status: state.Completed}}, visit) {
 		if e.runsRead++; e.runsRead == 3 {
 			e.disconnect()
 		}
@@ -53,12 +54,12 @@ func TestCallStopsWhenClientDisconnects(t *testing.T) {
 	for name, call := range map[string]handler{"runs": s.listRuns, "count": s.countRuns} {
 		ctx, hangUp := context.WithCancel(t.Context())
 		history := &nodeWithEndlessHistory{Backend: node, disconnect: hangUp}
-		s.Backend = history
+		s.calls.Backend = history
 		if _, err := call(httptest.NewRequestWithContext(ctx, "GET", "/", nil), testTenant); !errors.Is(err, context.Canceled) || history.runsRead != 3 {
 			t.Errorf("%s: %v after %d runs of the history, want an end after 3", name, err, history.runsRead)
 		}
 	}
-	s.Backend = node
+	s.calls.Backend = node
 	gone, hangUp := context.WithCancel(t.Context())
 	hangUp()
 	for name, call := range map[string]handler{
@@ -78,9 +79,9 @@ func TestCallStopsWhenClientDisconnects(t *testing.T) {
 // If a count did not include the whole history, its answer must say so.
 func TestCountReportsIncompleteSearch(t *testing.T) {
 	s := newServerWithRuns(t, 3, &limpetv1.RunSpec{})
-	s.Backend = &nodeWithEndlessHistory{Backend: s.Backend, runsRead: 3}
-	got, err := s.countRuns(httptest.NewRequestWithContext(t.Context(), "GET", "/", nil), testTenant)
-	if err != nil || got != (runCount{Count: 3, More: true}) {
-		t.Errorf("got %v, %v, want 3 runs and perhaps more", got, err)
+	s.calls.Backend = &nodeWithEndlessHistory{Backend: s.Backend, runsRead: 3}
+	got, err := s.countRuns(httptest.NewRequestWithContext(t.Context(), "GET", "/?idempotency_keys=k", nil), testTenant)
+	if err != nil || got != (runCount{More: true}) {
+		t.Errorf("got %v, %v, want no runs and perhaps more", got, err)
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -21,8 +23,9 @@ type fixedViewNode struct {
 	view state.View
 }
 
-func (s fixedViewNode) View() state.View                          { return s.view }
-func (s fixedViewNode) PastRuns(func(*state.Archived) bool) error { return nil }
+func (s fixedViewNode) View() state.View                              { return s.view }
+func (s fixedViewNode) PastRows(state.RunEnd, runindex.Visitor) error { return nil }
+func (s fixedViewNode) IsHistoryComplete() bool                       { return true }
 
 const testTenant = "11111111-1111-4111-8111-111111111111"
 
@@ -49,7 +52,8 @@ func newServerWithRuns(t *testing.T, number int, like *limpetv1.RunSpec) *server
 			t.Fatal(r.Refusal)
 		}
 	}
-	return &server{Config: Config{Backend: fixedViewNode{view: m.View()}}}
+	node := fixedViewNode{view: m.View()}
+	return &server{Config: Config{Backend: node}, calls: &call.Cluster{Backend: node}}
 }
 
 // In an earlier build, a list contained the payloads of all its rows, up to 10,000 payloads of 4 MB, and was built in

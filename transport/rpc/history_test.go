@@ -5,12 +5,10 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"google.golang.org/grpc/codes"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -93,14 +91,19 @@ func TestEventsOfRunInHistory(t *testing.T) {
 	})
 }
 
-func TestRunInHistoryIsNotReplayed(t *testing.T) {
+func TestRunInHistoryIsReplayedUnderItsID(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		_, client, run := newRunInHistory(t)
-		_, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{ExternalIds: []string{string(run)}})
-		transporttest.WantError(t, err, transporttest.Error{Code: codes.FailedPrecondition, Reason: fsm.CodeConflict.String(), Got: string(run), Names: []string{"limpet run replay"}})
-		got, err := client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{ExternalIds: []string{string(run)}})
-		if err != nil || len(got.GetCancelledTasks()) != 0 {
-			t.Errorf("cancelling a run in the history returned %v, %v", got, err)
+		c, client, run := newRunInHistory(t)
+		cancelled, err := client.Admin.CancelTasks(transporttest.Context(t), &compatv1.CancelTasksRequest{ExternalIds: []string{string(run)}})
+		if err != nil || len(cancelled.GetCancelledTasks()) != 0 {
+			t.Errorf("cancelling a run in the history returned %v, %v", cancelled, err)
+		}
+		got, err := client.Admin.ReplayTasks(transporttest.Context(t), &compatv1.ReplayTasksRequest{Filter: &compatv1.TasksFilter{}})
+		if r, ok := c.View().Run(run); err != nil || !ok || r.Status.Final() || len(got.GetReplayedTasks()) != 1 {
+			t.Errorf("the replay returned %v, %v, and the run is %+v", got, err, r)
+		}
+		if audit := c.View().Audits(c.Tenant, 0); len(audit) != 1 || audit[0].Target != string(run) || audit[0].Reason != "all finished runs" {
+			t.Errorf("the audit log is %+v, want the run and the filter", audit)
 		}
 	})
 }

@@ -64,8 +64,6 @@ type Config struct {
 	MaxCalls int
 	// HistoryNodeDown reports whether a node that is down may have the run with an ID in its history. It can be nil.
 	HistoryNodeDown func(id string) bool
-	// CopiesHistory makes the nodes report that their history is not complete.
-	CopiesHistory bool
 	// Logger may be nil.
 	Logger hclog.Logger
 }

@@ -81,4 +81,4 @@ func (n *Node) PastSummary(q runindex.Query) (*runindex.Summary, error) {
 }
 
 // IsHistoryComplete implements [clusterapi.Backend].
-func (n *Node) IsHistoryComplete() bool { return !n.cluster.cfg.CopiesHistory }
+func (*Node) IsHistoryComplete() bool { return true }

@@ -3153,7 +3153,7 @@ type RetryRunsRequest struct {
 	// Continue with the newest version of each run's workflow.
 	Latest bool `protobuf:"varint,4,opt,name=latest,proto3" json:"latest,omitempty"`
 	// Action for a HARD sticky run whose state is gone or was freed: skip, restart (run all tasks again) or continue. Empty
-	// for skip.
+	// for skip. It must be empty with all_tasks.
 	IfStateGone string `protobuf:"bytes,5,opt,name=if_state_gone,json=ifStateGone,proto3" json:"if_state_gone,omitempty"`
 	// Change nothing, and only report what the call would do.
 	Preview bool `protobuf:"varint,6,opt,name=preview,proto3" json:"preview,omitempty"`

@@ -565,7 +565,7 @@ export interface RetryRunsRequest {
   latest: boolean;
   /**
    * Action for a HARD sticky run whose state is gone or was freed: skip, restart (run all tasks again) or continue. Empty
-   * for skip.
+   * for skip. It must be empty with all_tasks.
    */
   ifStateGone: string;
   /** Change nothing, and only report what the call would do. */
