@@ -45,10 +45,7 @@ func (n *Node) Past(ctx context.Context, who state.TenantID, id string) (*state.
 // PastRuns calls visit for the finished runs in this node's history, the newest first, until visit returns false. visit
 // may block.
 func (n *Node) PastRuns(visit func(*state.Archived) bool) error {
-	if err := n.history.VisitNewestFirst(visit); err != nil {
-		return fmt.Errorf("read the history of node %q: %w", n.cfg.Name, err)
-	}
-	return nil
+	return n.explainHistoryError(n.history.VisitNewestFirst(visit))
 }
 
 // LatestPast implements [clusterapi.Backend].
@@ -58,19 +55,20 @@ func (n *Node) LatestPast(ctx context.Context, who state.TenantID, id string) (*
 
 // PastRows implements [clusterapi.Backend].
 func (n *Node) PastRows(before state.RunEnd, visit runindex.Visitor) error {
-	return n.PastRuns(func(a *state.Archived) bool {
-		row := runindex.RowOf(a.Run, a.Tasks)
-		return before != (state.RunEnd{}) && !row.End.Before(before) || visit(&row, func() (*state.Archived, error) { return a, nil })
-	})
+	return n.explainHistoryError(n.history.VisitRows(before, visit))
 }
 
 // PastSummary implements [clusterapi.Backend].
 func (n *Node) PastSummary(q runindex.Query) (*runindex.Summary, error) {
-	out := &runindex.Summary{}
-	return out, n.PastRuns(func(a *state.Archived) bool {
-		out.AddRun(q, a)
-		return true
-	})
+	summary, err := n.history.Summary(q)
+	return summary, n.explainHistoryError(err)
+}
+
+func (n *Node) explainHistoryError(err error) error {
+	if err != nil {
+		return fmt.Errorf("read the history of node %q: %w", n.cfg.Name, err)
+	}
+	return nil
 }
 
 // IsHistoryComplete implements [clusterapi.Backend].

@@ -32,22 +32,26 @@ const (
 type block struct {
 	uncompressed, record []byte
 	compressed           []byte // buffer for the compressed block, which the next block reuses
-	lastPosition         runPosition
+	lastPosition         state.RunEnd
 }
 
 // canAdd reports whether the block has space for another run, and whether the order of the runs allows it. All runs of
 // a block must be in the order in which they ended, and must come before the position end.
-func (b *block) canAdd(a *state.Archived, end runPosition) bool {
-	p := positionOf(a.Run)
-	return len(b.uncompressed)+a.Size() <= blockBytes && b.lastPosition.before(p) && p.before(end)
+func (b *block) canAdd(a *state.Archived, end state.RunEnd) bool {
+	p := state.EndOf(a.Run)
+	return len(b.uncompressed)+a.Size() <= blockBytes && b.lastPosition.Before(p) && p.Before(end)
 }
 
-func (b *block) add(a *state.Archived) {
-	b.record = a.Encode(b.record[:0])
-	b.append(b.record, positionOf(a.Run))
+// add appends a record. It keeps the encoding of another node, which may have fields that this version doesn't know.
+func (b *block) add(r newRecord) {
+	if r.encoded == nil {
+		b.record = r.run.Encode(b.record[:0])
+		r.encoded = b.record
+	}
+	b.append(r.encoded, state.EndOf(r.run.Run))
 }
 
-func (b *block) append(record []byte, p runPosition) {
+func (b *block) append(record []byte, p state.RunEnd) {
 	b.uncompressed = append(binary.AppendUvarint(b.uncompressed, uint64(len(record))), record...)
 	b.lastPosition = p
 }
@@ -73,41 +77,64 @@ func hasValidChecksum(sealed []byte) bool {
 // storedRun is a run that was read from a stored block. It contains the original record too, because the record may
 // have fields that this version doesn't know.
 type storedRun struct {
-	position runPosition
+	position state.RunEnd
 	record   []byte
 	run      *state.Archived
 }
 
-// decodeRuns returns all runs of a stored block.
+// decodeRuns returns all runs of a stored block. They don't use the memory of sealed.
 func decodeRuns(sealed []byte) (list []storedRun, err error) {
 	err = visitRecords(sealed, func(record []byte) (bool, error) {
 		a, err := state.DecodeArchived(record)
 		if err == nil {
-			list = append(list, storedRun{positionOf(a.Run), bytes.Clone(record), a})
+			list = append(list, storedRun{state.EndOf(a.Run), record, a})
+			return true, nil
 		}
-		return true, err
+		return false, fmt.Errorf("%w: %w", errDamaged, err)
 	})
 	return list, err
 }
 
-// visitRuns calls visit for each run of a stored block, in order, until visit returns false. The runs don't use the
-// memory of sealed.
-func visitRuns(sealed []byte, visit func(*state.Archived) bool) error {
+// blockCache contains the records of the block that was read last.
+type blockCache struct{ records [][]byte }
+
+// load replaces the records with those of a stored block.
+func (c *blockCache) load(sealed []byte) error {
+	c.records = c.records[:0]
 	return visitRecords(sealed, func(record []byte) (bool, error) {
-		a, err := state.DecodeArchived(record)
-		return err == nil && visit(a), err
+		c.records = append(c.records, record)
+		return true, nil
 	})
 }
 
-// visitRecords calls visit for each record of a stored block, until visit returns false or an error. The first releases
-// stored each record separately, without compression.
+// findLast returns the last record for which matches returns true. Its run is nil if there is none. findLast only
+// decodes the records that contain the text id.
+func (c *blockCache) findLast(id string, matches func(*state.Archived) bool) (storedRun, error) {
+	text := []byte(id)
+	for _, record := range slices.Backward(c.records) {
+		if !bytes.Contains(record, text) {
+			continue
+		}
+		a, err := state.DecodeArchived(record)
+		if err != nil {
+			return storedRun{}, err
+		}
+		if matches(a) {
+			return storedRun{state.EndOf(a.Run), record, a}, nil
+		}
+	}
+	return storedRun{}, nil
+}
+
+// visitRecords calls visit for each record of a stored block, until visit returns false or an error. The records
+// don't use the memory of sealed. The first releases stored each record separately, without compression.
 func visitRecords(sealed []byte, visit func(record []byte) (more bool, err error)) error {
 	if !hasValidChecksum(sealed) {
 		return fmt.Errorf("%w: the checksum of a record is wrong", errDamaged)
 	}
 	body := sealed[checksumSize:]
 	if body[0] != compressedMark {
-		_, err := visit(body)
+		_, err := visit(bytes.Clone(body))
 		return err
 	}
 	if size, err := s2.DecodedLen(body[1:]); err == nil && size > maxDecompressedBytes {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"maps"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/runindex"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -41,11 +43,26 @@ func runsFrom(from, to int) (out []*state.Archived) {
 	return out
 }
 
-// storedRunNumbers returns the numbers of the stored runs that ended before upTo, latest first.
-func storedRunNumbers(t *testing.T, f *historyFile, upTo runPosition) (out []int) {
+// openStore opens a store that writes to a single file in dir.
+func openStore(tb interface{ Fatal(...any) }, dir string) *Store {
+	s, err := Open(Config{Dir: dir, Bounds: Bounds{MaxAge: math.MaxInt64, MaxBytes: 1 << 40}})
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return s
+}
+
+// addAndFlush writes runs to a store.
+func addAndFlush(s *Store, runs []*state.Archived) error {
+	s.Add(runs)
+	return s.Flush()
+}
+
+// storedRunNumbers returns the numbers of the stored runs that ended before end, latest first.
+func storedRunNumbers(t *testing.T, s *Store, end state.RunEnd) (out []int) {
 	t.Helper()
-	if _, err := f.visitNewest(upTo, func(a *state.Archived) bool {
-		out = append(out, int(a.Run.FinishedWall))
+	if err := s.VisitRows(end, func(row *runindex.Row, _ func() (*state.Archived, error)) bool {
+		out = append(out, int(row.FinishedWall))
 		return true
 	}); err != nil {
 		t.Fatal(err)
@@ -57,14 +74,14 @@ func storedRunNumbers(t *testing.T, f *historyFile, upTo runPosition) (out []int
 // with one run per value, must remain readable.
 func TestRunsAreStoredInSharedValues(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		f, err := openFile(filepath.Join(t.TempDir(), "0000000001.history"), 0)
+		dir := t.TempDir()
+		f, err := openFile(filepath.Join(dir, "0000000001.history"), 0)
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer func() { _ = f.close() }()
 		if err := f.db.Update(func(tx *bbolt.Tx) error {
 			for _, a := range runsFrom(1, 6) {
-				key := positionOf(a.Run).key()
+				key := keyOf(state.EndOf(a.Run))
 				if err := tx.Bucket([]byte(idsBucket)).Put(encodeID(string(a.Run.ID)), key); err != nil {
 					return err
 				}
@@ -78,9 +95,15 @@ func TestRunsAreStoredInSharedValues(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
+		if err := f.close(); err != nil {
+			t.Fatal(err)
+		}
+		s := openStore(t, dir)
+		defer func() { _ = s.Close() }()
+		f = s.disk.list()[0]
 		const end = 2000
 		for _, batch := range [][]*state.Archived{runsFrom(6, 7), runsFrom(7, 1500), runsFrom(1500, end)} {
-			if err := f.write(batch); err != nil {
+			if err := addAndFlush(s, batch); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -98,7 +121,7 @@ func TestRunsAreStoredInSharedValues(t *testing.T) {
 			for n := min(upTo, end) - 1; n > 0; n-- {
 				want = append(want, n)
 			}
-			if got := storedRunNumbers(t, f, positionOf(newTestRun(upTo).Run)); !slices.Equal(got, want) {
+			if got := storedRunNumbers(t, s, state.EndOf(newTestRun(upTo).Run)); !slices.Equal(got, want) {
 				t.Errorf("before run %d got %d runs from %v, want %d", upTo, len(got), got[:min(3, len(got))], len(want))
 			}
 		}
@@ -111,21 +134,18 @@ func TestRunsAreStoredInSharedValues(t *testing.T) {
 		if values < 8 || values > 100 {
 			t.Errorf("%d runs: got %d values, want 8 to 100", end, values)
 		}
-		if f.lastPosition != positionOf(newTestRun(end-1).Run) {
-			t.Errorf("got newest run %+v", f.lastPosition)
+		if f.content().last != state.EndOf(newTestRun(end-1).Run) {
+			t.Errorf("got newest run %+v", f.content().last)
 		}
 	})
 }
 
 // Runs may arrive in any order, and more than once. They must be listed once, in the order in which they ended.
 func TestLateRunsAreListedInOrder(t *testing.T) {
-	dir := t.TempDir()
+	dir := filepath.Join(t.TempDir(), "history")
 	testkit.Check(t, func(rt *rapid.T) {
-		f, err := openFile(filepath.Join(dir, "0000000001.history"), 0)
-		if err != nil {
-			rt.Fatal(err)
-		}
-		defer func() { _, _ = f.close(), os.Remove(f.path) }()
+		s := openStore(rt, dir)
+		defer func() { _, _ = s.Close(), os.RemoveAll(dir) }()
 		have, sizes := map[int]bool{}, map[int]int{}
 		for range rapid.IntRange(1, 8).Draw(rt, "batches") {
 			var batch []*state.Archived
@@ -134,19 +154,22 @@ func TestLateRunsAreListedInOrder(t *testing.T) {
 				a := newTestRun(at)
 				a.Run.Input = make([]byte, rapid.SampledFrom([]int{0, 0, 0, 0, blockBytes}).Draw(rt, "input"))
 				batch = append(batch, a)
-				have[at], sizes[at] = true, len(a.Run.Input)
+				if !have[at] {
+					have[at], sizes[at] = true, len(a.Run.Input)
+				}
 				at += rapid.SampledFrom([]int{1, 1, 1, 1, 2, 40, -30}).Draw(rt, "step")
 				at = max(at, 1)
 			}
-			if err := f.write(batch); err != nil {
+			if err := addAndFlush(s, batch); err != nil {
 				rt.Fatal(err)
 			}
 		}
+		f := s.disk.list()[0]
 		all := slices.Sorted(maps.Keys(have))
 		slices.Reverse(all)
 		for _, upTo := range append([]int{1 << 30}, rapid.SliceOfN(rapid.SampledFrom(all), 1, 5).Draw(rt, "up to")...) {
 			want := slices.DeleteFunc(slices.Clone(all), func(n int) bool { return n >= upTo })
-			if got := storedRunNumbers(t, f, positionOf(newTestRun(upTo).Run)); !slices.Equal(got, want) {
+			if got := storedRunNumbers(t, s, state.EndOf(newTestRun(upTo).Run)); !slices.Equal(got, want) {
 				rt.Fatalf("before run %d got %v, want %v", upTo, got, want)
 			}
 		}
@@ -161,8 +184,8 @@ func TestLateRunsAreListedInOrder(t *testing.T) {
 				rt.Fatalf("has(%d) returned %v, %v", n, ok, err)
 			}
 		}
-		if f.lastPosition != positionOf(newTestRun(all[0]).Run) {
-			rt.Fatalf("got newest run %+v, want %d", f.lastPosition, all[0])
+		if f.content().last != state.EndOf(newTestRun(all[0]).Run) {
+			rt.Fatalf("got newest run %+v, want %d", f.content().last, all[0])
 		}
 	})
 }
@@ -170,15 +193,13 @@ func TestLateRunsAreListedInOrder(t *testing.T) {
 // If a value of the database is damaged, its runs are lost. After the runs were added again, they can be read.
 func TestRunsOfADamagedValueCanBeAddedAgain(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		f, err := openFile(filepath.Join(t.TempDir(), "0000000001.history"), 0)
-		if err != nil {
+		s := openStore(t, t.TempDir())
+		defer func() { _ = s.Close() }()
+		if err := addAndFlush(s, runsFrom(1, 20)); err != nil {
 			t.Fatal(err)
 		}
-		defer func() { _ = f.close() }()
-		if err := f.write(runsFrom(1, 20)); err != nil {
-			t.Fatal(err)
-		}
-		key := positionOf(newTestRun(19).Run).key()
+		f := s.disk.list()[0]
+		key := keyOf(state.EndOf(newTestRun(19).Run))
 		if err := f.db.Update(func(tx *bbolt.Tx) error {
 			value := slices.Clone(tx.Bucket([]byte(runsBucket)).Get(key))
 			value[len(value)/2]++
@@ -189,7 +210,7 @@ func TestRunsOfADamagedValueCanBeAddedAgain(t *testing.T) {
 		if ok, _ := f.has(string(newTestRun(7).Run.ID)); ok {
 			t.Error("has returned true for a run with a damaged value")
 		}
-		if err := f.write([]*state.Archived{newTestRun(7), newTestRun(19)}); err != nil {
+		if err := addAndFlush(s, []*state.Archived{newTestRun(7), newTestRun(19)}); err != nil {
 			t.Fatal(err)
 		}
 		for n := 1; n < 20; n++ {
@@ -204,8 +225,8 @@ func TestRunsOfADamagedValueCanBeAddedAgain(t *testing.T) {
 
 func TestLargeRunGetsItsOwnBlock(t *testing.T) {
 	var b block
-	b.add(newTestRun(1))
-	if !b.canAdd(newTestRun(2), maxPosition()) || b.canAdd(newTestRun(1), maxPosition()) || b.canAdd(newTestRun(3), positionOf(newTestRun(3).Run)) {
+	b.add(newRecord{run: newTestRun(1)})
+	if !b.canAdd(newTestRun(2), maxPosition()) || b.canAdd(newTestRun(1), maxPosition()) || b.canAdd(newTestRun(3), state.EndOf(newTestRun(3).Run)) {
 		t.Error("fits returned a wrong result")
 	}
 	large := newTestRun(2)
@@ -218,12 +239,12 @@ func TestLargeRunGetsItsOwnBlock(t *testing.T) {
 func TestDamagedValueReturnsAnError(t *testing.T) {
 	var b block
 	for _, a := range runsFrom(1, 20) {
-		b.add(a)
+		b.add(newRecord{run: a})
 	}
 	value := b.compress()
 	read := func(v []byte) (n int, err error) {
-		err = visitRuns(v, func(*state.Archived) bool { n++; return true })
-		return n, err
+		list, err := decodeRuns(v)
+		return len(list), err
 	}
 	if n, err := read(value); n != 19 || err != nil {
 		t.Fatalf("got %d runs, %v; want 19", n, err)

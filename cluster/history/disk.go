@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -20,6 +21,9 @@ import (
 const (
 	fileSuffix    = ".history"
 	damagedSuffix = ".damaged"
+	// copyPrefix begins the names of the files with records from other nodes. Earlier releases take these files for the
+	// oldest ones, and don't add runs to them.
+	copyPrefix = "0000000000-"
 	// filesPerStore is the approximate number of files of a full history. The history deletes its oldest runs one file
 	// at a time.
 	filesPerStore = 16
@@ -27,15 +31,22 @@ const (
 	maxFileBytes  = 256 << 20
 )
 
-// databaseFiles contains the database files of a Store.
+// databaseFiles contains the database files of a Store. Only the holder of the store's flushMu may change the files, or
+// add or close one.
 type databaseFiles struct {
-	cfg Config
-	log hclog.Logger
+	cfg      Config
+	log      hclog.Logger
+	coverage *coverageTracker
 
-	mu            sync.RWMutex   // protects the fields below; not held while visit functions run
-	files         []*historyFile // oldest first; new runs go to the last one
+	// files is ordered by name: first the files for copies, then the others by age. New runs go to the last file. The
+	// slice is never changed, so readers need no lock.
+	files                      atomic.Pointer[[]*historyFile]
+	nextNumber, nextCopyNumber int  // numbers for the names of the next files
+	runsPerStep                int  // indexStepRuns, except in tests
+	isIndexing                 bool // the log says that the index is being built
+
+	mu            sync.Mutex // protects unopenedFiles
 	unopenedFiles []unopenedFile
-	nextNumber    int // number for the name of the next file
 }
 
 // unopenedFile is a file that could not be opened, although its content may be good. It stays where it is, and isn't
@@ -56,22 +67,26 @@ const (
 	maxReopenPause = time.Minute
 )
 
-func openDisk(cfg Config, log hclog.Logger) (*databaseFiles, error) {
+func openDisk(cfg Config, coverage *coverageTracker) (*databaseFiles, error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	d := &databaseFiles{cfg: cfg, log: log, nextNumber: 1}
+	d := &databaseFiles{cfg: cfg, log: cfg.Logger, coverage: coverage, nextNumber: 1, nextCopyNumber: 1, runsPerStep: indexStepRuns}
+	d.files.Store(new([]*historyFile))
 	entries, err := os.ReadDir(cfg.Dir)
 	if err != nil {
 		return nil, err
 	}
 	timeout := lockTimeout
-	for _, e := range entries { // the names sort by age, the oldest file first
+	for _, e := range entries {
 		number, ok := fileNumber(e.Name())
 		if !ok {
 			continue
 		}
 		d.nextNumber = max(d.nextNumber, number+1)
+		if number, ok := fileNumber(strings.TrimPrefix(e.Name(), copyPrefix)); ok && strings.HasPrefix(e.Name(), copyPrefix) {
+			d.nextCopyNumber = max(d.nextCopyNumber, number+1)
+		}
 		path := filepath.Join(cfg.Dir, e.Name())
 		began := time.Now()
 		f, err := openFile(path, timeout)
@@ -80,9 +95,42 @@ func openDisk(cfg Config, log hclog.Logger) (*databaseFiles, error) {
 			d.handleOpenError(path, err)
 			continue
 		}
-		d.files = append(d.files, f)
+		d.addToList(f)
+		coverage.keepFrom(f.content().keptFrom)
+	}
+	if slices.ContainsFunc(d.list(), func(f *historyFile) bool { return f.isStale.Load() }) {
+		d.markAllStale()
 	}
 	return d, nil
+}
+
+// list returns the open files, which the caller must not change. d is nil if the store has no directory.
+func (d *databaseFiles) list() []*historyFile {
+	if d == nil {
+		return nil
+	}
+	return *d.files.Load()
+}
+
+func (d *databaseFiles) addToList(f *historyFile) {
+	list := append(slices.Clone(d.list()), f)
+	slices.SortFunc(list, func(a, b *historyFile) int { return strings.Compare(a.path, b.path) })
+	d.files.Store(&list)
+}
+
+func (d *databaseFiles) removeFromList(f *historyFile) {
+	d.files.Store(new(slices.DeleteFunc(slices.Clone(d.list()), func(o *historyFile) bool { return o == f })))
+}
+
+// createFile creates a file whose name contains the next number.
+func (d *databaseFiles) createFile(format string, next *int) (*historyFile, error) {
+	f, err := openFile(filepath.Join(d.cfg.Dir, fmt.Sprintf(format, *next)+fileSuffix), lockTimeout)
+	if err != nil {
+		return nil, err
+	}
+	*next++
+	d.addToList(f)
+	return f, nil
 }
 
 // handleOpenError handles a file that could not be opened. A damaged file is set aside. Any other file is tried again
@@ -107,9 +155,9 @@ func (d *databaseFiles) handleOpenError(path string, cause error) {
 
 // reopen tries to open files that could not be opened before. The caller must prevent writes.
 func (d *databaseFiles) reopen(now time.Time) {
-	d.mu.RLock()
+	d.mu.Lock()
 	list := slices.Clone(d.unopenedFiles)
-	d.mu.RUnlock()
+	d.mu.Unlock()
 	for _, c := range list {
 		if c.pause == 0 || now.Before(c.retryAt) {
 			continue
@@ -125,8 +173,9 @@ func (d *databaseFiles) reopen(now time.Time) {
 		}
 		d.unopenedFiles = slices.Delete(d.unopenedFiles, at, at+1)
 		if err == nil {
-			d.files = append(d.files, f)
-			slices.SortFunc(d.files, func(a, b *historyFile) int { return strings.Compare(a.path, b.path) })
+			f.isStale.Store(true)
+			d.addToList(f)
+			d.markAllStale()
 		}
 		d.mu.Unlock()
 		if err != nil {
@@ -150,6 +199,7 @@ func fileNumber(name string) (int, bool) {
 // renameDamagedFile renames a damaged file, so that an operator can examine it. It never replaces a file that was set
 // aside earlier.
 func (d *databaseFiles) renameDamagedFile(path string, cause error) {
+	d.coverage.noteGap(0)
 	aside := path + damagedSuffix
 	for n := 2; fileExists(aside); n++ {
 		aside = fmt.Sprintf("%s%s.%d", path, damagedSuffix, n)
@@ -165,67 +215,11 @@ func fileExists(path string) bool {
 }
 
 // lastPosition returns the position of the newest run on the disk.
-func (d *databaseFiles) lastPosition() runPosition {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
-	var p runPosition
-	for _, f := range d.files {
-		if p.before(f.lastPosition) {
-			p = f.lastPosition
-		}
+func (d *databaseFiles) lastPosition() (p state.RunEnd) {
+	for _, f := range d.list() {
+		p = laterOf(p, f.content().last)
 	}
 	return p
-}
-
-// write stores runs in the newest file and syncs the file. If the file is damaged, write sets it aside and stores the
-// runs in a new one.
-func (d *databaseFiles) write(runs []*state.Archived) error {
-	f, err := d.currentFile()
-	if err != nil {
-		return err
-	}
-	err = f.write(runs)
-	if isDamaged(err) {
-		d.removeFromList(f)
-		d.renameDamagedFile(f.path, errors.Join(err, returnPanicsAsErrors(f.close)))
-		if f, err = d.currentFile(); err != nil {
-			return err
-		}
-		err = f.write(runs)
-	}
-	if err != nil {
-		return fmt.Errorf("write history file %q: %w", f.path, err)
-	}
-	d.deleteExcessFiles()
-	return nil
-}
-
-func (d *databaseFiles) removeFromList(f *historyFile) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.files = slices.DeleteFunc(d.files, func(o *historyFile) bool { return o == f })
-}
-
-// currentFile returns the file for new runs. It creates one if necessary. Only one goroutine may call it.
-func (d *databaseFiles) currentFile() (*historyFile, error) {
-	d.mu.RLock()
-	var f *historyFile
-	if len(d.files) > 0 {
-		f = d.files[len(d.files)-1]
-	}
-	d.mu.RUnlock()
-	if f != nil && !f.isFull(d.targetFileSize(), d.cfg.MaxAge/filesPerStore, time.Now()) {
-		return f, nil
-	}
-	f, err := openFile(filepath.Join(d.cfg.Dir, fmt.Sprintf("%010d%s", d.nextNumber, fileSuffix)), lockTimeout)
-	if err != nil {
-		return nil, err
-	}
-	d.nextNumber++
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.files = append(d.files, f)
-	return f, nil
 }
 
 func (d *databaseFiles) targetFileSize() int64 {
@@ -233,42 +227,61 @@ func (d *databaseFiles) targetFileSize() int64 {
 }
 
 func (d *databaseFiles) size() (files int, bytes int64) {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
-	for _, f := range d.files {
-		bytes += f.size()
+	list := d.list()
+	for _, f := range list {
+		bytes += f.content().bytes
 	}
-	return len(d.files), bytes
+	return len(list), bytes
 }
 
-// get searches all files, beginning with the newest. If the run is not found, it returns the errors of files that may
-// contain it.
-func (d *databaseFiles) get(id string) (*state.Archived, error) {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
-	var errs []error
-	for _, f := range slices.Backward(d.files) {
-		a, err := f.get(id)
-		if a != nil {
-			return a, nil
+// get returns the latest record with the id of a run or of a task run. unwritten is the latest such record in memory,
+// or nil. The error names the files that can't be read and may contain a later record, so there can be both results.
+//
+// If the record is marked as replaced, its successor has been deleted or is still to be written, and get returns nil.
+func (d *databaseFiles) get(id string, unwritten *state.Archived) (*state.Archived, error) {
+	latest, errs := unwritten, []error{d.unopenedError()}
+	var source *historyFile
+	for _, f := range slices.Backward(d.list()) {
+		if latest != nil && f.content().last.Before(state.EndOf(latest.Run)) {
+			continue
 		}
+		a, err := f.get(id)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("history file %q: %w", f.path, err))
 		}
+		if a != nil && (latest == nil || !state.EndOf(a.Run).Before(state.EndOf(latest.Run))) {
+			latest, source = a, f
+		}
 	}
+	if source != nil {
+		r := fileReader{file: source}
+		r.begin()
+		defer r.close()
+		if p := state.EndOf(latest.Run); r.isIndexed(p) {
+			if e, _ := r.rowAt(p); e.isReplaced {
+				latest = nil
+			}
+		}
+	}
+	return latest, errors.Join(errs...)
+}
+
+// unopenedError returns the errors of the files that are not open, but may be opened later.
+func (d *databaseFiles) unopenedError() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	var errs []error
 	for _, c := range d.unopenedFiles {
-		if c.pause > 0 { // the file can be opened later, and may contain the run
+		if c.pause > 0 {
 			errs = append(errs, fmt.Errorf("history file %q: %w", c.path, c.cause))
 		}
 	}
-	return nil, errors.Join(errs...)
+	return errors.Join(errs...)
 }
 
 // has reports whether a run is stored and can be read.
 func (d *databaseFiles) has(id string) bool {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
-	for _, f := range slices.Backward(d.files) {
+	for _, f := range slices.Backward(d.list()) {
 		if ok, err := f.has(id); ok && err == nil {
 			return true
 		}
@@ -276,33 +289,10 @@ func (d *databaseFiles) has(id string) bool {
 	return false
 }
 
-// visitNewest visits the runs that ended before upTo, latest first, until visit returns false. visit may block for
-// long, because no lock is held and no transaction is open while it runs. If a file is deleted in the meantime, its
-// runs are skipped.
-func (d *databaseFiles) visitNewest(upTo runPosition, visit func(*state.Archived) bool) error {
-	d.mu.RLock()
-	files := slices.Clone(d.files)
-	d.mu.RUnlock()
-	var errs []error
-	for _, f := range slices.Backward(files) {
-		more, err := f.visitNewest(upTo, visit)
-		if err != nil {
-			errs = append(errs, fmt.Errorf("history file %q: %w", f.path, err))
-		}
-		if !more {
-			break
-		}
-	}
-	return errors.Join(errs...)
-}
-
 func (d *databaseFiles) close() error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
 	var errs []error
-	for _, f := range d.files {
+	for _, f := range *d.files.Swap(new([]*historyFile)) {
 		errs = append(errs, f.close())
 	}
-	d.files = nil
 	return errors.Join(errs...)
 }

@@ -14,3 +14,6 @@ func (s *Store) HangDisk() (repair func()) {
 		s.wg.Go(s.maintain)
 	}
 }
+
+// IsIndexed reports whether all files have a complete index.
+func (s *Store) IsIndexed() bool { return s.disk.isIndexed() }

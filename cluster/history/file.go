@@ -1,13 +1,10 @@
 package history
 
 import (
-	"bytes"
-	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"fmt"
-	"math"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,19 +14,28 @@ import (
 	"go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
 
-	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/boltfile"
 	"github.com/limpet-dev/limpet/internal/files"
 )
 
 // The buckets of a file. runsBucket contains blocks of runs; the key of a block is the position of its last run.
-// idsBucket maps the ids of runs, and of task runs with an id of their own, to the key of the run's block. formatBucket
-// contains the version of the format.
+// idsBucket maps the ids of runs, and of task runs with an id of their own, to the key of the block with the run's
+// latest record. formatBucket contains the version of the format.
 const (
 	runsBucket   = "runs"
 	idsBucket    = "ids"
 	formatBucket = "format"
+)
+
+// The buckets of the index, which earlier releases ignore; see index.go. The key of a page in rowsBucket is the position
+// of its first row. stateBucket contains an [indexState] under stateKey.
+const (
+	rowsBucket    = "rows"
+	countsBucket  = "counts"
+	digestsBucket = "digests"
+	stateBucket   = "index"
+	stateKey      = "state"
 )
 
 // formatVersion is the version of the files that this release writes, and the newest version that it reads. It must be
@@ -42,16 +48,31 @@ const versionKey = "version"
 
 // historyFile is an open database file of the history.
 type historyFile struct {
-	path           string
-	db             *bbolt.DB
-	lastPosition   runPosition // position of the newest run; after openFile, changed by write only
-	createdAt      time.Time
-	bytes          atomic.Int64
-	latestEndNanos atomic.Int64 // all runs ended before or at this time, in Unix nanoseconds
+	path      string
+	db        *bbolt.DB
+	createdAt time.Time
+	isStale   atomic.Bool                 // the index must not be used; the next update deletes it
+	described atomic.Pointer[fileContent] // replaced after each update
+}
+
+// fileContent describes a file after a transaction.
+type fileContent struct {
+	indexState
+
+	first, last state.RunEnd // no record is outside of these positions; zero if the file is empty
+	bytes       int64
+}
+
+// mayContain returns false if a run was created after all records of the file. The cluster time alone can't show that,
+// because the restore of a backup moves CreatedAt forward, but leaves the records where they are.
+func (c *fileContent) mayContain(r *state.Run) bool {
+	return r.CreatedAt <= c.last.At || r.CreatedWall <= c.latestWall
 }
 
 var (
 	errDamaged = errors.New("the file is damaged")
+	// errDamagedIndex means that the index of a file must be built again. The records may be intact.
+	errDamagedIndex = errors.New("the index of the file is damaged")
 	// errNewer means that a newer release wrote the file.
 	errNewer = errors.New("a newer version of Limpet wrote the file")
 )
@@ -92,8 +113,9 @@ func (f *historyFile) prepareBuckets() error {
 		return err
 	}
 	fresh := false
+	var c fileContent
 	err = f.db.View(func(tx *bbolt.Tx) error {
-		f.bytes.Store(tx.Size())
+		c.bytes, c.isTrusted = tx.Size(), true
 		if tx.Size() > info.Size() {
 			return fmt.Errorf("%w: it has %d bytes instead of %d", errDamaged, info.Size(), tx.Size())
 		}
@@ -104,17 +126,9 @@ func (f *historyFile) prepareBuckets() error {
 		if fresh = runs == nil || ids == nil; fresh {
 			return nil
 		}
-		key, value := runs.Cursor().Last()
-		if key == nil {
-			return nil
-		}
-		f.lastPosition = decodePosition(key)
-		f.latestEndNanos.Store(info.ModTime().UnixNano()) // don't rely on the newest run: if the clock was set back, earlier runs have later times
-		return visitRuns(value, func(a *state.Archived) bool {
-			f.latestEndNanos.Store(max(f.latestEndNanos.Load(), a.Run.FinishedWall))
-			return true
-		})
+		return f.readContent(tx, info.ModTime(), &c)
 	})
+	f.described.Store(&c)
 	if err != nil || !fresh {
 		return err
 	}
@@ -130,6 +144,41 @@ func (f *historyFile) prepareBuckets() error {
 		}
 		return format.Put([]byte(versionKey), []byte(strconv.Itoa(formatVersion)))
 	})
+}
+
+// readContent describes a file that has just been opened, and checks whether its index is stale.
+func (f *historyFile) readContent(tx *bbolt.Tx, modified time.Time, c *fileContent) error {
+	_, value := tx.Bucket([]byte(runsBucket)).Cursor().Last()
+	if value == nil {
+		return nil
+	}
+	newest, err := decodeRuns(value)
+	if err != nil {
+		return err
+	}
+	if c.indexState, err = readIndexState(tx); err != nil || c.txID != tx.ID() {
+		// Don't rely on the newest run: if the clock was set back, earlier runs have later times.
+		c.indexState = indexState{latestWall: modified.UnixNano()}
+		for _, x := range newest {
+			c.latestWall = max(c.latestWall, x.run.Run.FinishedWall)
+		}
+	}
+	if latest := time.Unix(0, c.latestWall); latest.Before(f.createdAt) { // marks and indexing also modify the file
+		f.createdAt = latest
+	}
+	f.isStale.Store(!c.isTrusted)
+	c.readRange(tx)
+	return nil
+}
+
+// readRange sets first and last. The first position is only known if the index is complete.
+func (c *fileContent) readRange(tx *bbolt.Tx) {
+	key, _ := tx.Bucket([]byte(runsBucket)).Cursor().Last()
+	c.first, c.last = state.RunEnd{}, decodePosition(key)
+	if c.txID == tx.ID() && c.unindexedUpTo == (state.RunEnd{}) {
+		key, _ = tx.Bucket([]byte(rowsBucket)).Cursor().First()
+		c.first = decodePosition(key)
+	}
 }
 
 // checkVersion returns an error if this release can't read the file, or must not write to it.
@@ -153,66 +202,102 @@ func checkVersion(tx *bbolt.Tx) error {
 // on damaged files, as errors. It also restores errnos that bbolt has turned into text.
 func returnPanicsAsErrors(do func() error) error { return files.RestoreErrno(boltfile.Guard(do)) }
 
-func (f *historyFile) size() int64 { return f.bytes.Load() }
+func (f *historyFile) content() *fileContent { return f.described.Load() }
 
-// latestRunEnd returns a time, in Unix nanoseconds, at which all runs of the file had ended.
-func (f *historyFile) latestRunEnd() int64 { return f.latestEndNanos.Load() }
+// isIndexed reports whether the index contains all records.
+func (f *historyFile) isIndexed() bool {
+	return !f.isStale.Load() && f.content().unindexedUpTo == state.RunEnd{}
+}
+
+// isForCopies reports whether the file is for records from other nodes.
+func (f *historyFile) isForCopies() bool { return strings.HasPrefix(filepath.Base(f.path), copyPrefix) }
 
 // isFull reports whether the next runs should go to a new file, because this one has reached the given size or age.
 func (f *historyFile) isFull(bytes int64, age time.Duration, now time.Time) bool {
-	return f.size() >= bytes || f.lastPosition != (runPosition{}) && now.Sub(f.createdAt) >= age
+	c := f.content()
+	return c.bytes >= bytes || c.last != (state.RunEnd{}) && now.Sub(f.createdAt) >= age
 }
 
-func (f *historyFile) write(runs []*state.Archived) error {
-	last, latest := f.lastPosition, f.latestEndNanos.Load()
-	for _, a := range runs {
-		if p := positionOf(a.Run); last.before(p) {
-			last = p
-		}
-		latest = max(latest, a.Run.FinishedWall)
-	}
+// update calls change in a transaction, and then stores the changes of the index. It first deletes a stale index.
+func (f *historyFile) update(change func(*indexWriter) error) error {
+	c, isStale := *f.content(), f.isStale.Load()
 	err := returnPanicsAsErrors(func() error {
-		return f.db.Update(func(tx *bbolt.Tx) error { return writeRuns(tx, runs) })
+		return f.db.Update(func(tx *bbolt.Tx) error {
+			w, err := newIndexWriter(tx, isStale)
+			if err != nil {
+				return err
+			}
+			w.state.latestWall = c.latestWall
+			if err := change(w); err != nil {
+				return err
+			}
+			if err := w.store(); err != nil {
+				return err
+			}
+			c.indexState = w.state
+			c.readRange(tx)
+			return nil
+		})
 	})
 	if err != nil {
 		return err
 	}
-	f.lastPosition = last
-	f.latestEndNanos.Store(latest)
-	return returnPanicsAsErrors(func() error {
-		return f.db.View(func(tx *bbolt.Tx) error {
-			f.bytes.Store(tx.Size())
-			return nil
-		})
+	err = f.view(func(tx *bbolt.Tx) error {
+		c.bytes = tx.Size()
+		return nil
 	})
+	f.described.Store(&c)
+	if isStale {
+		f.isStale.Store(false)
+	}
+	return err
 }
 
-// get returns a run by its id, or by the id of one of its task runs. It returns nil if the file doesn't contain the
-// run.
-func (f *historyFile) get(id string) (found *state.Archived, err error) {
-	err = returnPanicsAsErrors(func() error {
-		return f.db.View(func(tx *bbolt.Tx) error {
-			key := tx.Bucket([]byte(idsBucket)).Get(encodeID(id))
-			if key == nil {
-				return nil
-			}
-			err := visitRuns(tx.Bucket([]byte(runsBucket)).Get(key), func(a *state.Archived) bool {
-				if hasID(a, id) {
-					found = a
-				}
-				return found == nil
-			})
-			if err == nil && found == nil {
-				err = fmt.Errorf("%w: a run in the index is missing", errDamaged)
-			}
-			return err
-		})
-	})
-	return found, err
+// view calls read in a read-only transaction. It does nothing if the file has been deleted.
+func (f *historyFile) view(read func(*bbolt.Tx) error) error {
+	if err := returnPanicsAsErrors(func() error { return f.db.View(read) }); !errors.Is(err, bolterrors.ErrDatabaseNotOpen) {
+		return err
+	}
+	return nil
+}
+
+// get returns the latest record that contains the id of a run or of a task run. It returns nil if there is none.
+func (f *historyFile) get(id string) (*state.Archived, error) {
+	var block blockCache
+	if err := f.view(func(tx *bbolt.Tx) error {
+		if key := tx.Bucket([]byte(idsBucket)).Get(encodeID(id)); key != nil {
+			return block.load(tx.Bucket([]byte(runsBucket)).Get(key))
+		}
+		return nil
+	}); err != nil || block.records == nil {
+		return nil, err
+	}
+	found, err := block.findLast(id, func(a *state.Archived) bool { return hasID(a, id) })
+	if err == nil && found.run == nil {
+		err = fmt.Errorf("%w: a run in the index is missing", errDamaged)
+	}
+	return found.run, err
+}
+
+// readRecord returns the record at a position, from the cache if possible. Its run is nil if there is none.
+func (f *historyFile) readRecord(p state.RunEnd, cache *blockCache) (storedRun, error) {
+	matches := func(a *state.Archived) bool { return state.EndOf(a.Run) == p }
+	if found, _ := cache.findLast(string(p.Run), matches); found.run != nil {
+		return found, nil
+	}
+	if err := f.view(func(tx *bbolt.Tx) error {
+		if _, value := tx.Bucket([]byte(runsBucket)).Cursor().Seek(keyOf(p)); value != nil {
+			return cache.load(value)
+		}
+		return nil
+	}); err != nil {
+		return storedRun{}, err
+	}
+	return cache.findLast(string(p.Run), matches)
 }
 
 // has reports whether the file contains a run that can be read. It checks only the checksum and doesn't decompress the
-// run, because it is called for every run when the log is replayed.
+// run.
 func (f *historyFile) has(id string) (ok bool, err error) {
 	err = returnPanicsAsErrors(func() error {
 		return f.db.View(func(tx *bbolt.Tx) error {
@@ -230,125 +315,9 @@ func hasID(a *state.Archived, id string) bool {
 	return string(a.Run.ID) == id || slices.ContainsFunc(a.Tasks, func(t *state.TaskRun) bool { return string(t.ID) == id })
 }
 
-// visitNewest visits the runs that ended before upTo, latest first, until visit returns false. Then more is false. It
-// copies one value of the database at a time, which contains several small runs or one large run, and calls visit after
-// the transaction has ended. If the file is closed in the meantime, visitNewest skips the remaining runs.
-func (f *historyFile) visitNewest(upTo runPosition, visit func(*state.Archived) bool) (more bool, damaged error) {
-	// A value is stored under the position of its last run. So the first value whose key is not before upTo may begin
-	// with runs that ended before upTo.
-	at := upTo.key()
-	for read := f.blockFrom; ; read = f.blockBefore {
-		key, value, err := read(at)
-		if errors.Is(err, bolterrors.ErrDatabaseNotOpen) {
-			return true, damaged
-		}
-		if err != nil || key == nil {
-			return true, errors.Join(damaged, err)
-		}
-		var runs []*state.Archived
-		err = visitRuns(value, func(a *state.Archived) bool {
-			earlier := positionOf(a.Run).before(upTo)
-			if earlier {
-				runs = append(runs, a)
-			}
-			return earlier
-		})
-		at = smallerKey(at, key)
-		if err != nil { // skip a damaged value and continue with the others
-			damaged = err
-			continue
-		}
-		for _, a := range slices.Backward(runs) {
-			if !visit(a) {
-				return false, damaged
-			}
-		}
-		if len(runs) > 0 { // continue before the oldest visited run, because a late run may have split this value in the meantime
-			at = smallerKey(at, positionOf(runs[0].Run).key())
-		}
-	}
-}
-
-// smallerKey returns the key that sorts first.
-func smallerKey(a, b []byte) []byte {
-	if bytes.Compare(b, a) < 0 {
-		return b
-	}
-	return a
-}
-
-// blockFrom returns copies of the key and the value of the first block whose key isn't less than at. If there is none,
-// it returns the last block. The key is nil if the file has no runs.
-func (f *historyFile) blockFrom(at []byte) (key, value []byte, err error) {
-	return f.findBlock(func(c *bbolt.Cursor) ([]byte, []byte) {
-		if key, value := c.Seek(at); key != nil {
-			return key, value
-		}
-		return c.Last()
-	})
-}
-
-// blockBefore returns copies of the key and the value of the last block whose key is less than at. The key is nil if
-// there is none.
-func (f *historyFile) blockBefore(at []byte) (key, value []byte, err error) {
-	return f.findBlock(func(c *bbolt.Cursor) ([]byte, []byte) {
-		if key, _ := c.Seek(at); key == nil {
-			return c.Last()
-		}
-		return c.Prev()
-	})
-}
-
-// findBlock returns copies of the key and the value of the block that seek finds.
-func (f *historyFile) findBlock(seek func(*bbolt.Cursor) (key, value []byte)) (key, value []byte, err error) {
-	err = returnPanicsAsErrors(func() error {
-		return f.db.View(func(tx *bbolt.Tx) error {
-			k, v := seek(tx.Bucket([]byte(runsBucket)).Cursor())
-			key, value = bytes.Clone(k), bytes.Clone(v)
-			return nil
-		})
-	})
-	return key, value, err
-}
-
 func (f *historyFile) close() error {
 	if f.db == nil {
 		return nil
 	}
 	return f.db.Close()
-}
-
-// runPosition is the place of a run in the order in which runs leave the state: by the time of their end, then by id.
-type runPosition struct {
-	at state.Instant
-	id string
-}
-
-// maxPosition returns a position after every run.
-func maxPosition() runPosition { return runPosition{at: math.MaxInt64} }
-
-func positionOf(r *state.Run) runPosition { return runPosition{r.FinishedAt, string(r.ID)} }
-
-func (p runPosition) before(o runPosition) bool { return p.at < o.at || p.at == o.at && p.id < o.id }
-
-// key encodes the position as a key of the file. Keys sort like positions.
-func (p runPosition) key() []byte {
-	b := make([]byte, 8, 8+len(p.id))
-	binary.BigEndian.PutUint64(b, uint64(p.at))
-	return append(b, p.id...)
-}
-
-func decodePosition(key []byte) runPosition {
-	if len(key) < 8 {
-		return runPosition{}
-	}
-	return runPosition{state.Instant(binary.BigEndian.Uint64(key)), string(bytes.Clone(key[8:]))}
-}
-
-// encodeID encodes an id as a key of the database. A UUID becomes 16 bytes instead of 36.
-func encodeID(id string) []byte {
-	if b, err := hex.DecodeString(strings.ReplaceAll(id, "-", "")); err == nil && ids.Valid(id) {
-		return b
-	}
-	return []byte(id)
 }

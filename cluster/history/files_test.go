@@ -20,6 +20,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/runindex"
 	"github.com/limpet-dev/limpet/internal/testkit"
 )
 
@@ -162,7 +163,8 @@ func TestOnlyDamagedFilesAreSetAside(t *testing.T) {
 				if c.aside {
 					now = earlier + ".2"
 				}
-				if got, err := os.ReadFile(now); err != nil || len(harmed) > 0 && !bytes.Equal(got, harmed) {
+				isReopened := len(c.last) > len(c.first) // then the store builds the index again
+				if got, err := os.ReadFile(now); err != nil || !isReopened && len(harmed) > 0 && !bytes.Equal(got, harmed) {
 					t.Errorf("%s has changed, %v", filepath.Base(now), err)
 				}
 			})
@@ -197,7 +199,7 @@ func lockFiles(t *testing.T, paths []string) (unlock func()) {
 func TestFilesOfEarlierReleasesAreRead(t *testing.T) {
 	for _, release := range []string{"236f2ee", "3a6ab9f3", "711d40b3"} {
 		t.Run(release, func(t *testing.T) {
-			testkit.AtOnce(t, func(t *testing.T) {
+			testkit.Within(t, 4*time.Second, func(t *testing.T) {
 				packed, err := os.Open(filepath.Join("testdata", release+".history.gz"))
 				if err != nil {
 					t.Fatal(err)
@@ -218,12 +220,22 @@ func TestFilesOfEarlierReleasesAreRead(t *testing.T) {
 				s := open(t, history.Config{Dir: dir})
 				s.Add([]*state.Archived{newRun(41)})
 				flush(t, s)
-				for n := 1; n <= 41; n++ {
-					checkSameRun(t, get(t, s, string(newRun(n).Run.ID)), newRun(n))
-					checkSameRun(t, get(t, s, string(taskID(n, 1))), newRun(n))
-				}
-				if got := listRunNumbers(t, s); len(got) != 41 || got[0] != 41 {
-					t.Errorf("got the runs %v, want 41 to 1", got)
+				for _, when := range []string{"before the file has an index", "with the index"} {
+					for n := 1; n <= 41; n++ {
+						checkSameRun(t, get(t, s, string(newRun(n).Run.ID)), newRun(n))
+						checkSameRun(t, get(t, s, string(taskID(n, 1))), newRun(n))
+					}
+					if got := listRunNumbers(t, s); len(got) != 41 || got[0] != 41 {
+						t.Errorf("%s: got the runs %v, want 41 to 1", when, got)
+					}
+					sum, err := s.Summary(runindex.Query{Tenant: "t"})
+					if got := sum.At(runindex.MinuteOf(testRunsEnd)).Completed; got != 41 || err != nil {
+						t.Errorf("%s: counted %d runs, %v; want 41", when, got, err)
+					}
+					if got := s.IsIndexed(); got != (when == "with the index") {
+						t.Errorf("%s: IsIndexed returned %t", when, got)
+					}
+					time.Sleep(2 * time.Second)
 				}
 			})
 		})

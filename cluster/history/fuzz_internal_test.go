@@ -7,16 +7,16 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/runindex"
 )
 
 // A damaged disk can return any data. The test adds a correct checksum, so that the data is also decoded.
 func FuzzValues(f *testing.F) {
 	var b block
-	b.add(newTestRun(1))
+	b.add(newRecord{run: newTestRun(1)})
 	f.Add(b.compress()[checksumSize:])
 	for _, a := range runsFrom(1, 9) {
-		b.add(a)
+		b.add(newRecord{run: a})
 	}
 	f.Add(b.compress()[checksumSize:])
 	f.Add(newTestRun(3).Encode(nil))
@@ -33,11 +33,11 @@ func FuzzValues(f *testing.F) {
 		if len(list) == 0 {
 			return
 		}
-		var runs []*state.Archived
-		if err := visitRuns(again.compress(), func(a *state.Archived) bool { runs = append(runs, a); return true }); err != nil {
+		runs, err := decodeRuns(again.compress())
+		if err != nil {
 			t.Fatalf("encoded again, it could not be decoded: %v", err)
 		}
-		if !slices.EqualFunc(list, runs, func(p storedRun, a *state.Archived) bool { return positionOf(a.Run) == p.position }) {
+		if !slices.EqualFunc(list, runs, func(a, b storedRun) bool { return a.position == b.position }) {
 			t.Errorf("encoded again, got %d runs, want %d", len(runs), len(list))
 		}
 	})
@@ -50,4 +50,24 @@ func TestUnpackedSizeIsLimited(t *testing.T) {
 	if _, err := decodeRuns(value); !errors.Is(err, errDamaged) {
 		t.Errorf("got error %v, want errDamaged", err)
 	}
+}
+
+// Like FuzzValues, for the values of the index.
+func FuzzIndexValues(f *testing.F) {
+	f.Add(encodePage([]entry{{Row: runindex.RowOf(newTestRun(1).Run, nil)}, {Row: runindex.Row{Parent: "p", Error: "e"}}})[checksumSize:])
+	f.Add(encodeCounts(&runindex.Counts{Failed: 1, Durations: []runindex.Durations{{Class: 3, Runs: 1, Micro: 3}}})[checksumSize:])
+	f.Add(indexState{txID: 3}.encode()[checksumSize:])
+	f.Fuzz(func(t *testing.T, body []byte) {
+		value := seal(append(newValue(len(body)), body...))
+		_ = decodeCounts(value, &runindex.Counts{})
+		_, _ = decodeIndexState(value)
+		_, _ = decodeDigest(value)
+		rows, err := decodePage(value, nil)
+		if err != nil {
+			return
+		}
+		if again, err := decodePage(encodePage(rows), nil); err != nil || !slices.Equal(again, rows) {
+			t.Errorf("encoded again, got %v, %v; want %v", again, err, rows)
+		}
+	})
 }

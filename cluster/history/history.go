@@ -1,9 +1,13 @@
 // Package history stores finished runs that were removed from the replicated state. Each node has its own history.
 //
-// A store consists of several files, which are bbolt databases. New runs go to the newest file. The oldest file is
-// deleted when all its runs are too old, or when the files are too large in total. Runs arrive in the order in which
-// they ended, which is the same on all nodes. So only a run that ended before the newest stored one can be a duplicate,
-// for example when the log is replayed after a crash.
+// A store consists of several files, which are bbolt databases. Runs from the log go to the newest file. The oldest
+// file is deleted when all its runs are too old, or when the files are too large in total.
+//
+// Each end of a run has one record. Its position is the time of the end and the id of the run, and is the same on all
+// nodes. A record whose position is already stored is ignored, for example when the log is replayed after a crash.
+//
+// Lists and counts use the index of each file, which index.go describes. The [Copier] fetches the records that a node
+// has missed, and [Search] asks the other nodes for single runs.
 //
 // Added runs can be read at once. They are on the disk after a flush. The owner must call [Store.Flush] before a
 // snapshot of the state is stored, because the log doesn't deliver these runs again after that.
@@ -48,25 +52,26 @@ type Config struct {
 	Logger hclog.Logger
 }
 
-// Store stores finished runs. Its methods may be called by any goroutine.
+// Store stores finished runs. Its methods may be called by any goroutine. flushMu is taken before mu.
 type Store struct {
 	cfg  Config
 	log  hclog.Logger
 	disk *databaseFiles // nil if the runs are only kept in memory
 
+	coverage *coverageTracker
+
 	mu               sync.Mutex
-	unwrittenRuns    []*state.Archived          // runs that are not written yet, oldest first
-	runsBeingWritten []*state.Archived          // runs that the current flush writes
-	runsByID         map[string]*state.Archived // the runs in unwrittenRuns and runsBeingWritten, by run id and task run id
+	unwrittenRuns    []*state.Archived          // runs that are not written yet, ordered by position
+	runsBeingWritten []*state.Archived          // runs that the current flush writes, ordered by position
+	runsByID         map[string]*state.Archived // the latest records in unwrittenRuns and runsBeingWritten, by run id and task run id
 	unwrittenBytes   int                        // size of the runs in unwrittenRuns and runsBeingWritten
-	lastPosition     runPosition                // latest position of all runs that were added
 	spaceFreed       *sync.Cond                 // signals that unwrittenBytes has decreased, that the disk has failed, or that the store was closed
 	closed           bool
 	diskStuck        bool // whether the last write failed, or took maxAddWait while Add was blocked
 	droppedRuns      int  // number of runs that were dropped because too many were waiting
 	failedWrites     int  // number of failed writes
 
-	flushMu sync.Mutex // held during a flush, and while files are reopened
+	flushMu sync.Mutex // held while files are changed, opened or closed
 	wake    chan struct{}
 	stop    chan struct{}
 	wg      sync.WaitGroup
@@ -79,16 +84,15 @@ func Open(cfg Config) (*Store, error) {
 		cfg.Logger = hclog.NewNullLogger()
 	}
 	s := &Store{
-		cfg: cfg, log: cfg.Logger, runsByID: map[string]*state.Archived{},
+		cfg: cfg, log: cfg.Logger, coverage: newCoverageTracker(), runsByID: map[string]*state.Archived{},
 		wake: make(chan struct{}, 1), stop: make(chan struct{}),
 	}
 	s.spaceFreed = sync.NewCond(&s.mu)
 	if cfg.Dir != "" {
 		var err error
-		if s.disk, err = openDisk(cfg, s.log); err != nil {
+		if s.disk, err = openDisk(cfg, s.coverage); err != nil {
 			return nil, fmt.Errorf("open history in %q: %w", cfg.Dir, err)
 		}
-		s.lastPosition = s.disk.lastPosition()
 	}
 	s.wg.Go(s.maintain)
 	return s, nil
@@ -121,8 +125,7 @@ func (s *Store) Add(runs []*state.Archived) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, a := range runs {
-		p := positionOf(a.Run)
-		if !s.lastPosition.before(p) && s.has(string(a.Run.ID)) {
+		if s.isUnwritten(state.EndOf(a.Run)) { // the flush finds the records that are on the disk
 			continue
 		}
 		space := s.waitForSpace()
@@ -131,13 +134,13 @@ func (s *Store) Add(runs []*state.Archived) {
 		}
 		if !space {
 			s.droppedRuns++
+			s.coverage.noteGap(0)
 			continue
 		}
-		if s.lastPosition.before(p) {
-			s.lastPosition = p
+		if i, found := searchRuns(s.unwrittenRuns, state.EndOf(a.Run)); !found {
+			s.unwrittenRuns = slices.Insert(s.unwrittenRuns, i, a)
+			s.updateIndex(a, 1)
 		}
-		s.unwrittenRuns = append(s.unwrittenRuns, a)
-		s.updateIndex(a, 1)
 	}
 	if s.unwrittenBytes >= flushBytes && !s.diskStuck { // after a failed write, only the regular flushes try again
 		s.wakeWriter()
@@ -165,12 +168,33 @@ func (s *Store) waitForSpace() bool {
 	return s.unwrittenBytes < maxWaitingBytes
 }
 
-// has reports whether a run is stored. The caller must hold mu.
-func (s *Store) has(id string) bool {
-	if _, ok := s.runsByID[id]; ok || s.disk == nil {
-		return ok
+// isUnwritten reports whether the record at a position is in memory. The caller must hold mu.
+func (s *Store) isUnwritten(p state.RunEnd) bool {
+	_, waits := searchRuns(s.unwrittenRuns, p)
+	_, isBeingWritten := searchRuns(s.runsBeingWritten, p)
+	return waits || isBeingWritten
+}
+
+// searchRuns is a binary search in runs that are ordered by position.
+func searchRuns(runs []*state.Archived, p state.RunEnd) (i int, found bool) {
+	if n := len(runs); n == 0 || state.EndOf(runs[n-1].Run).Before(p) { // the usual case
+		return n, false
 	}
-	return s.disk.has(id)
+	return slices.BinarySearchFunc(runs, p, func(a *state.Archived, p state.RunEnd) int { return comparePositions(state.EndOf(a.Run), p) })
+}
+
+// concatRuns returns the runs of two lists in a new list, ordered by position.
+func concatRuns(a, b []*state.Archived) []*state.Archived {
+	all := slices.Concat(a, b)
+	slices.SortFunc(all, func(a, b *state.Archived) int { return comparePositions(state.EndOf(a.Run), state.EndOf(b.Run)) })
+	return all
+}
+
+// listUnwritten returns the runs in memory, ordered by position.
+func (s *Store) listUnwritten() []*state.Archived {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return concatRuns(s.runsBeingWritten, s.unwrittenRuns)
 }
 
 // updateIndex updates unwrittenBytes and runsByID when a run is added (sign 1), or was written to the disk or dropped
@@ -178,9 +202,10 @@ func (s *Store) has(id string) bool {
 func (s *Store) updateIndex(a *state.Archived, sign int) {
 	s.unwrittenBytes += sign * a.Size()
 	set := func(id string) {
-		if sign > 0 {
+		switch known := s.runsByID[id]; {
+		case sign > 0 && (known == nil || known.Run.FinishedAt < a.Run.FinishedAt):
 			s.runsByID[id] = a
-		} else if s.runsByID[id] == a { // if the run has ended again since then, runsByID contains the newer record
+		case sign < 0 && known == a: // if the run has ended again since then, runsByID contains the newer record
 			delete(s.runsByID, id)
 		}
 	}
@@ -197,7 +222,8 @@ func (s *Store) wakeWriter() {
 	}
 }
 
-// Has reports whether [Store.Get] would find a run. It doesn't read the run, so it is fast.
+// Has reports whether the store has a record with the id of a run or of a task run. It is fast, because it
+// doesn't read the record.
 func (s *Store) Has(id string) bool {
 	s.mu.Lock()
 	_, ok := s.runsByID[id]
@@ -205,49 +231,16 @@ func (s *Store) Has(id string) bool {
 	return ok || s.disk != nil && s.disk.has(id)
 }
 
-// Get returns a run by its id, or by the id of one of its task runs. The result is false if the run is not in this
-// store.
-func (s *Store) Get(id string) (*state.Archived, bool, error) {
+// Get returns the latest record of a run by its id, or by the id of one of its task runs. The result is false if the run
+// is not in this store. An error means that a file with a later record may be unreadable, so it can come with a record.
+func (s *Store) Get(id string) (a *state.Archived, ok bool, err error) {
 	s.mu.Lock()
-	a, ok := s.runsByID[id]
+	a = s.runsByID[id]
 	s.mu.Unlock()
-	if ok || s.disk == nil {
-		return a, ok, nil
+	if s.disk != nil {
+		a, err = s.disk.get(id, a) // runs that are no longer in runsByID are on the disk
 	}
-	a, err := s.disk.get(id) // runs that are no longer in runsByID are on the disk
 	return a, a != nil, err
-}
-
-// VisitNewestFirst calls visit for each run until visit returns false. The run that ended last comes first. A run can have ended
-// twice, if the cluster was restored from a backup in which the run was still running. Only the latest end is visited.
-func (s *Store) VisitNewestFirst(visit func(*state.Archived) bool) error {
-	seen := map[string]struct{}{}
-	return s.visitNewest(func(a *state.Archived) bool {
-		id := string(encodeID(string(a.Run.ID)))
-		if _, again := seen[id]; again {
-			return true
-		}
-		seen[id] = struct{}{}
-		return visit(a)
-	})
-}
-
-func (s *Store) visitNewest(visit func(*state.Archived) bool) error {
-	s.mu.Lock()
-	var list []*state.Archived
-	list = append(append(list, s.runsBeingWritten...), s.unwrittenRuns...)
-	s.mu.Unlock()
-	upTo := maxPosition()
-	for _, a := range slices.Backward(list) {
-		upTo = positionOf(a.Run)
-		if !visit(a) {
-			return nil
-		}
-	}
-	if s.disk == nil {
-		return nil
-	}
-	return s.disk.visitNewest(upTo, visit)
 }
 
 // Stats returns the current statistics.
@@ -261,18 +254,34 @@ func (s *Store) Stats() clusterapi.HistoryStats {
 	return out
 }
 
-// maintain flushes the store regularly, opens files that could not be opened before, and deletes old files.
+// maintain flushes the store regularly, opens files that could not be opened before, deletes old files, and builds
+// missing indexes.
 func (s *Store) maintain() {
 	tick := time.NewTicker(flushInterval)
 	defer tick.Stop()
 	var failing bool
-	var said time.Time
+	var said, saidForIndex time.Time
+	var nextIndexStep <-chan time.Time // nil unless the index is being built
+	buildIndex := func() {
+		began := time.Now()
+		more, err := s.buildIndexStep()
+		if nextIndexStep = nil; more {
+			nextIndexStep = time.After(pauseAfter(began))
+		}
+		if err != nil && time.Since(saidForIndex) > logInterval {
+			saidForIndex = time.Now()
+			s.log.Error("failed to index the history, retrying", "error", err)
+		}
+	}
 	for {
 		select {
 		case <-s.stop:
 			return
 		case <-tick.C:
 		case <-s.wake:
+		case <-nextIndexStep:
+			buildIndex()
+			continue
 		}
 		err := s.Flush()
 		switch {
@@ -287,6 +296,9 @@ func (s *Store) maintain() {
 		failing = err != nil
 		s.reopen(time.Now())
 		s.Expire(time.Now())
+		if nextIndexStep == nil {
+			buildIndex()
+		}
 	}
 }
 
@@ -322,7 +334,7 @@ func (s *Store) Flush() error {
 	defer s.mu.Unlock()
 	s.runsBeingWritten = nil
 	if err != nil {
-		s.unwrittenRuns = append(batch, s.unwrittenRuns...)
+		s.unwrittenRuns = concatRuns(batch, s.unwrittenRuns)
 		s.failedWrites++
 		s.diskStuck = true // waiting for a failing disk would not free any space
 		s.spaceFreed.Broadcast()
@@ -355,6 +367,8 @@ func (s *Store) shutDown(lastStep func() error) error {
 	s.wg.Wait()
 	err := lastStep()
 	if s.disk != nil {
+		s.flushMu.Lock()
+		defer s.flushMu.Unlock()
 		err = errors.Join(err, s.disk.close())
 	}
 	return err

@@ -30,6 +30,8 @@ func (b Bounds) Validate() error {
 // Expire deletes files whose runs are all too old. The store also does this regularly.
 func (s *Store) Expire(now time.Time) {
 	if s.disk != nil {
+		s.flushMu.Lock()
+		defer s.flushMu.Unlock()
 		s.disk.deleteExpiredFiles(now)
 	}
 }
@@ -37,13 +39,16 @@ func (s *Store) Expire(now time.Time) {
 // removeOldestInMemory removes the oldest runs from a store without a directory when it holds too many. The caller must
 // hold mu.
 func (s *Store) removeOldestInMemory() {
-	for s.unwrittenBytes > min(int(s.cfg.MaxBytes), maxWaitingBytes/2) && len(s.unwrittenRuns) > 0 {
+	for s.unwrittenBytes > s.maxBytesInMemory() && len(s.unwrittenRuns) > 0 {
+		s.coverage.keepFrom(s.unwrittenRuns[0].Run.FinishedAt + 1)
 		s.updateIndex(s.unwrittenRuns[0], -1)
 		s.unwrittenRuns[0] = nil
 		s.unwrittenRuns = s.unwrittenRuns[1:]
 	}
 	s.spaceFreed.Broadcast()
 }
+
+func (s *Store) maxBytesInMemory() int { return int(min(s.cfg.MaxBytes, maxWaitingBytes/2)) }
 
 // deleteExcessFiles deletes the oldest files until the total size is within the limit.
 func (d *databaseFiles) deleteExcessFiles() {
@@ -61,25 +66,40 @@ func (d *databaseFiles) deleteExcessFiles() {
 func (d *databaseFiles) deleteExpiredFiles(now time.Time) {
 	before := now.Add(-d.cfg.MaxAge).UnixNano()
 	for {
-		if _, ok := d.deleteOldestIf(func(f *historyFile) bool { return f.latestRunEnd() < before }); !ok {
+		if _, ok := d.deleteOldestIf(func(f *historyFile) bool { return f.content().latestWall < before }); !ok {
 			return
 		}
 	}
 }
 
-// deleteOldestIf deletes the oldest file if condition returns true for it. It never deletes the file that receives new
-// runs.
+// deleteOldestIf deletes the first of the oldest files for which condition returns true.
 func (d *databaseFiles) deleteOldestIf(condition func(*historyFile) bool) (size int64, ok bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if len(d.files) < 2 || !condition(d.files[0]) {
+	oldest := d.oldestFiles()
+	i := slices.IndexFunc(oldest, condition)
+	if i < 0 {
 		return 0, false
 	}
-	f := d.files[0]
-	d.files = slices.Delete(d.files, 0, 1)
-	size = f.size()
+	f := oldest[i]
+	d.coverage.keepFrom(f.content().last.At + 1)
+	d.removeFromList(f)
 	if err := errors.Join(f.close(), os.Remove(f.path)); err != nil {
 		d.log.Warn("failed to remove old history file", "file", f.path, "error", err)
 	}
-	return size, true
+	return f.content().bytes, true
+}
+
+// oldestFiles returns the files that may be deleted next, ordered by their last records: all files for copies, and the
+// first of the other files. The file for new runs always stays, and so does an only file.
+func (d *databaseFiles) oldestFiles() (oldest []*historyFile) {
+	files := d.list()
+	for _, f := range files[:max(0, len(files)-1)] {
+		if oldest = append(oldest, f); !f.isForCopies() {
+			break
+		}
+	}
+	if n := len(files); n > 1 && files[n-1].isForCopies() { // the names of these files say nothing about their age
+		oldest = append(oldest, files[n-1])
+	}
+	slices.SortStableFunc(oldest, func(a, b *historyFile) int { return comparePositions(a.content().last, b.content().last) })
+	return oldest
 }

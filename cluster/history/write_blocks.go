@@ -2,6 +2,7 @@ package history
 
 import (
 	"bytes"
+	"slices"
 
 	"go.etcd.io/bbolt"
 
@@ -16,44 +17,62 @@ type blockWriter struct {
 	// nextBlockKey is the key of the block that follows the last written block, and nextBlockStart is the position of
 	// its first run. Because of these fields, the following block isn't read again for each run that arrives late.
 	nextBlockKey   []byte
-	nextBlockStart runPosition
+	nextBlockStart state.RunEnd
+	// damagedKey is the key of the latest block that could not be decoded. Its ids move to the new blocks.
+	damagedKey []byte
 }
 
-// writeRuns writes runs to the buckets of a file.
-func writeRuns(tx *bbolt.Tx, runs []*state.Archived) error {
-	w := blockWriter{blocks: tx.Bucket([]byte(runsBucket)), ids: tx.Bucket([]byte(idsBucket))}
+// writeRecords writes records to a file and to its index. The records must be ordered by position.
+func writeRecords(index *indexWriter, records []newRecord) error {
+	index.rows = slices.Grow(index.rows, len(records))
+	for _, r := range records {
+		if !r.hasRow {
+			index.add(r.run, r.isReplaced)
+		}
+	}
+	w := blockWriter{blocks: index.tx.Bucket([]byte(runsBucket)), ids: index.tx.Bucket([]byte(idsBucket))}
 	w.blocks.FillPercent = 1 // most keys are added at the end
 	var b block
-	for len(runs) > 0 {
-		end, err := w.makeSpace(positionOf(runs[0].Run))
+	for len(records) > 0 {
+		end, err := w.makeSpace(state.EndOf(records[0].run.Run))
 		if err != nil {
 			return err
 		}
 		n := 0
-		for n == 0 || n < len(runs) && b.canAdd(runs[n], end) {
-			b.add(runs[n])
+		for n == 0 || n < len(records) && b.canAdd(records[n].run, end) {
+			b.add(records[n])
 			n++
 		}
-		if err := w.writeBlock(&b, runs[:n]); err != nil {
+		if err := w.writeBlock(&b, records[:n], w.damagedKey, end == maxPosition()); err != nil {
 			return err
 		}
-		runs = runs[n:]
+		records = records[n:]
 	}
 	return nil
 }
 
-// writeBlock stores a block, and the ids of its runs and task runs.
-func (w *blockWriter) writeBlock(b *block, runs []*state.Archived) error {
-	key := b.lastPosition.key()
-	for _, a := range runs {
-		if err := w.ids.Put(encodeID(string(a.Run.ID)), key); err != nil {
+// writeBlock stores a block, and the ids of its runs and task runs. An id that refers to a later block stays unchanged,
+// unless that block has the key movedFrom. isLast means that there is no later block.
+func (w *blockWriter) writeBlock(b *block, records []newRecord, movedFrom []byte, isLast bool) error {
+	key := keyOf(b.lastPosition)
+	put := func(text string) error {
+		id := encodeID(text)
+		if !isLast {
+			if old := w.ids.Get(id); bytes.Compare(old, key) > 0 && !bytes.Equal(old, movedFrom) {
+				return nil
+			}
+		}
+		return w.ids.Put(id, key)
+	}
+	for _, r := range records {
+		if err := put(string(r.run.Run.ID)); err != nil {
 			return err
 		}
-		for _, t := range a.Tasks {
-			if string(t.ID) == string(a.Run.ID) {
+		for _, t := range r.run.Tasks {
+			if string(t.ID) == string(r.run.Run.ID) {
 				continue
 			}
-			if err := w.ids.Put(encodeID(string(t.ID)), key); err != nil {
+			if err := put(string(t.ID)); err != nil {
 				return err
 			}
 		}
@@ -63,17 +82,18 @@ func (w *blockWriter) writeBlock(b *block, runs []*state.Archived) error {
 
 // makeSpace returns the position before which a new block must end if its first run is at p. Usually, there are no
 // later runs, so there is no limit. If p is within an existing block, makeSpace splits that block.
-func (w *blockWriter) makeSpace(p runPosition) (end runPosition, err error) {
-	key, value := w.blocks.Cursor().Seek(p.key())
+func (w *blockWriter) makeSpace(p state.RunEnd) (end state.RunEnd, err error) {
+	key, value := w.blocks.Cursor().Seek(keyOf(p))
 	if key == nil {
 		return maxPosition(), nil
 	}
-	if bytes.Equal(key, w.nextBlockKey) && p.before(w.nextBlockStart) {
+	if bytes.Equal(key, w.nextBlockKey) && p.Before(w.nextBlockStart) {
 		return w.nextBlockStart, nil
 	}
 	key = bytes.Clone(key)
 	existing, err := decodeRuns(value)
 	if err != nil {
+		w.damagedKey = key
 		if last := decodePosition(key); p != last {
 			return last, nil
 		}
@@ -82,11 +102,11 @@ func (w *blockWriter) makeSpace(p runPosition) (end runPosition, err error) {
 		return p, w.deleteIDs(key)
 	}
 	i := 0
-	for i < len(existing) && existing[i].position.before(p) {
+	for i < len(existing) && existing[i].position.Before(p) {
 		i++
 	}
 	if i > 0 {
-		if err := w.rewriteBlock(existing[:i]); err != nil {
+		if err := w.rewriteBlock(existing[:i], key); err != nil {
 			return end, err
 		}
 	}
@@ -97,7 +117,7 @@ func (w *blockWriter) makeSpace(p runPosition) (end runPosition, err error) {
 		return p, nil
 	}
 	if existing = existing[i:]; i > 0 {
-		if err := w.rewriteBlock(existing); err != nil {
+		if err := w.rewriteBlock(existing, key); err != nil {
 			return end, err
 		}
 	}
@@ -105,15 +125,15 @@ func (w *blockWriter) makeSpace(p runPosition) (end runPosition, err error) {
 	return w.nextBlockStart, nil
 }
 
-// rewriteBlock stores a part of an existing block as a separate block, with unchanged records.
-func (w *blockWriter) rewriteBlock(list []storedRun) error {
+// rewriteBlock stores a part of the block with the given key as a separate block, with unchanged records.
+func (w *blockWriter) rewriteBlock(list []storedRun, key []byte) error {
 	var b block
-	var runs []*state.Archived
-	for _, x := range list {
-		b.append(x.record, x.position)
-		runs = append(runs, x.run)
+	records := make([]newRecord, len(list))
+	for i, x := range list {
+		records[i] = newRecord{run: x.run, encoded: x.record}
+		b.add(records[i])
 	}
-	return w.writeBlock(&b, runs)
+	return w.writeBlock(&b, records, key, false)
 }
 
 // deleteIDs removes all ids that refer to the block with the given key.
