@@ -1,6 +1,7 @@
 package history
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -60,14 +61,14 @@ type fileContent struct {
 	indexState
 
 	first, last state.RunEnd // no record is outside of these positions; zero if the file is empty
+	lastID      []byte       // the greatest key of idsBucket
 	bytes       int64
 }
 
-// mayContain returns false if a run was created after all records of the file. The cluster time alone can't show that,
-// because the restore of a backup moves CreatedAt forward, but leaves the records where they are.
-func (c *fileContent) mayContain(r *state.Run) bool {
-	return r.CreatedAt <= c.last.At || r.CreatedWall <= c.latestWall
-}
+// mayContain returns false if an encoded id is greater than all ids of the file. Ids begin with the time of their
+// creation, so this spares most lookups for new runs. Run.CreatedAt can't replace this check, because the restore of a
+// backup moves it forward, but leaves the records where they are.
+func (c *fileContent) mayContain(id []byte) bool { return bytes.Compare(id, c.lastID) <= 0 }
 
 var (
 	errDamaged = errors.New("the file is damaged")
@@ -171,8 +172,10 @@ func (f *historyFile) readContent(tx *bbolt.Tx, modified time.Time, c *fileConte
 	return nil
 }
 
-// readRange sets first and last. The first position is only known if the index is complete.
+// readRange sets first, last and lastID. The first position is only known if the index is complete.
 func (c *fileContent) readRange(tx *bbolt.Tx) {
+	id, _ := tx.Bucket([]byte(idsBucket)).Cursor().Last()
+	c.lastID = bytes.Clone(id)
 	key, _ := tx.Bucket([]byte(runsBucket)).Cursor().Last()
 	c.first, c.last = state.RunEnd{}, decodePosition(key)
 	if c.txID == tx.ID() && c.unindexedUpTo == (state.RunEnd{}) {

@@ -341,7 +341,7 @@ type indexState struct {
 	isTrusted bool
 	// unindexedUpTo is the key of the latest block that the index doesn't contain, or zero if it contains all blocks.
 	unindexedUpTo state.RunEnd
-	// latestWall is a time, in Unix nanoseconds, at which all runs of the file had been created and had ended.
+	// latestWall is a time, in Unix nanoseconds, at which all runs of the file had ended.
 	latestWall int64
 	// keptFrom is the value of [coverage.keptFrom] at the time of the transaction.
 	keptFrom state.Instant

@@ -69,7 +69,7 @@ func (w *indexWriter) countsOf(row *runindex.Row) *runindex.Summary {
 
 // add adds a record to the index, unless it is in the part of the file that has no index yet.
 func (w *indexWriter) add(a *state.Archived, isReplaced bool) {
-	w.state.latestWall = max(w.state.latestWall, a.Run.CreatedWall, a.Run.FinishedWall)
+	w.state.latestWall = max(w.state.latestWall, a.Run.FinishedWall)
 	if !w.state.unindexedUpTo.Before(state.EndOf(a.Run)) {
 		return
 	}

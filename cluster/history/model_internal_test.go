@@ -105,7 +105,7 @@ func (m *model) endRuns() (runs []*state.Archived) {
 			m.created = append(m.created, max(0, m.now-time.Duration(m.rng.Int64N(int64(3*time.Minute)))))
 		}
 		a := endedRun(n, m.created[n], m.now, []state.Status{state.Completed, state.Failed, state.Cancelled}[m.rng.IntN(3)])
-		if m.rng.IntN(4) == 0 { // as after the restore of a backup
+		if m.rng.IntN(4) == 0 { // the restore of a backup has moved the time
 			a.Run.CreatedAt = a.Run.FinishedAt
 		}
 		runs = append(runs, a)

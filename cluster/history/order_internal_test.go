@@ -2,7 +2,6 @@ package history
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -22,9 +21,9 @@ func TestRunsStayInOrderWhileWritesFail(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := os.RemoveAll(dir); err != nil { // no file can be created then, as on a full disk
-			t.Fatal(err)
-		}
+		f, err := s.disk.currentFile()
+		must(t, err)
+		must(t, f.close()) // all writes fail then, as on a full disk
 		n := 0
 		add := func() {
 			n++
@@ -54,16 +53,14 @@ func TestRunsStayInOrderWhileWritesFail(t *testing.T) {
 				s.mu.Unlock()
 			}
 			add()
-			checkOrder("during a write", n) // reads only the runs in memory, because the files are locked
+			checkOrder("during a write", n)
 			s.disk.mu.Unlock()
 			if err := <-failed; err == nil {
-				t.Fatal("the flush succeeded without a directory")
+				t.Fatal("the flush succeeded with a closed file")
 			}
 			checkOrder("after a write that failed", n+1)
 		}
-		if err := os.Mkdir(dir, 0o700); err != nil {
-			t.Fatal(err)
-		}
+		s.disk.removeFromList(f)
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}

@@ -154,11 +154,6 @@ type storedRow struct {
 // position must occur only once.
 func (g *reading) relate(runs []*state.Archived) relations {
 	out := relations{records: make([]newRecord, len(runs)), replaced: map[state.RunEnd]storedRow{}}
-	var all fileContent // describes all files as one
-	for i := range g.readers {
-		c := g.readers[i].file.content()
-		all.last, all.latestWall = laterOf(all.last, c.last), max(all.latestWall, c.latestWall)
-	}
 	later := make(map[state.RunID]struct{}, len(runs))
 	for i, a := range slices.Backward(runs) {
 		record := &out.records[i]
@@ -166,9 +161,7 @@ func (g *reading) relate(runs []*state.Archived) relations {
 		n := len(later)
 		later[a.Run.ID] = struct{}{}
 		record.isReplaced = len(later) == n
-		if all.mayContain(a.Run) {
-			g.relateToFiles(record, out.replaced)
-		}
+		g.relateToFiles(record, out.replaced)
 	}
 	return out
 }
@@ -178,7 +171,7 @@ func (g *reading) relateToFiles(record *newRecord, replaced map[state.RunEnd]sto
 	p := state.EndOf(record.run.Run)
 	id := encodeID(string(p.Run))
 	for i := range g.readers {
-		if !g.readers[i].file.content().mayContain(record.run.Run) {
+		if !g.readers[i].file.content().mayContain(id) {
 			continue
 		}
 		r := g.reader(i)

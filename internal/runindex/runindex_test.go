@@ -67,7 +67,7 @@ func TestMinuteEndsAtAFullMinute(t *testing.T) {
 func TestPercentilesAreOffByLessThanAnEighth(t *testing.T) {
 	var s Summary
 	var all []time.Duration
-	for d := time.Microsecond; d < 1000*time.Hour; d += d/50/time.Microsecond*time.Microsecond + time.Microsecond {
+	for d := time.Microsecond; d < 1000*time.Hour; d += (d / 50).Truncate(time.Microsecond) + time.Microsecond {
 		all = append(all, d)
 		s.AddEnd(&Row{Status: state.Completed, CreatedWall: 1, FinishedWall: 1 + int64(d)}, 1)
 	}
