@@ -18,6 +18,8 @@ const (
 	maxHashWait = time.Second
 	// maxHistoryWait is shorter than the other node waits for a finished run, so that it gets the reason.
 	maxHistoryWait = maxHistorySilence * 3 / 4
+	// maxCatchUpWait is how long a request for finished runs waits until this node's state is as new as the sender's.
+	maxCatchUpWait = maxHistorySilence / 5
 )
 
 // withPermitForPeer calls work, which answers another node, with a permit for expensive work. It returns an error if it gets
@@ -56,23 +58,46 @@ func (n *Node) hashState(ctx context.Context, at *group.Applied) (hash string) {
 
 // answerHistory answers another node's search for a finished run. Only reading a stored run needs a permit.
 func (n *Node) answerHistory(ctx context.Context, r *limpetv1.HistoryRequest) (a *limpetv1.HistoryAnswer) {
+	isBehind := !n.catchesUp(ctx, r.GetWaitInstant())
 	answer := func(context.Context) { a = n.history.Answer(r, n.cfg.Name, forward.MaxCommandBytes) }
 	if !n.history.Has(r.GetId()) {
 		answer(ctx)
 	} else if n.withPermitForPeer(ctx, maxHistoryWait, answer) != nil {
-		return &limpetv1.HistoryAnswer{Error: "the node is busy with calls that need much processor time; try again later"}
+		return &limpetv1.HistoryAnswer{Error: busyAnswer}
+	}
+	a.IsBehind = isBehind
+	return a
+}
+
+const busyAnswer = "the node is busy with calls that need much processor time; try again later"
+
+// answerHistoryCopy answers a node that copies this node's history.
+func (n *Node) answerHistoryCopy(ctx context.Context, r *limpetv1.HistoryCopyRequest) (a *limpetv1.HistoryCopyAnswer) {
+	if !n.catchesUp(ctx, r.GetWaitInstant()) {
+		return &limpetv1.HistoryCopyAnswer{Error: "the node has not applied the latest changes"}
+	}
+	if n.withPermitForPeer(ctx, maxHistoryWait, func(context.Context) { a = n.history.AnswerCopy(r) }) != nil {
+		return &limpetv1.HistoryCopyAnswer{Error: busyAnswer}
 	}
 	return a
 }
 
+// catchesUp reports whether this node applies the entry with a cluster time within maxCatchUpWait.
+func (n *Node) catchesUp(ctx context.Context, instant int64) bool {
+	ctx, cancel := context.WithTimeout(ctx, maxCatchUpWait)
+	defer cancel()
+	return n.group.AwaitApplied(ctx, state.Instant(instant)) == nil
+}
+
 // beginHistoryRead waits for a permit if this node's history has the run with the given id, because a run can have megabytes.
-// The permit is charged to the call in ctx, or else to the tenant. The caller must call end when it has read the run.
-func (n *Node) beginHistoryRead(ctx context.Context, tenant state.TenantID, id string) (end func(), err error) {
+// The permit is charged to the call in ctx, or else to the tenant. The returned context contains it. The caller must
+// call end when it has read the run.
+func (n *Node) beginHistoryRead(ctx context.Context, tenant state.TenantID, id string) (within context.Context, end func(), err error) {
 	if !n.history.Has(id) {
-		return func() {}, nil
+		return ctx, func() {}, nil
 	}
 	ctx, endWork := n.cfg.Budget.Begin(ctx, cpubudget.Caller{Tenant: string(tenant)})
-	return func() {
+	return ctx, func() {
 		cpubudget.Release(ctx)
 		endWork()
 	}, cpubudget.Acquire(ctx)

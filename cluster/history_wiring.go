@@ -4,7 +4,12 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
+	"time"
 
+	"github.com/hashicorp/raft"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -21,6 +26,7 @@ func (n *Node) openHistory() {
 		cfg.Dir = filepath.Join(n.cfg.DataDir, history.Folder)
 	}
 	n.history = history.OpenOrMemory(cfg)
+	n.history.NoteGap(0) // the node may have lost files, or have stopped during a copy
 }
 
 // flushHistory waits until all finished runs that have left the replicated state are on disk, or until a write fails.
@@ -31,10 +37,10 @@ func (n *Node) flushHistory() {
 }
 
 // Past returns a finished run that is no longer in the state. id is the id of the run or of one of its task runs. Past
-// searches the history of this node first, then those of the other nodes. If no node has the run, it returns nil
-// without an error. If a node that may have it can't be reached, the error is [ErrUnavailable].
+// searches the history of this node first, and asks the other nodes if they may have a later record. If no node has
+// the run, it returns nil without an error. If it finds no record and can't reach all nodes, the error is [ErrUnavailable].
 func (n *Node) Past(ctx context.Context, who state.TenantID, id string) (*state.Archived, error) {
-	end, err := n.beginHistoryRead(ctx, who, id)
+	ctx, end, err := n.beginHistoryRead(ctx, who, id)
 	defer end()
 	if err != nil {
 		return nil, err
@@ -50,7 +56,12 @@ func (n *Node) PastRuns(visit func(*state.Archived) bool) error {
 
 // LatestPast implements [clusterapi.Backend].
 func (n *Node) LatestPast(ctx context.Context, who state.TenantID, id string) (*state.Archived, error) {
-	return n.Past(ctx, who, id)
+	ctx, end, err := n.beginHistoryRead(ctx, who, id)
+	defer end()
+	if err != nil {
+		return nil, err
+	}
+	return n.historySearch.FindLatest(ctx, who, id, n.View().Now())
 }
 
 // PastRows implements [clusterapi.Backend].
@@ -72,7 +83,37 @@ func (n *Node) explainHistoryError(err error) error {
 }
 
 // IsHistoryComplete implements [clusterapi.Backend].
-func (*Node) IsHistoryComplete() bool { return true }
+func (n *Node) IsHistoryComplete() bool {
+	return n.history.IsComplete() || len(n.nodes.Servers()) == 1 && copierHost{n}.IsMember()
+}
 
 // HistoryStats returns statistics about this node's history.
-func (n *Node) HistoryStats() clusterapi.HistoryStats { return n.history.Stats() }
+func (n *Node) HistoryStats() clusterapi.HistoryStats {
+	stats := n.history.Stats()
+	stats.IsIncomplete = !n.IsHistoryComplete()
+	return stats
+}
+
+// copierHost implements [history.Host].
+type copierHost struct{ node *Node }
+
+func (h copierHost) Others() []history.Node { return h.node.nodeRequests.Others() }
+
+func (h copierHost) IsMember() bool {
+	return slices.ContainsFunc(h.node.nodes.Servers(), func(s raft.Server) bool { return string(s.ID) == h.node.cfg.Name })
+}
+
+func (h copierHost) AskCopy(ctx context.Context, to history.Node, r *limpetv1.HistoryCopyRequest) (*limpetv1.HistoryCopyAnswer, error) {
+	return h.node.nodeRequests.AskCopy(ctx, to, r)
+}
+
+func (h copierHost) AwaitState(ctx context.Context, instant state.Instant) (history.Horizon, error) {
+	if err := h.node.group.AwaitApplied(ctx, instant); err != nil {
+		return history.Horizon{}, err
+	}
+	return history.HorizonOf(h.node.View()), nil
+}
+
+func (h copierHost) WithPermit(ctx context.Context, work func()) error {
+	return h.node.withPermitForPeer(ctx, time.Minute, func(context.Context) { work() })
+}

@@ -191,6 +191,7 @@ func (n *Node) start() {
 	n.wg.Go(n.peerPort.Run)
 	for _, run := range slices.Concat([]func(context.Context){
 		n.forwarder.Run, n.reportHeartbeats, n.suspectOldSessions, n.watchLeaderContact, n.voter.Run,
+		history.NewCopier(n.history, copierHost{n}).Run,
 	}, n.group.Loops(), n.nodes.Loops()) {
 		n.wg.Go(func() { run(n.ctx) })
 	}

@@ -39,6 +39,9 @@ type peerCaller interface {
 // longer, because a run can have several megabytes.
 const maxHistorySilence = time.Second
 
+// maxCopySilence is the same limit for copies of the history. No caller waits for them, and the other node needs more time.
+const maxCopySilence = 3 * time.Second
+
 // nodeRequests sends requests from this node to the others: to find out whether a worker's process is alive, and to get
 // finished runs that are missing in this node's history.
 type nodeRequests struct {
@@ -115,4 +118,10 @@ func (n *nodeRequests) Others() (others []history.Node) {
 func (n *nodeRequests) AskHistory(ctx context.Context, to history.Node, r *limpetv1.HistoryRequest) (*limpetv1.HistoryAnswer, error) {
 	f, err := n.Calls.AskWhileActive(ctx, maxHistorySilence, to.Name, to.Addr, &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_HistoryRequest{HistoryRequest: r}})
 	return f.GetHistoryAnswer(), err
+}
+
+// AskCopy sends a request of the history's copier. The answer is nil if the node's version doesn't support the request.
+func (n *nodeRequests) AskCopy(ctx context.Context, to history.Node, r *limpetv1.HistoryCopyRequest) (*limpetv1.HistoryCopyAnswer, error) {
+	f, err := n.Calls.AskWhileActive(ctx, maxCopySilence, to.Name, to.Addr, &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_HistoryCopyRequest{HistoryCopyRequest: r}})
+	return f.GetHistoryCopyAnswer(), err
 }

@@ -70,6 +70,9 @@ type Host struct {
 	// Changed receives the changes by applied commands immediately. The [Sink] may receive them later. Changed may be
 	// nil.
 	Changed func([]fsm.Effect)
+	// Restoring is called with the cluster time of a snapshot, before the snapshot's state is published. It must not
+	// block, and may be nil.
+	Restoring func(state.Instant)
 	// Restored is called when a snapshot has replaced the state. Results of commands in the snapshot are lost.
 	Restored func()
 	// Forgotten receives the finished runs that leave the state, before the state without them is published. No entry

@@ -75,7 +75,8 @@ func (a *Applied) Hash() uint64 {
 // # Invariants
 //
 //   - The state is published before callers and the sink are notified, so they find every reported change in it.
-//     Finished runs are in the history before they disappear from the published state.
+//     Finished runs are in the history before they disappear from the published state. A restored snapshot can
+//     skip such runs, so Restore calls Host.Restoring before it publishes the state.
 //   - The state never goes back in time, so Restore refuses an older snapshot.
 //   - A restored snapshot can skip results. Restore calls Host.Restored, the host sends its commands again, and the
 //     state answers repeated commands by their request ids.
@@ -291,6 +292,9 @@ func (f *Machine) Restore(source io.ReadCloser) error {
 	defer f.mu.Unlock()
 	if restored.Stamp().Instant < f.stamp().Instant {
 		return errOlderSnapshot
+	}
+	if f.cfg.Restoring != nil {
+		f.cfg.Restoring(restored.Stamp().Instant)
 	}
 	f.fsm, f.adoptedSpeculation = restored, nil
 	f.logSize.reset()

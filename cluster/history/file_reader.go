@@ -11,6 +11,7 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/boltfile"
 	"github.com/limpet-dev/limpet/internal/runindex"
 )
 
@@ -69,6 +70,9 @@ func (r *fileReader) guard(read func() error) {
 		r.rows, r.unindexedUpTo = nil, maxPosition()
 	default:
 		r.err = err
+		if boltfile.Damaged(err) { // either a new index repairs the page, or building it sets the file aside
+			r.file.isStale.Store(true)
+		}
 	}
 }
 

@@ -70,6 +70,8 @@ type Store struct {
 	diskStuck        bool // whether the last write failed, or took maxAddWait while Add was blocked
 	droppedRuns      int  // number of runs that were dropped because too many were waiting
 	failedWrites     int  // number of failed writes
+	copiedRuns       int  // number of records from other nodes
+	failedCopies     int  // number of copies that have ended with an error, although the other node was reachable
 
 	flushMu sync.Mutex // held while files are changed, opened or closed
 	wake    chan struct{}
@@ -246,8 +248,16 @@ func (s *Store) Get(id string) (a *state.Archived, ok bool, err error) {
 // Stats returns the current statistics.
 func (s *Store) Stats() clusterapi.HistoryStats {
 	s.mu.Lock()
-	out := clusterapi.HistoryStats{Waiting: len(s.unwrittenRuns) + len(s.runsBeingWritten), Dropped: s.droppedRuns, Failed: s.failedWrites}
+	out := clusterapi.HistoryStats{
+		Waiting: len(s.unwrittenRuns) + len(s.runsBeingWritten), Dropped: s.droppedRuns, Failed: s.failedWrites,
+		Copied: s.copiedRuns, FailedCopies: s.failedCopies,
+	}
 	s.mu.Unlock()
+	for _, f := range s.disk.list() {
+		if !f.isIndexed() {
+			out.UnindexedFiles++
+		}
+	}
 	if s.disk != nil {
 		out.Files, out.Bytes = s.disk.size()
 	}

@@ -8,9 +8,12 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 )
 
 const (
@@ -54,67 +57,123 @@ func NewSearch(store *Store, nodes Nodes) *Search {
 	}
 }
 
-// Find returns a finished run by its id, or by the id of one of its task runs. It searches this node first and then the
-// other nodes, in the name of the given tenant. It returns nil without an error if no node has the run. It returns
+// Find returns a finished run by its id, or by the id of one of its task runs. It searches this node first. Unless this
+// node has a record and can't have missed a later one, Find also asks the other nodes, in the name of the given tenant,
+// and returns the latest of all records. It releases the permit in ctx before it asks them.
+//
+// Find returns nil without an error if no node has the run. If it finds no record, it returns
 // [clusterapi.ErrUnavailable] if a node that may have the run doesn't answer, or could not read or send it. If a majority has
 // answered without the run, the error also matches [clusterapi.ErrOnlyOnSilentNodes].
 func (s *Search) Find(ctx context.Context, tenant state.TenantID, id string) (*state.Archived, error) {
-	a, _, err := s.store.Get(id)
+	a, err := s.find(ctx, tenant, &limpetv1.HistoryRequest{Id: id})
 	if a != nil {
 		return a, nil
 	}
-	if err != nil {
-		s.store.log.Warn("failed to read finished run, asking the other nodes", "id", id, "error", err)
-	}
-	return s.askOtherNodes(ctx, tenant, id)
+	return nil, err
 }
 
-// askOtherNodes asks the other nodes for a finished run, one after the other, until one of them has it.
-//
-// A run is usually in the history of a majority, so the search doesn't wait for nodes that have just been silent. These
-// nodes can still have the only copy, because a node that got a snapshot or lost its disk has gaps in its history.
-func (s *Search) askOtherNodes(ctx context.Context, tenant state.TenantID, id string) (*state.Archived, error) {
-	others := s.nodes.Others()
-	if len(others) == 0 {
-		return nil, nil
+// FindLatest is like Find, but returns [clusterapi.ErrUnavailable] instead of a record that may not be the latest. That
+// is the case if no majority has answered, or if a node could not read or send its record. now is the cluster time of
+// this node's state. Nodes that have not reached this time don't count for the majority.
+func (s *Search) FindLatest(ctx context.Context, tenant state.TenantID, id string, now state.Instant) (*state.Archived, error) {
+	a, err := s.find(ctx, tenant, &limpetv1.HistoryRequest{Id: id, WaitInstant: int64(now)})
+	if a != nil && (err == nil || errors.Is(err, clusterapi.ErrOnlyOnSilentNodes)) {
+		return a, nil
 	}
+	return nil, err
+}
+
+// find returns the latest record that it has found, and an error if a node may have a later one.
+func (s *Search) find(ctx context.Context, tenant state.TenantID, request *limpetv1.HistoryRequest) (*state.Archived, error) {
+	a, isLatest, readErr := s.store.getLatest(request.GetId())
+	if isLatest {
+		return a, nil
+	}
+	if readErr != nil {
+		s.store.log.Warn("failed to read finished run, asking the other nodes", "id", request.GetId(), "error", readErr)
+	}
+	others := s.nodes.Others()
+	if len(others) == 0 && a != nil && readErr != nil {
+		return a, fmt.Errorf("%w: the run %q may have a later record: %w", clusterapi.ErrUnavailable, a.Run.ID, readErr)
+	}
+	if len(others) == 0 {
+		return a, nil
+	}
+	cpubudget.Release(ctx)
 	if err := s.slots.acquire(ctx, tenant); err != nil {
-		return nil, err
+		return a, err
 	}
 	defer s.slots.release()
+	return s.askOtherNodes(ctx, others, request, a)
+}
+
+// getLatest is like Get. isLatest is true if there is a record, and the store can't have missed a later one.
+func (s *Store) getLatest(id string) (a *state.Archived, isLatest bool, err error) {
+	earlier := s.coverage.get() // a copy that ends during Get may have added a later record
+	if a, _, err = s.Get(id); a == nil || err != nil {
+		return a, false, err
+	}
+	p, now := state.EndOf(a.Run), s.coverage.get()
+	isComplete := earlier.isCompleteFrom(p.At) && now.isCompleteFrom(p.At) && earlier.gaps == now.gaps
+	// The copier leaves out records that are too old, and records that the other nodes can't send.
+	return a, isComplete && a.Run.FinishedWall >= s.minWall() && !s.coverage.hasSkippedLater(p), nil
+}
+
+// askOtherNodes asks the other nodes, one after the other, for a later record than latest, which may be nil.
+//
+// A run is usually in the history of a majority, so the search doesn't wait for nodes that have just been silent. These
+// nodes can still have the only copy, because a node that got a snapshot or lost its disk has gaps for a while.
+func (s *Search) askOtherNodes(ctx context.Context, others []Node, request *limpetv1.HistoryRequest, latest *state.Archived) (*state.Archived, error) {
+	id := request.GetId()
 	missing := (len(others) + 1) / 2 // answers that a majority still needs, in addition to that of this node
 	var unreached, failed error
 	responsive, silent := s.splitBySilence(others)
 	for i, n := range slices.Concat(responsive, silent) {
-		if i >= len(responsive) && missing <= 0 {
+		if i >= len(responsive) && (missing <= 0 || latest != nil && request.GetWaitInstant() == 0) {
 			unreached = searchError(n, id, errors.New("it does not answer"))
 			break
 		}
-		answer, err := s.ask(ctx, n, id)
+		if latest != nil {
+			request.KnownEnd = int64(latest.Run.FinishedAt)
+		}
+		answer, err := s.ask(ctx, n, request)
+		if err != nil {
+			unreached = searchError(n, id, err)
+			continue
+		}
+		a, err := decodeAnswer(answer)
 		switch {
 		case err != nil:
-			unreached = searchError(n, id, err)
-		case answer == nil:
-			failed = searchError(n, id, ErrOldVersion)
-		case answer.GetError() != "":
-			failed = searchError(n, id, errors.New(answer.GetError()))
-		case len(answer.GetRecord()) == 0:
-			missing--
-		default:
-			a, err := state.DecodeArchived(answer.GetRecord())
-			if err == nil {
-				return a, nil
-			}
 			failed = searchError(n, id, err)
+		case answer.GetIsBehind():
+			unreached = searchError(n, id, errors.New("it has not applied the latest changes"))
+		default:
+			missing--
+		}
+		if a != nil && (latest == nil || latest.Run.FinishedAt < a.Run.FinishedAt) {
+			latest = a
 		}
 	}
 	switch {
 	case failed != nil:
-		return nil, failed
+		return latest, failed
 	case unreached != nil && missing <= 0 && ctx.Err() == nil:
-		return nil, clusterapi.Mark(unreached, clusterapi.ErrOnlyOnSilentNodes)
+		return latest, clusterapi.Mark(unreached, clusterapi.ErrOnlyOnSilentNodes)
 	}
-	return nil, unreached
+	return latest, unreached
+}
+
+// decodeAnswer returns the record of an answer, or nil if the node has none.
+func decodeAnswer(answer *limpetv1.HistoryAnswer) (*state.Archived, error) {
+	switch {
+	case answer == nil:
+		return nil, ErrOldVersion
+	case answer.GetError() != "":
+		return nil, errors.New(answer.GetError())
+	case len(answer.GetRecord()) == 0:
+		return nil, nil
+	}
+	return state.DecodeArchived(answer.GetRecord())
 }
 
 // ErrOldVersion means that another node can't search its history, because its version is too old.
@@ -143,15 +202,15 @@ func (s *Search) splitBySilence(nodes []Node) (responsive, silent []Node) {
 	return responsive, silent
 }
 
-// ask sends the request to a node, and remembers if the node gives no answer.
-func (s *Search) ask(ctx context.Context, n Node, id string) (*limpetv1.HistoryAnswer, error) {
+// ask sends the request to a node, and remembers if the node gives no answer or is behind.
+func (s *Search) ask(ctx context.Context, n Node, request *limpetv1.HistoryRequest) (*limpetv1.HistoryAnswer, error) {
 	limited, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	answer, err := s.nodes.AskHistory(limited, n, &limpetv1.HistoryRequest{Id: id})
+	answer, err := s.nodes.AskHistory(limited, n, proto.CloneOf(request))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case err == nil:
+	case err == nil && !answer.GetIsBehind():
 		delete(s.silentAt, n.Name)
 	case ctx.Err() == nil:
 		s.silentAt[n.Name] = time.Now()
@@ -164,9 +223,9 @@ func (s *Search) ask(ctx context.Context, n Node, id string) (*limpetv1.HistoryA
 func (s *Store) Answer(r *limpetv1.HistoryRequest, name string, maxBytes int) *limpetv1.HistoryAnswer {
 	a, ok, err := s.Get(r.GetId())
 	switch {
-	case err != nil:
+	case err != nil && (!ok || r.GetWaitInstant() != 0): // with an instant, the other node needs the latest record
 		return &limpetv1.HistoryAnswer{Error: err.Error()}
-	case !ok:
+	case !ok || r.GetKnownEnd() != 0 && int64(a.Run.FinishedAt) <= r.GetKnownEnd():
 		return &limpetv1.HistoryAnswer{}
 	case a.Size() > maxBytes:
 		return &limpetv1.HistoryAnswer{Error: fmt.Sprintf("the run has about %d bytes, but nodes can exchange up to %d: send the request to node %q", a.Size(), maxBytes, name)}

@@ -55,4 +55,9 @@ type HistoryStats struct {
 	Waiting int // runs that are not yet written
 	Dropped int // runs that were lost because the disk did not accept writes for too long
 	Failed  int // failed writes, which are repeated
+
+	Copied         int  // records that were copied from other nodes
+	FailedCopies   int  // copies that ended with an error although the other node was reachable, and are repeated
+	IsIncomplete   bool // the node may still have to copy runs
+	UnindexedFiles int  // files whose index is still being built
 }

@@ -358,7 +358,7 @@ func (n *busyNode) DiskSpace() (free, size uint64) {
 
 func (n *busyNode) HistoryStats() clusterapi.HistoryStats {
 	f := int(n.factor)
-	return clusterapi.HistoryStats{Files: 16 * f, Bytes: 17 * n.factor, Waiting: 18 * f, Dropped: 19 * f, Failed: 20 * f}
+	return clusterapi.HistoryStats{Files: 16 * f, Bytes: 17 * n.factor, Waiting: 18 * f, Dropped: 19 * f, Failed: 20 * f, Copied: 24 * f, FailedCopies: 25 * f, UnindexedFiles: 26 * f}
 }
 
 func (n *busyNode) Ports() clusterapi.Ports {
@@ -380,6 +380,7 @@ func TestEachCollectionReadsTheNodeAgain(t *testing.T) {
 			"disk_writes_total", "disk_write_failures_total", "disk_write_stalls_total", "disk_free_bytes", "disk_size_bytes",
 			"history_files", "history_bytes", "history_waiting", "history_dropped_total", "history_write_failures_total",
 			"tls_certificate_expiry_seconds", "limit_used calls node", "limit_max calls node",
+			"history_copied_total", "history_copy_failures_total", "history_unindexed_files",
 		} {
 			name, label, _ := strings.Cut(series, " ")
 			if got, want := own["limpet_"+name].series[label], float64(int64(i+1)*node.factor); got != want {
@@ -402,10 +403,14 @@ func (n *switchedNode) Load() clusterapi.Load {
 	return clusterapi.Load{Leads: n.on == "limpet_leader", Saturated: n.on == "limpet_saturated"}
 }
 
+func (n *switchedNode) HistoryStats() clusterapi.HistoryStats {
+	return clusterapi.HistoryStats{IsIncomplete: n.on == "limpet_history_incomplete"}
+}
+
 func TestStatesOfTheNodeAreZeroOrOne(t *testing.T) {
 	m, node := New("v"), &switchedNode{}
 	m.AddNodeMetrics(node, netlimit.New(netlimit.Config{}))
-	names := []string{"limpet_ready", "limpet_leader", "limpet_saturated"}
+	names := []string{"limpet_ready", "limpet_leader", "limpet_saturated", "limpet_history_incomplete"}
 	for _, node.on = range names {
 		own, _ := gather(t, m)
 		for _, name := range names {

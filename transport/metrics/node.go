@@ -180,6 +180,10 @@ func (p metricSink) addHistory(h clusterapi.HistoryStats) {
 	p.addGauge("limpet_history_waiting", "Finished runs that wait to be written to the history.", float64(h.Waiting))
 	p.addCounter("limpet_history_dropped_total", "Finished runs that are missing in this node's history, because they could not be written.", float64(h.Dropped))
 	p.addCounter("limpet_history_write_failures_total", "Failed writes to the history, which the node repeats.", float64(h.Failed))
+	p.addCounter("limpet_history_copied_total", "Finished runs that this node has copied from the histories of other nodes.", float64(h.Copied))
+	p.addCounter("limpet_history_copy_failures_total", "Failed attempts to copy the history of a reachable node, which the node repeats.", float64(h.FailedCopies))
+	p.addGauge("limpet_history_incomplete", "1 while this node's history may lack runs that other nodes have.", boolValue(h.IsIncomplete))
+	p.addGauge("limpet_history_unindexed_files", "Files in the history whose index is still being built.", float64(h.UnindexedFiles))
 }
 
 func (p metricSink) addDisk(d clusterapi.DiskHealth) {

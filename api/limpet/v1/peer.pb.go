@@ -412,6 +412,8 @@ type PeerFrame struct {
 	//	*PeerFrame_HistoryAnswer
 	//	*PeerFrame_ProgressReport
 	//	*PeerFrame_ProgressAnswer
+	//	*PeerFrame_HistoryCopyRequest
+	//	*PeerFrame_HistoryCopyAnswer
 	//	*PeerFrame_Traced
 	Body          isPeerFrame_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
@@ -631,6 +633,24 @@ func (x *PeerFrame) GetProgressAnswer() *ProgressAnswer {
 	return nil
 }
 
+func (x *PeerFrame) GetHistoryCopyRequest() *HistoryCopyRequest {
+	if x != nil {
+		if x, ok := x.Body.(*PeerFrame_HistoryCopyRequest); ok {
+			return x.HistoryCopyRequest
+		}
+	}
+	return nil
+}
+
+func (x *PeerFrame) GetHistoryCopyAnswer() *HistoryCopyAnswer {
+	if x != nil {
+		if x, ok := x.Body.(*PeerFrame_HistoryCopyAnswer); ok {
+			return x.HistoryCopyAnswer
+		}
+	}
+	return nil
+}
+
 func (x *PeerFrame) GetTraced() *PeerTraced {
 	if x != nil {
 		if x, ok := x.Body.(*PeerFrame_Traced); ok {
@@ -716,6 +736,14 @@ type PeerFrame_ProgressAnswer struct {
 	ProgressAnswer *ProgressAnswer `protobuf:"bytes,33,opt,name=progress_answer,json=progressAnswer,proto3,oneof"`
 }
 
+type PeerFrame_HistoryCopyRequest struct {
+	HistoryCopyRequest *HistoryCopyRequest `protobuf:"bytes,34,opt,name=history_copy_request,json=historyCopyRequest,proto3,oneof"`
+}
+
+type PeerFrame_HistoryCopyAnswer struct {
+	HistoryCopyAnswer *HistoryCopyAnswer `protobuf:"bytes,35,opt,name=history_copy_answer,json=historyCopyAnswer,proto3,oneof"`
+}
+
 type PeerFrame_Traced struct {
 	Traced *PeerTraced `protobuf:"bytes,40,opt,name=traced,proto3,oneof"`
 }
@@ -755,6 +783,10 @@ func (*PeerFrame_HistoryAnswer) isPeerFrame_Body() {}
 func (*PeerFrame_ProgressReport) isPeerFrame_Body() {}
 
 func (*PeerFrame_ProgressAnswer) isPeerFrame_Body() {}
+
+func (*PeerFrame_HistoryCopyRequest) isPeerFrame_Body() {}
+
+func (*PeerFrame_HistoryCopyAnswer) isPeerFrame_Body() {}
 
 func (*PeerFrame_Traced) isPeerFrame_Body() {}
 
@@ -2241,7 +2273,12 @@ func (x *ProbeAnswer) GetVerdict() ProbeAnswer_Verdict {
 type HistoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID of the run or of one of its task runs.
-	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// End of the record that the sender already has, in cluster time; 0 if it has none. The receiver only sends a record
+	// with a later end. Older versions ignore this field.
+	KnownEnd int64 `protobuf:"varint,2,opt,name=known_end,json=knownEnd,proto3" json:"known_end,omitempty"`
+	// Answer when the node has applied this cluster time; 0 to answer immediately. Older versions ignore this field.
+	WaitInstant   int64 `protobuf:"varint,3,opt,name=wait_instant,json=waitInstant,proto3" json:"wait_instant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2283,12 +2320,28 @@ func (x *HistoryRequest) GetId() string {
 	return ""
 }
 
+func (x *HistoryRequest) GetKnownEnd() int64 {
+	if x != nil {
+		return x.KnownEnd
+	}
+	return 0
+}
+
+func (x *HistoryRequest) GetWaitInstant() int64 {
+	if x != nil {
+		return x.WaitInstant
+	}
+	return 0
+}
+
 type HistoryAnswer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Record of the run in the format of snapshots; empty if the node doesn't have it.
 	Record []byte `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
 	// Reason why the node can't answer.
-	Error         string `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	// True if the node has not applied wait_instant in time, so its history may lack the latest record.
+	IsBehind      bool `protobuf:"varint,3,opt,name=is_behind,json=isBehind,proto3" json:"is_behind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2337,6 +2390,419 @@ func (x *HistoryAnswer) GetError() string {
 	return ""
 }
 
+func (x *HistoryAnswer) GetIsBehind() bool {
+	if x != nil {
+		return x.IsBehind
+	}
+	return false
+}
+
+// HistoryCopyRequest asks for digests or records of the runs that ended in a range of cluster time.
+type HistoryCopyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Answer when the node has applied this cluster time.
+	WaitInstant int64 `protobuf:"varint,1,opt,name=wait_instant,json=waitInstant,proto3" json:"wait_instant,omitempty"`
+	// The range begins at the cluster time from, and ends before the position before.
+	From   int64            `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"`
+	Before *HistoryPosition `protobuf:"bytes,3,opt,name=before,proto3" json:"before,omitempty"`
+	// Types that are valid to be assigned to Kind:
+	//
+	//	*HistoryCopyRequest_Digests_
+	//	*HistoryCopyRequest_Records_
+	Kind          isHistoryCopyRequest_Kind `protobuf_oneof:"kind"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryCopyRequest) Reset() {
+	*x = HistoryCopyRequest{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryCopyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryCopyRequest) ProtoMessage() {}
+
+func (x *HistoryCopyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryCopyRequest.ProtoReflect.Descriptor instead.
+func (*HistoryCopyRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *HistoryCopyRequest) GetWaitInstant() int64 {
+	if x != nil {
+		return x.WaitInstant
+	}
+	return 0
+}
+
+func (x *HistoryCopyRequest) GetFrom() int64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *HistoryCopyRequest) GetBefore() *HistoryPosition {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
+func (x *HistoryCopyRequest) GetKind() isHistoryCopyRequest_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return nil
+}
+
+func (x *HistoryCopyRequest) GetDigests() *HistoryCopyRequest_Digests {
+	if x != nil {
+		if x, ok := x.Kind.(*HistoryCopyRequest_Digests_); ok {
+			return x.Digests
+		}
+	}
+	return nil
+}
+
+func (x *HistoryCopyRequest) GetRecords() *HistoryCopyRequest_Records {
+	if x != nil {
+		if x, ok := x.Kind.(*HistoryCopyRequest_Records_); ok {
+			return x.Records
+		}
+	}
+	return nil
+}
+
+type isHistoryCopyRequest_Kind interface {
+	isHistoryCopyRequest_Kind()
+}
+
+type HistoryCopyRequest_Digests_ struct {
+	Digests *HistoryCopyRequest_Digests `protobuf:"bytes,4,opt,name=digests,proto3,oneof"`
+}
+
+type HistoryCopyRequest_Records_ struct {
+	Records *HistoryCopyRequest_Records `protobuf:"bytes,5,opt,name=records,proto3,oneof"`
+}
+
+func (*HistoryCopyRequest_Digests_) isHistoryCopyRequest_Kind() {}
+
+func (*HistoryCopyRequest_Records_) isHistoryCopyRequest_Kind() {}
+
+type HistoryCopyAnswer struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Reason why the node can't answer.
+	Error string `protobuf:"bytes,1,opt,name=error,proto3" json:"error,omitempty"`
+	// True if the node knows that it has all records of the range.
+	IsComplete bool `protobuf:"varint,2,opt,name=is_complete,json=isComplete,proto3" json:"is_complete,omitempty"`
+	// Digests of all parts of the range, beginning with the earliest.
+	Digests []*HistoryDigest `protobuf:"bytes,3,rep,name=digests,proto3" json:"digests,omitempty"`
+	// Records in the format of snapshots.
+	Records [][]byte `protobuf:"bytes,4,rep,name=records,proto3" json:"records,omitempty"`
+	// Records of this page that are damaged, or too large for a frame.
+	Skipped []*HistoryPosition `protobuf:"bytes,5,rep,name=skipped,proto3" json:"skipped,omitempty"`
+	// The next page ends before this position. It is missing after the last page.
+	Next          *HistoryPosition `protobuf:"bytes,6,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryCopyAnswer) Reset() {
+	*x = HistoryCopyAnswer{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryCopyAnswer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryCopyAnswer) ProtoMessage() {}
+
+func (x *HistoryCopyAnswer) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryCopyAnswer.ProtoReflect.Descriptor instead.
+func (*HistoryCopyAnswer) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *HistoryCopyAnswer) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *HistoryCopyAnswer) GetIsComplete() bool {
+	if x != nil {
+		return x.IsComplete
+	}
+	return false
+}
+
+func (x *HistoryCopyAnswer) GetDigests() []*HistoryDigest {
+	if x != nil {
+		return x.Digests
+	}
+	return nil
+}
+
+func (x *HistoryCopyAnswer) GetRecords() [][]byte {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *HistoryCopyAnswer) GetSkipped() []*HistoryPosition {
+	if x != nil {
+		return x.Skipped
+	}
+	return nil
+}
+
+func (x *HistoryCopyAnswer) GetNext() *HistoryPosition {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
+// HistoryPosition is the place of a record in the order in which runs have ended.
+type HistoryPosition struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Instant       int64                  `protobuf:"varint,1,opt,name=instant,proto3" json:"instant,omitempty"`
+	RunId         string                 `protobuf:"bytes,2,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryPosition) Reset() {
+	*x = HistoryPosition{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryPosition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryPosition) ProtoMessage() {}
+
+func (x *HistoryPosition) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryPosition.ProtoReflect.Descriptor instead.
+func (*HistoryPosition) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *HistoryPosition) GetInstant() int64 {
+	if x != nil {
+		return x.Instant
+	}
+	return 0
+}
+
+func (x *HistoryPosition) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
+// HistoryDigest contains the number of some records, and the XOR of the hashes of their positions.
+type HistoryDigest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Count         uint64                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	Hash          uint64                 `protobuf:"fixed64,2,opt,name=hash,proto3" json:"hash,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryDigest) Reset() {
+	*x = HistoryDigest{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryDigest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryDigest) ProtoMessage() {}
+
+func (x *HistoryDigest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryDigest.ProtoReflect.Descriptor instead.
+func (*HistoryDigest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *HistoryDigest) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *HistoryDigest) GetHash() uint64 {
+	if x != nil {
+		return x.Hash
+	}
+	return 0
+}
+
+// Digests asks for a digest of each part of the range. The number of a part is its cluster time, shifted right by
+// shift bits.
+type HistoryCopyRequest_Digests struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shift         uint32                 `protobuf:"varint,1,opt,name=shift,proto3" json:"shift,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryCopyRequest_Digests) Reset() {
+	*x = HistoryCopyRequest_Digests{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryCopyRequest_Digests) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryCopyRequest_Digests) ProtoMessage() {}
+
+func (x *HistoryCopyRequest_Digests) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryCopyRequest_Digests.ProtoReflect.Descriptor instead.
+func (*HistoryCopyRequest_Digests) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{25, 0}
+}
+
+func (x *HistoryCopyRequest_Digests) GetShift() uint32 {
+	if x != nil {
+		return x.Shift
+	}
+	return 0
+}
+
+// Records asks for one page of records, beginning with the latest end.
+type HistoryCopyRequest_Records struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Hashes of the positions of the records that the sender already has.
+	Known []uint64 `protobuf:"fixed64,1,rep,packed,name=known,proto3" json:"known,omitempty"`
+	// The sender doesn't want runs that ended before this time, in Unix nanoseconds.
+	MinWall       int64 `protobuf:"varint,2,opt,name=min_wall,json=minWall,proto3" json:"min_wall,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryCopyRequest_Records) Reset() {
+	*x = HistoryCopyRequest_Records{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryCopyRequest_Records) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryCopyRequest_Records) ProtoMessage() {}
+
+func (x *HistoryCopyRequest_Records) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryCopyRequest_Records.ProtoReflect.Descriptor instead.
+func (*HistoryCopyRequest_Records) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{25, 1}
+}
+
+func (x *HistoryCopyRequest_Records) GetKnown() []uint64 {
+	if x != nil {
+		return x.Known
+	}
+	return nil
+}
+
+func (x *HistoryCopyRequest_Records) GetMinWall() int64 {
+	if x != nil {
+		return x.MinWall
+	}
+	return 0
+}
+
 var File_limpet_v1_peer_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_peer_proto_rawDesc = "" +
@@ -2358,8 +2824,7 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	" \x01(\rR\x06format\x12\x14\n" +
 	"\x05level\x18\v \x01(\rR\x05level\x12\x1f\n" +
 	"\vleft_behind\x18\f \x01(\bR\n" +
-	"leftBehind\"\xb0\n" +
-	"\n" +
+	"leftBehind\"\xd3\v\n" +
 	"\tPeerFrame\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12,\n" +
@@ -2381,7 +2846,9 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x0fhistory_request\x18\x1e \x01(\v2\x19.limpet.v1.HistoryRequestH\x00R\x0ehistoryRequest\x12A\n" +
 	"\x0ehistory_answer\x18\x1f \x01(\v2\x18.limpet.v1.HistoryAnswerH\x00R\rhistoryAnswer\x12D\n" +
 	"\x0fprogress_report\x18  \x01(\v2\x19.limpet.v1.ProgressReportH\x00R\x0eprogressReport\x12D\n" +
-	"\x0fprogress_answer\x18! \x01(\v2\x19.limpet.v1.ProgressAnswerH\x00R\x0eprogressAnswer\x12/\n" +
+	"\x0fprogress_answer\x18! \x01(\v2\x19.limpet.v1.ProgressAnswerH\x00R\x0eprogressAnswer\x12Q\n" +
+	"\x14history_copy_request\x18\" \x01(\v2\x1d.limpet.v1.HistoryCopyRequestH\x00R\x12historyCopyRequest\x12N\n" +
+	"\x13history_copy_answer\x18# \x01(\v2\x1c.limpet.v1.HistoryCopyAnswerH\x00R\x11historyCopyAnswer\x12/\n" +
 	"\x06traced\x18( \x01(\v2\x15.limpet.v1.PeerTracedH\x00R\x06tracedB\x06\n" +
 	"\x04body\"=\n" +
 	"\n" +
@@ -2529,12 +2996,41 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x05ALIVE\x10\x01\x12\n" +
 	"\n" +
 	"\x06SILENT\x10\x02\x12\b\n" +
-	"\x04LEFT\x10\x03\" \n" +
+	"\x04LEFT\x10\x03\"`\n" +
 	"\x0eHistoryRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"=\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
+	"\tknown_end\x18\x02 \x01(\x03R\bknownEnd\x12!\n" +
+	"\fwait_instant\x18\x03 \x01(\x03R\vwaitInstant\"Z\n" +
 	"\rHistoryAnswer\x12\x16\n" +
 	"\x06record\x18\x01 \x01(\fR\x06record\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05errorB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
+	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1b\n" +
+	"\tis_behind\x18\x03 \x01(\bR\bisBehind\"\xea\x02\n" +
+	"\x12HistoryCopyRequest\x12!\n" +
+	"\fwait_instant\x18\x01 \x01(\x03R\vwaitInstant\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\x03R\x04from\x122\n" +
+	"\x06before\x18\x03 \x01(\v2\x1a.limpet.v1.HistoryPositionR\x06before\x12A\n" +
+	"\adigests\x18\x04 \x01(\v2%.limpet.v1.HistoryCopyRequest.DigestsH\x00R\adigests\x12A\n" +
+	"\arecords\x18\x05 \x01(\v2%.limpet.v1.HistoryCopyRequest.RecordsH\x00R\arecords\x1a\x1f\n" +
+	"\aDigests\x12\x14\n" +
+	"\x05shift\x18\x01 \x01(\rR\x05shift\x1a:\n" +
+	"\aRecords\x12\x14\n" +
+	"\x05known\x18\x01 \x03(\x06R\x05known\x12\x19\n" +
+	"\bmin_wall\x18\x02 \x01(\x03R\aminWallB\x06\n" +
+	"\x04kind\"\xfe\x01\n" +
+	"\x11HistoryCopyAnswer\x12\x14\n" +
+	"\x05error\x18\x01 \x01(\tR\x05error\x12\x1f\n" +
+	"\vis_complete\x18\x02 \x01(\bR\n" +
+	"isComplete\x122\n" +
+	"\adigests\x18\x03 \x03(\v2\x18.limpet.v1.HistoryDigestR\adigests\x12\x18\n" +
+	"\arecords\x18\x04 \x03(\fR\arecords\x124\n" +
+	"\askipped\x18\x05 \x03(\v2\x1a.limpet.v1.HistoryPositionR\askipped\x12.\n" +
+	"\x04next\x18\x06 \x01(\v2\x1a.limpet.v1.HistoryPositionR\x04next\"B\n" +
+	"\x0fHistoryPosition\x12\x18\n" +
+	"\ainstant\x18\x01 \x01(\x03R\ainstant\x12\x15\n" +
+	"\x06run_id\x18\x02 \x01(\tR\x05runId\"9\n" +
+	"\rHistoryDigest\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x12\n" +
+	"\x04hash\x18\x02 \x01(\x06R\x04hashB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
 
 var (
 	file_limpet_v1_peer_proto_rawDescOnce sync.Once
@@ -2549,38 +3045,44 @@ func file_limpet_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_limpet_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_limpet_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_limpet_v1_peer_proto_goTypes = []any{
-	(PeerRefused_Reason)(0),       // 0: limpet.v1.PeerRefused.Reason
-	(MembershipRequest_Action)(0), // 1: limpet.v1.MembershipRequest.Action
-	(MembershipAnswer_Fault)(0),   // 2: limpet.v1.MembershipAnswer.Fault
-	(ProbeAnswer_Verdict)(0),      // 3: limpet.v1.ProbeAnswer.Verdict
-	(*GossipMeta)(nil),            // 4: limpet.v1.GossipMeta
-	(*PeerFrame)(nil),             // 5: limpet.v1.PeerFrame
-	(*PeerTraced)(nil),            // 6: limpet.v1.PeerTraced
-	(*PeerHello)(nil),             // 7: limpet.v1.PeerHello
-	(*PeerCommands)(nil),          // 8: limpet.v1.PeerCommands
-	(*PeerRefused)(nil),           // 9: limpet.v1.PeerRefused
-	(*PeerMemory)(nil),            // 10: limpet.v1.PeerMemory
-	(*PeerVouchers)(nil),          // 11: limpet.v1.PeerVouchers
-	(*Voucher)(nil),               // 12: limpet.v1.Voucher
-	(*ReadIndexRequest)(nil),      // 13: limpet.v1.ReadIndexRequest
-	(*ReadIndexAnswer)(nil),       // 14: limpet.v1.ReadIndexAnswer
-	(*NodeStatusRequest)(nil),     // 15: limpet.v1.NodeStatusRequest
-	(*NodeStatusAnswer)(nil),      // 16: limpet.v1.NodeStatusAnswer
-	(*ProgressReport)(nil),        // 17: limpet.v1.ProgressReport
-	(*ProgressAnswer)(nil),        // 18: limpet.v1.ProgressAnswer
-	(*NodeLimit)(nil),             // 19: limpet.v1.NodeLimit
-	(*ServerHealth)(nil),          // 20: limpet.v1.ServerHealth
-	(*BootstrapRequest)(nil),      // 21: limpet.v1.BootstrapRequest
-	(*BootstrapAnswer)(nil),       // 22: limpet.v1.BootstrapAnswer
-	(*MembershipRequest)(nil),     // 23: limpet.v1.MembershipRequest
-	(*MembershipAnswer)(nil),      // 24: limpet.v1.MembershipAnswer
-	(*ProbeRequest)(nil),          // 25: limpet.v1.ProbeRequest
-	(*ProbeAnswer)(nil),           // 26: limpet.v1.ProbeAnswer
-	(*HistoryRequest)(nil),        // 27: limpet.v1.HistoryRequest
-	(*HistoryAnswer)(nil),         // 28: limpet.v1.HistoryAnswer
-	nil,                           // 29: limpet.v1.NodeStatusAnswer.ServersEntry
+	(PeerRefused_Reason)(0),            // 0: limpet.v1.PeerRefused.Reason
+	(MembershipRequest_Action)(0),      // 1: limpet.v1.MembershipRequest.Action
+	(MembershipAnswer_Fault)(0),        // 2: limpet.v1.MembershipAnswer.Fault
+	(ProbeAnswer_Verdict)(0),           // 3: limpet.v1.ProbeAnswer.Verdict
+	(*GossipMeta)(nil),                 // 4: limpet.v1.GossipMeta
+	(*PeerFrame)(nil),                  // 5: limpet.v1.PeerFrame
+	(*PeerTraced)(nil),                 // 6: limpet.v1.PeerTraced
+	(*PeerHello)(nil),                  // 7: limpet.v1.PeerHello
+	(*PeerCommands)(nil),               // 8: limpet.v1.PeerCommands
+	(*PeerRefused)(nil),                // 9: limpet.v1.PeerRefused
+	(*PeerMemory)(nil),                 // 10: limpet.v1.PeerMemory
+	(*PeerVouchers)(nil),               // 11: limpet.v1.PeerVouchers
+	(*Voucher)(nil),                    // 12: limpet.v1.Voucher
+	(*ReadIndexRequest)(nil),           // 13: limpet.v1.ReadIndexRequest
+	(*ReadIndexAnswer)(nil),            // 14: limpet.v1.ReadIndexAnswer
+	(*NodeStatusRequest)(nil),          // 15: limpet.v1.NodeStatusRequest
+	(*NodeStatusAnswer)(nil),           // 16: limpet.v1.NodeStatusAnswer
+	(*ProgressReport)(nil),             // 17: limpet.v1.ProgressReport
+	(*ProgressAnswer)(nil),             // 18: limpet.v1.ProgressAnswer
+	(*NodeLimit)(nil),                  // 19: limpet.v1.NodeLimit
+	(*ServerHealth)(nil),               // 20: limpet.v1.ServerHealth
+	(*BootstrapRequest)(nil),           // 21: limpet.v1.BootstrapRequest
+	(*BootstrapAnswer)(nil),            // 22: limpet.v1.BootstrapAnswer
+	(*MembershipRequest)(nil),          // 23: limpet.v1.MembershipRequest
+	(*MembershipAnswer)(nil),           // 24: limpet.v1.MembershipAnswer
+	(*ProbeRequest)(nil),               // 25: limpet.v1.ProbeRequest
+	(*ProbeAnswer)(nil),                // 26: limpet.v1.ProbeAnswer
+	(*HistoryRequest)(nil),             // 27: limpet.v1.HistoryRequest
+	(*HistoryAnswer)(nil),              // 28: limpet.v1.HistoryAnswer
+	(*HistoryCopyRequest)(nil),         // 29: limpet.v1.HistoryCopyRequest
+	(*HistoryCopyAnswer)(nil),          // 30: limpet.v1.HistoryCopyAnswer
+	(*HistoryPosition)(nil),            // 31: limpet.v1.HistoryPosition
+	(*HistoryDigest)(nil),              // 32: limpet.v1.HistoryDigest
+	nil,                                // 33: limpet.v1.NodeStatusAnswer.ServersEntry
+	(*HistoryCopyRequest_Digests)(nil), // 34: limpet.v1.HistoryCopyRequest.Digests
+	(*HistoryCopyRequest_Records)(nil), // 35: limpet.v1.HistoryCopyRequest.Records
 }
 var file_limpet_v1_peer_proto_depIdxs = []int32{
 	7,  // 0: limpet.v1.PeerFrame.hello:type_name -> limpet.v1.PeerHello
@@ -2601,22 +3103,30 @@ var file_limpet_v1_peer_proto_depIdxs = []int32{
 	28, // 15: limpet.v1.PeerFrame.history_answer:type_name -> limpet.v1.HistoryAnswer
 	17, // 16: limpet.v1.PeerFrame.progress_report:type_name -> limpet.v1.ProgressReport
 	18, // 17: limpet.v1.PeerFrame.progress_answer:type_name -> limpet.v1.ProgressAnswer
-	6,  // 18: limpet.v1.PeerFrame.traced:type_name -> limpet.v1.PeerTraced
-	0,  // 19: limpet.v1.PeerRefused.reason:type_name -> limpet.v1.PeerRefused.Reason
-	10, // 20: limpet.v1.PeerRefused.memory:type_name -> limpet.v1.PeerMemory
-	12, // 21: limpet.v1.PeerVouchers.vouchers:type_name -> limpet.v1.Voucher
-	10, // 22: limpet.v1.PeerVouchers.memory:type_name -> limpet.v1.PeerMemory
-	29, // 23: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
-	20, // 24: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
-	19, // 25: limpet.v1.NodeStatusAnswer.limits:type_name -> limpet.v1.NodeLimit
-	1,  // 26: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
-	2,  // 27: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
-	3,  // 28: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
-	29, // [29:29] is the sub-list for method output_type
-	29, // [29:29] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	29, // 18: limpet.v1.PeerFrame.history_copy_request:type_name -> limpet.v1.HistoryCopyRequest
+	30, // 19: limpet.v1.PeerFrame.history_copy_answer:type_name -> limpet.v1.HistoryCopyAnswer
+	6,  // 20: limpet.v1.PeerFrame.traced:type_name -> limpet.v1.PeerTraced
+	0,  // 21: limpet.v1.PeerRefused.reason:type_name -> limpet.v1.PeerRefused.Reason
+	10, // 22: limpet.v1.PeerRefused.memory:type_name -> limpet.v1.PeerMemory
+	12, // 23: limpet.v1.PeerVouchers.vouchers:type_name -> limpet.v1.Voucher
+	10, // 24: limpet.v1.PeerVouchers.memory:type_name -> limpet.v1.PeerMemory
+	33, // 25: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
+	20, // 26: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
+	19, // 27: limpet.v1.NodeStatusAnswer.limits:type_name -> limpet.v1.NodeLimit
+	1,  // 28: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
+	2,  // 29: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
+	3,  // 30: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
+	31, // 31: limpet.v1.HistoryCopyRequest.before:type_name -> limpet.v1.HistoryPosition
+	34, // 32: limpet.v1.HistoryCopyRequest.digests:type_name -> limpet.v1.HistoryCopyRequest.Digests
+	35, // 33: limpet.v1.HistoryCopyRequest.records:type_name -> limpet.v1.HistoryCopyRequest.Records
+	32, // 34: limpet.v1.HistoryCopyAnswer.digests:type_name -> limpet.v1.HistoryDigest
+	31, // 35: limpet.v1.HistoryCopyAnswer.skipped:type_name -> limpet.v1.HistoryPosition
+	31, // 36: limpet.v1.HistoryCopyAnswer.next:type_name -> limpet.v1.HistoryPosition
+	37, // [37:37] is the sub-list for method output_type
+	37, // [37:37] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_peer_proto_init() }
@@ -2643,7 +3153,13 @@ func file_limpet_v1_peer_proto_init() {
 		(*PeerFrame_HistoryAnswer)(nil),
 		(*PeerFrame_ProgressReport)(nil),
 		(*PeerFrame_ProgressAnswer)(nil),
+		(*PeerFrame_HistoryCopyRequest)(nil),
+		(*PeerFrame_HistoryCopyAnswer)(nil),
 		(*PeerFrame_Traced)(nil),
+	}
+	file_limpet_v1_peer_proto_msgTypes[25].OneofWrappers = []any{
+		(*HistoryCopyRequest_Digests_)(nil),
+		(*HistoryCopyRequest_Records_)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2651,7 +3167,7 @@ func file_limpet_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_peer_proto_rawDesc), len(file_limpet_v1_peer_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   26,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
