@@ -98,7 +98,7 @@ func decodeRuns(sealed []byte) (list []storedRun, err error) {
 // blockCache contains the records of the block that was read last.
 type blockCache struct{ records [][]byte }
 
-// load replaces the records with those of a stored block.
+// load replaces the records with the records of a stored block.
 func (c *blockCache) load(sealed []byte) error {
 	c.records = c.records[:0]
 	return visitRecords(sealed, func(record []byte) (bool, error) {
@@ -107,7 +107,7 @@ func (c *blockCache) load(sealed []byte) error {
 	})
 }
 
-// findLast returns the last record for which matches returns true. Its run is nil if there is none. findLast only
+// findLast returns the last record for which matches returns true. Its run is nil if no record matches. findLast only
 // decodes the records that contain the text id.
 func (c *blockCache) findLast(id string, matches func(*state.Archived) bool) (storedRun, error) {
 	text := []byte(id)

@@ -43,7 +43,7 @@ type Host interface {
 type Horizon struct {
 	// Now is the cluster time of the state.
 	Now state.Instant
-	// OldestEnd is the end of the oldest finished run in the state, or Now if there is none.
+	// OldestEnd is the end of the oldest finished run in the state, or Now if the state has no finished run.
 	OldestEnd state.Instant
 }
 

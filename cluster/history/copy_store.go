@@ -141,8 +141,8 @@ func (s *Store) lastPosition() (last state.RunEnd) {
 	return laterOf(last, s.disk.lastPosition())
 }
 
-// stopCopyingIfFull gives up the records before a position if the store is almost full, and has no older records that
-// could make room for them.
+// stopCopyingIfFull excludes the records before a position from all copies if the store is almost full, and has no older
+// records that could make room for them.
 func (s *Store) stopCopyingIfFull(p state.RunEnd) {
 	var isFull bool
 	if s.disk == nil {

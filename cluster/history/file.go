@@ -264,7 +264,7 @@ func (f *historyFile) view(read func(*bbolt.Tx) error) error {
 	return nil
 }
 
-// get returns the latest record that contains the id of a run or of a task run. It returns nil if there is none.
+// get returns the latest record that contains the id of a run or of a task run. It returns nil if no record does.
 func (f *historyFile) get(id string) (*state.Archived, error) {
 	var block blockCache
 	if err := f.view(func(tx *bbolt.Tx) error {
@@ -282,7 +282,7 @@ func (f *historyFile) get(id string) (*state.Archived, error) {
 	return found.run, err
 }
 
-// readRecord returns the record at a position, from the cache if possible. Its run is nil if there is none.
+// readRecord returns the record at a position, from the cache if possible. Its run is nil if the record is missing.
 func (f *historyFile) readRecord(p state.RunEnd, cache *blockCache) (storedRun, error) {
 	matches := func(a *state.Archived) bool { return state.EndOf(a.Run) == p }
 	if found, _ := cache.findLast(string(p.Run), matches); found.run != nil {

@@ -150,7 +150,7 @@ func (r *fileReader) deriveRows(key, block []byte) {
 	}
 }
 
-// seekLast moves a cursor to the last key within a bound. The key is nil if there is none.
+// seekLast moves a cursor to the last key within a bound. The key is nil if no key is within the bound.
 func seekLast(c *bbolt.Cursor, b bound) (key, value []byte) {
 	end := keyOf(b.end)
 	switch key, value = c.Seek(end); {

@@ -76,7 +76,7 @@ func (s *Store) buildIndexStep() (more bool, err error) {
 	return true, nil
 }
 
-// nextIndexStep returns the next file that needs work, and the function for it. The file is nil if there is none. All
+// nextIndexStep returns the next file that needs work, and the function for it. The file is nil if all work is done. All
 // stale indexes are deleted first, so that the store can continue where it was after a restart.
 func (d *databaseFiles) nextIndexStep() (*historyFile, func(*historyFile) error) {
 	files := d.list()

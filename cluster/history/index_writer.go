@@ -26,7 +26,7 @@ type workflowKey struct {
 	workflow state.WorkflowID
 }
 
-// readIndexState returns the stored state of the index, or the zero value if there is none.
+// readIndexState returns the stored state of the index, or the zero value if the file has no index.
 func readIndexState(tx *bbolt.Tx) (indexState, error) {
 	b := tx.Bucket([]byte(stateBucket))
 	if b == nil {
