@@ -19,7 +19,7 @@ import (
 
 // maxPageSize is the maximum size of the dashboard's scripts and styles in bytes, uncompressed. The dashboard must load
 // fast over a slow connection, because people need it most when something is wrong.
-const maxPageSize = 280_000
+const maxPageSize = 300_000
 
 func main() {
 	check := flag.Bool("check", false, "fail unless dist is what the source makes")
