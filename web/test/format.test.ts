@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { cli, quote } from '../src/lib/cli';
 import { place } from '../src/lib/dag';
-import { ago, brief, bytes, count, duration, errorText, hue, pretty, shortId, words } from '../src/lib/format';
+import { ago, brief, bytes, count, duration, errorText, hue, percent, pretty, shortId, shortTaskId, words } from '../src/lib/format';
 import { compare } from '../src/lib/lab';
 import { elections } from '../src/lib/overview';
 import { columns, orphaned, skew } from '../src/lib/pins';
@@ -18,6 +18,10 @@ test('durations show their two largest units', () => {
   assert.equal(ago(0, 5), '–');
   assert.equal(ago(1000, 500), 'now', 'the clock of the browser is behind the clock of the cluster');
   assert.equal(ago(1000, 5400), '4s');
+});
+
+test('rounding hides neither the only failure nor the only success', () => {
+  assert.deepEqual([0, 1, 250, 5000, 9999, 10_000].map((n) => percent(n, 10_000)), ['0%', '<0.1%', '2.5%', '50%', '>99%', '100%']);
 });
 
 // For a worker with the name --help, the dashboard once suggested a command that shows the help.
@@ -46,6 +50,7 @@ test('large numbers, which arrive as strings, are formatted', () => {
   const made = ['01a29535-a687-70b4-a59e-192284d31f7c', '01a29535-a687-7a3c-8f44-64ea9c2f52df'].map(shortId);
   assert.notEqual(made[0], made[1], 'short ids of the same millisecond must differ');
   assert.equal(shortId('gpu-1'), 'gpu-1');
+  assert.equal(shortTaskId('01a29535-a687-70b4-a59e-192284d31f7c'), '…192284d31f7c');
   assert.equal(pretty('no json'), 'no json');
   assert.ok(hue('gpu-1') >= 0 && hue('gpu-1') < 8);
 });

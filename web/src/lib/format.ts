@@ -18,6 +18,14 @@ export function brief(x: Int64 | undefined | null): string {
   return n < 10_000 ? whole.format(n) : compact.format(n);
 }
 
+/** Formats a share. It is 0% only if part is 0, and 100% only if part is the whole. */
+export function percent(part: number, all: number): string {
+  const share = (part / all) * 100;
+  if (part > 0 && share < 0.1) return '<0.1%';
+  if (part < all && share > 99) return '>99%';
+  return `${part > 0 && share < 10 ? share.toFixed(1) : Math.round(share)}%`;
+}
+
 /** Formats a duration with its two largest units, such as 3m 20s. */
 export function duration(ms: number): string {
   if (!Number.isFinite(ms)) return '–';
@@ -72,6 +80,9 @@ export function stamp(ms: number): string {
  * digits are included.
  */
 export const shortId = (id: string): string => (/^[0-9a-f]{8}-/.test(id) ? id.slice(0, 18) : id);
+
+/** Returns the end of the ID of a task run, because its first 24 characters are the same as in the ID of its run. */
+export const shortTaskId = (id: string): string => `…${id.slice(-12)}`;
 
 /** Indents JSON. Numbers keep all their digits, which JSON.parse would round. Other text is returned unchanged. */
 export function pretty(text: string): string {

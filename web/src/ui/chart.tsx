@@ -1,6 +1,6 @@
 import { useEffect, useRef } from 'preact/hooks';
 import uPlot from 'uplot';
-import { clock, duration } from '../lib/format';
+import { clock, duration, stamp } from '../lib/format';
 import { dark } from '../lib/prefs';
 
 const colour = (name: string): string => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
@@ -10,6 +10,12 @@ interface Props { times: number[]; series: Series[]; height?: number; label: str
 
 /** If a chart has fewer values than this, each value is marked, because a line through a single value is invisible. */
 const few = 15;
+
+/** Returns the labels of the time axis. Times are in seconds. Long charts name the day instead of the second. */
+function timeLabels(u: uPlot, times: number[]): string[] {
+  const hours = ((u.scales.x.max ?? 0) - (u.scales.x.min ?? 0)) / 3600;
+  return times.map((t) => (hours < 2 ? clock(t * 1000) : `${new Date(t * 1000).toLocaleDateString('en', { weekday: 'short' })} ${clock(t * 1000).slice(0, 5)}`));
+}
 
 /** A chart of values over time. Vertical lines mark events. Times are in ms. */
 export function Chart({ times, series, height = 190, label, marks = [] }: Props) {
@@ -29,10 +35,10 @@ export function Chart({ times, series, height = 190, label, marks = [] }: Props)
     const axis = { stroke: colour('--muted'), grid: { stroke: colour('--line'), width: 1 }, ticks: { show: false }, font: '11px system-ui, sans-serif' };
     const p = new uPlot({
       width: b.clientWidth, height, cursor: { points: { size: 6 } }, legend: { live: true },
-      series: [{ label: 'Time', value: (_, v, __, index) => (index === null ? 'latest' : clock(v * 1000)) }, ...series.map((s) => ({
+      series: [{ label: 'Time', value: (_, v, __, index) => (index === null ? 'latest' : (Date.now() - v * 1000 > 7_200_000 ? stamp : clock)(v * 1000)) }, ...series.map((s) => ({
         label: s.label, stroke: colour(s.tone ?? '--accent'), width: 1.5, points: { show: (u: uPlot, i: number): boolean => Boolean(s.dots) && [...u.data[i]].filter((v) => v !== null).length < few, size: 5 }, spanGaps: Boolean(s.dots), value,
       }))],
-      axes: [{ ...axis, size: 28, values: '{HH}:{mm}:{ss}' as unknown as uPlot.Axis.Values, space: 90 }, { ...axis, size: 52, values: (_, v) => v.map(show) }],
+      axes: [{ ...axis, size: 28, values: timeLabels, space: 90 }, { ...axis, size: 52, values: (_, v) => v.map(show) }],
       scales: { y: { range: (_, __, max) => [0, Math.max(max * 1.1, unit === 'ms' ? 10 : 1)] } },
       hooks: { draw: [(u) => draw(u, now.current)] },
     }, data, b);

@@ -4,33 +4,35 @@ import { node as standing, useLive } from '../lib/live';
 import { column } from '../lib/overview';
 import { isPlanned, mergeGroups, reasonLabel } from '../lib/reasons';
 import { href } from '../lib/route';
-import type { DockedWorker, FailedRun, GetOverviewResponse, NodeOverview, RunPoint, WaitingGroup } from '../lib/types';
-import { Chart, Spark } from '../ui/chart';
+import type { DockedWorker, FailedRun, GetOverviewResponse, NodeOverview, WaitingGroup } from '../lib/types';
+import { Spark } from '../ui/chart';
 import { Icon } from '../ui/icons';
 import { Ago, Card, Empty, Figure, Head, Pending, Slots } from '../ui/parts';
 import { Status } from '../ui/status';
 import { WorkerName } from '../ui/worker';
 import { EventList } from './events';
+import { RunCharts, SpanTabs, useRunStats, type RunStats } from './stats';
 import { NoWorkers, stateOf } from './workers';
 
 export function Overview() {
   const { data: o, error } = useLive('GetOverview', {});
   const events = useLive('ListEvents', { limit: 6 }).data?.events ?? [];
+  const stats = useRunStats();
   if (!o) return <><Head title="Overview" cli={cli('cluster status')} /><Pending error={error} /></>;
   const waiting = mergeGroups(o.waiting.filter((g) => !isPlanned(g.code) && g.code !== 'DISPATCHED_NOT_STARTED'));
   return (
     <>
-      <Head title="Overview" cli={cli('cluster status')} json={o} />
-      {error && <Pending error={error} />}
-      <Figures o={o} />
+      <Head title="Overview" cli={cli('cluster status')} json={o}><SpanTabs /></Head>
+      {(error || stats.error) && <Pending error={error || stats.error} />}
+      <Figures o={o} stats={stats} />
       {num(o.slotsTotal) === 0 && <Card><NoWorkers /></Card>}
-      <History points={o.runSeries} />
+      {stats.total ? <RunCharts stats={stats} /> : !stats.error && <Pending />}
       <div class="grid two">
         <Card class="flush" title="Waiting tasks" note={<a href={href(['queue'])}>Show all</a>}>
           {waiting.length ? <ul class="rows">{waiting.slice(0, 6).map((g) => <Waits key={g.code + g.detail} g={g} />)}</ul>
             : <Empty icon="done" title="No waiting tasks">Every task that is ready to run has a worker.</Empty>}
         </Card>
-        <Card class="flush" title="Latest failures" note={<a href={href(['runs'], { status: 'FAILED' })}>Show all</a>}>
+        <Card class="flush" title="Latest failures" note={<a href={href(['failures'])}>Show all</a>}>
           {o.failures.length ? <ul class="rows">{o.failures.map((r) => <Failure key={r.id} r={r} />)}</ul> : <Empty icon="done" title="No failures in the last hour" />}
         </Card>
       </div>
@@ -42,47 +44,15 @@ export function Overview() {
   );
 }
 
-function Figures({ o }: { o: GetOverviewResponse }) {
-  const now = o.runSeries.at(-1);
-  const sum = (f: (p: RunPoint) => number): number => o.runSeries.reduce((n, p) => n + f(p), 0);
-  const failed = sum((p) => p.failed);
+function Figures({ o, stats: { span, points, total, failures } }: { o: GetOverviewResponse; stats: RunStats }) {
+  const now = total ?? o.runSeries.at(-1);
   const p99 = column(o, 'assignP99Ms').at(-1) ?? 0;
   const oldest = standing.value?.oldestWaitMs ?? 0;
   return (
     <div class="figures">
-      <Figure label="Running" value={<a href={href(['runs'], { status: 'RUNNING' })}>{brief(now?.running ?? 0)}</a>} note={`${count(o.slotsUsed)} of ${count(o.slotsTotal)} slots in use`}><Spark values={o.runSeries.map((p) => p.running)} /></Figure>
-      <Figure label="Waiting" value={<a href={href(['runs'], { status: 'WAITING' })}>{brief(now?.waiting ?? 0)}</a>} note={oldest ? `oldest queued task: ${duration(oldest)}` : p99 ? `99% of tasks start within ${duration(p99)}` : 'no queued tasks'}><Spark values={o.runSeries.map((p) => p.waiting)} tone="wait" /></Figure>
-      <Figure label={`Failed in the last ${span(o.runSeries)}`} value={<a href={href(['runs'], { status: 'FAILED', since: '1h' })}>{brief(failed)}</a>} note={`of ${plural(sum((p) => p.failed + p.completed), 'finished run')}`}><Spark values={o.runSeries.map((p) => p.failed)} tone="bad" /></Figure>
-    </div>
-  );
-}
-
-/** Returns the length of the period that the points cover as text, such as "12 minutes". */
-function span(points: RunPoint[]): string {
-  const ms = points.length > 1 ? num(points[points.length - 1].atMs) - num(points[0].atMs) : 0;
-  return ms > 3_000_000 ? 'hour' : plural(Math.max(1, Math.round(ms / 60_000)), 'minute');
-}
-
-/** Charts of the runs of the last hour. They begin with the first run, but show at least ten points. */
-function History({ points: all }: { points: RunPoint[] }) {
-  const first = all.findIndex((p) => p.running + p.waiting + p.completed + p.failed + p.cancelled > 0);
-  const points = all.slice(Math.max(0, Math.min(first < 0 ? all.length : first - 1, all.length - 10)));
-  if (points.length < 2) return null;
-  const times = points.map((p) => num(p.atMs));
-  const ended = points.map((p) => p.completed + p.failed > 0);
-  return (
-    <div class="grid two">
-      <Card title="Runs" note={<a href={href(['runs'])}>Show all</a>}>
-        <Chart label="Running, waiting and failed runs" times={times} series={[
-          { label: 'running', values: points.map((p) => p.running) }, { label: 'waiting', values: points.map((p) => p.waiting), tone: '--wait' },
-          { label: 'failed', values: points.map((p) => p.failed), tone: '--bad' },
-        ]} />
-      </Card>
-      <Card title="Duration of finished runs" note="from the first start to the end">
-        <Chart label="Duration of finished runs" times={times} series={[
-          { label: 'median', values: points.map((p, i) => (ended[i] ? p.medianMs : null)), unit: 'ms', dots: true }, { label: '95% are faster than', values: points.map((p, i) => (ended[i] ? p.p95Ms : null)), tone: '--muted', unit: 'ms', dots: true },
-        ]} />
-      </Card>
+      <Figure label="Running" value={<a href={href(['runs'], { status: 'RUNNING' })}>{brief(now?.running ?? 0)}</a>} note={`${count(o.slotsUsed)} of ${count(o.slotsTotal)} slots in use`}><Spark values={points.map((p) => p.running)} /></Figure>
+      <Figure label="Waiting" value={<a href={href(['runs'], { status: 'WAITING' })}>{brief(now?.waiting ?? 0)}</a>} note={oldest ? `oldest queued task: ${duration(oldest)}` : p99 ? `99% of tasks start within ${duration(p99)}` : 'no queued tasks'}><Spark values={points.map((p) => p.waiting)} tone="wait" /></Figure>
+      <Figure label={`Failed in the last ${span}`} value={total ? <a href={failures}>{brief(total.failed)}</a> : '–'} note={total && `of ${plural(total.failed + total.completed, 'finished run')}`}><Spark values={points.map((p) => p.failed)} tone="bad" /></Figure>
     </div>
   );
 }
