@@ -13,6 +13,7 @@ import { Mark } from './ui/icons';
 import { JsonDialog } from './ui/json';
 import { Empty } from './ui/parts';
 import { Events } from './views/events';
+import { Failures } from './views/failures';
 import { Key } from './views/key';
 import { Keys } from './views/keys';
 import { Lab } from './views/lab';
@@ -22,6 +23,7 @@ import { MadeDialog } from './views/newtoken';
 import { Overview } from './views/overview';
 import { Pins } from './views/pins';
 import { Queue } from './views/queue';
+import { RetryDialog } from './views/retry';
 import { Run } from './views/run';
 import { Runs } from './views/runs';
 import { Settings } from './views/settings';
@@ -36,6 +38,7 @@ function Screen() {
   switch (place) {
     case '': case 'login': return <Overview />;
     case 'runs': return id ? <Run key={id} id={id} /> : <Runs />;
+    case 'failures': return <Failures />;
     case 'workers': return id ? <Worker key={id} id={id} /> : <Workers />;
     case 'keys': return id ? <Key key={id} name={id} /> : <Keys />;
     case 'pins': return <Pins />;
@@ -69,6 +72,7 @@ function App() {
       <Search />
       <KeysDialog />
       <AskDialog />
+      <RetryDialog />
       <JsonDialog />
       <MadeDialog />
     </>

@@ -44,7 +44,7 @@ const dark = (): boolean => theme.value === 'dark' || (theme.value === 'system' 
 
 /** Moves the focus by `by` rows in the list on the screen. */
 function step(by: number): boolean {
-  const rows = [...document.querySelectorAll<HTMLElement>('main tbody tr .main a, main .rows a, main .bar-row:is(button)')];
+  const rows = [...document.querySelectorAll<HTMLElement>('main tbody tr .main > a, main .rows a, main .bar-row:is(button)')];
   if (!rows.length) return false;
   const here = rows.indexOf(document.activeElement as HTMLElement);
   const next = rows[Math.min(rows.length - 1, Math.max(0, here < 0 ? 0 : here + by))];

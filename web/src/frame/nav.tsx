@@ -9,6 +9,7 @@ export interface Place { path: string; title: string; icon: IconName; key: strin
 export const places: Place[] = [
   { path: '', title: 'Overview', icon: 'overview', key: 'o' },
   { path: 'runs', title: 'Runs', icon: 'runs', key: 'r' },
+  { path: 'failures', title: 'Failures', icon: 'failed', key: 'x' },
   { path: 'workers', title: 'Workers', icon: 'workers', key: 'w' },
   { path: 'keys', title: 'Keys', icon: 'key', key: 'k' },
   { path: 'pins', title: 'Pins', icon: 'pins', key: 'p' },

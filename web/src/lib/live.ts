@@ -72,22 +72,31 @@ export function useLive<M extends Method>(call: M, request: RequestOf<M> | null)
   return (query?.feed.value ?? none) as Feed<ResponseOf<M>>;
 }
 
+/** Counts the calls of refresh. */
+const refreshes = signal(0);
+
 /**
- * Returns the response of a call that is expensive for all nodes. The call is made when the component is mounted, and
- * repeated after the given number of seconds.
+ * Returns the response of an expensive call. The call is made when the component is mounted, when the request changes
+ * and after refresh, and is repeated after the given number of seconds. If request is null, there is no call.
  */
-export function useSeldom<M extends Method>(method: M, seconds: number): Feed<ResponseOf<M>> {
-  const [feed, setFeed] = useState<Feed<ResponseOf<M>>>(none);
+export function useSeldom<M extends Method>(method: M, seconds: number, request: RequestOf<M> | null = {}): Feed<ResponseOf<M>> {
+  const key = JSON.stringify(request);
+  const [feed, setFeed] = useState<Feed<ResponseOf<M>> & { key?: string }>(none);
   useEffect(() => {
-    const look = (): void => void call(method).then(
-      (data) => setFeed({ data, at: Date.now() }),
-      (e: unknown) => setFeed((was) => ({ ...was, error: e instanceof Error ? e.message : String(e) })),
+    if (!request) return undefined;
+    let stale = false;
+    const look = (): void => void call(method, request).then(
+      (data) => stale || setFeed({ key, data, at: Date.now() }),
+      (e: unknown) => stale || setFeed((was) => ({ ...(was.key === key ? was : none), key, error: e instanceof Error ? e.message : String(e) })),
     );
     look();
     const timer = setInterval(() => { if (!paused.value && !document.hidden) look(); }, seconds * 1000);
-    return () => clearInterval(timer);
-  }, [method, seconds]);
-  return feed;
+    return () => {
+      stale = true;
+      clearInterval(timer);
+    };
+  }, [method, seconds, key, refreshes.value]);
+  return feed.key === key ? feed : none;
 }
 
 function find(key: string, call: Method, request: object): Query {
@@ -183,6 +192,7 @@ async function explain(source: EventSource, asked: Query[]): Promise<void> {
 
 /** Requests the current data immediately, for example after a change. */
 export function refresh(): void {
+  refreshes.value++;
   reopen();
 }
 

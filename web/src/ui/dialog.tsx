@@ -4,8 +4,11 @@ import { useEffect, useRef, useState } from 'preact/hooks';
 import { refresh } from '../lib/live';
 import { Icon } from './icons';
 
-/** A modal dialog. The browser keeps the focus inside, and closes the dialog on Esc. */
-export function Dialog(p: { title: string; onClose: () => void; wide?: boolean; children: ComponentChildren }) {
+/**
+ * A modal dialog. The browser keeps the focus inside, and closes the dialog on Esc. While it is busy, Esc and
+ * a click beside it don't close it.
+ */
+export function Dialog(p: { title: string; onClose: () => void; wide?: boolean; busy?: boolean; children: ComponentChildren }) {
   const ref = useRef<HTMLDialogElement>(null);
   useEffect(() => {
     const d = ref.current;
@@ -16,7 +19,8 @@ export function Dialog(p: { title: string; onClose: () => void; wide?: boolean; 
     };
   }, []);
   return (
-    <dialog ref={ref} class={p.wide ? 'wide' : ''} aria-label={p.title} onClose={p.onClose} onClick={(e) => e.target === ref.current && p.onClose()}>
+    <dialog ref={ref} class={p.wide ? 'wide' : ''} aria-label={p.title} onClose={p.onClose} onCancel={(e) => p.busy && e.preventDefault()}
+      onClick={(e) => e.target === ref.current && !p.busy && p.onClose()}>
       <div class="dialog">
         <header>
           <h2>{p.title}</h2>

@@ -2,11 +2,11 @@ import { useEffect, useState } from 'preact/hooks';
 import { call, may } from '../lib/api';
 import { cli } from '../lib/cli';
 import { count, duration, num, plural, shortId } from '../lib/format';
-import { now, useLive } from '../lib/live';
+import { now, useLive, useSeldom } from '../lib/live';
 import { savedFilters } from '../lib/prefs';
 import { isLoss, isPlanned, waitText } from '../lib/reasons';
 import { href, route, setQuery } from '../lib/route';
-import { runTime } from '../lib/runs';
+import { ages, runFilter, runTime, sinceFlag } from '../lib/runs';
 import type { RunInfo } from '../lib/types';
 import { ask, say } from '../ui/dialog';
 import { Icon } from '../ui/icons';
@@ -14,13 +14,13 @@ import { Ago, Card, Empty, Head, Pending, Tabs } from '../ui/parts';
 import { Status, Sticky } from '../ui/status';
 import { Pages, Table, type Column } from '../ui/table';
 import { WorkerName } from '../ui/worker';
+import { TextFilter, TimeFilter, WorkflowFilter } from './filters';
+import { retry } from './retry';
 import { startRun } from './start';
 
 const states = ['', 'RUNNING', 'WAITING', 'FAILED', 'COMPLETED', 'CANCELLED'];
 const titles: Record<string, string> = { '': 'All', RUNNING: 'Running', WAITING: 'Waiting', FAILED: 'Failed', COMPLETED: 'Completed', CANCELLED: 'Cancelled' };
-const filters = ['workflow', 'worker', 'key', 'metadata', 'id'] as const;
-const hints: Record<string, string> = { workflow: 'Workflow', worker: 'Worker', key: 'Sticky key', metadata: 'Metadata k=v', id: 'Run ID' };
-const ages: Record<string, number> = { '': 0, '15m': 900, '1h': 3600, '24h': 86400, '7d': 604800 };
+const textFilters = { error: 'Search errors', worker: 'Worker', key: 'Sticky key', metadata: 'Metadata k=v', id: 'Run ID' };
 
 /** How long a run took. This is a separate component, so that the clock doesn't redraw the whole table. */
 export function Took({ r }: { r: RunInfo }) {
@@ -48,44 +48,68 @@ export const runColumns: Column<RunInfo>[] = [
       </>
     ),
   },
-  { title: 'State', cell: (r) => <RunState r={r} /> },
+  {
+    title: 'State', cell: (r) => (r.failedTask || r.error ? (
+      <span class="state failed" title={r.error}>
+        <Status value={r.status} label={r.failedTask ? `failed in ${r.failedTask}` : undefined} />
+        <small class="muted clamp">{r.error}</small>
+      </span>
+    ) : <RunState r={r} />),
+  },
   { title: 'Worker', from: 'medium', cell: (r) => <WorkerName id={r.pinnedTo} name={r.pinnedName} /> },
   { title: 'Sticky', from: 'wide', cell: (r) => <Sticky value={r.sticky} /> },
-  { title: 'Tasks', from: 'medium', right: true, cell: (r) => <span class="figure">{r.tasks - r.open}<span class="muted">/{r.tasks}</span></span> },
+  { title: 'Tasks', from: 'medium', right: true, cell: (r) => <span class="figure" title="Completed tasks">{r.completed}<span class="muted">/{r.tasks}</span></span> },
   { title: 'Duration', from: 'wide', right: true, cell: (r) => <Took r={r} /> },
   { title: 'Age', right: true, cell: (r) => <Ago ms={num(r.createdMs)} /> },
 ];
 
 export function Runs() {
   const q = route.value.query;
+  const line = cli('run list', [], {
+    status: q.status?.toLowerCase(), workflow: q.workflow, worker: q.worker, key: q.key, label: q.metadata, error: q.error, group: q.group,
+    since: sinceFlag(q), until: q.until?.replace('T', ' '), 'by-end': q.by === 'end' || undefined,
+  });
   const [cursors, setCursors] = useState<string[]>([]);
+  const [afterEmptyPages, setAfterEmptyPages] = useState('');
   const [picked, setPicked] = useState(new Set<string>());
-  const asked = JSON.stringify(q);
-  useEffect(() => {
-    setCursors([]);
-    setPicked(new Set());
-  }, [asked]);
-  const age = ages[q.since ?? ''];
-  const request = {
-    status: q.status, workflow: q.workflow, worker: q.worker, stickyKey: q.key, metadata: q.metadata, idPrefix: q.id,
-    sinceSeconds: age ? String(age) : undefined, limit: 100, cursor: cursors.at(-1),
+  const move = (to: string[]): void => {
+    setCursors(to);
+    setAfterEmptyPages('');
   };
-  const { data, error } = useLive('ListRuns', request);
-  const filtered = Object.keys(q).length > 0;
-  const line = cli('run list', [], { status: q.status?.toLowerCase(), workflow: q.workflow, worker: q.worker, key: q.key, label: q.metadata, since: q.since === '7d' ? '168h' : q.since });
+  const clear = (): void => setPicked(new Set());
+  useEffect(() => {
+    move([]);
+    clear();
+  }, [JSON.stringify(q)]);
+  const filter = runFilter(q);
+  const cursor = afterEmptyPages || cursors.at(-1);
+  const { data, error } = useLive('ListRuns', { ...filter, limit: 100, cursor });
+  // Counting is expensive, so it is not part of the live updates, and a list with a single page needs no count.
+  const paged = Boolean(cursor || data?.more);
+  const { data: total, error: countError } = useSeldom('CountRuns', 60, paged ? filter : null);
+  // A call checks a limited number of runs, so a search for a rare error can begin with empty pages.
+  const searching = data?.runs.length === 0 && data.next && (!total || total.more || num(total.count) > 0) ? data.next : '';
+  useEffect(() => {
+    if (searching && (total || countError)) setAfterEmptyPages(searching);
+  }, [searching, total, countError]);
+  const onPage = plural(data?.runs.length ?? 0, 'run');
   return (
     <>
       <Head title="Runs" cli={line} json={data}>
+        {may('client') && q.status === 'FAILED' && (
+          <button type="button" disabled={!data?.runs.length} onClick={() => retry({ subject: 'all matching runs', request: { filter } })}><Icon name="retry" size={14} /> Retry all that match</button>
+        )}
         {may('client') && <button type="button" class="primary" onClick={() => startRun()}><Icon name="play" size={14} /> Start a run</button>}
       </Head>
       <Filters />
       {error && <Pending error={error} />}
-      {!data ? !error && <Pending /> : data.runs.length === 0 ? <NoRuns filtered={filtered} /> : (
-        <Card class="flush">
-          {picked.size > 0 && <Bulk picked={picked} clear={() => setPicked(new Set())} />}
+      {!data || searching ? !error && <Pending /> : data.runs.length === 0 && !cursors.length ? <NoRuns filtered={Object.keys(q).length > 0} /> : (
+        <Card class="flush" note={q.status === 'FAILED' && <a href={href(['failures'], { since: q.since, workflow: q.workflow, error: q.error })}>Group by error</a>}
+          title={!paged ? onPage : total ? `${total.more ? 'At least ' : ''}${plural(num(total.count), 'run')}` : countError ? 'Total unknown' : 'Counting…'}>
+          {picked.size > 0 && <Bulk ids={[...picked]} clear={clear} />}
           <Table label="Runs" columns={runColumns} rows={data.runs} id={(r) => r.id} href={(r) => href(['runs', r.id])}
             picked={picked} onPick={may('client') ? setPicked : undefined} />
-          <Pages cursors={cursors} next={data.next ?? ''} onMove={setCursors} shown={`${plural(data.runs.length, 'run')}${data.more ? ' on this page' : ''}`} />
+          {paged && <Pages cursors={cursors} next={data.next ?? ''} onMove={move} shown={`${onPage} on this page`} />}
         </Card>
       )}
     </>
@@ -94,7 +118,7 @@ export function Runs() {
 
 function Filters() {
   const q = route.value.query;
-  const workflows = useLive('ListWorkflows', {}).data?.workflows ?? [];
+  const since = q.from || q.until ? 'range' : q.since ?? '';
   const known = savedFilters.value.some((f) => JSON.stringify(f.query) === JSON.stringify(q));
   const save = (): void => ask({
     title: 'Save this filter', act: 'Save', fields: [{ name: 'name', label: 'Name', required: true }],
@@ -104,14 +128,27 @@ function Filters() {
     <div class="filters">
       <Tabs label="State" value={q.status ?? ''} onPick={(status) => setQuery({ status })} tabs={states.map((id) => ({ id, title: titles[id] }))} />
       <div class="row">
-        {filters.map((name) => (
-          <input key={name} type="search" value={q[name] ?? ''} placeholder={hints[name]} aria-label={hints[name]} list={name === 'workflow' ? 'workflows' : undefined}
-            spellcheck={false} onChange={(e) => setQuery({ [name]: name === 'key' ? e.currentTarget.value : e.currentTarget.value.trim() })} />
-        ))}
-        <datalist id="workflows">{workflows.map((w) => <option key={w.id} value={w.name} />)}</datalist>
-        <select aria-label="Created within" value={q.since ?? ''} onChange={(e) => setQuery({ since: e.currentTarget.value })}>
-          {Object.keys(ages).map((a) => <option key={a} value={a}>{a ? `Last ${a}` : 'Any time'}</option>)}
+        <WorkflowFilter />
+        {Object.entries(textFilters).map(([name, label]) => <TextFilter key={name} name={name} label={label} />)}
+      </div>
+      <div class="row">
+        <select aria-label="Time" value={since} onChange={(e) => setQuery({ since: e.currentTarget.value, from: '', until: '' })}>
+          <option value="">Any time</option>
+          {Object.keys(ages).map((a) => <option key={a} value={a}>Last {a}</option>)}
+          <option value="range">From, until…</option>
         </select>
+        {(since || q.by) && (
+          <select aria-label="The time applies to" value={q.by ?? ''} onChange={(e) => setQuery({ by: e.currentTarget.value })}>
+            <option value="">By start</option><option value="end">By end</option>
+          </select>
+        )}
+        {since === 'range' && <><TimeFilter name="from" label="From" /><TimeFilter name="until" label="Until" /></>}
+        {q.group && (
+          <span class="chip">
+            <span>Failure group <code>{q.group.slice(0, 16)}</code></span>
+            <button type="button" class="ghost" aria-label="Remove the filter by group" onClick={() => setQuery({ group: '' })}><Icon name="close" size={12} /></button>
+          </span>
+        )}
         {Object.keys(q).length > 0 && !known && <button type="button" class="ghost" onClick={save}><Icon name="star" size={14} /> Save filter</button>}
       </div>
       {savedFilters.value.length > 0 && (
@@ -128,20 +165,21 @@ function Filters() {
   );
 }
 
-function Bulk({ picked, clear }: { picked: Set<string>; clear: () => void }) {
-  const each = async (method: 'CancelRun' | 'ReplayRun', done: string): Promise<void> => {
-    const results = await Promise.allSettled([...picked].map((id) => call(method, { id })));
+function Bulk({ ids, clear }: { ids: string[]; clear: () => void }) {
+  const cancel = async (): Promise<void> => {
+    const results = await Promise.allSettled(ids.map((id) => call('CancelRun', { id })));
     const bad = results.filter((r): r is PromiseRejectedResult => r.status === 'rejected');
     clear();
     if (bad.length) say(`${count(bad.length)} of ${count(results.length)} failed: ${String((bad[0].reason as Error).message)}`, true);
-    else say(`${plural(results.length, 'run')} ${done}.`);
+    else say(`${plural(results.length, 'run')} cancelled.`);
   };
-  const n = plural(picked.size, 'run');
+  const n = plural(ids.length, 'run');
   return (
     <div class="bulk">
       <b>{n} selected</b>
-      <button type="button" onClick={() => ask({ title: `Cancel ${n}?`, text: 'Running tasks are told to stop, and no other task starts.', act: `Cancel ${n}`, danger: true, run: () => each('CancelRun', 'cancelled') })}>Cancel</button>
-      <button type="button" onClick={() => ask({ title: `Replay ${n}?`, text: 'All tasks run again with the same input. Only finished runs can be replayed.', act: `Replay ${n}`, run: () => each('ReplayRun', 'replayed') })}>Replay</button>
+      <button type="button" onClick={() => ask({ title: `Cancel ${n}?`, text: 'Running tasks are told to stop, and no other task starts.', act: `Cancel ${n}`, danger: true, run: cancel })}>Cancel</button>
+      <button type="button" onClick={() => retry({ subject: n, request: { ids }, onStarted: clear })}>Retry</button>
+      <button type="button" onClick={() => retry({ subject: n, request: { ids, allTasks: true }, onStarted: clear })}>Replay</button>
       <button type="button" class="ghost" onClick={clear}>Clear selection</button>
     </div>
   );
