@@ -14,6 +14,10 @@ export interface Attempt {
   end: string;
   /** Description of the end, for example that the worker was lost. */
   endText: string;
+  /** Error message of the attempt; empty if it has none. */
+  error: string;
+  /** Time at which a replay or retry started the task again after this attempt; 0 if none has. */
+  replayedMs: number;
   /** Whether the attempt failed, or its worker was lost. */
   failed: boolean;
 }
@@ -36,7 +40,7 @@ export function attempts(task: TaskRunInfo, now: number): Attempt[] {
     if (kind) {
       if (!cur || cur.end || kind === 'wait') {
         close(at);
-        cur = { task, attempt: e.attempt, worker: '', workerName: '', phases: [], end: '', endText: '', failed: false };
+        cur = { task, attempt: e.attempt, worker: '', workerName: '', phases: [], end: '', endText: '', error: '', replayedMs: 0, failed: false };
         out.push(cur);
       }
       close(at);
@@ -44,9 +48,10 @@ export function attempts(task: TaskRunInfo, now: number): Attempt[] {
       if (e.worker) [cur.worker, cur.workerName] = [e.worker, e.workerName];
     } else if (ends.has(e.code) && cur && !cur.end) {
       close(at);
-      [cur.end, cur.endText] = [e.code, e.text];
+      [cur.end, cur.endText, cur.error] = [e.code, e.text, e.error];
       cur.failed = /FAILED|TIMED_OUT/.test(e.code) || e.cause === 'LEASE_LOST';
     }
+    if (e.code === 'REPLAYED' && cur) cur.replayedMs = at;
   }
   close(now);
   return out.filter((a) => a.phases.length > 0);

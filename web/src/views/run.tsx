@@ -1,11 +1,12 @@
 import { useMemo } from 'preact/hooks';
 import { call, may } from '../lib/api';
 import { cli } from '../lib/cli';
-import { clock, duration, errorText, num, plural, pretty, shortId, stamp } from '../lib/format';
+import { bytes, clock, duration, errorText, num, plural, pretty, shortId, shortTaskId, stamp } from '../lib/format';
 import { useLive, type Feed } from '../lib/live';
 import { workerStatusOf } from '../lib/pins';
 import { isLoss, isPlanned } from '../lib/reasons';
-import { go, href, route, setQuery } from '../lib/route';
+import { href, route, setQuery } from '../lib/route';
+import { attempts } from '../lib/timeline';
 import type { GetRunResponse, RunInfo, TaskRunInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
 import { Icon } from '../ui/icons';
@@ -18,6 +19,7 @@ import { DurableSteps, restore } from './durable';
 import { openParents, RunGraph, TaskStatus } from './graph';
 import { Logs } from './logs';
 import { movePin, releasePin } from './pinactions';
+import { retry } from './retry';
 import { RunState, Took } from './runs';
 import { Timeline } from './timeline';
 
@@ -30,7 +32,7 @@ const tabs = [
 type RunDetails = GetRunResponse & { run: RunInfo };
 
 export function Run({ id }: { id: string }) {
-  const { data, error } = useLive('GetRun', { id, events: true }) as Feed<RunDetails>;
+  const { data, error } = useLive('GetRun', { id, events: true, streamed: true }) as Feed<RunDetails>;
   const tab = route.value.query.tab ?? 'steps';
   if (!data) return <><Head title="Run" sub={<code>{shortId(id)}</code>} cli={cli('run get', [id])} /><Pending error={error} /></>;
   const { run, tasks } = data;
@@ -58,6 +60,7 @@ function Sub({ run, tasks }: { run: RunInfo; tasks: TaskRunInfo[] }) {
     <>
       <span class="nowrap"><code title={run.id}>{shortId(run.id)}</code><Copy text={run.id} label="Copy ID" /></span>
       <span>created <Ago ms={num(run.createdMs)} /> ago</span>
+      {num(run.replayedMs) > 0 && <span>started again <Ago ms={num(run.replayedMs)} /> ago</span>}
       <span>{num(run.finishedMs) ? 'took' : num(run.startedMs) ? 'running for' : 'waiting for'} <Took r={run} /></span>
       <span>{plural(tasks.length, 'task')}</span>
       {run.stickyKey && <span>{run.freesKey ? 'frees the key' : 'key'} <KeyName name={run.stickyKey} /></span>}
@@ -99,7 +102,7 @@ function Lost({ data: { run, pin, tasks } }: { data: RunDetails }) {
         <div class="row">
           {lost && mayMove && <button type="button" onClick={() => movePin(lost)}>Move…</button>}
           {lost && hard && mayMove && <button type="button" onClick={() => releasePin(lost)}>Release…</button>}
-          {may('client') && !run.freesKey && <button type="button" onClick={() => replay(run)}><Icon name="retry" size={14} /> Replay…</button>}
+          {may('client') && !run.freesKey && <button type="button" onClick={() => replay(run)}><Icon name="play" size={12} /> Replay…</button>}
         </div>
       </div>
     </section>
@@ -117,15 +120,15 @@ function Restarted({ run }: { run: RunInfo }) {
   );
 }
 
+/** Replays a run. RetryRuns accepts only finished runs, so a run that waits for a lost worker needs ReplayRun. */
 function replay(run: RunInfo): void {
+  if (num(run.finishedMs)) {
+    retry({ subject: 'this run', request: { ids: [run.id], allTasks: true } });
+    return;
+  }
   ask({
     title: 'Replay this run?', text: 'All tasks run again with the same input. If the run is pinned to a lost worker, the pin is removed.', act: 'Replay',
-    run: async () => {
-      const { newRun } = await call('ReplayRun', { id: run.id });
-      if (!newRun) return 'The run starts again.';
-      go(['runs', newRun]);
-      return 'The run had moved to the history, so a new run was started with the same input.';
-    },
+    run: async () => { await call('ReplayRun', { id: run.id }); return 'The run starts again.'; },
   });
 }
 
@@ -140,7 +143,10 @@ function Acts({ data }: { data: RunDetails }) {
   );
   return over ? (<>
     {free}
-    {!run.freesKey && <button type="button" onClick={() => replay(run)}><Icon name="retry" size={14} /> Replay</button>}
+    {!run.freesKey && <button type="button" onClick={() => replay(run)}><Icon name="play" size={12} /> Replay</button>}
+    {!run.freesKey && run.status !== 'COMPLETED' && (
+      <button type="button" class="primary" onClick={() => retry({ subject: 'this run', request: { ids: [run.id] } })}><Icon name="retry" size={14} /> Retry</button>
+    )}
   </>) : (
     <button type="button" onClick={() => ask({
       title: 'Cancel this run?', text: 'Running tasks are told to stop, and no other task starts.', act: 'Cancel the run', danger: true,
@@ -160,18 +166,64 @@ function first(tasks: TaskRunInfo[]): TaskRunInfo | undefined {
 
 function Steps({ data }: { data: RunDetails }) {
   const asked = route.value.query.step;
-  const step = data.tasks.find((t) => t.id === asked || t.name === asked) ?? first(data.tasks);
+  const step = data.tasks.find((t) => t.id === asked || t.name === asked) ?? data.tasks.find((t) => t.name === data.run.failedTask) ?? first(data.tasks);
   const pick = (t: TaskRunInfo): void => setQuery({ step: t.name });
   if (!step) return <Empty icon="runs" title="This run has no tasks" />;
+  // The error of the run stays while the user looks at other tasks, so that the graph doesn't move under the pointer.
+  const failed = step.error ? step : data.tasks.find((t) => t.status === 'FAILED' && t.error);
   return (
-    <div class="split">
-      <div class="stack">
-        {data.tasks.length > 1 && <Card title="Graph" class="flush"><RunGraph tasks={data.tasks} current={step.id} onPick={pick} /></Card>}
-        <Timeline tasks={data.tasks} current={step.id} onPick={pick} />
-        {step.steps ? <DurableSteps key={step.id} run={data.run} t={step} /> : null}
+    <>
+      {failed && <TextCard title={`Error of ${failed.name}`} text={errorText(failed.error)} class="error" />}
+      <div class="split">
+        <div class="stack">
+          {data.tasks.length > 1 && <Card title="Graph" class="flush"><RunGraph tasks={data.tasks} current={step.id} onPick={pick} /></Card>}
+          <Timeline tasks={data.tasks} current={step.id} onPick={pick} />
+          {step.steps ? <DurableSteps key={step.id} run={data.run} t={step} /> : null}
+          <Streamed t={step} />
+          <EarlierAttempts t={step} />
+        </div>
+        <StepPanel key={step.id} run={data.run.id} t={step} tasks={data.tasks} />
       </div>
-      <StepPanel key={step.id} run={data.run.id} t={step} tasks={data.tasks} />
-    </div>
+    </>
+  );
+}
+
+function TextCard({ title, text, note, class: cls }: { title: string; text: string; note?: string; class?: string }) {
+  return <Card title={title} note={<span class="row">{note}<Copy text={text} label={`Copy ${title.toLowerCase()}`} /></span>}><pre class={cls} tabIndex={0}>{text}</pre></Card>;
+}
+
+function Streamed({ t }: { t: TaskRunInfo }) {
+  if (!t.streamed) return null;
+  return <TextCard title={`Streamed text of ${t.name}`} text={t.streamed} note={num(t.streamedOmitted) ? `The first ${bytes(t.streamedOmitted)} are omitted.` : ''} />;
+}
+
+/** Limits the list of earlier attempts, because a durable task has another attempt after each eviction. */
+const maxAttempts = 20;
+
+/** The attempts before the current one, newest first. */
+function EarlierAttempts({ t }: { t: TaskRunInfo }) {
+  const earlier = attempts(t, 0).filter((a) => a.end && a.attempt < t.attempt).reverse();
+  if (!earlier.length) return null;
+  return (
+    <Card class="flush" title={`Earlier attempts of ${t.name}`} note={earlier.length > maxAttempts && `latest ${maxAttempts} of ${earlier.length}`}>
+      <ol class="attempts">
+        {earlier.slice(0, maxAttempts).map((a) => {
+          const { from, to } = a.phases[a.phases.length - 1];
+          const [firstLine, ...rest] = errorText(a.error).trim().split('\n');
+          return (
+            <li key={`${a.attempt} ${from}`}>
+              <div class="row">
+                <b>#{a.attempt + 1}</b><Status value={a.failed ? 'FAILED' : a.end} />{a.worker && <WorkerName id={a.worker} name={a.workerName} />}
+                <span class="muted">{stamp(from)}, for {duration(to - from)}</span>
+                {a.replayedMs > 0 && <span class="tag">started again {stamp(a.replayedMs)}</span>}
+              </div>
+              {rest.length ? <details><summary><code>{firstLine}</code></summary><pre class="error">{rest.join('\n')}</pre></details>
+                : firstLine ? <pre>{firstLine}</pre> : a.end !== 'COMPLETED' && <p class="muted">{a.endText}</p>}
+            </li>
+          );
+        })}
+      </ol>
+    </Card>
   );
 }
 
@@ -189,15 +241,14 @@ function StepPanel({ run, t, tasks }: { run: string; t: TaskRunInfo; tasks: Task
         </div>
       )}
       {t.status === 'BLOCKED' && parents.length > 0 ? <p>Starts after {parents.join(', ')}.</p> : <Why id={t.id} kind="task" />}
-      {t.error && <pre class="error" tabIndex={0}>{errorText(t.error)}</pre>}
       <Facts rows={[
         ['Worker', t.worker && t.status !== 'QUEUED' && t.status !== 'EVICTED' && <WorkerName id={t.worker} name={t.workerName} />],
         ['Key state', t.keyState], ['Fence', num(t.fence) > 0 && <code>{t.fence}</code>],
-        ['Attempt', t.retries ? `${tries} of ${t.retries + 1}` : tries],
+        ['Attempt', t.retries && !t.events.some((e) => e.code === 'REPLAYED') ? `${tries} of ${t.retries + 1}` : tries],
         ['Evicted', t.evictions ? plural(t.evictions, 'time') : ''],
         ['Queued for', num(t.assignedMs) && num(t.queuedMs) ? duration(num(t.assignedMs) - num(t.queuedMs)) : ''],
         ['Duration', ran ? duration(ran) : ''],
-        ['ID', <span class="nowrap"><code title={t.id}>{shortId(t.id)}</code><Copy text={t.id} label="Copy ID" /></span>],
+        ['ID', <span class="nowrap"><code title={t.id}>{shortTaskId(t.id)}</code><Copy text={t.id} label="Copy ID" /></span>],
       ]} />
       {t.output && <details open={t.output.length < 400}><summary>Output</summary><pre tabIndex={0}>{pretty(t.output)}</pre></details>}
       {t.children && t.children.length > 0 && (
@@ -221,7 +272,7 @@ function Events({ tasks }: { tasks: TaskRunInfo[] }) {
       <ol class="log">
         {all.map(({ t, e }, i) => (
           <li key={i} class={e.code === 'FAILED' || e.code === 'TIMED_OUT' ? 'bad' : ''}>
-            <time>{clock(num(e.atMs), true)}</time>
+            <time title={stamp(num(e.atMs))}>{clock(num(e.atMs), true)}</time>
             <b>{t.name}{e.attempt > 0 && <span class="muted"> #{e.attempt + 1}</span>}</b>
             <span class="what">{e.text}{e.error && <pre>{errorText(e.error)}</pre>}</span>
             <code class="muted">{e.code}</code>
@@ -241,6 +292,7 @@ function Data({ data }: { data: RunDetails }) {
       {block('Input', data.input)}
       {block('Metadata', data.metadata)}
       {data.tasks.filter((t) => t.output).map((t) => block(`Output of ${t.name}`, t.output))}
+      {data.tasks.map((t) => <Streamed key={t.id} t={t} />)}
     </div>
   );
 }
