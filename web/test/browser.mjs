@@ -5,7 +5,7 @@ import { createRequire } from 'node:module';
 import { after, before, test } from 'node:test';
 import assert from 'node:assert/strict';
 import { chromium } from 'playwright-core';
-import { durableRun, keyedRun, lostKey, lostRun, oddKey, shownRun, workers } from './sample.mjs';
+import { durableRun, failedRun, hostile, keyedRun, lostKey, lostRun, oddKey, shownRun, workers } from './sample.mjs';
 import { serve } from './server.mjs';
 
 const out = process.env.UI_PICTURES ?? new URL('../../.cache/ui/', import.meta.url).pathname;
@@ -16,6 +16,7 @@ const screens = {
   overview: '#/', runs: '#/runs', 'runs-failed': '#/runs?status=FAILED', 'runs-waiting': '#/runs?status=WAITING', 'run-lost': `#/runs/${lostRun}`, 'run-durable': `#/runs/${durableRun}`, run: `#/runs/${shownRun}`, 'run-waits': `#/runs/${shownRun}?step=train`, 'run-events': `#/runs/${shownRun}?tab=events`,
   'run-logs': `#/runs/${shownRun}?tab=logs`, 'run-data': `#/runs/${shownRun}?tab=data`, 'run-pin': `#/runs/${shownRun}?tab=pin`, workers: '#/workers', worker: `#/workers/${workers[1].id}`,
   'worker-drains': `#/workers/${workers[4].id}`, pins: '#/pins', 'pins-list': '#/pins?view=list', queue: '#/queue?code=PIN_WORKER_FULL', workflows: '#/workflows', workflow: '#/workflows/train-model', triggers: '#/triggers', filters: '#/triggers?view=filters', webhooks: '#/triggers?view=webhooks', limits: '#/limits', events: '#/events', 'events-cluster': '#/events?view=cluster', audit: '#/events?view=audit',
+  failures: '#/failures', 'run-failed': `#/runs/${failedRun}`, 'runs-range': '#/runs?status=FAILED&from=2026-12-26T14:00&by=end&group=9f2c51aa0d33e780', 'workflow-week': '#/workflows/train-model?span=week',
   keys: '#/keys', key: '#/keys/chat%2F17', 'key-long': `#/keys/chat%2F${'x'.repeat(256)}`, 'run-keyed': `#/runs/${keyedRun}`,
   lab: '#/lab', members: '#/settings', tokens: '#/settings?tab=tokens', about: '#/settings?tab=about',
 };
@@ -54,7 +55,7 @@ const torn = () => {
     }
     if (!found.length) found.push('the page scrolls horizontally');
   }
-  for (const e of document.querySelectorAll('button, h1, h2, td, th')) {
+  for (const e of document.querySelectorAll('button, h1, h2, td, th, dialog')) {
     if (e.scrollWidth > e.clientWidth + 2 && e.clientWidth > 0 && getComputedStyle(e).textOverflow !== 'ellipsis' && !e.classList.contains('step')) found.push(`${e.tagName} "${e.textContent.slice(0, 40)}" is too narrow`);
   }
   return found.slice(0, 5);
@@ -63,20 +64,25 @@ const torn = () => {
 /** Waits until the screen has loaded its data. */
 const shown = (page) => page.waitForFunction(() => document.querySelector('main h1') && !document.querySelector('main .loading'));
 
+/** Saves pictures of the screen in both widths and themes, and returns its problems. */
+async function inspect(page, name) {
+  const found = [];
+  for (const [width, height, theme, judged] of [[1440, 900, 'light', true], [1440, 900, 'dark'], [390, 844, 'light'], [390, 844, 'dark', true]]) {
+    await page.setViewportSize({ width, height });
+    await page.emulateMedia({ colorScheme: theme });
+    await shown(page);
+    await page.screenshot({ path: `${out}/${name}-${width}-${theme}.png`, fullPage: width < 500 && !(await page.locator('dialog').count()) });
+    found.push(...(await page.evaluate(torn)).map((x) => `${width} ${theme}: ${x}`));
+    if (judged && !process.env.UI_QUICK) found.push(...(await findings(page)).map((x) => `${width} ${theme}: ${x}`));
+  }
+  return found;
+}
+
 for (const [name, path] of Object.entries(screens)) {
   if (only && !only.includes(name)) continue;
   test(name, async (t) => {
     const { page, faults } = await open(t, { path });
-    const found = [];
-    for (const [width, height, theme, judged] of [[1440, 900, 'light', true], [1440, 900, 'dark'], [390, 844, 'light'], [390, 844, 'dark', true]]) {
-      await page.setViewportSize({ width, height });
-      await page.emulateMedia({ colorScheme: theme });
-      await shown(page);
-      await page.screenshot({ path: `${out}/${name}-${width}-${theme}.png`, fullPage: width < 500 });
-      found.push(...(await page.evaluate(torn)).map((x) => `${width} ${theme}: ${x}`));
-      if (judged && !process.env.UI_QUICK) found.push(...(await findings(page)).map((x) => `${width} ${theme}: ${x}`));
-    }
-    assert.deepEqual([...found, ...faults], []);
+    assert.deepEqual([...(await inspect(page, name)), ...faults], []);
   });
 }
 
@@ -216,7 +222,7 @@ test('a run whose worker is lost can be moved and replayed', async (t) => {
   const { page, faults } = await open(t, { path: `#/runs/${lostRun}` });
   const told = (method) => node.calls.find((c) => c.method === method)?.request;
   node.now.answers.MoveRunPin = () => ({});
-  node.now.answers.ReplayRun = () => ({ newRun: '' });
+  node.now.answers.ReplayRun = () => ({});
   const alert = page.getByRole('region', { name: 'Lost worker' });
   await alert.getByRole('button', { name: 'Move…' }).click();
   await page.locator('select[name=worker]').selectOption('gpu-3');
@@ -231,11 +237,112 @@ test('a run whose worker is lost can be moved and replayed', async (t) => {
   assert.deepEqual(faults, []);
 });
 
+/** Opens a screen at a node of its own. `sent` returns the requests of a method that the node has received. */
+async function openAlone(t, path) {
+  const own = await serve();
+  t.after(() => own.close());
+  const { page, faults } = await open(t, { url: own.url, path });
+  return { own, page, faults, dialog: page.locator('dialog'), sent: (method) => own.calls.filter((c) => c.method === method).map((c) => c.request) };
+}
+
+test('the retry of a group is previewed with each option, and keeps the filters of the screen', async (t) => {
+  const { page, faults, dialog, sent } = await openAlone(t, '#/failures?since=7d&error=cuda');
+  await page.getByRole('button', { name: 'Retry' }).click();
+  await dialog.getByText('270 runs will start again.').waitFor();
+  await dialog.getByText('540 completed tasks').waitFor();
+  await dialog.getByText('30 runs left out').waitFor();
+  assert.deepEqual(await inspect(page, 'retry'), []);
+  await dialog.getByLabel('Use the newest version').check();
+  await dialog.getByLabel('If the state on the worker is gone').selectOption('restart');
+  await dialog.getByRole('button', { name: 'Retry 300 runs' }).click();
+  await dialog.getByText('300 runs started again.', { exact: true }).waitFor();
+  await page.screenshot({ path: `${out}/retry-done-390-dark.png` });
+  const filter = { status: 'FAILED', error: 'cuda', group: '9f2c51aa0d33e780', sinceSeconds: '604800', byEnd: true };
+  assert.deepEqual(sent('RetryRuns').filter((r) => !r.preview), ['run-0', 'run-1', 'run-2'].map((cursor) => ({ filter, latest: true, ifStateGone: 'restart', preview: false, cursor })));
+  await dialog.locator('footer').getByRole('button', { name: 'Close' }).click();
+  await page.getByRole('link', { name: '1,204' }).click();
+  await page.getByRole('heading', { name: '1,512 runs' }).waitFor();
+  assert.deepEqual(sent('CountRuns'), [filter]);
+  assert.equal(await page.locator('.command code').textContent(), 'limpet run list --status failed --error cuda --group 9f2c51aa0d33e780 --since 7d --by-end');
+  assert.deepEqual(faults, []);
+});
+
+test('a retry repeats a call that has failed, and can be stopped and continued', async (t) => {
+  const { own, page, dialog, sent } = await openAlone(t, '#/runs?status=FAILED');
+  const works = own.now.answers.RetryRuns;
+  own.now.answers.RetryRuns = (q) => (q.cursor === 'run-1' ? { httpStatus: 503, code: 'Unavailable', message: 'the cluster has no leader' } : works(q));
+  await page.getByRole('button', { name: 'Retry all that match' }).click();
+  await dialog.getByRole('button', { name: 'Retry 270 runs' }).click();
+  await dialog.getByText('The cluster has no leader. Trying again').waitFor();
+  await page.screenshot({ path: `${out}/retry-progress-1440-light.png` });
+  await page.keyboard.press('Escape');
+  await dialog.getByRole('button', { name: 'Stop' }).click();
+  await dialog.getByText('Stopped. 90 of 270 runs started again.').waitFor();
+  await page.screenshot({ path: `${out}/retry-stopped-1440-light.png` });
+  own.now.answers.RetryRuns = works;
+  await dialog.getByRole('button', { name: 'Continue' }).click();
+  await dialog.getByText('270 runs started again.', { exact: true }).waitFor();
+  assert.match(sent('RetryRuns').filter((r) => !r.preview).map((r) => r.cursor).join(), /^run-0(,run-1){2,},run-2$/);
+});
+
+test('selected runs are replayed with one call', async (t) => {
+  const { page, faults, dialog, sent } = await openAlone(t, '#/runs?status=FAILED');
+  await page.getByLabel('Select all on this page').check();
+  await page.getByRole('button', { name: 'Replay' }).click();
+  await dialog.getByRole('button', { name: 'Replay 6 runs' }).click();
+  await dialog.getByText('6 runs started again.', { exact: true }).waitFor();
+  assert.deepEqual(sent('RetryRuns').map((r) => [r.ids.length, r.allTasks, r.preview]), [[6, true, true], [6, true, false]]);
+  assert.deepEqual(faults, []);
+});
+
+test('a failed run shows its streamed text and earlier attempts, and a client can retry it', async (t) => {
+  const { own, page, faults, dialog, sent } = await openAlone(t, `#/runs/${failedRun}`);
+  await page.getByText('The first 18 kB are omitted.').waitFor();
+  assert.equal(await page.getByText(hostile).count(), 2, 'the streamed text and the error of an attempt');
+  assert.equal(await page.locator('main img').count(), 0);
+  assert.deepEqual(await page.locator('.attempts b').allTextContents(), ['#2', '#1']);
+  await page.screenshot({ path: `${out}/run-failed-whole-1440-light.png`, fullPage: true });
+  await page.getByRole('button', { name: 'Retry' }).click();
+  await dialog.getByRole('button', { name: 'Retry' }).click();
+  await page.getByText('The run starts again.').waitFor();
+  assert.deepEqual(sent('RetryRuns').at(-1), { ids: [failedRun], latest: false, ifStateGone: 'skip', preview: false, cursor: 'run-0' });
+  own.now.session = { ...own.now.session, role: 'read' };
+  await page.reload();
+  for (const [path, text] of [[`runs/${failedRun}`, 'Error of train'], ['failures', 'in 4 groups'], ['runs?status=FAILED', '1,512 runs']]) {
+    await page.evaluate((p) => { location.hash = `#/${p}`; }, path);
+    await page.getByRole('heading', { name: text }).waitFor();
+    assert.equal(await page.getByRole('button', { name: /Retry|Replay/ }).count(), 0, `a reader can retry at ${path}`);
+  }
+  assert.deepEqual(faults, []);
+});
+
+test('a search in errors goes on after empty pages, within a range of time', async (t) => {
+  const { own, page, faults, sent } = await openAlone(t, '#/runs');
+  await page.getByRole('heading', { name: 'At least 1,000,000 runs' }).waitFor();
+  const list = own.now.answers.ListRuns;
+  own.now.answers.ListRuns = (q) => (q.cursor === 'cc' ? { runs: list(q).runs.slice(0, 2), more: false, next: '' } : { runs: [], more: true, next: `${q.cursor ?? ''}c` });
+  await page.getByLabel('Time', { exact: true }).selectOption('range');
+  await page.getByLabel('Until', { exact: true }).fill('2026-12-26T14:00');
+  await page.getByLabel('Search errors').fill('refused');
+  await page.keyboard.press('Enter');
+  await page.getByText('2 runs on this page').waitFor();
+  assert.deepEqual(sent('CountRuns').at(-1), { error: 'refused', untilMs: String(new Date(2026, 11, 26, 14).getTime()) });
+  assert.deepEqual(faults, []);
+});
+
+test('the overview counts the failures of the chosen span, and links to them', async (t) => {
+  const { page, faults } = await open(t);
+  await page.getByRole('button', { name: 'Day' }).click();
+  await page.locator('.figure-card', { hasText: 'Failed in the last day' }).getByRole('link', { name: '360' }).click();
+  await page.getByText('limpet run failures --since 24h').waitFor();
+  assert.deepEqual(faults, []);
+});
+
 test('a durable task is restored, and runs again from a step', async (t) => {
   const { page, faults } = await open(t, { path: `#/runs/${durableRun}` });
   const told = (method) => node.calls.findLast((c) => c.method === method)?.request;
   node.now.answers.RestoreRun = () => ({ taskRuns: [] });
-  node.now.answers.ReplayRun = () => ({ newRun: '' });
+  node.now.answers.ReplayRun = () => ({});
   await page.getByRole('button', { name: 'Restore now…' }).click();
   await page.getByRole('button', { name: 'Restore', exact: true }).click();
   await page.getByText('The task is queued.').waitFor();
@@ -365,12 +472,12 @@ test('all screens of an empty cluster show a hint', async (t) => {
   const own = await serve();
   t.after(() => own.close());
   const a = own.now.answers;
-  const none = { ListRuns: { runs: [] }, ListWorkers: { workers: [] }, ListStickyKeys: { keys: [], spaces: [], workers: [] }, ListPins: { pins: [] }, ListWaiting: { groups: [], tasks: [] }, ListWorkflows: { workflows: [] }, ListSchedules: { schedules: [] }, ListFilters: { filters: [] }, ListWebhooks: { webhooks: [] }, ListRateLimits: { rateLimits: [] }, ListEvents: { events: [] } };
+  const none = { ListRuns: { runs: [] }, ListFailures: { groups: [] }, GetRunStats: { points: [], total: { running: 0, waiting: 0, completed: 0, failed: 0 } }, ListWorkers: { workers: [] }, ListStickyKeys: { keys: [], spaces: [], workers: [] }, ListPins: { pins: [] }, ListWaiting: { groups: [], tasks: [] }, ListWorkflows: { workflows: [] }, ListSchedules: { schedules: [] }, ListFilters: { filters: [] }, ListWebhooks: { webhooks: [] }, ListRateLimits: { rateLimits: [] }, ListEvents: { events: [] } };
   for (const [k, v] of Object.entries(none)) a[k] = () => v;
   const full = a.GetOverview();
   a.GetOverview = () => ({ ...full, nodes: full.nodes.map((n) => ({ ...n, workers: [] })), pins: [], runs: [], series: [], waiting: [], slotsUsed: '0', slotsTotal: '0' });
   const { page, faults } = await open(t, { url: own.url });
-  for (const path of ['', 'runs', 'workers', 'keys', 'pins', 'queue', 'workflows', 'triggers', 'triggers?view=filters', 'triggers?view=webhooks', 'limits', 'events']) {
+  for (const path of ['', 'runs', 'failures', 'workers', 'keys', 'pins', 'queue', 'workflows', 'triggers', 'triggers?view=filters', 'triggers?view=webhooks', 'limits', 'events']) {
     await page.evaluate((p) => { location.hash = `#/${p}`; }, path);
     await shown(page);
     await page.locator('.empty').first().waitFor();

@@ -57,16 +57,56 @@ function listKeys(q) {
 const flows = [['train-model', 'HARD'], ['transcribe', 'SOFT'], ['render-scene', 'HARD'], ['nightly-report', 'NONE']];
 const states = ['RUNNING', 'RUNNING', 'COMPLETED', 'QUEUED', 'COMPLETED', 'RUNNING', 'FAILED', 'COMPLETED', 'CANCELLED', 'COMPLETED'];
 
+/** Text from a task that must not be read as HTML, reorder its neighbours, or widen the page. */
+export const hostile = `<img src=x onerror=alert(1)> "it's" \u202egpj.exe ${'x'.repeat(160)}`;
+const failures = [
+  ['train-model', 'train', 'CUDA out of memory: tried to allocate * GiB', 'CUDA out of memory: tried to allocate 2.20 GiB', 1204],
+  ['transcribe', 'split', 'ConnectionError: search-*.internal refused document *', 'ConnectionError: search-2.internal refused document 88213', 300],
+  ['render-scene', `<b>${'render'.repeat(12)}`, hostile, hostile, 7], ['nightly-report', 'send', 'the task timed out', 'the task timed out', 1],
+].map(([workflow, task, pattern, exampleError, count], n) => ({ id: `9f2c51aa0d33e78${n}`, workflow, task, pattern, exampleError, count: String(count), exampleRun: id(6006), firstMs: String(now() - 2e8 / (n + 1)), lastMs: String(now() - (n + 1) * 2e5) }));
+
+function listFailures(q) {
+  const groups = failures.filter((g) => (!q.workflow || g.workflow === q.workflow) && g.exampleError.toLowerCase().includes(q.error?.toLowerCase() ?? ''));
+  return { groups, totalRuns: String(groups.reduce((sum, g) => sum + Number(g.count), 0)), totalGroups: String(groups.length), more: false };
+}
+
+/** A filter selects 3 parts of 100 runs. In each part, 10 runs have lost their state, and 40 have an old version. */
+function retryRuns(q) {
+  const part = Number(q.cursor?.slice(-1) || 0);
+  const note = (code, runs, text) => ({ code, runs: String(runs), exampleRun: id(6006 + part), text });
+  const gone = !q.ids && q.ifStateGone === 'skip' ? 10 : 0;
+  const runs = q.ids ?? Array.from({ length: 100 - gone }, (_, n) => id(7000 + part * 100 + n));
+  return {
+    runs, tasks: String(runs.length * (q.allTasks ? 3 : 1)), keptTasks: String(q.allTasks ? 0 : runs.length * 2), workflows: [],
+    skipped: gone ? [note('STATE_GONE', gone, `its state was on the worker ${hostile}, which is lost`)] : [],
+    notes: q.ids || q.latest ? [] : [note('OLD_VERSION', 40, 'it uses version 1 of train-model, and the newest version is 2')],
+    next: q.ids || part === 2 ? '' : `${q.preview ? 'preview' : 'run'}-${part + 1}`, start: 'run-0',
+  };
+}
+
+function runStats({ span = 'hour' } = {}) {
+  const [count, stepSeconds] = { hour: [60, 60], day: [96, 900], week: [84, 7200] }[span];
+  const minutes = stepSeconds / 60;
+  const points = Array.from({ length: count }, (_, n) => ({
+    atMs: String(now() - (count - 1 - n) * stepSeconds * 1000), running: Math.round(20 + 8 * Math.sin(n / 9) + 4 * chance(n)), waiting: Math.round(n > 45 ? n - 40 : 3 * chance(n + 5)),
+    completed: 40 * minutes, failed: n % 13 === 4 ? 3 * minutes : 0, cancelled: 0, medianMs: 4000 + 900 * chance(n), p95Ms: 14_000 + 9000 * chance(n + 9),
+  }));
+  const sum = (name) => points.reduce((n, p) => n + p[name], 0);
+  return { points, total: { ...points.at(-1), completed: sum('completed'), failed: sum('failed') }, stepSeconds: String(stepSeconds) };
+}
+
 const run = (n) => {
   const [workflow, sticky] = flows[Math.floor(chance(n) * 4)];
   const status = states[n % states.length];
   const over = ['COMPLETED', 'FAILED', 'CANCELLED'].includes(status);
   const created = now() - n * 23_000 - 4000;
   const w = workers[n % 5];
+  const failure = failures[Math.floor(n / 10) % 4];
   return {
     id: id(n), workflow, status, sticky, pinnedTo: sticky === 'NONE' ? '' : w.id, pinnedName: sticky === 'NONE' ? '' : w.name,
     createdMs: String(created), startedMs: String(created + 120), finishedMs: over ? String(created + 900 + Math.round(chance(n + 3) * 20_000)) : '0',
-    tasks: 6, open: over ? 0 : 1 + (n % 4), parentTaskRun: '',
+    tasks: 6, open: over ? 0 : 1 + (n % 4), completed: status === 'COMPLETED' ? 6 : over ? 3 : 5 - (n % 4), parentTaskRun: '', replayedMs: '0',
+    failedTask: status === 'FAILED' ? failure.task : '', error: status === 'FAILED' ? failure.exampleError : '',
     ...(status === 'QUEUED' ? [{ waitsFor: 'PIN_WORKER_LOST', waitsDetail: 'edge-7' }, { waitsFor: 'CONDITIONS_PENDING', waitsDetail: 'event invoice:approved' }, { waitsFor: 'CONCURRENCY_LIMIT', waitsDetail: 'max 1 of input.customer' }][n % 3] : {}),
   };
 };
@@ -78,6 +118,28 @@ const lostDetails = () => {
   const tasks = d.tasks.map((t, n) => (n < 3 ? t : { ...t, status: n === 3 ? 'QUEUED' : 'BLOCKED', worker: '', workerName: '', whyCode: n === 3 ? 'PIN_WORKER_LOST' : 'PARENTS_PENDING', events: [] }));
   tasks.push({ ...tasks[5], id: id(506), name: 'announce', parents: ['fetch'], whyCode: 'CONDITIONS_PENDING', whyDetail: 'event release:approved' });
   return { ...d, tasks, run: { ...d.run, id: lostRun, waitsFor: 'PIN_WORKER_LOST', waitsDetail: 'edge-7', pinnedTo: at('edge-7').id, pinnedName: 'edge-7' }, pin: { ...pin(1, 'edge-7', 'HARD', true), runId: lostRun, waitingTask: 'train' } };
+};
+
+/** A run that has failed again after a retry. Its task has streamed text. */
+export const failedRun = id(6006);
+const traceback = `torch.OutOfMemoryError: CUDA out of memory: tried to allocate 2.20 GiB
+Traceback (most recent call last):
+  File "/srv/app/.venv/lib/python3.13/site-packages/hatchet_sdk/worker/runner/runner.py", line 312, in async_wrapped_action_func
+    return await loop.run_in_executor(self.thread_pool, pfunc)
+  File "/srv/app/train.py", line 88, in train
+    loss = model(batch["<input>"]).loss
+           ~~~~~^^^^^^^^^^^^^^^^^^`;
+const failedDetails = () => {
+  const d = details();
+  const t = d.tasks[3];
+  const started = t.events.at(-1);
+  const after = (seconds, code, attempt, more) => ({ ...started, atMs: String(Number(started.atMs) + seconds * 1000), code, attempt, text: code.toLowerCase(), ...more });
+  const other = { worker: at('gpu-3').id, workerName: 'gpu-3' };
+  t.events.push(after(3, 'FAILED', 1, { error: `${hostile}\n${traceback}` }), after(9, 'REPLAYED', 1), after(9, 'QUEUED', 2), after(10, 'STARTED', 2, other), after(15, 'FAILED', 2, { ...other, error: traceback }));
+  const finishedMs = t.events.at(-1).atMs;
+  Object.assign(t, other, { status: 'FAILED', attempt: 2, error: traceback, finishedMs, streamed: `step 40, loss 3.070\n${hostile}\nstep 80, loss 3.040`, streamedOmitted: '18200' });
+  for (const rest of d.tasks.slice(4)) Object.assign(rest, { status: 'CANCELLED', whyCode: '', events: [], queuedMs: '0' });
+  return { ...d, pin: null, run: { ...d.run, id: failedRun, status: 'FAILED', failedTask: 'train', finishedMs, replayedMs: t.events.at(-4).atMs, pinnedTo: '' } };
 };
 
 /** A run with a sticky key. */
@@ -212,7 +274,7 @@ function overview() {
     })),
     runs: [{ status: 'RUNNING', count: '61' }, { status: 'QUEUED', count: '18' }, { status: 'COMPLETED', count: '4210' }, { status: 'FAILED', count: '12' }],
     failures: [1, 2, 3].map((n) => ({ id: id(n * 10 - 4), workflow: flows[n][0], finishedMs: String(now() - n * 200_000), task: 'train', error: n % 2 ? 'CUDA out of memory: tried to allocate 2.20 GiB' : 'the shop does not answer' })),
-    runSeries: Array.from({ length: 60 }, (_, n) => ({ atMs: String(now() - (59 - n) * 60_000), running: Math.round(20 + 8 * Math.sin(n / 9) + 4 * chance(n)), waiting: Math.round(n > 45 ? n - 40 : 3 * chance(n + 5)), completed: 40, failed: n % 13 === 4 ? 3 : 0, cancelled: 0, medianMs: 4000 + 900 * chance(n), p95Ms: 14_000 + 9000 * chance(n + 9) })),
+    runSeries: runStats().points,
     pins: [{ strategy: 'HARD', state: 'live', count: '47' }, { strategy: 'SOFT', state: 'live', count: '31' }], slotsUsed: '29', slotsTotal: '74', series, waiting: groups,
   };
 }
@@ -261,7 +323,11 @@ export const answers = {
     const runs = Array.from({ length: 60 }, (_, n) => run(n + 1)).filter((r) => (!q.status || r.status === q.status || (q.status === 'WAITING' && r.waitsFor)) && (!q.workflow || r.workflow === q.workflow) && (!q.idPrefix || r.id.startsWith(q.idPrefix)));
     return { runs: runs.slice(0, q.limit || 50), more: true, next: 'c1' };
   },
-  GetRun: (q) => (q?.id === lostRun ? lostDetails() : q?.id === durableRun ? durableDetails() : q?.id === keyedRun ? keyedDetails() : details()),
+  CountRuns: (q) => ({ count: q.status ? '1512' : '1000000', more: !q.status }),
+  ListFailures: listFailures,
+  GetRunStats: runStats,
+  RetryRuns: retryRuns,
+  GetRun: (q) => (q?.id === failedRun ? failedDetails() : q?.id === lostRun ? lostDetails() : q?.id === durableRun ? durableDetails() : q?.id === keyedRun ? keyedDetails() : details()),
   ListSteps: () => ({ steps: durableSteps(), next: '' }),
   ListWorkers: (q) => ({ workers: workers.filter((w) => !q.name || w.name.includes(q.name)), more: false, next: '' }),
   GetWorker: (q) => {

@@ -15,7 +15,7 @@ const crowded = { code: 'ResourceExhausted', message: 'stream "one more": this n
 
 /**
  * Starts the fake node on a port, by default on any free port. Tests change its responses through the fields of `now`, and read the
- * received calls from `calls`.
+ * received calls from `calls`. A response with the field httpStatus is an error.
  */
 export async function serve(port = 0) {
   const now = { answers: { ...answers }, standing: { ...standing }, session, lab: structuredClone(lab), every: 1000, looks: 0 };
@@ -27,7 +27,8 @@ export async function serve(port = 0) {
   };
   const answer = (method, request) => {
     const a = now.answers[method];
-    return a ? { status: 200, body: a(request) } : { status: 422, body: { code: 'Unimplemented', message: `${method} is not served by this node` } };
+    const response = a?.(request);
+    return a ? { status: response.httpStatus ?? 200, body: response } : { status: 422, body: { code: 'Unimplemented', message: `${method} is not served by this node` } };
   };
   const watch = (req, res, url) => {
     res.writeHead(200, { 'Content-Type': 'text/event-stream' });
