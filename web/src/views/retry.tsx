@@ -88,7 +88,10 @@ function Open({ subject, request, error: sharedError, onStarted }: Selection) {
   return (
     <Dialog title={`${verb} ${subject}`} onClose={close} busy={busy}>
       {sharedError && <pre class="error clamp">{sharedError}</pre>}
-      {!result && <p class="muted">{request.allTasks ? 'All tasks run again with the same input, also completed ones.' : 'Each run continues at its failed or cancelled tasks. Completed tasks don\'t run again.'}</p>}
+      {!result && (
+        <p class="muted">{request.allTasks ? 'All tasks run again with the same input, also completed ones.'
+          : `Each run continues at its failed or cancelled tasks. Completed tasks don't run again${ifStateGone === 'restart' ? ', except in runs whose state is gone' : ''}.`}</p>
+      )}
       <p role="status"><b>{
         result ? busy ? `${count(result.runs)} of ${plural(plan.runs, 'run')} started again…` : outcome(result, plan)
           : previewing ? `Checking the runs… ${plan.runs ? count(plan.runs) : ''}` : !error && (plan.runs ? `${plural(plan.runs, 'run')} will start again.` : 'No run can start again.')
@@ -109,7 +112,7 @@ function Open({ subject, request, error: sharedError, onStarted }: Selection) {
         </label>
       )}
       {shown.trouble && (busy || previewing) && <p class="notice" role="alert"><Icon name="waiting" /><span>{sentence({ message: shown.trouble })} Trying again…</span></p>}
-      {result?.uncertain && !busy && result.runs < plan.runs && <p class="muted">A response of the node was lost, so more runs may have started than are counted here.</p>}
+      {result?.uncertain && !busy && result.runs < plan.runs && <p class="muted">A call was interrupted, so more runs may have started than are counted here.</p>}
       {error && <Pending error={error} />}
       <footer>
         <button type="button" onClick={busy ? () => setStopping(stopped.current = true) : close}>{busy ? stopping ? 'Stopping…' : 'Stop' : result ? 'Close' : 'Back'}</button>
