@@ -305,7 +305,7 @@ test('a failed run shows its streamed text and earlier attempts, and a client ca
   await page.getByRole('button', { name: 'Retry' }).click();
   await dialog.getByRole('button', { name: 'Retry' }).click();
   await page.getByText('The run starts again.').waitFor();
-  assert.deepEqual(sent('RetryRuns').at(-1), { ids: [failedRun], latest: false, ifStateGone: 'skip', preview: false, cursor: 'run-0' });
+  assert.deepEqual(sent('RetryRuns').at(-1), { ids: [failedRun], latest: false, ifStateGone: '', preview: false, cursor: 'run-0' });
   own.now.session = { ...own.now.session, role: 'read' };
   await page.reload();
   for (const [path, text] of [[`runs/${failedRun}`, 'Error of train'], ['failures', 'in 4 groups'], ['runs?status=FAILED', '1,512 runs']]) {

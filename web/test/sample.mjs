@@ -74,7 +74,7 @@ function listFailures(q) {
 function retryRuns(q) {
   const part = Number(q.cursor?.slice(-1) || 0);
   const note = (code, runs, text) => ({ code, runs: String(runs), exampleRun: id(6006 + part), text });
-  const gone = !q.ids && q.ifStateGone === 'skip' ? 10 : 0;
+  const gone = !q.ids && !q.ifStateGone ? 10 : 0;
   const runs = q.ids ?? Array.from({ length: 100 - gone }, (_, n) => id(7000 + part * 100 + n));
   return {
     runs, tasks: String(runs.length * (q.allTasks ? 3 : 1)), keptTasks: String(q.allTasks ? 0 : runs.length * 2), workflows: [],

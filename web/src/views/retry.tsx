@@ -1,6 +1,6 @@
 // The dialog that previews a retry or a replay of finished runs, and then carries it out.
 import { signal } from '@preact/signals';
-import { useEffect, useRef, useState } from 'preact/hooks';
+import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { call, sentence } from '../lib/api';
 import { count, num, plural, shortId } from '../lib/format';
 import { refresh } from '../lib/live';
@@ -32,11 +32,11 @@ export function RetryDialog() {
   return selection.value && <Open {...selection.value} />;
 }
 
-const stateGoneActions = { skip: 'Leave these runs out', restart: 'Start from the first task', continue: 'Continue without the state' };
+const stateGoneActions = { '': 'Leave these runs out', restart: 'Start from the first task', continue: 'Continue without the state' };
 
 function Open({ subject, request, error: sharedError, onStarted }: Selection) {
   const [latest, setLatest] = useState(false);
-  const [ifStateGone, setIfStateGone] = useState('skip');
+  const [ifStateGone, setIfStateGone] = useState('');
   const [plan, setPlan] = useState(noTotals);
   const [result, setResult] = useState<Totals>(); // undefined until the user confirms
   const [busy, setBusy] = useState(false);
@@ -51,8 +51,10 @@ function Open({ subject, request, error: sharedError, onStarted }: Selection) {
   const send = (preview: boolean) => (cursor: string) => call('RetryRuns', { ...request, latest, ifStateGone, preview, cursor });
   const close = (): void => { selection.value = null; };
 
-  useEffect(() => {
+  // A layout effect discards the old preview before the user can confirm it with the new options.
+  useLayoutEffect(() => {
     let stale = false;
+    setPlan(noTotals);
     setError('');
     eachPart(send(true), noTotals, (t) => stale || setPlan(t), () => stale).catch((e: Error) => stale || setError(e.message));
     return () => { stale = true; };
@@ -101,12 +103,12 @@ function Open({ subject, request, error: sharedError, onStarted }: Selection) {
       {shown.skipped.map((n) => <Note key={n.code} n={n} skipped />)}
       {!result && plan.notes.map((n) => <Note key={n.code} n={n} />)}
       {!result && (codes.has('OLD_VERSION') || codes.has('VERSION_GONE')) && (
-        <label class="check"><input type="checkbox" checked={latest} onChange={() => { setPlan(noTotals); setLatest(!latest); }} /> Use the newest version of the workflow</label>
+        <label class="check"><input type="checkbox" checked={latest} onChange={() => setLatest(!latest)} /> Use the newest version of the workflow</label>
       )}
       {!result && codes.has('STATE_GONE') && (
         <label class="field">
           <span>If the state on the worker is gone</span>
-          <select value={ifStateGone} onChange={(e) => { setPlan(noTotals); setIfStateGone(e.currentTarget.value); }}>
+          <select value={ifStateGone} onChange={(e) => setIfStateGone(e.currentTarget.value)}>
             {Object.entries(stateGoneActions).map(([value, text]) => <option key={value} value={value}>{text}</option>)}
           </select>
         </label>
