@@ -1,5 +1,5 @@
-// Tests that the buttons of the dashboard work in a real cluster, on runs whose worker was killed. Each test also kills the leader just
-// before it confirms the action.
+// Tests that the buttons of the dashboard work in a real cluster, on failed runs and on runs whose worker was killed. Each test
+// also kills the leader just before it confirms the action.
 import assert from 'node:assert/strict';
 import { createHmac } from 'node:crypto';
 import { after, before, beforeEach, test } from 'node:test';
@@ -96,6 +96,29 @@ test('a run whose worker is lost is cancelled', async () => {
   await page.getByRole('button', { name: 'Cancel', exact: true }).click();
   await confirm('Cancel the run', page.locator('h1').getByText('cancelled'));
   assert.equal((await get(runs[3].id)).status, 'CANCELLED');
+});
+
+test('a group of failed runs is retried, and no completed task runs again', async () => {
+  const worker = await cluster.startWorker('./web/test/testdata/billing');
+  await until('the workflow', 2, async () => (await cluster.ask('workflow', 'list')).some((w) => w.name === 'billing'));
+  await Promise.all(Array.from({ length: 12 }, (_, number) => cluster.ask('run', 'trigger', 'billing', '--input', JSON.stringify({ number }))));
+  const haveStatus = (name) => async () => (await cluster.ask('run', 'list', '--workflow', 'billing', '--status', name)).length === 12;
+  await until('the failures', 2, haveStatus('failed'));
+  await page.evaluate(() => { location.hash = '#/failures?workflow=billing&since=1h'; });
+  await page.getByRole('heading', { name: '12 failed runs in 1 group' }).waitFor();
+  await page.getByRole('button', { name: 'Retry' }).click();
+  await page.locator('dialog').getByText('24 completed tasks').waitFor();
+  await confirm('Retry 12 runs', page.locator('dialog footer').getByRole('button', { name: 'Close' }));
+  await until('the retried runs', 2, haveStatus('completed'));
+  await page.getByText('No matching failures').waitFor();
+  const executions = (task) => worker.said.split('\n').filter((line) => line === task).length;
+  assert.deepEqual(['fetch', 'charge'].map(executions), [12, 12]);
+
+  await page.evaluate(() => { location.hash = '#/runs?workflow=billing'; });
+  await page.getByLabel('Select all on this page').check();
+  await page.getByRole('button', { name: 'Replay' }).click();
+  await page.getByRole('button', { name: 'Replay 12 runs' }).click();
+  await until('the replayed runs', 2, () => executions('charge') === 24);
 });
 
 test('a webhook is created, and its requests are listed as events', async () => {

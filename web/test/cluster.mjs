@@ -25,14 +25,15 @@ export async function startCluster(program, ...flags) {
   const limpet = resolve(program);
   const dir = await mkdtemp(join(tmpdir(), 'limpet-ui-'));
   const children = [];
-  const start = (...args) => {
-    const child = spawn(limpet, args, { cwd: dir, stdio: ['ignore', 'pipe', 'inherit'] });
+  const launch = (path, args) => {
+    const child = spawn(path, args, { cwd: dir, stdio: ['ignore', 'pipe', 'inherit'] });
     child.said = '';
     child.stdout.on('data', (text) => { child.said += text; });
     child.ended = new Promise((done) => { child.on('exit', done); });
     children.push(child);
     return child;
   };
+  const start = (...args) => launch(limpet, args);
   // Stop all child processes when the script is interrupted.
   for (const signal of ['SIGINT', 'SIGTERM']) {
     process.once(signal, () => {
@@ -63,6 +64,12 @@ export async function startCluster(program, ...flags) {
       target: ['--target', addrs, '--token-file', token],
       /** Runs a command that prints JSON, and returns the value. */
       ask: async (...args) => JSON.parse((await run(...args, '-o', 'json', '--timeout', '60s', '--addr', addrs, '--token-file', token)) || '[]'),
+      /** Builds the Go package at path, and starts it as a worker of the cluster. */
+      startWorker: async (path, ...args) => {
+        const worker = join(dir, 'worker');
+        await exec('go', ['build', '-o', worker, path]);
+        return launch('sh', ['-c', 'set -a; . ./env; exec "$@"', 'sh', worker, ...args]);
+      },
       /** Kills or restarts a node or a worker of the demo. */
       lab: (act, name) => run('lab', act, name, '--data-dir', dir),
       /** Logs a browser in to the dashboard of a node. */
