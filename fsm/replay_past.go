@@ -102,9 +102,29 @@ func (m *Machine) storePlannedRuns(plans []*ReplayPlan, past pastRuns) {
 		for _, l := range p.Record.DurableLogs {
 			m.catchUpWithChildren(p, l.Task, past, startsAgain)
 			if p.isPast || p.HasMoved {
-				m.deliverEvents(l.Task)
+				m.catchUpWithMailboxes(m.st.MustTaskRun(l.Task))
 			}
 		}
+	}
+}
+
+// catchUpWithMailboxes gives a returned durable task the events that it has missed, as offerEventToReader would have. A task
+// that was cancelled or has completed skips them.
+func (m *Machine) catchUpWithMailboxes(t *state.TaskRun) {
+	s := m.st
+	if t.Status == state.Failed {
+		m.deliverEvents(t.ID)
+		return
+	}
+	for _, x := range s.MailboxWaits(t.ID) {
+		next := *x
+		next.Conds = slices.Clone(x.Conds)
+		for i := range next.Conds {
+			if c := &next.Conds[i]; c.ReadsMailbox() && c.State == state.CondOpen {
+				c.Next = s.NextEventSeq()
+			}
+		}
+		s.SetDurableStep(new(*s.MustDurableLog(t.ID)), &next)
 	}
 }
 

@@ -137,6 +137,19 @@ func TestARunIsTheSameAtAnyAge(t *testing.T) {
 			branch r.a 2
 			? result => r 2 2 false
 			? r.a => ASSIGNED attempt=1...`,
+		"an approval for a cancelled run doesn't count": `
+			workflow w NONE a:durable
+			worker one 9 w
+			trigger r w
+			wait r.a earlier/go/me
+			cancel r
+			AGE
+			push go scope=me
+			retry r
+			wait r.a earlier/go/me
+			? steps r.a => ...wait...open...
+			push go scope=me
+			? steps r.a => ...wait...done...`,
 		"a mailbox gets the event that came in the meantime": `
 			workflow w NONE a:durable
 			worker one 9 w

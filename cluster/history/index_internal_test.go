@@ -196,7 +196,7 @@ func TestPageKeepsAllValues(t *testing.T) {
 		for i := range want {
 			want[i] = entry{runindex.Row{
 				End:    state.RunEnd{At: state.Instant(number()), Run: state.RunID(text.Draw(rt, "run"))},
-				Tenant: state.TenantID(text.Draw(rt, "tenant")), Parent: state.TaskRunID(text.Draw(rt, "parent")), Error: text.Draw(rt, "error"),
+				Tenant: state.TenantID(text.Draw(rt, "tenant")), Error: text.Draw(rt, "error"),
 				Status: state.Status(number()), CreatedWall: number(), StartedWall: number(), FinishedWall: number(), FailedTask: int(number()),
 			}, number() > 0}
 		}

@@ -26,7 +26,6 @@ const (
 const (
 	rowIsReplaced = 1 << iota
 	rowHasStarted
-	rowHasParent
 	rowHasFailure
 	// rowHasNames is missing if the tenant, the workflow and the version are the same as in the previous row.
 	rowHasNames
@@ -212,9 +211,6 @@ func encodePage(rows []entry) []byte {
 			appendShared(string(r.Workflow))
 			appendShared(string(r.Version))
 		}
-		if flags&rowHasParent != 0 {
-			appendShared(string(r.Parent))
-		}
 		if flags&rowHasFailure != 0 {
 			body = binary.AppendVarint(body, int64(r.FailedTask))
 			appendShared(r.Error)
@@ -237,7 +233,6 @@ func flagsOf(r, previous *entry) (flags byte) {
 	}
 	set(rowIsReplaced, r.isReplaced)
 	set(rowHasStarted, r.StartedWall != 0)
-	set(rowHasParent, r.Parent != "")
 	set(rowHasFailure, r.FailedTask != 0 || r.Error != "")
 	set(rowHasNames, r.Tenant != previous.Tenant || r.Workflow != previous.Workflow || r.Version != previous.Version)
 	return flags
@@ -275,7 +270,7 @@ func decodePage(value []byte, buffer []entry) ([]entry, error) {
 		r.End.At = previous.End.At + state.Instant(d.signed())
 		r.FinishedWall = previous.FinishedWall + d.signed()
 		r.CreatedWall = r.FinishedWall - d.signed()
-		r.StartedWall, r.Parent, r.FailedTask, r.Error = 0, "", 0, ""
+		r.StartedWall, r.FailedTask, r.Error = 0, 0, ""
 		if flags&rowHasStarted != 0 {
 			r.StartedWall = r.CreatedWall + d.signed()
 		}
@@ -283,9 +278,6 @@ func decodePage(value []byte, buffer []entry) ([]entry, error) {
 			r.Tenant, r.Workflow, r.Version = state.TenantID(shared()), state.WorkflowID(shared()), state.VersionID(shared())
 		} else {
 			r.Tenant, r.Workflow, r.Version = previous.Tenant, previous.Workflow, previous.Version
-		}
-		if flags&rowHasParent != 0 {
-			r.Parent = state.TaskRunID(shared())
 		}
 		if flags&rowHasFailure != 0 {
 			r.FailedTask, r.Error = int(d.signed()), shared()

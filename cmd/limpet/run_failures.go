@@ -53,7 +53,7 @@ func failuresNote(cmd *cobra.Command, res *limpetv1.ListFailuresResponse) string
 	line := "limpet run retry --group " + res.GetGroups()[0].GetId()
 	for _, name := range runFilterFlags() {
 		if name != "group" && cmd.Flags().Changed(name) {
-			line += shell.Fill(" --"+name+"={}", func(string) string { return cmd.Flags().Lookup(name).Value.String() })
+			line += " " + shell.Fill("--"+name+"={}", func(string) string { return cmd.Flags().Lookup(name).Value.String() })
 		}
 	}
 	if cmd.Flags().Changed("since") || cmd.Flags().Changed("until") {

@@ -23,8 +23,6 @@ type Row struct {
 	Workflow state.WorkflowID
 	Version  state.VersionID
 	Status   state.Status
-	// Parent is the task run that has started the run, or empty.
-	Parent state.TaskRunID
 	// The times are in Unix nanoseconds. StartedWall is 0 if no task has started.
 	CreatedWall, StartedWall, FinishedWall int64
 	// If the run has failed, FailedTask is the index of the task that failed first, and Error is the first line of its error.
@@ -39,7 +37,7 @@ type Visitor func(row *Row, read func() (*state.Archived, error)) bool
 // RowOf returns the row of a finished run. It needs the task runs only if the run has failed.
 func RowOf(r *state.Run, tasks []*state.TaskRun) Row {
 	row := Row{
-		End: state.EndOf(r), Tenant: r.Tenant, Workflow: r.Workflow, Version: r.Version, Status: r.Status, Parent: r.ParentTaskRun,
+		End: state.EndOf(r), Tenant: r.Tenant, Workflow: r.Workflow, Version: r.Version, Status: r.Status,
 		CreatedWall: r.CreatedWall, StartedWall: r.StartedWall, FinishedWall: r.FinishedWall,
 	}
 	if r.Status != state.Failed {
