@@ -249,6 +249,10 @@ liveness: build ## run all scenarios of the fault lab that measure delays (about
 	scripts/sdk-test.sh --set-up >/dev/null # installs the SDKs, and builds the program
 	$(CACHE)/liveness-harness $(ARGS)
 
+.PHONY: retry-trial
+retry-trial: build ## list, group and retry 10,000 failed runs among a million, beside a load and with a killed leader (about 20 min); ARGS=-help for its flags
+	go run ./tests/retry $(ARGS)
+
 .PHONY: drill
 drill: build ## save a cluster under load, destroy it with all its disks, and restore it
 	bin/limpet lab run --scenario restore --dir $(CACHE)/drill $(ARGS)

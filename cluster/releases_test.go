@@ -16,6 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
@@ -90,8 +92,37 @@ func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
 				if len(saved.Workflows) > 0 { // the archive has every kind of object
 					checkRestoreAndRestart(t, b, saved)
 				}
+				checkRunsReturn(t, b)
 			})
 		})
+	}
+}
+
+// checkRunsReturn retries the failed and cancelled runs in the history of an earlier release, and replays the others. Each
+// must start again, or be refused because its workflow or the state on its worker is gone.
+func checkRunsReturn(t *testing.T, b *testCluster) {
+	t.Helper()
+	n := b.leader()
+	var past []*state.Archived
+	if err := n.PastRuns(func(a *state.Archived) bool { past = append(past, a); return true }); err != nil {
+		t.Fatal(err)
+	}
+	started := 0
+	for _, a := range past {
+		res, err := n.Propose(t.Context(), &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{
+			TenantId: string(a.Run.Tenant), Ids: []string{string(a.Run.ID)}, KeepCompleted: a.Run.Status != state.Completed,
+			Past: &limpetv1.PastRuns{Records: [][]byte{a.Encode(nil)}, ReadAt: int64(n.View().Now())},
+		}}})
+		switch no := res.Refusal; {
+		case err == nil && no == nil:
+			started++
+		case err != nil || no.Why.Code != cause.RunWorkflowGone && no.Why.Code.Name() != cause.StateOnLostWorker.Name():
+			t.Errorf("run %s: %v, %v", a.Run.ID, no, err)
+		}
+	}
+	t.Logf("%d of %d runs have started again", started, len(past))
+	if wrong := n.View().Check(); len(wrong) > 0 || started < len(past)/2 {
+		t.Errorf("%d of %d runs have started again, and the state has the problems %q", started, len(past), wrong)
 	}
 }
 

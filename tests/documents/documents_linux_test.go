@@ -111,7 +111,7 @@ func (c *checkout) runBlock(t *testing.T, page string, block []command) {
 		switch {
 		case movesPin:
 			script.WriteString("movable_run\n")
-		case strings.Contains(text, "RUN") && !strings.Contains(text, "run replay"):
+		case strings.Contains(text, "RUN"):
 			script.WriteString("running_run\n")
 		}
 		for _, r := range commandReplacements {
