@@ -250,7 +250,7 @@ liveness: build ## run all scenarios of the fault lab that measure delays (about
 	$(CACHE)/liveness-harness $(ARGS)
 
 .PHONY: retry-trial
-retry-trial: build ## list, group and retry 10,000 failed runs among a million, beside a load and with a killed leader (about 20 min); ARGS=-help for its flags
+retry-trial: build ## list, group and retry 10,000 failed runs among a million, beside a load and with a killed leader (about 12 min); ARGS=-help for its flags
 	go run ./tests/retry $(ARGS)
 
 .PHONY: drill

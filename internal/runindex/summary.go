@@ -35,8 +35,8 @@ func (m Minute) Wall() int64 { return int64(m) * int64(time.Minute) }
 type Counts struct {
 	// Completed, Failed and Cancelled count the runs that ended in this minute.
 	Completed, Failed, Cancelled int64
-	// Active is by how many the unfinished runs have increased in this minute. Running is the same for those of them that
-	// had a task on a worker. So the number of such runs at a time is minus the sum of all later minutes.
+	// Active is the change in the number of unfinished runs during this minute. Running is the change in the number of runs
+	// with a task on a worker. So the number of such runs at a time is minus the sum of all later minutes.
 	Active, Running int64
 	// Durations describes the completed and failed runs, ordered by class.
 	Durations []Durations

@@ -120,6 +120,15 @@ func (s *Service) explain(ctx context.Context, v state.View, tenant state.Tenant
 			return out, err
 		}
 	}
+	if (kind == "" || kind == "run" || kind == "pin") && !ids.Valid(id) { // last, because the search is slow, and the ID of a worker can begin alike
+		past, run, err := s.findRunInViewOrHistory(ctx, v, tenant, id)
+		if err == nil {
+			return s.explainRun(past, run, kind)
+		}
+		if no, ok := errors.AsType[*fsm.Refusal](err); !ok || no.Code != fsm.CodeNotFound {
+			return nil, err
+		}
+	}
 	return nil, notFoundError("id", id, "no "+strings.Join(kindsToSearch(kind), ", ")+" has this ID or name", "see `limpet run list`, `limpet worker list` and `limpet cluster status`")
 }
 
@@ -199,7 +208,7 @@ func findRunByPrefix(v state.View, tenant state.TenantID, id string) (*state.Run
 	case len(found) == 0:
 		return nil, nil
 	case len(found) > 1 && string(found[0].ID) != id:
-		return nil, input.Invalid("id", id, "matches several run IDs", "use a longer prefix, such as "+string(found[0].ID))
+		return nil, ambiguousRunError(id, string(found[0].ID))
 	}
 	return found[0], nil
 }

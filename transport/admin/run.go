@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
@@ -130,8 +131,8 @@ func (s *Service) desiredWorker(ctx context.Context, tenant state.TenantID, id s
 	return string(w.ID), nil
 }
 
-// findRunInStateOrHistory returns a run from the state or the history, and a view that contains it. In the state, the id can be a
-// unique prefix.
+// findRunInStateOrHistory returns a run from the state or the history, and a view that contains it. The id can be a
+// prefix that is unique in the state, or else in the history.
 func (s *Service) findRunInStateOrHistory(ctx context.Context, tenant state.TenantID, id string) (v state.View, run *state.Run, err error) {
 	err = s.findInUpToDateState(ctx, func(now state.View) (err error) {
 		v, run, err = s.findRunInViewOrHistory(ctx, now, tenant, id)
@@ -143,8 +144,14 @@ func (s *Service) findRunInStateOrHistory(ctx context.Context, tenant state.Tena
 // findRunInViewOrHistory is like findRunInStateOrHistory, but searches only the given state and the history.
 func (s *Service) findRunInViewOrHistory(ctx context.Context, v state.View, tenant state.TenantID, id string) (state.View, *state.Run, error) {
 	run, err := findRun(v, tenant, id)
-	if err == nil || !ids.Valid(id) {
+	if no, ok := errors.AsType[*fsm.Refusal](err); !ok || no.Code != fsm.CodeNotFound {
 		return v, run, err
+	}
+	if !ids.Valid(id) {
+		whole, failure := s.completePastID(ctx, v, tenant, id)
+		if id = whole; id == "" {
+			return v, nil, cmp.Or(failure, err)
+		}
 	}
 	past, a, lost := call.Past(ctx, s.cfg.Backend, tenant, id)
 	if lost != nil {
@@ -154,6 +161,32 @@ func (s *Service) findRunInViewOrHistory(ctx context.Context, v state.View, tena
 		return v, nil, err
 	}
 	return past, a.Run, nil
+}
+
+// completePastID returns the ID of the only run in the history that begins with prefix, or an empty string.
+func (s *Service) completePastID(ctx context.Context, v state.View, tenant state.TenantID, prefix string) (string, error) {
+	const anyID = "00000000-0000-0000-0000-000000000000"
+	if prefix == "" || len(prefix) > len(anyID) || !ids.Valid(prefix+anyID[len(prefix):]) {
+		return "", nil
+	}
+	f := runfilter.New(tenant)
+	f.IDPrefix = prefix
+	var found []string
+	_, err := s.calls.VisitPast(ctx, v, f, state.RunEnd{}, func(p *call.PastRun) bool {
+		found = append(found, string(p.End.Run))
+		return len(found) < 2
+	})
+	switch {
+	case err != nil || len(found) == 0:
+		return "", err
+	case len(found) > 1:
+		return "", ambiguousRunError(prefix, found[0])
+	}
+	return found[0], nil
+}
+
+func ambiguousRunError(prefix, example string) error {
+	return input.Invalid("id", prefix, "matches several run IDs", "use a longer prefix, such as "+example)
 }
 
 // WaitRun waits until the run has finished, and returns it. It returns an error when the deadline of the call expires.

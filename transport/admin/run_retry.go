@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// maxRunsPerRetry limits the runs of one call. A call that changes runs also handles only those of one second.
+	// maxRunsPerRetry limits the runs of one call. A call that changes runs is also limited to one second at its rate.
 	maxRunsPerRetry = 1000
 	// commandsPerSecond is the number of steps in which a retry starts the runs of one second.
 	commandsPerSecond = 5

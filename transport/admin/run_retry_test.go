@@ -204,6 +204,21 @@ func TestRetryNamesWhatItNeeds(t *testing.T) {
 	})
 }
 
+func TestTheStartOfAnIDFindsARunInTheHistory(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newBilling(t, newTestCluster(t))
+		runs := b.fail("a", "b")
+		b.archive()
+		_, err := b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: runs[0][:4]})
+		transporttest.WantError(t, err, transporttest.Invalid("id"))
+		_, err = b.admin.GetRun(b.ctx, &limpetv1.GetRunRequest{Id: "ffff"})
+		transporttest.WantError(t, err, refusal(codes.NotFound, "id", "ffff"))
+		if _, got := b.retryAll(t, &limpetv1.RetryRunsRequest{Ids: []string{runs[0][:30]}}); !slices.Equal(got, runs[:1]) {
+			t.Errorf("the retry has started %q, want %s", got, runs[0])
+		}
+	})
+}
+
 // The child run had failed, and with it the parent.
 func TestDurableRunContinuesAfterADay(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) {

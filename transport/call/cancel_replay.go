@@ -115,7 +115,7 @@ func (d *Cluster) ReplayTasks(ctx context.Context, t state.TenantID, actor strin
 		}
 	}
 	for _, note := range r.Result.GetNotes() {
-		d.Warn(ctx, fmt.Sprintf("%d replayed run(s), for example %s: %s", note.GetRuns(), note.GetExampleRun(), note.GetText()))
+		request.Warn(ctx, nil, fmt.Sprintf("%d replayed run(s), for example %s: %s", note.GetRuns(), note.GetExampleRun(), note.GetText()))
 	}
 	return append([]string{}, r.TaskRuns...), nil
 }

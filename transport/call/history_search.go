@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/runindex"
 	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
@@ -87,7 +88,7 @@ func (d *Cluster) VisitPast(
 		return nil, nil
 	}
 	if !d.Backend.IsHistoryComplete() {
-		d.Warn(ctx, "this node is still copying the history from the other nodes, so finished runs can be missing")
+		request.Warn(ctx, nil, "this node is still copying the history from the other nodes, so finished runs can be missing")
 	}
 	s := &pastSearch{view: view}
 	run, oldest := &PastRun{}, max(f.Since, 0)-int64(ClockTolerance)
