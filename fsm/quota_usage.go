@@ -180,7 +180,7 @@ func newRunsPerSecond(v state.View, wall int64) map[state.TenantID]int {
 	var ids []state.TenantID
 	started := map[state.TenantID]int{}
 	v.RunsBefore(0, func(r *state.Run) bool {
-		age := time.Duration(wall - r.CreatedWall)
+		age := time.Duration(wall - max(r.CreatedWall, r.ReplayedWall)) // a replay counts as a new run
 		if age >= window {
 			return false
 		}

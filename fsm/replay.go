@@ -61,20 +61,24 @@ func (m *Machine) replayTasks(c *limpetv1.ReplayTasks) (Result, *Refusal) {
 
 // planReplays plans the replays of the runs and task runs that a command names.
 func (m *Machine) planReplays(c *limpetv1.ReplayTasks, past pastRuns) (plans []*ReplayPlan, refusal *Refusal) {
-	var records []*state.Archived
-	chosen := map[state.RunID][]int{} // never iterated, because the order of a map is random
+	var runs []*state.Run
+	chosen, seen := map[state.RunID][]int{}, map[string]bool{} // never iterated, because the order of a map is random
 	for i, id := range c.GetIds() {
-		a := past.find(m.st.View, c.GetTenantId(), id)
-		if a == nil {
+		if seen[id] {
+			continue
+		}
+		seen[id] = true
+		r := past.findRun(m.st.View, c.GetTenantId(), id)
+		if r == nil {
 			return nil, refuse(CodeNotFound, "external_ids["+itoa(i)+"]", id, cause.ReplayedUnknown)
 		}
-		if _, isKnown := chosen[a.Run.ID]; !isKnown {
-			records = append(records, a)
+		if _, isKnown := chosen[r.ID]; !isKnown {
+			runs = append(runs, r)
 		}
-		chosen[a.Run.ID] = append(chosen[a.Run.ID], TaskIndexesOf(a.Run, id)...)
+		chosen[r.ID] = append(chosen[r.ID], TaskIndexesOf(r, id)...)
 	}
-	for _, a := range records {
-		p, refusal := PlanReplay(m.st.View, a, chosen[a.Run.ID], c, "external_ids")
+	for _, r := range runs {
+		p, refusal := PlanReplay(m.st.View, past.recordOf(m.st.View, r), chosen[r.ID], c, "external_ids")
 		switch {
 		case refusal == nil:
 			plans = append(plans, p)
@@ -105,11 +109,11 @@ func (m *Machine) planChildRetries(c *limpetv1.ReplayTasks, past pastRuns, plans
 		if isPlanned[state.RunID(id)] || !isAwaited[state.RunID(id)] {
 			continue
 		}
-		a := past.find(m.st.View, c.GetTenantId(), id)
-		if a == nil {
+		r := past.findRun(m.st.View, c.GetTenantId(), id)
+		if r == nil {
 			return nil, refuse(CodeNotFound, "children["+itoa(i)+"]", id, cause.ReplayedUnknown)
 		}
-		if p, refusal := PlanChildRetry(m.st.View, a, c); refusal == nil {
+		if p, refusal := PlanChildRetry(m.st.View, past.recordOf(m.st.View, r), c); refusal == nil {
 			plans = append(plans, p)
 			note(p)
 		}
@@ -182,14 +186,15 @@ func (m *Machine) addReplayToAudit(c *limpetv1.ReplayTasks, plans []*ReplayPlan,
 	tenant := state.TenantID(c.GetTenantId())
 	a := &state.Audit{Tenant: tenant, Actor: c.GetActor(), Action: action, Reason: c.GetSelection(), Operation: c.GetOperation()}
 	earlier := m.st.AuditOfOperation(tenant, a.Operation)
-	if earlier != nil {
+	continuesEarlier := earlier != nil && earlier.Action == action && earlier.Actor == a.Actor && earlier.Reason == truncate(a.Reason, maxTextBytes)
+	if continuesEarlier {
 		a = new(*earlier)
 	}
 	first, _, _ := strings.Cut(cmp.Or(a.Target, string(plans[0].Record.Run.ID)), " ")
 	if a.Runs += int64(len(plans)); a.Runs > 1 {
 		first += " and " + itoa(a.Runs-1) + " more"
 	}
-	if a.Target = first; earlier != nil {
+	if a.Target = first; continuesEarlier {
 		m.st.ReplaceAudit(a)
 	} else {
 		m.addAuditRecord(a)

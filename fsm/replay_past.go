@@ -65,13 +65,20 @@ func isWhole(a *state.Archived) bool {
 		!slices.ContainsFunc(a.Steps, func(x *state.DurableStep) bool { return !hasLog[x.Task] })
 }
 
-// find returns the tenant's run that has an ID or a task run with this ID, from the state or from the records. It returns
-// nil if there is none.
-func (past pastRuns) find(s state.View, tenant, id string) *state.Archived {
-	if r := RunOfID(s, state.TenantID(tenant), id); r != nil {
-		return s.Archive(r)
+// findRun is like [RunOfID], but also searches the records.
+func (past pastRuns) findRun(s state.View, tenant, id string) *state.Run {
+	if a := past[id]; a != nil {
+		return a.Run
 	}
-	return past[id]
+	return RunOfID(s, state.TenantID(tenant), id)
+}
+
+// recordOf returns a run that findRun has returned, with everything that belongs to it.
+func (past pastRuns) recordOf(s state.View, r *state.Run) *state.Archived {
+	if a := past[string(r.ID)]; a != nil {
+		return a
+	}
+	return s.Archive(r)
 }
 
 // RunOfID returns the tenant's run in the state that has an ID, or a task run with this ID. It returns nil if there is none.

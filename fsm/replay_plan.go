@@ -24,6 +24,8 @@ type ReplayPlan struct {
 	Restarts  bool
 	// Children are the child runs that the command needs.
 	Children []PlannedChild
+	// MayRepeatChildren is true if the record doesn't tell which child runs the tasks of a retry have started.
+	MayRepeatChildren bool
 
 	isPast bool          // the run isn't in the state
 	chosen []int         // indexes of the tasks that run again, without those that depend on them
@@ -39,7 +41,7 @@ type PlannedChild struct {
 	// contain its record.
 	IsStep bool
 
-	key string // the dedupe key by which a task that isn't durable finds the child again
+	key string // the dedupe key by which the task finds a child again that is no step
 }
 
 // PlanReplay plans the replay or retry of the run in a, which is in the state s or comes from the history. chosen contains
@@ -167,20 +169,25 @@ func (p *ReplayPlan) countTasksAndFindChildren(own state.View, continuesChildren
 		if !isReset[t.ID] {
 			continue
 		}
+		if _, hasSteps := own.DurableLog(t.ID); continuesChildren && a.LacksChildren && !hasSteps && t.AssignedWall != 0 {
+			p.MayRepeatChildren = true
+		}
 		for _, x := range failuresToRetake(own, t) {
 			if x.Child != "" {
 				p.Children = append(p.Children, PlannedChild{Run: x.Child, IsContinued: continuesChildren, IsStep: true})
 			}
 		}
 	}
+	isStep := map[state.RunID]bool{} // never iterated, because the order of a map is random
 	for _, x := range a.Steps {
+		isStep[x.Child] = true
 		if x.Child != "" && x.State == state.StepOpen {
 			isAwaited := isReset[x.Task] && own.MustDurableLog(x.Task).Contains(x)
 			p.Children = append(p.Children, PlannedChild{Run: x.Child, IsContinued: continuesChildren && isAwaited, IsStep: true})
 		}
 	}
 	for _, child := range a.Children {
-		if _, isDurable := own.DurableLog(child.Parent()); continuesChildren && isReset[child.Parent()] && !isDurable {
+		if continuesChildren && isReset[child.Parent()] && !isStep[child.Run] {
 			p.Children = append(p.Children, PlannedChild{Run: child.Run, IsContinued: true, key: child.Unmarked()})
 		}
 	}

@@ -220,6 +220,28 @@ func TestRetryWithTheLatestVersion(t *testing.T) {
 			complete r.c
 			complete r.x
 			? r => COMPLETED`,
+		"a single task gets company": `
+			workflow w NONE a:durable
+			worker one 9 w
+			trigger r w
+			memo r.a now
+			remember r.a 1 7
+			fail r.a
+			workflow w NONE charge a<charge:durable
+			worker two 9 w
+			AGE
+			retry r latest
+			complete r.charge
+			fail r.a
+			replay r.a
+			? replayed => r.a
+			? steps r.a => ...memo...done...
+			fail r.a
+			workflow w NONE a:durable
+			AGE
+			retry r latest
+			? result => r false
+			? steps r.a => ...memo...done...`,
 		"a completed task would run again": redeploy("a x b<a,x c<b") + "retry r latest\n? refusal => ...LATEST_UNFIT/ORDER...\nreplay r latest\n? r.x => ASSIGNED attempt=0...",
 		"the failed task was removed":      redeploy("a b<a") + "retry r latest\n? refusal => ...LATEST_UNFIT/TASKS...",
 		"another strategy":                 failedInC + "workflow w SOFT a b<a c<b\nAGE\nretry r latest\n? refusal => ...LATEST_UNFIT/PLACEMENT...",
@@ -258,12 +280,16 @@ func TestRetryContinuesChildRuns(t *testing.T) {
 		complete c.x
 	`
 	for name, script := range map[string]string{
-		"parent and child":                         plain + "fail r.a\nAGE\nretry r\n? replayed => r.a bad.y" + findsBoth,
-		"the child has left before the parent":     plain + "AGE\nfail r.a\nAGE\nretry r\n? replayed => r.a bad.y" + findsBoth,
-		"the child was retried first":              plain + "AGE\nfail r.a\nAGE\nretry bad\ncomplete bad.y\nAGE\nretry r\n? replayed => r.a" + findsBoth,
-		"the child fails before the parent's turn": plain + "fail r.a\nAGE\nno-scheduler\nretry r\nassign bad.y one\nfail bad.y\nassign r.a one" + findsBoth,
-		"a replay starts new children":             plain + "fail r.a\nAGE\nreplay r\ntrigger good2 kid parent=r.a key=1\n? same good good2 => false",
-		"a retry of the task starts a new child":   strings.Replace(plain, "NONE a", "NONE a:retries=1", 1) + "AGE\nfail r.a\ntrigger bad2 kid parent=r.a key=2\n? same bad bad2 => false",
+		"parent and child":                              plain + "fail r.a\nAGE\nretry r\n? replayed => r.a bad.y" + findsBoth,
+		"the child has left before the parent":          plain + "AGE\nfail r.a\nAGE\nretry r\n? replayed => r.a bad.y" + findsBoth,
+		"the child was retried first":                   plain + "AGE\nfail r.a\nAGE\nretry bad\ncomplete bad.y\nAGE\nretry r\n? replayed => r.a" + findsBoth,
+		"the child fails before the parent's turn":      plain + "fail r.a\nAGE\nno-scheduler\nretry r\nassign bad.y one\nfail bad.y\nassign r.a one" + findsBoth,
+		"the child leaves again before the parent asks": plain + "fail r.a\nAGE\nretry r\nfail bad.y\nAGE\n" + findsBoth,
+		"the next attempt after a retry starts a new child": strings.Replace(plain, "NONE a", "NONE a:retries=1", 1) +
+			"cancel r\nretry r\nfail bad.y\nAGE\nfail r.a\ntrigger bad2 kid parent=r.a key=2\n? same bad bad2 => false",
+		"a durable task's child that is no step": strings.Replace(plain, "NONE a", "NONE a:durable", 1) + "memo r.a now\nfail r.a\nAGE\nretry r\n? replayed => r.a bad.y" + findsBoth,
+		"a replay starts new children":           plain + "fail r.a\nAGE\nreplay r\ntrigger good2 kid parent=r.a key=1\n? same good good2 => false",
+		"a retry of the task starts a new child": strings.Replace(plain, "NONE a", "NONE a:retries=1", 1) + "AGE\nfail r.a\ntrigger bad2 kid parent=r.a key=2\n? same bad bad2 => false",
 		"a durable parent": durable + `fail c.y
 			fail r.a
 			AGE
@@ -385,4 +411,25 @@ func TestCommandsOfOneRequest(t *testing.T) {
 	}
 	send("second", "s")
 	p.playText("? audit => ops run replay r and 2 more -> status=failed")
+}
+
+// Nodes of release 711d40b3 apply the same command, and ignore the second ID.
+func TestReplayIgnoresARepeatedID(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestClusterAt(t, 6)}
+	p.playText("workflow w NONE a f:onfailure\nworker one 9 w\ntrigger r w\nfail r.a\nfail r.f\nreplay r.f r.f\n? replayed => r.f")
+}
+
+func TestRecordOfAnEarlierReleaseLacksItsChildren(t *testing.T) {
+	p := newArchivedFailure(t)
+	for _, lacks := range []bool{false, true} {
+		p.history[0].LacksChildren = lacks // such a record is encoded as that release did
+		a, err := state.DecodeArchived(p.history[0].Encode(nil))
+		if err != nil {
+			t.Fatal(err)
+		}
+		plan, no := fsm.PlanReplay(p.m.View(), a, nil, &limpetv1.ReplayTasks{KeepCompleted: true}, "")
+		if no != nil || a.Children != nil || plan.MayRepeatChildren != lacks {
+			t.Errorf("got the plan %+v and the refusal %v; want a warning about children: %t", plan, no, lacks)
+		}
+	}
 }

@@ -59,35 +59,51 @@ func placesAlike(a *state.Archived, from, to *state.Version) bool {
 }
 
 // recordInVersion returns a copy of a finished run for another version. A task with the same name keeps its task run, with its
-// ID, result and steps. New tasks get blocked task runs, and the task runs of removed tasks are dropped. If from is nil,
-// the names are unknown, and tasks keep their positions.
+// result and steps. New tasks get blocked task runs, and the task runs of removed tasks are dropped. If from is nil, the names
+// are unknown, and tasks keep their positions.
+//
+// A task run also keeps its ID, except that it has the ID of its run if and only if it is the only one.
 func recordInVersion(a *state.Archived, from, to *state.Version) *state.Archived {
 	r := *a.Run
 	r.Version, r.Tasks = to.ID, nil
-	out := &state.Archived{Run: &r, Pin: a.Pin}
-	isKept, keepsSteps := map[state.TaskRunID]bool{}, map[state.TaskRunID]bool{} // never iterated, because the order of a map is random
+	out := &state.Archived{Run: &r, Pin: a.Pin, LacksChildren: a.LacksChildren}
+	// The maps contain the new IDs of the task runs that stay, and of those that also keep their steps. They are never
+	// iterated, because the order of a map is random.
+	kept, keptSteps := map[state.TaskRunID]state.TaskRunID{}, map[state.TaskRunID]state.TaskRunID{}
 	for i, old := range matchTasks(a, from, to) {
-		t := state.TaskRun{ID: state.TaskRunID(ids.Derive(string(r.ID), "task/"+string(to.ID)+"/"+itoa(i))), Run: r.ID, Tenant: r.Tenant}
+		t := state.TaskRun{Run: r.ID, Tenant: r.Tenant}
 		if old != nil {
 			t = *old
-			isKept[t.ID] = true
-			keepsSteps[t.ID] = from == nil || !from.Tasks[old.Index].Durable || to.Tasks[i].Durable
+		}
+		if len(to.Tasks) == 1 {
+			t.ID = state.TaskRunID(r.ID)
+		} else if old == nil || len(a.Tasks) == 1 {
+			t.ID = state.TaskRunID(ids.Derive(string(r.ID), "task/"+itoa(int64(r.FinishedAt))+"/"+itoa(i)))
+		}
+		if old != nil {
+			if kept[old.ID] = t.ID; from == nil || !from.Tasks[old.Index].Durable || to.Tasks[i].Durable {
+				keptSteps[old.ID] = t.ID
+			}
 		}
 		t.Version, t.Index, t.Conds = to.ID, i, nil
 		r.Tasks, out.Tasks = append(r.Tasks, t.ID), append(out.Tasks, &t)
 	}
-	out.Logs = filtered(a.Logs, func(l *state.LogLine) bool { return isKept[l.Task] })
-	out.Chunks = filtered(a.Chunks, func(c *state.Chunk) bool { return isKept[c.Task] })
-	out.Children = filtered(a.Children, func(child *state.ChildKey) bool { return isKept[child.Parent()] })
-	out.DurableLogs = filtered(a.DurableLogs, func(l *state.DurableLog) bool { return keepsSteps[l.Task] })
-	out.Steps = filtered(a.Steps, func(x *state.DurableStep) bool { return keepsSteps[x.Task] })
+	out.Logs = withTaskIDs(a.Logs, kept, func(l *state.LogLine) *state.TaskRunID { return &l.Task })
+	out.Chunks = withTaskIDs(a.Chunks, kept, func(c *state.Chunk) *state.TaskRunID { return &c.Task })
+	out.DurableLogs = withTaskIDs(a.DurableLogs, keptSteps, func(l *state.DurableLog) *state.TaskRunID { return &l.Task })
+	out.Steps = withTaskIDs(a.Steps, keptSteps, func(x *state.DurableStep) *state.TaskRunID { return &x.Task })
+	for _, child := range a.Children {
+		if parent := kept[child.Parent()]; parent != "" {
+			out.Children = append(out.Children, &state.ChildKey{Key: string(parent) + child.Key[len(child.Parent()):], Run: child.Run})
+		}
+	}
 	return out
 }
 
 // matchTasks returns the task run that each task of the version to continues, or nil for a new task.
 func matchTasks(a *state.Archived, from, to *state.Version) []*state.TaskRun {
 	matches := make([]*state.TaskRun, len(to.Tasks))
-	// The task run of a single task has the ID of its run, so it must stay even if the task was renamed.
+	// A single task that was renamed is still the same task.
 	if from == nil || len(a.Tasks) == 1 && len(to.Tasks) == 1 {
 		copy(matches, a.Tasks)
 		return matches
@@ -104,7 +120,13 @@ func matchTasks(a *state.Archived, from, to *state.Version) []*state.TaskRun {
 	return matches
 }
 
-// filtered returns a new list with the items for which keep returns true.
-func filtered[T any](list []T, keep func(T) bool) []T {
-	return slices.DeleteFunc(slices.Clone(list), func(x T) bool { return !keep(x) })
+// withTaskIDs returns copies of the objects whose task runs are in newIDs, with the new IDs. taskOf returns the field with the ID.
+func withTaskIDs[T any](list []*T, newIDs map[state.TaskRunID]state.TaskRunID, taskOf func(*T) *state.TaskRunID) (out []*T) {
+	for _, x := range list {
+		if id := newIDs[*taskOf(x)]; id != "" {
+			out = append(out, new(*x))
+			*taskOf(out[len(out)-1]) = id
+		}
+	}
+	return out
 }

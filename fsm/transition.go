@@ -312,7 +312,7 @@ func (m *Machine) storeAssigned(accepted acceptedTask, a *assignment, batch []ac
 	next.Output, next.Error, next.Cause, next.Why = nil, "", cause.EndNone, nil
 	// A durable task forgets its failed children in retryTaskRun instead, because not each of its attempts is a retry.
 	// The first attempt after a retry of the run must get the results of the children that were retried with it.
-	if t.Attempt > 0 && !m.hasDurableLog(t) && (s.MustRun(t.Run).ReplayedWall == 0 || t.Failures+t.Requeues > 0) {
+	if t.Attempt > 0 && !m.hasDurableLog(t) && !s.IsFirstAttemptAfterReplay(t) {
 		m.forgetFailedChildren(t.ID)
 	}
 	if a.lender != nil && t.ID == leader.ID {

@@ -18,7 +18,7 @@ const (
 	minRetryPause  = 200 * time.Millisecond
 	maxUrgentPause = 3 * time.Second
 	maxRetryPause  = time.Minute
-	// maxRefusals is the number of successive errors without progress after which a node counts as down.
+	// maxRefusals is the number of successive errors without progress after which the log reports them.
 	maxRefusals = 10
 	// maxKnownRecords limits the stored records that a request lists. A range with more records is divided first.
 	maxKnownRecords = 1024
@@ -78,6 +78,9 @@ func HorizonOf(v state.View) Horizon {
 // The gaps count as filled when a node that is itself complete has answered, or when all nodes have answered or are
 // down, and those that have answered form a majority with this node. Nodes of earlier releases count as down. A gap that
 // appears during a round needs another round.
+//
+// If nodes were down, lists count as complete, but searches for the latest record of a run still ask the other nodes. The
+// store also doesn't tell other nodes that it is complete.
 //
 // A record can arrive from the log and from a copy. The store ignores the second one; see [reading.relate].
 type Copier struct {
@@ -176,7 +179,7 @@ func (c *Copier) askNodes(ctx context.Context) bool {
 			c.answered[n.Name] = true
 			answers++
 			if isComplete {
-				c.store.coverage.noteFilled(c.gaps, c.span.from)
+				c.store.coverage.noteFilled(c.gaps, c.span.from, true)
 			}
 		case ctx.Err() != nil:
 			return false
@@ -185,7 +188,7 @@ func (c *Copier) askNodes(ctx context.Context) bool {
 		}
 	}
 	if answers+down == len(others) && 2*(answers+1) > len(others)+1 {
-		c.store.coverage.noteFilled(c.gaps, c.span.from)
+		c.store.coverage.noteFilled(c.gaps, c.span.from, down == 0)
 	}
 	if c.copiedRuns > 0 && c.store.IsComplete() {
 		c.store.log.Info("finished copying the history", "runs", c.copiedRuns, "took", time.Since(c.copyBegan).Round(time.Millisecond))
@@ -211,7 +214,7 @@ func (c *Copier) isDown(n Node, err error, hasProgressed bool) bool {
 	if c.refusals[n.Name]++; c.refusals[n.Name] == maxRefusals {
 		c.store.log.Warn("failed to copy the history from another node, retrying", "node", n.Name, "error", err)
 	}
-	return errors.Is(err, errRefused) && c.refusals[n.Name] >= maxRefusals // other errors are from this node
+	return false
 }
 
 // compare copies the records of a range that only the other node has. It reports whether that node is complete.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"go.etcd.io/bbolt"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/history"
@@ -205,7 +206,7 @@ func TestWhenTheHistoryIsComplete(t *testing.T) {
 		"all have answered":              {[]int32{running, running}, false, true, true},
 		"a majority, the other is down":  {[]int32{running, down}, false, true, true},
 		"a majority, the other is old":   {[]int32{oldRelease, running}, false, true, true},
-		"a majority, the other is busy":  {[]int32{running, busy}, false, false, true},
+		"a majority, the other is busy":  {[]int32{running, busy}, false, false, false},
 		"a complete node, one is busy":   {[]int32{running, busy}, true, true, true},
 		"a complete node in a minority":  {[]int32{running, down, down, down}, true, true, true},
 		"a minority":                     {[]int32{running, down, down, down}, false, false, false},
@@ -240,6 +241,68 @@ func TestWhenTheHistoryIsComplete(t *testing.T) {
 				checkRuns(t, s, all)
 			})
 		})
+	}
+}
+
+// Two nodes have missed the second end of a run, and have compared their histories while the third node was down.
+func TestLatestRecordIsFoundAsSoonAsItsNodeReturns(t *testing.T) {
+	testkit.Within(t, 3*time.Minute, func(t *testing.T) {
+		first, second := runOfAge(1, 3*day), runOfAge(1, day)
+		s, other := storeWith(t, "", first), storeWith(t, "", first)
+		other.NoteGap(0)
+		c := newFakeCluster(other, storeWith(t, "", first, second))
+		c.peers[1].condition.Store(down)
+		c.startCopier(t, s)
+		pass(170 * time.Second)
+		c.peers[1].condition.Store(running)
+		a, err := history.NewSearch(s, c).FindLatest(t.Context(), "t", string(first.Run.ID), clusterNow)
+		if err != nil || !s.IsComplete() || a.Run.FinishedAt != second.Run.FinishedAt {
+			t.Errorf("got %+v, %v; want the second record", a, err)
+		}
+	})
+}
+
+func TestRunsOfADamagedBlockAreCopiedAgain(t *testing.T) {
+	testkit.Within(t, 2*time.Minute, func(t *testing.T) {
+		all, dir := runsEvery(time.Second, 3), t.TempDir()
+		s := open(t, history.Config{Dir: dir})
+		for _, a := range all {
+			s.Add([]*state.Archived{a})
+			flush(t, s)
+		}
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+		damageFirstBlock(t, filepath.Join(dir, "0000000001.history"))
+		s = open(t, history.Config{Dir: dir})
+		newFakeCluster(storeWith(t, "", all...)).startCopier(t, s)
+		pass(time.Second)
+		if err := s.VisitNewestFirst(func(*state.Archived) bool { return true }); err == nil {
+			t.Fatal("the damage was not noticed")
+		}
+		pass(time.Minute)
+		checkRuns(t, s, all)
+	})
+}
+
+// damageFirstBlock changes a bit in the file, without a transaction, as a bad disk would.
+func damageFirstBlock(t *testing.T, path string) {
+	t.Helper()
+	db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var block []byte
+	err = db.View(func(tx *bbolt.Tx) error {
+		_, value := tx.Bucket([]byte("runs")).Cursor().First()
+		block = bytes.Clone(value)
+		return nil
+	})
+	content, readErr := os.ReadFile(path)
+	damaged := bytes.Clone(block)
+	damaged[len(damaged)-3] ^= 1
+	if err := errors.Join(err, readErr, db.Close(), os.WriteFile(path, bytes.ReplaceAll(content, block, damaged), 0o600)); err != nil {
+		t.Fatal(err)
 	}
 }
 

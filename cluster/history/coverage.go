@@ -11,6 +11,8 @@ type coverage struct {
 	// gaps counts the events after which records may be missing, and filledGaps is its value at the start of the latest
 	// successful round of the [Copier].
 	gaps, filledGaps uint64
+	// isCertain is false if that round has ended without some nodes, which may have more records.
+	isCertain bool
 	// gapInstant is the cluster time of a state that has none of the missing runs.
 	gapInstant state.Instant
 	// comparedFrom is the cluster time from which that round has compared the records.
@@ -21,7 +23,7 @@ type coverage struct {
 
 // isCompleteFrom reports whether the store has all records from a cluster time on.
 func (c coverage) isCompleteFrom(at state.Instant) bool {
-	return c.gaps == c.filledGaps && at >= max(c.comparedFrom, c.keptFrom)
+	return c.gaps == c.filledGaps && c.isCertain && at >= max(c.comparedFrom, c.keptFrom)
 }
 
 // coverageTracker contains the coverage of a store. Its lock is never held while another lock is taken.
@@ -34,7 +36,7 @@ type coverageTracker struct {
 }
 
 func newCoverageTracker() *coverageTracker {
-	return &coverageTracker{newGap: make(chan struct{}, 1), skipped: map[state.RunID]state.Instant{}}
+	return &coverageTracker{newGap: make(chan struct{}, 1), current: coverage{isCertain: true}, skipped: map[state.RunID]state.Instant{}}
 }
 
 func (t *coverageTracker) get() coverage {
@@ -55,12 +57,13 @@ func (t *coverageTracker) noteGap(instant state.Instant) {
 }
 
 // noteFilled records that the first gaps have been filled from a cluster time on.
-func (t *coverageTracker) noteFilled(gaps uint64, from state.Instant) {
+func (t *coverageTracker) noteFilled(gaps uint64, from state.Instant, isCertain bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.current.filledGaps != gaps {
-		t.current.filledGaps, t.current.comparedFrom = gaps, from
+		t.current.filledGaps, t.current.comparedFrom, t.current.isCertain = gaps, from, false
 	}
+	t.current.isCertain = t.current.isCertain || isCertain
 }
 
 // keepFrom records that the store doesn't keep all records before a cluster time.

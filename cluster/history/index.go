@@ -115,7 +115,8 @@ func (d *databaseFiles) indexBlocks(f *historyFile) error {
 	}
 	g.close()
 	if err := g.readers[i].err; errors.Is(err, errDamaged) {
-		d.log.Error("a part of a history file is damaged, using the other nodes for its runs", "file", f.path, "error", err)
+		d.log.Error("a part of a history file is damaged, copying its runs from the other nodes", "file", f.path, "error", err)
+		d.coverage.noteGap(0)
 	} else if err != nil {
 		return err
 	}

@@ -157,6 +157,9 @@ func (w *walk) read() (storedRun, error) {
 	}
 	f := w.files[s.file]
 	record, err := f.readRecord(p, &w.block)
+	if errors.Is(err, errDamaged) {
+		f.isStale.Store(true) // the new index has no rows for the block, so the copier fetches its runs
+	}
 	if err != nil {
 		return storedRun{}, fmt.Errorf("history file %q: %w", f.path, err)
 	}

@@ -28,11 +28,11 @@ func TestCommandsSendExpectedRequests(t *testing.T) {
 		"run replay r":            {`ReplayRun id:"r"`},
 		"run list --status failed --workflow w --worker gpu --label a=b --since 1500ms --parent r --limit 1": {`ListRuns status:"failed" workflow:"w" worker:"gpu" metadata:"a=b" since_seconds:2 parent:"r" limit:1`},
 		"run cancel --workflow w --worker gpu --label a=b --since 90s --limit 1 --children --yes":            {`ListRuns status:"queued,running" workflow:"w" worker:"gpu" metadata:"a=b" since_seconds:90 limit:1`, `CancelRun id:"x" children:true`},
-		"run replay --workflow w --limit 1 --yes":                                                            {`RetryRuns filter:{workflow:"w" limit:1} all_tasks:true preview:true rate:200`, `RetryRuns filter:{workflow:"w" limit:1} all_tasks:true cursor:"x" rate:200`},
+		"run replay --workflow w --limit 1 --yes":                                                            {`RetryRuns filter:{workflow:"w" limit:1} all_tasks:true preview:true rate:200`, `RetryRuns filter:{workflow:"w" limit:2147483647} all_tasks:true cursor:"x" stop:"x" rate:200`},
 		"run replay r --latest --dry-run":                                                                    {`RetryRuns ids:"r" all_tasks:true latest:true preview:true rate:200`},
 		"run retry r --if-state-gone restart":                                                                {`RetryRuns ids:"r" if_state_gone:"restart" preview:true rate:200`},
 		"run retry --group g --error e --by-end --since 1970-01-02T00:00Z --until 1970-01-03T00:00Z --rate 5 --limit 1 --dry-run": {
-			`RetryRuns filter:{group:"g" error:"e" by_end:true since_ms:86400000 until_ms:172800000 limit:1} preview:true rate:5`,
+			`RetryRuns filter:{group:"g" error:"e" by_end:true since_ms:86400000 until_ms:172859999 limit:1} preview:true rate:5`,
 		},
 		"run failures --workflow w --since 1h":          {`ListFailures workflow:"w" since_seconds:3600 by_end:true limit:50`},
 		"run list --count --status failed":              {`CountRuns status:"failed" limit:50`},

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -50,16 +51,16 @@ func failuresNote(cmd *cobra.Command, res *limpetv1.ListFailuresResponse) string
 	if int64(len(res.GetGroups())) < res.GetTotalGroups() {
 		note += "; to list all groups, raise --limit"
 	}
-	line := "limpet run retry --group " + res.GetGroups()[0].GetId()
+	words := []string{"limpet run retry --group", res.GetGroups()[0].GetId()}
 	for _, name := range runFilterFlags() {
 		if name != "group" && cmd.Flags().Changed(name) {
-			line += " " + shell.Fill("--"+name+"={}", func(string) string { return cmd.Flags().Lookup(name).Value.String() })
+			words = append(words, shell.Fill("--"+name+"={}", func(string) string { return cmd.Flags().Lookup(name).Value.String() }))
 		}
 	}
 	if cmd.Flags().Changed("since") || cmd.Flags().Changed("until") {
-		line += " --by-end"
+		words = append(words, "--by-end")
 	}
-	return note + "; to continue the first group, use `" + output.OnOneLine(line) + "`"
+	return note + "; to continue the first group, use `" + output.OnOneLine(strings.Join(words, " ")) + "`"
 }
 
 // atLeast returns the words that stand before a number if it is only a lower bound.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -102,10 +103,11 @@ func (c *client) retryRuns(ctx context.Context, r *runRetry, args []string) erro
 			return err
 		}
 	}
-	req.Cursor = plan.GetStart()
+	req.Cursor, req.Stop = plan.GetStart(), plan.GetNext()
 	progress := c.newRetryProgress(r, len(plan.GetRuns()))
-	done, err := c.followRetry(ctx, req, r.limit, progress.show)
+	done, err := c.followRetry(ctx, req, math.MaxInt32, progress.show)
 	progress.clear()
+	done.Next = plan.GetNext()
 	if err != nil {
 		return c.retryFailed(r, done, err)
 	}
@@ -132,7 +134,7 @@ func (c *client) previewRetry(ctx context.Context, r *runRetry, req *limpetv1.Re
 	if err != nil || !agrees {
 		return plan, err
 	}
-	req.IfStateGone = "restart"
+	r.ifStateGone, req.IfStateGone = "restart", "restart"
 	return c.previewRetry(ctx, r, req)
 }
 
@@ -220,7 +222,7 @@ func (c *client) retryFailed(r *runRetry, done *limpetv1.RetryRunsResponse, err 
 	if c.isForPrograms() {
 		err = errors.Join(err, c.printValue(retryFacts(r, done, 0)))
 	}
-	if r.allTasks {
+	if r.allTasks || r.ifStateGone == "restart" {
 		return fmt.Errorf("stopped after %d run(s) were %s: %w", len(done.GetRuns()), participle, err)
 	}
 	return fmt.Errorf("stopped after %d run(s) were %s; it is safe to repeat the command: %w", len(done.GetRuns()), participle, err)

@@ -30,6 +30,9 @@ func (n *retryNode) RetryRuns(_ context.Context, r *limpetv1.RetryRunsRequest) (
 		n.cursors = append(n.cursors, r.GetCursor())
 	}
 	gone := []*limpetv1.RetryNote{{Code: "STATE_GONE", Runs: 2, ExampleRun: "sticky", Text: "it is gone"}}
+	if r.GetStop() == "second" {
+		return &limpetv1.RetryRunsResponse{Runs: []string{"b"}, Skipped: gone}, nil
+	}
 	if r.GetCursor() != "second" {
 		return &limpetv1.RetryRunsResponse{Runs: []string{"b"}, Tasks: 1, Skipped: gone, Start: "first", Next: "second"}, nil
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"regexp"
 	"strings"
 	"time"
 
@@ -12,7 +13,7 @@ import (
 type timeFlag struct {
 	text string
 	ago  time.Duration
-	// first and last are the first and the last moment of a day, or twice the same time. They are zero for a duration.
+	// first and last are the first and the last moment of the day, minute or second that a date names. They are zero for a duration.
 	first, last time.Time
 }
 
@@ -74,7 +75,7 @@ func parseDayAndTime(words []string, now time.Time) (first, last time.Time, ok b
 		return day, day.AddDate(0, 0, 1).Add(-1), true
 	}
 	if at, ok := parseLocalTime(strings.ToUpper(text), now); ok && strings.Contains(text, ":") {
-		return at, at, true
+		return at, lastMoment(at, text), true
 	}
 	if len(words) == 0 {
 		return first, last, false
@@ -86,10 +87,18 @@ func parseDayAndTime(words []string, now time.Time) (first, last time.Time, ok b
 	for _, layout := range []string{"15:04", "15:04:05", "3pm", "3:04pm"} {
 		if t, err := time.Parse(layout, words[len(words)-1]); err == nil && hasDay {
 			at := time.Date(day.Year(), day.Month(), day.Day(), t.Hour(), t.Minute(), t.Second(), 0, now.Location())
-			return at, at, true
+			return at, lastMoment(at, text), true
 		}
 	}
 	return first, last, false
+}
+
+// lastMoment returns the end of the second at if its text has seconds, and otherwise the end of its minute.
+func lastMoment(at time.Time, text string) time.Time {
+	if regexp.MustCompile(`\d:\d\d:\d\d`).MatchString(text) {
+		return at.Truncate(time.Second).Add(time.Second - 1)
+	}
+	return at.Add(time.Minute - 1)
 }
 
 // parseDay returns the start of the day that a text in lower case names. A weekday, or a date without a year, is the latest

@@ -368,7 +368,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.StateOfFreedKey:         {text: "the state of the sticky key {1q} was freed or lost after the run had used it"},
 	cause.RunWorkflowGone:         {"the workflow of the run was deleted", "register it again, and start a new run with the same input"},
 	cause.RunVersionGone:          {"the run's version of the workflow {1q} was deleted", "continue with the latest version"},
-	cause.RunTasksUnknown:         {"the run's version of the workflow {1q} was deleted, so the names of its tasks are unknown", "replay the whole run, or start a new one"},
+	cause.RunTasksUnknown:         {"the run's version of the workflow {1q} was deleted, so the names of its tasks are unknown", "start a new run; without durable steps, you can also replay the whole run"},
 	cause.LatestPlacesOtherwise:   {"the latest version of the workflow {1q} has another sticky strategy, sticky key or batch task", "keep the version, or start a new run"},
 	cause.LatestRepeatsTask:       {"in the latest version of the workflow {1q}, the completed task {2q} depends on a task that must run", "keep the version, or replay the whole run"},
 	cause.LatestLacksFailedTask:   {"the latest version of the workflow {1q} has only tasks that the run has completed", "keep the version, or replay the whole run"},

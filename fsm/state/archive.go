@@ -21,8 +21,10 @@ type Archived struct {
 	// DurableLogs and Steps belong to the durable tasks of the run.
 	DurableLogs []*DurableLog
 	Steps       []*DurableStep
-	// Children contains the keys of the runs that the tasks have spawned. Releases up to 711d40b3 didn't store them.
+	// Children contains the keys of the runs that the tasks have spawned.
 	Children []*ChildKey
+	// LacksChildren is true if a release up to 711d40b3 has written the record of a failed or cancelled run, without Children.
+	LacksChildren bool
 }
 
 // Archive returns a run together with everything that belongs to it.
@@ -107,8 +109,13 @@ func (a *Archived) Encode(b []byte) []byte {
 	for _, child := range a.Children {
 		add(kindChild, child)
 	}
+	if len(a.Children) == 0 && a.canBeRetried() && !a.LacksChildren {
+		add(kindChild, &ChildKey{}) // tells the record from one of an earlier release
+	}
 	return b
 }
+
+func (a *Archived) canBeRetried() bool { return a.Run.Status == Failed || a.Run.Status == Cancelled }
 
 // DecodeArchived decodes a record. It skips objects of a kind that this build does not know.
 func DecodeArchived(b []byte) (*Archived, error) {
@@ -125,6 +132,9 @@ func DecodeArchived(b []byte) (*Archived, error) {
 	}
 	if a.Run == nil {
 		return nil, errors.New("archived run: there is no run in it: it is damaged")
+	}
+	if a.LacksChildren = len(a.Children) == 0 && a.canBeRetried(); len(a.Children) == 1 && a.Children[0].Key == "" {
+		a.Children = nil
 	}
 	return a, nil
 }

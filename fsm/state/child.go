@@ -38,9 +38,15 @@ func (x *ChildKey) Unmarked() string {
 // markedChildKey returns the key of a failed child run after it has left the state.
 func markedChildKey(key string) string { return strings.Replace(key, "/", "/"+failedMark, 1) }
 
-// DeleteMarkedChildKeys deletes the keys of a task run's failed child runs that have left the state.
+// DeleteMarkedChildKeys deletes all keys of a task run's failed child runs that have left the state.
 func (s *State) DeleteMarkedChildKeys(t TaskRunID) {
-	s.DeleteChildKeys(t+"/"+TaskRunID(strings.TrimSuffix(failedMark, "/")), nil)
+	hasFailed := map[RunID]bool{} // never iterated, because the order of a map is random
+	s.visitSpawnedRuns(t, func(key string, run RunID) {
+		if strings.HasPrefix(key[len(t)+1:], failedMark) {
+			hasFailed[run] = true
+		}
+	})
+	s.DeleteChildKeys(t, func(run RunID) bool { return hasFailed[run] })
 }
 
 // childRunKey orders child runs by their parent task run.

@@ -269,10 +269,14 @@ func (s *State) DeleteRun(r *Run) *Archived {
 	_, durable := s.DurableLog(r.ParentTaskRun)
 	if r.ChildKey != "" && (!ok || p.Tenant != r.Tenant || r.Status == Failed && !durable) {
 		if child, _ := tablesOf(s.View).runsByDedupeKey.Get(r.ChildKey); child == id {
-			s.deleteChildKey(r.ChildKey)
-			if ok && p.Tenant == r.Tenant && s.Has(feature.RunRetries) {
+			isMarked := ok && p.Tenant == r.Tenant && s.Has(feature.RunRetries)
+			if isMarked {
 				s.deleteChildKey(markedChildKey(r.ChildKey))
 				s.AddChildKey(markedChildKey(r.ChildKey), id)
+			}
+			// A retried parent may not have asked for the child yet that was retried with it.
+			if !isMarked || !s.IsFirstAttemptAfterReplay(p) {
+				s.deleteChildKey(r.ChildKey)
 			}
 		}
 	}
@@ -283,6 +287,12 @@ func (s *State) DeleteRun(r *Run) *Archived {
 	tablesOf(s.View).runs.Delete(id)
 	s.changeRunCount(r.Version, -1)
 	return a
+}
+
+// IsFirstAttemptAfterReplay reports whether a task run is unfinished, and has neither failed nor lost a worker since its
+// finished run was started again. It is always false below level 7.
+func (v View) IsFirstAttemptAfterReplay(t *TaskRun) bool {
+	return !t.Status.Final() && t.Failures+t.Requeues == 0 && v.MustRun(t.Run).ReplayedWall != 0
 }
 
 // ReturnRun is the reverse of DeleteRun. The run gets a new position in the list of runs, so it waits behind the runs that

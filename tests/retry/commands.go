@@ -26,7 +26,7 @@ const (
 // execute runs the tested program with the admin token, and returns its standard output.
 func (t *trial) execute(ctx context.Context, args ...string) (string, error) {
 	var stderr bytes.Buffer
-	cmd := exec.CommandContext(ctx, t.program, args...) //nolint:gosec // the user has chosen the program
+	cmd := exec.CommandContext(ctx, t.program, args...)
 	cmd.Stderr, cmd.Env = &stderr, append(os.Environ(), "LIMPET_TOKEN="+t.token)
 	out, err := cmd.Output()
 	if err != nil {

@@ -166,7 +166,10 @@ func (t *trial) measure(ctx context.Context) error {
 
 func (t *trial) timeQueries(ctx context.Context, when string) error {
 	for _, args := range [][]string{
-		{"list", "--status", "failed"}, {"list", "--count"}, {"failures"}, {"list", "--count", "--error", "document 7"},
+		{"list", "--status", "failed"},
+		{"list", "--count"},
+		{"failures"},
+		{"list", "--count", "--error", "document 7"},
 		{"retry", "--workflow", "billing", "--dry-run"},
 	} {
 		if err := t.timeCommand(ctx, when, append([]string{"run"}, args...)...); err != nil {

@@ -151,7 +151,7 @@ func above(query, field string, limit int64) filter {
 
 // lists returns all lists of the service. TestEveryFieldOfAListIsTested fails if one is missing.
 func (s *sampleCluster) lists() []list {
-	halfway := s.cluster.Wall().Add(-10 * time.Minute).UnixMilli()
+	halfway := s.cluster.Wall().Add(-8 * time.Minute).UnixMilli()
 	const rounds = transporttest.SampleRounds
 	where, parent, view := transporttest.Where, string(s.Parent), s.cluster.View()
 	middle, _ := view.Event(s.Events[5])
@@ -247,7 +247,7 @@ func TestEveryFieldOfAListIsTested(t *testing.T) {
 			"ListStickyKeys": {"space", "worker", "state", "prefix", "limit", "cursor"}, "ListRuns": {"sticky_key"}, // see TestStickyKeysByFilterAndPage
 		}
 		tested["ListRuns"] = append(tested["ListRuns"], "by_end", "group") // see TestFailuresAreGrouped
-		for _, field := range strings.Fields("status workflow limit worker metadata id_prefix since_seconds parent cursor sticky_key since_ms until_ms by_end error group") {
+		for field := range strings.FieldsSeq("status workflow limit worker metadata id_prefix since_seconds parent cursor sticky_key since_ms until_ms by_end error group") {
 			tested["ListFailures"] = append(tested["ListFailures"], field) // see TestCountsAndFailuresHaveTheFiltersOfTheList
 		}
 		for _, l := range newSampleCluster(t).lists() {

@@ -24,6 +24,8 @@ const (
 	maxRunsPerRetry = 1000
 	// commandsPerSecond is the number of steps in which a retry starts the runs of one second.
 	commandsPerSecond = 5
+	// maxRetryPause limits how long a call waits for its rate if its runs have many children, so that clients don't give up.
+	maxRetryPause = 5 * time.Second
 )
 
 // retryCursor is the progress of a retry. It contains all that the next call needs, so any node can continue.
@@ -42,11 +44,11 @@ func (c *retryCursor) String() string {
 	return fmt.Sprintf("%s.%d.%d.%d.%d.%s", c.operation, c.endedBy, c.nowMillis, c.handled, c.before.At, c.before.Run)
 }
 
-func parseRetryCursor(text string) (c retryCursor, err error) {
+func parseRetryCursor(field, text string) (c retryCursor, err error) {
 	_, err = fmt.Sscanf(strings.ReplaceAll(text, ".", " ")+"|", "%s %d %d %d %d %s", &c.operation, &c.endedBy, &c.nowMillis, &c.handled, &c.before.At, &c.before.Run)
 	c.before.Run = state.RunID(strings.TrimSuffix(string(c.before.Run), "|"))
 	if err != nil || c.String() != text || !ids.Valid(c.operation) || c.endedBy <= 0 || c.handled < 0 || c.before.At > c.endedBy {
-		return c, input.Invalid("cursor", input.Shorten(text), "must be the value of `next` or `start` from an earlier answer", "omit it to begin a new retry")
+		return c, input.Invalid(field, input.Shorten(text), "must be the value of `next` or `start` from an earlier answer", "omit it to begin a new retry")
 	}
 	return c, nil
 }
@@ -96,7 +98,7 @@ func (s *Service) RetryRuns(ctx context.Context, r *limpetv1.RetryRunsRequest) (
 	switch {
 	case err != nil && done == 0:
 		return nil, err
-	case err != nil: // the caller must learn what was done; its next call gets the error again, or succeeds
+	case done < len(part.ids): // after an error, the caller must learn what was done; its next call may get the error again
 		replay.Result.Next = part.cursors[done-1].String()
 	case part.next != nil:
 		replay.Result.Next = part.next.String()
@@ -116,7 +118,7 @@ func retryOptions(r *limpetv1.RetryRunsRequest) (options *limpetv1.ReplayTasks, 
 	}
 	options = &limpetv1.ReplayTasks{KeepCompleted: !r.GetAllTasks(), Latest: r.GetLatest()}
 	if options.IfStateGone, err = call.ParseIfStateGone("if_state_gone", r.GetIfStateGone()); err == nil && r.GetCursor() != "" {
-		cursor, err = parseRetryCursor(r.GetCursor())
+		cursor, err = parseRetryCursor("cursor", r.GetCursor())
 	}
 	options.Operation = cursor.operation
 	return options, cursor, cmp.Or(err, input.Range("rate", r.GetRate(), 0, call.MaxRetryRate))
@@ -154,7 +156,16 @@ func (s *Service) selectByFilter(
 		return part, err
 	}
 	options.Selection = f.Describe(v)
+	var stop retryCursor
+	if r.GetStop() != "" {
+		if stop, err = parseRetryCursor("stop", r.GetStop()); err != nil {
+			return part, err
+		}
+	}
 	resume, err := s.visitEndedRuns(ctx, v, f, cmp.Or(cursor.before, state.RunEnd{At: cursor.endedBy + 1}), func(row *runindex.Row) bool {
+		if row.End.Before(stop.before) {
+			return false
+		}
 		if len(part.ids) == limit {
 			part.next = new(cursor)
 			return false
@@ -163,7 +174,7 @@ func (s *Service) selectByFilter(
 		part.ids, part.cursors = append(part.ids, string(row.End.Run)), append(part.cursors, cursor)
 		return true
 	})
-	if resume != nil {
+	if resume != nil && stop.before.Before(*resume) {
 		cursor.before, part.next = *resume, &cursor
 	}
 	return part, err
@@ -186,7 +197,8 @@ func retryStatuses(r *limpetv1.RetryRunsRequest) ([]state.Status, error) {
 	return statuses, nil
 }
 
-// applyAtRate starts runs again, at most rate per second. It returns how many of the runs it has handled.
+// applyAtRate starts runs again, at most rate per second. It returns how many of the runs it has handled, which
+// are not all if their child runs have used up the second.
 func applyAtRate(ctx context.Context, replay *call.Replay, runs []string, rate int) (done int, err error) {
 	if replay.IsPreview {
 		return replay.Apply(ctx, runs)
@@ -200,7 +212,8 @@ func applyAtRate(ctx context.Context, replay *call.Replay, runs []string, rate i
 		if len(runs) == 1 && rate > 1 {
 			break // nobody should wait for a single run
 		}
-		pause := time.NewTimer(time.Until(began.Add(time.Duration(len(replay.Result.GetRuns())) * time.Second / time.Duration(rate))))
+		started := len(replay.Result.GetRuns())
+		pause := time.NewTimer(time.Until(began.Add(min(maxRetryPause, time.Duration(started)*time.Second/time.Duration(rate)))))
 		err = cpubudget.Wait(ctx, func() error {
 			select {
 			case <-pause.C:
@@ -209,7 +222,7 @@ func applyAtRate(ctx context.Context, replay *call.Replay, runs []string, rate i
 				return ctx.Err()
 			}
 		})
-		if err != nil {
+		if err != nil || started >= rate {
 			return done, err
 		}
 	}

@@ -171,6 +171,23 @@ func TestRetryOfAFilter(t *testing.T) {
 	})
 }
 
+// A client has previewed only two runs, and repeats its call because the answer was lost.
+func TestRetryStopsWhereItsPreviewHasStopped(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		b := newBilling(t, newTestCluster(t))
+		b.fail("a", "b", "c", "d")
+		preview, err := b.admin.RetryRuns(b.ctx, &limpetv1.RetryRunsRequest{Filter: &limpetv1.ListRunsRequest{Limit: 2}, Preview: true})
+		if err != nil || len(preview.GetRuns()) != 2 {
+			t.Fatal(preview, err)
+		}
+		for _, want := range [][]string{preview.GetRuns(), nil} {
+			if _, got := b.retryAll(t, &limpetv1.RetryRunsRequest{Filter: &limpetv1.ListRunsRequest{}, Cursor: preview.GetStart(), Stop: preview.GetNext()}); !slices.Equal(got, want) {
+				t.Errorf("the retry has started %q, want %q", got, want)
+			}
+		}
+	})
+}
+
 func TestRetryNamesWhatItNeeds(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newBilling(t, newTestCluster(t))

@@ -10,6 +10,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
@@ -83,6 +84,10 @@ func (r *Replay) selectRuns(ctx context.Context, f *runfilter.Filter) ([]string,
 	ids, err := f.ToReplay(ctx, view)
 	if err != nil {
 		return nil, err
+	}
+	if !view.Has(feature.RunRetries) {
+		r.cluster.Warn(ctx, "runs in the history were not replayed, because the upgrade of the cluster has not finished")
+		return ids, nil
 	}
 	if err := r.cluster.RequireWholeHistory(f); err != nil {
 		return nil, err

@@ -3,6 +3,7 @@ package call
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/ids"
@@ -30,7 +31,12 @@ func findPast(
 ) (*state.Archived, error) {
 	var a *state.Archived
 	err := cpubudget.Wait(ctx, func() (err error) { // let other work use the processor, because the search may wait for other nodes
-		a, err = search(ctx, tenant, id)
+		// A later record can lack the task run, because the run has changed to a version without its task.
+		if a, err = search(ctx, tenant, id); a != nil && string(a.Run.ID) != id {
+			if a, err = search(ctx, tenant, string(a.Run.ID)); a != nil && !slices.ContainsFunc(a.Tasks, func(t *state.TaskRun) bool { return string(t.ID) == id }) {
+				a = nil
+			}
+		}
 		return err
 	})
 	if _, busy := errors.AsType[*cpubudget.BusyError](err); busy {

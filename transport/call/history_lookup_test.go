@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/testkit"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -133,4 +135,47 @@ func TestIncompleteReadOfTheHistoryIsAnError(t *testing.T) {
 	n.err = io.ErrUnexpectedEOF
 	_, err = n.visitPast(t.Context(), func(*call.PastRun) bool { return true })
 	transporttest.WantError(t, err, transporttest.Unavailable(n.err))
+}
+
+// The runs of a restored backup have old dates, but come first in the history.
+func TestSearchForATimeContinuesAfterRestoredRuns(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := transporttest.New(t, transporttest.Config{})
+		c.Advance(24 * time.Hour)
+		v := c.View()
+		ended := func(id state.RunID, position, date time.Duration) *state.Run {
+			wall := v.Wall() - int64(date)
+			return &state.Run{ID: id, Tenant: "own", Status: state.Failed, FinishedAt: v.Now().Add(-position), CreatedWall: wall, FinishedWall: wall}
+		}
+		n := &rowsNode{runs: []*state.Run{ended("restored", time.Minute, 12*time.Hour), ended("morning", time.Hour, time.Hour), ended("old", 7*time.Hour, 7*time.Hour), nil}}
+		f := runfilter.New("own")
+		f.Since = v.Wall() - int64(6*time.Hour)
+		var found []state.RunID
+		_, err := (&call.Cluster{Backend: n}).VisitPast(t.Context(), v, f, state.RunEnd{}, func(p *call.PastRun) bool {
+			found = append(found, p.End.Run)
+			return true
+		})
+		if err != nil || !slices.Equal(found, []state.RunID{"morning"}) {
+			t.Errorf("found %q with the error %v, want the run of the morning", found, err)
+		}
+	})
+}
+
+// rowsNode is a node with the given history. A search must end before it reaches a nil run.
+type rowsNode struct {
+	historyNode
+
+	runs []*state.Run
+}
+
+func (n *rowsNode) PastRows(_ state.RunEnd, visit runindex.Visitor) error {
+	for _, r := range n.runs {
+		if r == nil {
+			return io.ErrUnexpectedEOF
+		}
+		if !transporttest.VisitRow(&state.Archived{Run: r}, visit) {
+			break
+		}
+	}
+	return nil
 }

@@ -91,9 +91,12 @@ func (d *Cluster) VisitPast(
 		request.Warn(ctx, nil, "this node is still copying the history from the other nodes, so finished runs can be missing")
 	}
 	s := &pastSearch{view: view}
-	run, oldest := &PastRun{}, max(f.Since, 0)-int64(ClockTolerance)
+	// Both clocks must agree that the search has gone far enough. The cluster time stands still while the cluster is down, and
+	// the runs of a restored backup have old dates at new positions.
+	run, oldestWall := &PastRun{}, max(f.Since, 0)-int64(ClockTolerance)
+	oldestEnd := view.Now().Add(-time.Duration(view.Wall() - oldestWall))
 	err = d.Backend.PastRows(before, func(row *runindex.Row, read func() (*state.Archived, error)) bool {
-		if row.FinishedWall < oldest {
+		if row.FinishedWall < oldestWall && row.End.At < oldestEnd {
 			return false
 		}
 		if s.rows++; s.rows%rowsPerYield == 0 {

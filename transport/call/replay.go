@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -12,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/choice"
@@ -20,15 +22,20 @@ import (
 
 // Codes of the notes about runs that start again. A run that is left out has the code of its refusal.
 const (
-	NoteOldVersion = "OLD_VERSION"
-	NoteNewVersion = "NEW_VERSION"
-	NoteRestarted  = "RESTARTED"
-	NoteChildRun   = "CHILD_RUN"
+	NoteOldVersion      = "OLD_VERSION"
+	NoteNewVersion      = "NEW_VERSION"
+	NoteRestarted       = "RESTARTED"
+	NoteChildrenUnknown = "CHILDREN_UNKNOWN"
+	NoteChildRun        = "CHILD_RUN"
 )
 
-// DefaultRetryRate is the number of runs per second that a retry starts again. It leaves most of a small cluster, and of the
-// services that the tasks call, to new runs. MaxRetryRate is the highest rate that a request can choose.
-const DefaultRetryRate, MaxRetryRate = 200, 100_000
+const (
+	// DefaultRetryRate is the number of runs per second that a retry starts again. It leaves most of a small cluster, and of
+	// the services that the tasks call, to new runs.
+	DefaultRetryRate = 200
+	// MaxRetryRate is the highest rate that a request can choose.
+	MaxRetryRate = 100_000
+)
 
 // IfStateGoneNames returns the actions for a sticky run whose state is gone, in the order of [limpetv1.IfStateGone].
 func IfStateGoneNames() []string { return []string{"skip", "restart", "continue"} }
@@ -94,6 +101,7 @@ type replayBatch struct {
 	size          int      // number of the caller's ids that the batch covers, including those that are left out
 	ids, children []string // for the command
 	plans         []*fsm.ReplayPlan
+	childTasks    int // number of all tasks of the children
 	isChild       map[state.RunID]bool
 	refusals      []*fsm.Refusal // of the runs that are left out, whose IDs are in Got
 }
@@ -130,6 +138,8 @@ func (r *Replay) nextBatch(ctx context.Context, past *pastCollector, ids []strin
 		switch {
 		case err != nil:
 			return nil, err
+		case a == nil && i < named && r.IsPreview:
+			return nil, refusal.New(fsm.CodeNotFound, "external_ids["+strconv.Itoa(i)+"]", id, cause.Because(cause.ReplayedUnknown))
 		case a == nil && i < named:
 			b.size = min(len(ids), maxIDsPerCommand)
 			b.ids = append(b.ids, ids[i:b.size]...)
@@ -140,7 +150,7 @@ func (r *Replay) nextBatch(ctx context.Context, past *pastCollector, ids []strin
 		case !isCounted[a.Run.ID]:
 			isCounted[a.Run.ID], tasks = true, tasks+len(a.Tasks)
 		}
-		if i > 0 && tasks > maxTasksPerCommand {
+		if i > 0 && tasks+b.childTasks > maxTasksPerCommand {
 			break
 		}
 		b.size = i + 1
@@ -172,6 +182,7 @@ func (r *Replay) addToBatch(ctx context.Context, past *pastCollector, b *replayB
 	b.ids, b.plans = append(b.ids, id), append(append(b.plans, plan), children...)
 	for _, child := range children {
 		b.children, b.isChild[child.Record.Run.ID] = append(b.children, string(child.Record.Run.ID)), true
+		b.childTasks += len(child.Record.Tasks)
 	}
 	return nil
 }
@@ -244,6 +255,9 @@ func (r *Replay) addRun(b *replayBatch, p *fsm.ReplayPlan) {
 		addNote(&out.Notes, NoteRestarted, id, say.Reason(*p.StateGone)+", so it starts from the first task")
 	case p.StateGone != nil:
 		addNote(&out.Notes, p.StateGone.Code.Name(), id, say.Reason(*p.StateGone)+"; it continues without this state")
+	}
+	if p.MayRepeatChildren {
+		addNote(&out.Notes, NoteChildrenUnknown, id, "an earlier release has stored the run without its child runs; if a failed task has started any, it starts new ones")
 	}
 	if b.isChild[run.ID] {
 		addNote(&out.Notes, NoteChildRun, id, "the run is a failed child of another run in this retry, and continues with it")

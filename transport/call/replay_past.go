@@ -1,6 +1,7 @@
 package call
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +34,8 @@ type pastCollector struct {
 	view    state.View // taken before any record is read
 
 	records    [][]byte
-	recordOf   map[state.RunID]int // indexes in records
+	recordOf   map[state.RunID]int             // indexes in records
+	replayed   map[state.RunID]*state.Archived // the runs that the command starts again
 	bytes      int
 	hasUnknown bool // an id is neither in the state nor in the history
 }
@@ -45,7 +47,7 @@ func (d *Cluster) proposeWithPast(
 ) (fsm.Result, error) {
 	var salt []string // the state machine stores the result "not found", so the next command needs another request id
 	for attempt := 1; ; attempt++ {
-		past := &pastCollector{cluster: d, tenant: t, view: d.Backend.View(), recordOf: map[state.RunID]int{}}
+		past := &pastCollector{cluster: d, tenant: t, view: d.Backend.View(), recordOf: map[state.RunID]int{}, replayed: map[state.RunID]*state.Archived{}}
 		cmd, ids, err := build(past)
 		if err != nil || cmd == nil {
 			return fsm.Result{}, err
@@ -90,9 +92,10 @@ func (p *pastCollector) isInState(a *state.Archived) bool {
 	return ok
 }
 
-// addRecord adds the record of a run that starts again, unless the run is in the state.
+// addRecord adds the record of a run that starts again, unless the run is in the state and no parent needs its result.
 func (p *pastCollector) addRecord(a *state.Archived) {
-	if !p.isInState(a) {
+	p.replayed[a.Run.ID] = a
+	if _, hasResult := p.recordOf[a.Run.ID]; hasResult || !p.isInState(a) {
 		p.encode(a)
 	}
 }
@@ -158,7 +161,7 @@ func (p *pastCollector) addRun(ctx context.Context, a *state.Archived, plan *fsm
 	}
 	for _, record := range results {
 		if _, has := p.recordOf[record.Run.ID]; !has {
-			p.encode(record)
+			p.encode(cmp.Or(p.replayed[record.Run.ID], record)) // a run must never return with only its result
 		}
 	}
 	return plans[1:], nil

@@ -3160,7 +3160,10 @@ type RetryRunsRequest struct {
 	// Value of next or start in an earlier response.
 	Cursor string `protobuf:"bytes,7,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	// Maximum number of runs that start again per second; 0 for 200.
-	Rate          int32 `protobuf:"varint,8,opt,name=rate,proto3" json:"rate,omitempty"`
+	Rate int32 `protobuf:"varint,8,opt,name=rate,proto3" json:"rate,omitempty"`
+	// Value of next in the last response of a preview that the client has not followed to its end. The calls then don't go
+	// further than that preview, even if they are repeated.
+	Stop          string `protobuf:"bytes,9,opt,name=stop,proto3" json:"stop,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3249,6 +3252,13 @@ func (x *RetryRunsRequest) GetRate() int32 {
 		return x.Rate
 	}
 	return 0
+}
+
+func (x *RetryRunsRequest) GetStop() string {
+	if x != nil {
+		return x.Stop
+	}
+	return ""
 }
 
 // RetryRunsResponse describes the runs of one call. Clients add up the numbers of all calls.
@@ -10717,7 +10727,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x13GetRunStatsResponse\x12+\n" +
 	"\x06points\x18\x01 \x03(\v2\x13.limpet.v1.RunPointR\x06points\x12)\n" +
 	"\x05total\x18\x02 \x01(\v2\x13.limpet.v1.RunPointR\x05total\x12!\n" +
-	"\fstep_seconds\x18\x03 \x01(\x03R\vstepSeconds\"\xf7\x01\n" +
+	"\fstep_seconds\x18\x03 \x01(\x03R\vstepSeconds\"\x8b\x02\n" +
 	"\x10RetryRunsRequest\x12\x10\n" +
 	"\x03ids\x18\x01 \x03(\tR\x03ids\x122\n" +
 	"\x06filter\x18\x02 \x01(\v2\x1a.limpet.v1.ListRunsRequestR\x06filter\x12\x1b\n" +
@@ -10726,7 +10736,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\rif_state_gone\x18\x05 \x01(\tR\vifStateGone\x12\x18\n" +
 	"\apreview\x18\x06 \x01(\bR\apreview\x12\x16\n" +
 	"\x06cursor\x18\a \x01(\tR\x06cursor\x12\x12\n" +
-	"\x04rate\x18\b \x01(\x05R\x04rate\"\x99\x02\n" +
+	"\x04rate\x18\b \x01(\x05R\x04rate\x12\x12\n" +
+	"\x04stop\x18\t \x01(\tR\x04stop\"\x99\x02\n" +
 	"\x11RetryRunsResponse\x12\x12\n" +
 	"\x04runs\x18\x01 \x03(\tR\x04runs\x12\x14\n" +
 	"\x05tasks\x18\x02 \x01(\x03R\x05tasks\x12\x1d\n" +

@@ -574,6 +574,11 @@ export interface RetryRunsRequest {
   cursor: string;
   /** Maximum number of runs that start again per second; 0 for 200. */
   rate: number;
+  /**
+   * Value of next in the last response of a preview that the client has not followed to its end. The calls then don't go
+   * further than that preview, even if they are repeated.
+   */
+  stop: string;
 }
 
 /** RetryRunsResponse describes the runs of one call. Clients add up the numbers of all calls. */
