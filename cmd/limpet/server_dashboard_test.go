@@ -40,7 +40,7 @@ func TestTheDashboardNamesCommandsThatExist(t *testing.T) {
 			var flags []string
 			for part := range strings.SplitSeq(m[2], ",") {
 				if key, _, _ := strings.Cut(strings.TrimSpace(part), ":"); key != "" {
-					flags = append(flags, key)
+					flags = append(flags, strings.Trim(key, "'"))
 				}
 			}
 			check(m[1], flags)

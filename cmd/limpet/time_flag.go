@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"regexp"
 	"strings"
@@ -20,8 +21,8 @@ type timeFlag struct {
 // timeFlagExamples shows the forms that a timeFlag accepts.
 const timeFlagExamples = `24h, 7d, yesterday, saturday, 2026-12-26 or "2026-12-26 14:00"`
 
-// String implements [pflag.Value].
-func (f *timeFlag) String() string { return f.text }
+// String implements [pflag.Value]. An unset flag is 0s, like a flag for a duration.
+func (f *timeFlag) String() string { return cmp.Or(f.text, "0s") }
 
 // Type implements [pflag.Value].
 func (*timeFlag) Type() string { return "time" }

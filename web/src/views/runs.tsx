@@ -65,9 +65,10 @@ export const runColumns: Column<RunInfo>[] = [
 
 export function Runs() {
   const q = route.value.query;
+  const until = q.until?.replace('T', ' ');
   const line = cli('run list', [], {
     status: q.status?.toLowerCase(), workflow: q.workflow, worker: q.worker, key: q.key, label: q.metadata, error: q.error, group: q.group,
-    since: sinceFlag(q), until: q.until?.replace('T', ' '), 'by-end': q.by === 'end' || undefined,
+    since: sinceFlag(q), until, 'by-end': q.by === 'end' || undefined,
   });
   const [cursors, setCursors] = useState<string[]>([]);
   const [afterEmptyPages, setAfterEmptyPages] = useState('');
