@@ -212,7 +212,7 @@ func TestRetryWithTheLatestVersion(t *testing.T) {
 	for name, script := range map[string]string{
 		"the old version has no retries": redeploy("a b<a c<b:retries=1") + "retry r\nfail r.c\n? r => FAILED",
 		"the new one has":                redeploy("a b<a c<b:retries=1") + "retry r latest\nfail r.c\n? r.c => ASSIGNED attempt=2...\n? r.b => COMPLETED attempt=0...",
-		"tasks are matched by name": redeploy("f:onfailure x<c c<b,y y b") + `retry r latest
+		"tasks are matched by name": redeploy("f:onfailure x<c c<b,y y b a") + `retry r latest
 			? r.b => COMPLETED attempt=0...
 			? r.y => ASSIGNED attempt=0...
 			? r.c => BLOCKED attempt=1
@@ -242,10 +242,12 @@ func TestRetryWithTheLatestVersion(t *testing.T) {
 			retry r latest
 			? result => r false
 			? steps r.a => ...memo...done...`,
-		"a completed task would run again": redeploy("a x b<a,x c<b") + "retry r latest\n? refusal => ...LATEST_UNFIT/ORDER...\nreplay r latest\n? r.x => ASSIGNED attempt=0...",
-		"the failed task was removed":      redeploy("a b<a") + "retry r latest\n? refusal => ...LATEST_UNFIT/TASKS...",
-		"another strategy":                 failedInC + "workflow w SOFT a b<a c<b\nAGE\nretry r latest\n? refusal => ...LATEST_UNFIT/PLACEMENT...",
-		"the pin stays":                    strings.Replace(deploy("a b<a c<b:retries=1"), "worker one 9 w\nAGE", "worker two 9 w\nAGE", 1) + "retry r latest\n? r.c => ASSIGNED attempt=1 on one PINNED",
+		"a completed task would run again":       redeploy("a x b<a,x c<b") + "retry r latest\n? refusal => ...LATEST_UNFIT/ORDER...\nreplay r latest\n? r.x => ASSIGNED attempt=0...",
+		"a completed task was removed":           redeploy("b c<b") + "retry r latest\n? replayed => r.c",
+		"a completed task may have been renamed": redeploy("a pay<a c<pay") + "retry r latest\n? refusal => ...LATEST_UNFIT/RENAMED...",
+		"the failed task was removed":            redeploy("a b<a") + "retry r latest\n? refusal => ...LATEST_UNFIT/TASKS...",
+		"another strategy":                       failedInC + "workflow w SOFT a b<a c<b\nAGE\nretry r latest\n? refusal => ...LATEST_UNFIT/PLACEMENT...",
+		"the pin stays":                          strings.Replace(deploy("a b<a c<b:retries=1"), "worker one 9 w\nAGE", "worker two 9 w\nAGE", 1) + "retry r latest\n? r.c => ASSIGNED attempt=1 on one PINNED",
 	} {
 		t.Run(name, func(t *testing.T) { playAtBothAges(t, script) })
 	}

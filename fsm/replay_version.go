@@ -40,8 +40,33 @@ func (p *ReplayPlan) chooseVersion(s state.View, c *limpetv1.ReplayTasks) *cause
 	case len(s.Unserved(latest)) > 0:
 		return new(cause.Because(cause.WorkflowNotServed, s.Unserved(latest)[0]))
 	}
+	if hasOwn && c.GetKeepCompleted() {
+		if why := checkRenamedTask(p.Record, own, latest); why != nil {
+			return why
+		}
+	}
 	p.Record, p.HasMoved = recordInVersion(p.Record, own, latest), true
 	p.chosen = allTaskIndexes(p.Record.Run)
+	return nil
+}
+
+// checkRenamedTask returns a reason if the version to lacks a completed task, and has a new one. The task may only have
+// another name, and would then run again.
+func checkRenamedTask(a *state.Archived, from, to *state.Version) *cause.Reason {
+	matches, added := matchTasks(a, from, to), ""
+	isKept := make([]bool, len(a.Tasks))
+	for i, old := range matches {
+		if old != nil {
+			isKept[old.Index] = true
+		} else if i != to.OnFailure {
+			added = to.Tasks[i].Name
+		}
+	}
+	for i, t := range a.Tasks {
+		if added != "" && !isKept[i] && t.Status == state.Completed && i != from.OnFailure {
+			return new(cause.Because(cause.LatestMayRenameTask, to.Name, from.Tasks[i].Name, added))
+		}
+	}
 	return nil
 }
 

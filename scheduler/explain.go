@@ -56,7 +56,7 @@ func (Explainer) Run(view state.View, r *state.Run) *limpetv1.Explanation {
 		e = explainTaskRun(v, tasks[0])
 	}
 	e.Kind, e.Id, e.RunId, e.State = kindRun, string(r.ID), string(r.ID), r.Status.String()
-	setStateAge(e, elapsedSince(view, cmp.Or(r.FinishedWall, r.StartedWall, r.CreatedWall)))
+	setStateAge(e, elapsedSince(view, cmp.Or(r.FinishedWall, r.StartedWall, r.ReplayedWall, r.CreatedWall)))
 	version, ok := v.Version(r.Version)
 	if ok {
 		e.Name, e.Workflow = version.Name, version.Name

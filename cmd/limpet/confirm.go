@@ -2,9 +2,13 @@ package main
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
+	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -75,7 +79,21 @@ func (c *client) confirm(yes bool, what string) error {
 // askYesOrNo asks a question on the terminal, before the command has changed anything.
 func (c *client) askYesOrNo(question string) (agrees bool, err error) {
 	_, _ = fmt.Fprintf(c.io.err, "%s [y/N] ", question)
-	answer, err := bufio.NewReader(c.io.in).ReadString('\n')
+	interrupted, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	var answer string
+	read := make(chan error, 1)
+	go func() {
+		var err error
+		answer, err = bufio.NewReader(c.io.in).ReadString('\n')
+		read <- err
+	}()
+	select {
+	case err = <-read:
+	case <-interrupted.Done():
+		_, _ = fmt.Fprintln(c.io.err)
+		return false, errors.New("nothing was changed")
+	}
 	if err != nil {
 		return false, fmt.Errorf("nothing was changed: read the answer: %w", err)
 	}

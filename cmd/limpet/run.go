@@ -104,6 +104,7 @@ With --from-step, a durable task runs again from this step. Its earlier steps ke
 	all.bind(cmd)
 	cmd.Flags().Int64Var(&req.FromStep, "from-step", 0, "run a durable task again from this step; see limpet run steps")
 	cmd.Flags().StringVar(&req.Task, "task", "", "name of the task for --from-step, if several tasks of the run have steps")
+	cmd.Flags().Lookup("status").Usage = "select runs by status: failed, cancelled, completed, or several (default: all three)"
 	cmd.MarkFlagsMutuallyExclusive("from-step", "latest")
 	cmd.MarkFlagsMutuallyExclusive("from-step", "dry-run")
 	return cmd
@@ -183,7 +184,10 @@ func (c *client) getRun(ctx context.Context, id string, events bool) error {
 		if err != nil {
 			return err
 		}
-		return c.showRun(res)
+		if err := c.showRun(res); err != nil || c.isForPrograms() || res.GetRun().GetStatus() != state.Failed.String() || res.GetRun().GetFreesKey() {
+			return err
+		}
+		return c.printNote("to continue at the failed task, use `%s`", commandWithValue("limpet run retry {}", res.GetRun().GetId()))
 	})
 }
 

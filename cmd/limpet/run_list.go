@@ -56,6 +56,7 @@ func (f *runFilter) bind(cmd *cobra.Command) {
 	flags.StringVar(&f.key, "key", "", "select runs with the sticky key `SPACE/KEY`; only lists include its free runs")
 	flags.Var(&f.since, "since", "select runs that "+event+" since this time, such as 24h, saturday or 2026-12-26")
 	flags.Var(&f.until, "until", "select runs that "+event+" up to this time; a day counts up to its end")
+	flags.Lookup("since").DefValue, flags.Lookup("until").DefValue = "0", "0" // the help then shows no default
 	flags.StringVar(&f.errorText, "error", "", "select runs with a failed task whose error contains this `TEXT`")
 	flags.StringVar(&f.group, "group", "", "select the failed runs of this `GROUP`; see limpet run failures")
 }

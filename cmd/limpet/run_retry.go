@@ -31,6 +31,8 @@ const (
 	progressInterval = 5 * time.Second
 )
 
+var errInterrupted = errors.New("interrupted")
+
 // runRetry contains the flags of a retry, or of a replay, which is a retry of all tasks.
 type runRetry struct {
 	runSelection
@@ -43,7 +45,7 @@ type runRetry struct {
 func newRetryRun(c *client) *cobra.Command {
 	r := &runRetry{}
 	cmd := &cobra.Command{
-		Use: "retry RUN", Short: "Continue a run at its failed tasks, or all runs that match a filter",
+		Use: "retry RUN...", Short: "Continue runs at their failed tasks, by ID or with a filter",
 		Long: `Continue a failed or cancelled run at the tasks that have not completed, or all runs that match a filter. A filter without
 --status selects failed runs. The command shows what it would do, and asks before it begins.
 
@@ -53,11 +55,19 @@ child runs continue too. It is safe to repeat the command: no completed task run
 A HARD sticky run is left out if the state of its completed tasks is gone, because its worker is lost or has freed the
 state. --if-state-gone restart runs all its tasks again, and continue goes on without the state.`,
 		Annotations: map[string]string{"id": "RUN", "ids": "RUN", "if_state_gone": "--if-state-gone"},
-		Example:     "  limpet run retry 01978f\n  limpet run retry --workflow billing --since saturday --dry-run\n  limpet run retry --group 3f9a1c07b2 --latest --yes",
+		Example:     "  limpet run retry 01978f2c-52d1-7a3b\n  limpet run retry --workflow billing --since saturday --by-end --dry-run\n  limpet run retry --group 3f9a1c07b2 --latest --yes",
 		RunE:        func(cmd *cobra.Command, args []string) error { return c.retryRuns(cmd.Context(), r, args) },
 	}
 	r.bind(cmd)
-	cmd.Flags().StringVar(&r.ifStateGone, "if-state-gone", "", "action for a sticky run whose state is gone: "+choice.Or(call.IfStateGoneNames())+" (default: skip)")
+	cmd.Flags().StringVar(&r.ifStateGone, "if-state-gone", "", "action for a sticky run whose state is gone: "+choice.Or(call.IfStateGoneNames())+" (default: skip it, and fail)")
+	cmd.Flags().Lookup("status").Usage = "select runs by status: failed, cancelled, or both (default: failed)"
+	oneOrFilter := cmd.Args
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 && !r.hasFilter(cmd) {
+			return &exitError{code: exitUsage, err: errors.New("name a RUN, or select runs with a filter such as --status failed; see `limpet run failures`")}
+		}
+		return oneOrFilter(cmd, args[:min(1, len(args))])
+	}
 	return cmd
 }
 
@@ -93,7 +103,7 @@ func (c *client) retryRuns(ctx context.Context, r *runRetry, args []string) erro
 		return err
 	}
 	if r.isPlan || len(plan.GetRuns()) == 0 {
-		return c.printRetry(r, plan, len(args) > 0)
+		return c.printRetry(r, plan, len(args) == 1)
 	}
 	if verb, _ := r.verb(); len(args) == 0 {
 		if !r.yes && !c.isForPrograms() {
@@ -112,9 +122,9 @@ func (c *client) retryRuns(ctx context.Context, r *runRetry, args []string) erro
 		return c.retryFailed(r, done, err)
 	}
 	if missing := len(plan.GetRuns()) - len(done.GetRuns()) - countNotedRuns(done.GetSkipped()) + countNotedRuns(plan.GetSkipped()); missing > 0 {
-		c.warn(fmt.Sprintf("%d run(s) of the preview had already started again, through another request or a repeated call; `limpet audit` has the exact counts", missing))
+		c.warn(fmt.Sprintf("%d more run(s) of the preview have started again, in a call whose answer was lost or in another request; `limpet audit` has the exact counts", missing))
 	}
-	return c.printRetry(r, done, len(args) > 0)
+	return c.printRetry(r, done, len(args) == 1)
 }
 
 // previewRetry returns what a request would do. On a terminal, it offers to restart runs whose state is gone, and changes
@@ -164,9 +174,16 @@ func (c *client) followRetry(ctx context.Context, first *limpetv1.RetryRunsReque
 // sendRetryCall sends one call. Unless it is the first one, it repeats the call while the cluster can't take it, which is safe.
 func (c *client) sendRetryCall(ctx context.Context, a limpetv1.AdminClient, req *limpetv1.RetryRunsRequest) (*limpetv1.RetryRunsResponse, error) {
 	for giveUp := time.Now().Add(retryPatience); ; {
+		if ctx.Err() != nil {
+			return nil, errInterrupted
+		}
+		// After Ctrl-C, a call that changes runs still ends, so that the user learns how many have started.
 		limited, cancel := ctx, func() {}
+		if !req.GetPreview() {
+			limited = context.WithoutCancel(ctx)
+		}
 		if c.timeout > 0 {
-			limited, cancel = context.WithTimeout(ctx, c.timeout+time.Second) // a call lasts for up to a second on purpose
+			limited, cancel = context.WithTimeout(limited, c.timeout+time.Second) // a call lasts for up to a second on purpose
 		}
 		res, err := a.RetryRuns(limited, req)
 		cancel()
@@ -177,7 +194,6 @@ func (c *client) sendRetryCall(ctx context.Context, a limpetv1.AdminClient, req 
 		select {
 		case <-time.After(retryPause):
 		case <-ctx.Done():
-			return nil, ctx.Err()
 		}
 	}
 }
@@ -223,7 +239,7 @@ func (c *client) retryFailed(r *runRetry, done *limpetv1.RetryRunsResponse, err 
 		err = errors.Join(err, c.printValue(retryFacts(r, done, 0)))
 	}
 	if r.allTasks || r.ifStateGone == "restart" {
-		return fmt.Errorf("stopped after %d run(s) were %s: %w", len(done.GetRuns()), participle, err)
+		return fmt.Errorf("stopped after %d run(s) were %s; repeating the command can repeat their tasks: %w", len(done.GetRuns()), participle, err)
 	}
 	return fmt.Errorf("stopped after %d run(s) were %s; it is safe to repeat the command: %w", len(done.GetRuns()), participle, err)
 }
@@ -233,7 +249,7 @@ func (c *client) retryFailed(r *runRetry, done *limpetv1.RetryRunsResponse, err 
 func (c *client) printRetry(r *runRetry, res *limpetv1.RetryRunsResponse, isOneRun bool) error {
 	verb, participle := r.verb()
 	refused := slices.DeleteFunc(slices.Clone(res.GetSkipped()), r.isExpected)
-	headline, tense := participle, "run"
+	headline, tense := participle, "will run"
 	if r.isPlan {
 		headline, tense = "would "+verb, "would run"
 	}
@@ -258,7 +274,7 @@ func (c *client) printRetry(r *runRetry, res *limpetv1.RetryRunsResponse, isOneR
 // isExpected reports whether it is no failure that runs are left out.
 func (r *runRetry) isExpected(skipped *limpetv1.RetryNote) bool {
 	switch skipped.GetCode() {
-	case cause.RunNotEnded.Name(), cause.RunNotFailed.Name(), cause.RunStartedAgain.Name(), cause.FreeRunNotRepeated.Name():
+	case cause.RunNotEnded.Name(), cause.RunNotFailed.Name(), cause.RunStartedAgain.Name(), cause.FreeRunNotRepeated.Name(), cause.ChildReplaced.Name():
 		return true
 	}
 	return skipped.GetCode() == cause.StateOnLostWorker.Name() && r.ifStateGone == "skip"
@@ -283,10 +299,10 @@ func retryFacts(r *runRetry, res *limpetv1.RetryRunsResponse, failed int) map[st
 	}
 }
 
-// printRetryDetails prints the numbers of tasks, and the facts about some of the runs. tense is "run" or "would run".
+// printRetryDetails prints the numbers of tasks, and the facts about some of the runs. tense is "will run" or "would run".
 func (c *client) printRetryDetails(r *runRetry, res *limpetv1.RetryRunsResponse, tense string) {
 	if len(res.GetRuns()) > 0 {
-		_ = c.printNote("%d task(s) %s again; %d completed task(s) keep their results", res.GetTasks(), tense, res.GetKeptTasks())
+		_ = c.printNote("%d task(s) %s; %d completed task(s) keep their results", res.GetTasks(), tense, res.GetKeptTasks())
 	}
 	for _, n := range res.GetNotes() {
 		_ = c.printNote("note: %s", explainRetryNote(r, n, false))

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -109,7 +110,7 @@ type traceAttempt struct {
 	reason         string // why the attempt ended
 	queued         int64  // 0 if the attempt was not queued
 	started, ended int64  // equal if the attempt has not run
-	ran            bool
+	ran, hasEnded  bool
 }
 
 // currentAttempt returns the last attempt of a task. The parameter end is the end of the timeline.
@@ -134,7 +135,11 @@ func earlierAttempts(t *limpetv1.TaskRunInfo) []*traceAttempt {
 			out = append(out, &traceAttempt{number: e.GetAttempt()})
 		}
 		a := out[len(out)-1]
+		if a.hasEnded && e.GetCode() == (taskevent.Event{Kind: taskevent.Replayed}).Name() {
+			continue // the replay can come days after the end
+		}
 		a.ended, a.status = e.GetAtMs(), e.GetCode()
+		a.hasEnded = e.GetCause() != "" || slices.Contains([]string{"COMPLETED", "FAILED", "CANCELLED", "SKIPPED"}, e.GetCode())
 		if e.GetWorker() != "" {
 			a.worker = cmp.Or(e.GetWorkerName(), e.GetWorker())
 		}

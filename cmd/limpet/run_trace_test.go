@@ -25,7 +25,7 @@ func TestTraceShowsEarlierAttempts(t *testing.T) {
 			Name: "reply", Status: "COMPLETED", Attempt: 2, WorkerName: "agent-2", QueuedMs: begin + 8000, StartedMs: begin + 9000, FinishedMs: begin + 12_000,
 			Events: []*limpetv1.TaskEventInfo{
 				event(0, 0, "QUEUED", ""), event(2000, 0, "ASSIGNED", "agent-1"), event(2000, 0, "STARTED", "agent-1"), lost,
-				event(6000, 1, "QUEUED", ""), event(8000, 1, "FAILED", ""),
+				event(6000, 1, "QUEUED", ""), event(8000, 1, "FAILED", ""), event(8500, 1, "REPLAYED", ""),
 				event(8000, 2, "QUEUED", ""), event(9000, 2, "ASSIGNED", "agent-2"), event(9000, 2, "STARTED", "agent-2"), event(12_000, 2, "COMPLETED", ""),
 			},
 		}},

@@ -456,6 +456,8 @@ const (
 	RunTasksUnknown         Code = "TASKS_UNKNOWN"
 	LatestPlacesOtherwise   Code = "LATEST_UNFIT/PLACEMENT"
 	LatestRepeatsTask       Code = "LATEST_UNFIT/ORDER"
+	LatestMayRenameTask     Code = "LATEST_UNFIT/RENAMED"
+	ChildReplaced           Code = "CHILD_REPLACED"
 	LatestLacksFailedTask   Code = "LATEST_UNFIT/TASKS"
 	ChildNotStored          Code = "CHILD_NOT_STORED"
 	ChildNotRetried         Code = "CHILD_NOT_RETRIED"

@@ -62,7 +62,11 @@ func errorLine(text string) string {
 	if strings.HasPrefix(message, "Traceback (") {
 		message = message[strings.LastIndexByte(message, '\n')+1:]
 	}
-	line, _, _ := strings.Cut(message, "\n")
+	line, rest, _ := strings.Cut(message, "\n")
+	if line = strings.TrimSpace(line); strings.HasSuffix(line, ":") { // the line has only the type of the error
+		next, _, _ := strings.Cut(strings.TrimSpace(rest), "\n")
+		line += " " + next
+	}
 	if len(line) > maxErrorLine {
 		const ellipsis = "…"
 		end := maxErrorLine - len(ellipsis)

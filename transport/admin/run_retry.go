@@ -145,7 +145,7 @@ func (s *Service) selectByFilter(
 	ctx context.Context, r *limpetv1.RetryRunsRequest, options *limpetv1.ReplayTasks, cursor retryCursor, limit int,
 ) (part retryPart, err error) {
 	v := s.view()
-	f, err := runFilter(v, state.TenantID(options.GetTenantId()), r.GetFilter(), time.UnixMilli(cursor.nowMillis))
+	f, err := runFilter(ctx, v, state.TenantID(options.GetTenantId()), r.GetFilter(), time.UnixMilli(cursor.nowMillis))
 	if err != nil {
 		return part, err
 	}

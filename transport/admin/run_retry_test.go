@@ -260,6 +260,28 @@ func TestDurableRunContinuesAfterADay(t *testing.T) {
 	})
 }
 
+func TestAFilterLeavesOutAChildThatWasReplaced(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		task := b.cluster.StartDurableTask(t, b.node.Client(t))
+		old := task.Spawn(t, "{}")
+		must(t)(b.admin.CancelRun(b.ctx, &limpetv1.CancelRunRequest{Id: string(old)}))
+		task.Stream.Failed(t, task.Assignment, "the child has failed")
+		must(t)(b.admin.ReplayRun(b.ctx, &limpetv1.ReplayRunRequest{Id: string(task.Run)}))
+		v := b.cluster.View()
+		b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: string(b.cluster.Tenant), Runs: []*limpetv1.RunSpec{{
+			RunId: "00000000-0000-7000-8000-000000000001", Workflow: v.MustVersion(v.MustRun(old).Version).Name, ParentTaskRunId: string(task.ID), ChildIndex: v.MustRun(old).ChildIndex,
+		}}}}})
+		answers, runs := b.retryAll(t, &limpetv1.RetryRunsRequest{Filter: &limpetv1.ListRunsRequest{Status: "cancelled"}, Preview: true})
+		if skipped := answers[0].GetSkipped(); len(runs) != 0 || len(skipped) != 1 || skipped[0].GetCode() != "CHILD_REPLACED" {
+			t.Errorf("got %v, want the old child left out", answers)
+		}
+		if _, runs := b.retryAll(t, &limpetv1.RetryRunsRequest{Ids: []string{string(old)}}); len(runs) != 1 {
+			t.Errorf("the retry of its ID has started %q, want the child", runs)
+		}
+	})
+}
+
 func TestRetryRefusesInvalidRequests(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b, all := newTestCluster(t), &limpetv1.ListRunsRequest{}

@@ -65,6 +65,9 @@ type Replay struct {
 	// ended_by, such a run is refused instead of being left out.
 	named   int
 	counted map[state.RunID]bool // the runs in Result
+	// childByKey contains the present children of the task runs in hasReadParent.
+	hasReadParent map[state.TaskRunID]bool
+	childByKey    map[string]state.RunID
 }
 
 // NewReplay returns a Replay with the given options, which it completes. A retry is limited to the runs that have ended
@@ -85,7 +88,10 @@ func (d *Cluster) NewReplay(ctx context.Context, options *limpetv1.ReplayTasks) 
 	if options.GetOperation() == "" {
 		options.Operation, err = NewID()
 	}
-	return &Replay{Options: options, Result: &limpetv1.RetryRunsResponse{}, cluster: d, counted: map[state.RunID]bool{}}, err
+	return &Replay{
+		Options: options, Result: &limpetv1.RetryRunsResponse{}, cluster: d,
+		counted: map[state.RunID]bool{}, hasReadParent: map[state.TaskRunID]bool{}, childByKey: map[string]state.RunID{},
+	}, err
 }
 
 func (r *Replay) verb() string {
@@ -175,6 +181,11 @@ func (r *Replay) addToBatch(ctx context.Context, past *pastCollector, b *replayB
 	if no != nil {
 		return no
 	}
+	if r.Options.GetKeepCompleted() && r.Options.GetSelection() != "" {
+		if err := r.refuseReplacedChild(ctx, past, a.Run); err != nil {
+			return err
+		}
+	}
 	children, err := past.addRun(ctx, a, plan, r.Options)
 	if err != nil {
 		return err
@@ -183,6 +194,29 @@ func (r *Replay) addToBatch(ctx context.Context, past *pastCollector, b *replayB
 	for _, child := range children {
 		b.children, b.isChild[child.Record.Run.ID] = append(b.children, string(child.Record.Run.ID)), true
 		b.childTasks += len(child.Record.Tasks)
+	}
+	return nil
+}
+
+// refuseReplacedChild returns a refusal if the parent of a run has started another run with the same key. That run does the
+// work, so a filter must not select the failed one.
+func (r *Replay) refuseReplacedChild(ctx context.Context, past *pastCollector, run *state.Run) error {
+	if run.ChildKey == "" {
+		return nil
+	}
+	if !r.hasReadParent[run.ParentTaskRun] {
+		parent, err := past.findInStateOrHistory(ctx, string(run.ParentTaskRun))
+		if err != nil {
+			return err
+		}
+		if r.hasReadParent[run.ParentTaskRun] = true; parent != nil {
+			for _, child := range parent.Children {
+				r.childByKey[child.Unmarked()] = child.Run
+			}
+		}
+	}
+	if other := r.childByKey[run.ChildKey]; other != "" && other != run.ID {
+		return refusal.New(fsm.CodeConflict, "external_ids", string(run.ID), cause.Because(cause.ChildReplaced, string(other)))
 	}
 	return nil
 }

@@ -117,6 +117,7 @@ func TestRetryOverHTTP(t *testing.T) {
 		if len(got.Runs) != 0 || len(got.Skipped) != 2 || got.Skipped[0].Code != "RUN_NOT_ENDED" || got.Skipped[1].Code != "RUN_NOT_FAILED" {
 			t.Errorf("the second retry has the answer %+v, want both runs left out", got)
 		}
+		wantError(t, h.do(http.MethodPost, h.tenantPath("tasks/replay"), `{"externalIds":["`+string(h.failedRun)+`"],"preview":true}`), invalid("preview"))
 		unknown := `{"externalIds":["00000000-0000-7000-8000-00000000dead"],"preview":true}`
 		wantError(t, h.do(http.MethodPost, h.tenantPath("tasks/retry"), unknown), notFound("external_ids[0]"))
 		for field, body := range map[string]string{

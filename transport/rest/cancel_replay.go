@@ -58,8 +58,12 @@ func (s *server) decodeCancelOrReplay(r *http.Request) (*cancelOrReplayRequest, 
 	if err := decode(body, in); err != nil {
 		return nil, err
 	}
+	var retry struct{ Preview bool }
+	_ = json.Unmarshal(body, &retry) // a member of another type is reported as unknown
 	name, found := findUnknownMember(body, in)
 	switch {
+	case retry.Preview: // a warning would come too late
+		return nil, input.Invalid("preview", "true", "only tasks/retry has a preview", "nothing was changed")
 	case !found:
 	case in.Filter != nil:
 		return nil, unknownConditionError(body, name, reflect.TypeFor[cancelOrReplayRequest]())

@@ -3,6 +3,7 @@ package runfilter
 import (
 	"crypto/sha256"
 	"encoding/hex"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -153,6 +154,9 @@ func classOfByte(c byte) byteClass {
 	return otherByte
 }
 
+// camelCase matches names such as TaskRunError, in which no lower-case letter stands alone.
+var camelCase = regexp.MustCompile(`^([A-Z]*[a-z]{2,})+[A-Z]*$`)
+
 // looksLikeID reports whether a word of ASCII letters and digits seems to be generated, like a hash or a random token.
 // hasPrefix is true if it follows an underscore, as in cus_NffrFeUfNV2Hib.
 func looksLikeID(word string, hasPrefix bool) bool {
@@ -170,6 +174,6 @@ func looksLikeID(word string, hasPrefix bool) bool {
 			}
 		}
 	}
-	// Words in camel case change between upper and lower case less often than random letters.
-	return digitChanges > 2 || len(word) >= minToken && (5*changes >= 2*len(word) || hasPrefix && changes > 0)
+	looksRandom := len(word) >= minToken && (5*changes >= 2*len(word) || hasPrefix && changes > 0)
+	return digitChanges > 2 || looksRandom && !camelCase.MatchString(word)
 }

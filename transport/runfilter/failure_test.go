@@ -14,6 +14,7 @@ func TestErrorPattern(t *testing.T) {
 	for line, want := range map[string]string{
 		"":                                               "",
 		"ConnectionRefusedError: no paper":               "ConnectionRefusedError: no paper",
+		"TaskRunError: child 2 broke":                    "TaskRunError: child * broke",
 		"document 17 of 2,000 took 1.25s":                "document * of * took *s",
 		"doc-17 and doc17 on gpu-1":                      "doc-* and doc* on gpu-*",
 		"dial tcp 10.0.0.7:5432: refused":                "dial tcp *: refused",
