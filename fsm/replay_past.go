@@ -81,7 +81,8 @@ func (past pastRuns) recordOf(s state.View, r *state.Run) *state.Archived {
 	return s.Archive(r)
 }
 
-// RunOfID returns the tenant's run in the state that has an ID, or a task run with this ID. It returns nil if there is none.
+// RunOfID looks up a run in the state by its own ID or by the ID of one of its task runs. It returns nil if the tenant has
+// no such run.
 func RunOfID(s state.View, tenant state.TenantID, id string) *state.Run {
 	if r, ok := s.Run(state.RunID(id)); ok && r.Tenant == tenant {
 		return r
@@ -115,8 +116,8 @@ func (m *Machine) storePlannedRuns(plans []*ReplayPlan, past pastRuns) {
 	}
 }
 
-// catchUpWithMailboxes gives a returned durable task the events that it has missed, as offerEventToReader would have. A task
-// that was cancelled or has completed skips them.
+// catchUpWithMailboxes handles the events that arrived while a durable task was in the history. A failed task receives them,
+// as it would have from offerEventToReader. A cancelled or completed task skips them.
 func (m *Machine) catchUpWithMailboxes(t *state.TaskRun) {
 	s := m.st
 	if t.Status == state.Failed {

@@ -74,8 +74,8 @@ func classOf(micro int64) uint16 {
 	return uint16(shift<<(exactBits-1)) + uint16(micro>>shift)
 }
 
-// Percentile returns the duration that percent of the completed and failed runs did not exceed, or 0 if there are none.
-// The result is the mean of a class, so it is off by less than an eighth.
+// Percentile returns a percentile of the durations of completed and failed runs, or 0 if there are none. Similar durations
+// are counted together, so the result can be off by up to an eighth.
 func (c *Counts) Percentile(percent int64) time.Duration {
 	rank := ((c.Completed+c.Failed)*percent + 99) / 100
 	for _, d := range c.Durations {

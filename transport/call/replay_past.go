@@ -66,7 +66,8 @@ func (d *Cluster) proposeWithPast(
 	}
 }
 
-// find returns the run with an id, or with a task run of this id, from the state or the history. It returns nil if there is none.
+// find looks up a run in the state and then in the history. id names the run or one of its task runs. It returns nil if
+// there is no such run.
 func (p *pastCollector) find(ctx context.Context, id string) (*state.Archived, error) {
 	a, err := p.findInStateOrHistory(ctx, id)
 	p.hasUnknown = p.hasUnknown || a == nil

@@ -22,8 +22,7 @@ func (c *Cluster) latestRecords() (list []*state.Archived) {
 	return list
 }
 
-// findArchived returns the latest record of the run that has the given ID, or that contains the task run with this ID.
-// It returns nil if there is none.
+// findArchived returns the latest record of a run, or nil if there is none. id names the run or one of its task runs.
 func (c *Cluster) findArchived(id string) *state.Archived {
 	c.mu.Lock()
 	defer c.mu.Unlock()
