@@ -262,6 +262,26 @@ func TestLatestRecordIsFoundAsSoonAsItsNodeReturns(t *testing.T) {
 	})
 }
 
+// A retry looks up thousands of records, so it must not send a request for each of them.
+func TestNodeWithACompleteHistoryFindsTheLatestRecordAlone(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		first, second := runOfAge(1, 3*day), runOfAge(1, day)
+		s := storeWith(t, "", first)
+		c := newFakeCluster(storeWith(t, "", first, second), storeWith(t, "", first, second))
+		stop := c.startCopier(t, s)
+		pass(30 * time.Second)
+		stop()
+		c.requests.Store(0)
+		a, err := history.NewSearch(s, c).FindLatest(t.Context(), "t", string(first.Run.ID), clusterNow)
+		if err != nil || a == nil || a.Run.FinishedAt != second.Run.FinishedAt {
+			t.Errorf("got %+v, %v; want the second record", a, err)
+		}
+		if n := c.requests.Load(); n != 0 {
+			t.Errorf("the node sent %d requests, want none", n)
+		}
+	})
+}
+
 func TestRunsOfADamagedBlockAreCopiedAgain(t *testing.T) {
 	testkit.Within(t, 2*time.Minute, func(t *testing.T) {
 		all, dir := runsEvery(time.Second, 3), t.TempDir()
