@@ -96,6 +96,12 @@ func (n *Node) Leading() bool { return n.leader.Load() != nil }
 // after that is linearizable. If ctx ends first, the error wraps [ErrUnavailable].
 func (n *Node) Barrier(ctx context.Context) error { return n.group.Barrier(ctx) }
 
+// AwaitApplied blocks until this node has applied the entry with the cluster time until, or a later one. It returns an
+// error if ctx ends first.
+func (n *Node) AwaitApplied(ctx context.Context, until state.Instant) error {
+	return n.group.AwaitApplied(ctx, until)
+}
+
 // CaughtUp waits until the node has applied all entries that were committed before it started, but only for a few
 // seconds.
 func (n *Node) CaughtUp(ctx context.Context) { n.group.CaughtUp(ctx) }

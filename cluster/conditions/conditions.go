@@ -44,6 +44,8 @@ func attemptBudgets() [3]attemptBudget {
 type Node interface {
 	// View returns the state that the node has applied.
 	View() state.View
+	// AwaitApplied blocks until the node has applied an entry with at least this cluster time, or ctx ends.
+	AwaitApplied(ctx context.Context, until state.Instant) error
 	// Leading reports whether the node is the leader.
 	Leading() bool
 	// Propose adds a command to the log and returns its result.
@@ -65,6 +67,10 @@ func Run(ctx context.Context, n Node) {
 		}
 		for more := true; more; {
 			more = ctx.Err() == nil && n.Leading() && r.evaluateRound(ctx)
+		}
+		// Only an entry can open a condition, so an idle node needn't poll.
+		if view := n.View(); view.Counts().Cases == 0 && n.AwaitApplied(ctx, view.Now()+1) != nil {
+			return
 		}
 	}
 }

@@ -35,6 +35,8 @@ type node struct {
 	dropsProposals   bool // proposals are lost
 	refusesProposals bool // proposals are refused immediately
 	proposalCount    int
+	polls            int           // calls of Leading
+	applied          chan struct{} // closed by the next call of apply; nil if nothing waits
 	// onResult is called with the task run of each applied result. It may be nil.
 	onResult func(task string)
 }
@@ -48,7 +50,22 @@ func (n *node) View() state.View {
 func (n *node) Leading() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	n.polls++
 	return n.isLeader
+}
+
+func (n *node) AwaitApplied(ctx context.Context, _ state.Instant) error {
+	n.mu.Lock()
+	applied, isOpen := make(chan struct{}), n.machine.View().Counts().Cases > 0
+	n.applied = applied
+	n.mu.Unlock()
+	if !isOpen {
+		select {
+		case <-applied:
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err()
 }
 
 func (n *node) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
@@ -81,6 +98,10 @@ func (n *node) apply(cmds ...*limpetv1.Command) {
 	n.tb.Helper()
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if n.applied != nil {
+		close(n.applied)
+		n.applied = nil
+	}
 	for _, r := range n.machine.ApplyCommands(cmds).Results {
 		if r.Refusal != nil {
 			n.tb.Fatal(r.Refusal)

@@ -25,7 +25,8 @@ const (
 type entryCache struct {
 	raft.LogStore
 
-	maxBytes int // maximum memory use of logs, in bytes
+	maxBytes int                // maximum memory use of logs, in bytes
+	onStored func(index uint64) // may be nil
 
 	mu         sync.RWMutex
 	logs       []raft.Log // the newest entries, oldest first, without gaps
@@ -86,6 +87,9 @@ func (c *entryCache) StoreLog(l *raft.Log) error { return c.StoreLogs([]*raft.Lo
 func (c *entryCache) StoreLogs(logs []*raft.Log) error {
 	if err := c.LogStore.StoreLogs(logs); err != nil {
 		return err
+	}
+	if c.onStored != nil && len(logs) > 0 {
+		c.onStored(logs[len(logs)-1].Index)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

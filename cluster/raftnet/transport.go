@@ -28,6 +28,8 @@ type Config struct {
 	LimitStalls func(io.Reader) io.Reader
 	// Gate decides which messages this node exchanges. If it is nil, the node exchanges all messages.
 	Gate Gate
+	// Idle holds the repeated messages of an idle leader. It may be nil.
+	Idle *IdleGate
 	// Target returns the address to dial for a server, given the address in Raft's configuration.
 	Target func(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress
 }
@@ -202,7 +204,11 @@ func (t *Transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 // contains, see sendInMessages.
 func (t *Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	err := t.sendInMessages(id, target, args, resp)
-	if err != nil && !isHeartbeat(args) && t.waitUntilReachable(id, args.Term, time.Now()) {
+	if isHeartbeat(args) {
+		t.cfg.Idle.recordHeartbeat(id, err == nil && resp.Success && t.leadsIn(args.Term))
+		return err
+	}
+	if err != nil && t.waitUntilReachable(id, args.Term, time.Now()) {
 		*resp = raft.AppendEntriesResponse{}
 		return t.sendInMessages(id, target, args, resp)
 	}
@@ -232,5 +238,15 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 		return nil, err
 	}
 	prepare := func(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest { return t.withEarlyCommit(id, req) }
-	return newPipeline(p, prepare, func(f raft.AppendFuture) { t.matches.record(id, f.Request(), f.Response()) }), nil
+	idle := &idlePipeline{AppendPipeline: p, gate: t.cfg.Idle, follower: id}
+	return newPipeline(idle, prepare, func(f raft.AppendFuture) {
+		t.matches.record(id, f.Request(), f.Response())
+		idle.lastConfirmed.Store(f.Request())
+	}), nil
+}
+
+// leadsIn reports whether this node is the leader of a term.
+func (t *Transport) leadsIn(term uint64) bool {
+	node := t.node.Load()
+	return node != nil && (*node).State() == raft.Leader && (*node).CurrentTerm() == term
 }

@@ -20,14 +20,10 @@ const (
 // Raft waits longer after each failed call, up to ten seconds. So a node that is reachable again would get nothing
 // until the next call. Holding the failed call makes failures rare. Heartbeats continue during that time.
 func (t *Transport) waitUntilReachable(id raft.ServerID, term uint64, since time.Time) bool {
-	f := t.node.Load()
-	if f == nil {
-		return false
-	}
 	limit, tick := time.NewTimer(maxCallHold), time.NewTicker(leaderCheckInterval)
 	defer limit.Stop()
 	defer tick.Stop()
-	for (*f).State() == raft.Leader && (*f).CurrentTerm() == term {
+	for t.leadsIn(term) {
 		back, changed := t.cfg.Acks.HasAnsweredSince(id, since)
 		if back {
 			return true

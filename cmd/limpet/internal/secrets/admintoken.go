@@ -77,16 +77,16 @@ func (k *TokenKeeper) Run(ctx context.Context) {
 		}
 		return err == nil
 	})
-	token := k.readToken()
-	if pollUntil(ctx, time.Second, func() bool { return !k.isCurrent(token) }) {
+	token, verifier := k.readToken(), auth.NewVerifier(k.Node.View, k.Wall) // it checks the signature only once
+	if pollUntil(ctx, time.Second, func() bool { return !k.isCurrent(verifier, token) }) {
 		k.Run(ctx)
 	}
 }
 
 // isCurrent reports whether a token is valid and signed with the current signing key. This is no longer true after the
 // token has expired or was revoked, a backup of another cluster was restored, or the cluster key was replaced.
-func (k *TokenKeeper) isCurrent(token string) bool {
-	claims, err := auth.NewVerifier(k.Node.View, k.Wall).Verify(token)
+func (k *TokenKeeper) isCurrent(verifier *auth.Verifier, token string) bool {
+	claims, err := verifier.Verify(token)
 	if err != nil {
 		return false
 	}
@@ -111,8 +111,9 @@ func pollUntil(ctx context.Context, pause time.Duration, done func() bool) bool 
 
 // renew writes a new token, unless the existing token is valid for long enough and has the right content.
 func (k *TokenKeeper) renew() error {
-	c, err := auth.NewVerifier(k.Node.View, k.Wall).Verify(k.readToken())
-	if err == nil && k.isCurrent(k.readToken()) && c.Role == auth.RoleAdmin && c.ServerURL == k.ServerURL && c.GRPCAddress == k.GRPCAddress && c.Expires.Sub(k.Wall()) > minRemainingLifetime {
+	verifier := auth.NewVerifier(k.Node.View, k.Wall)
+	c, err := verifier.Verify(k.readToken())
+	if err == nil && k.isCurrent(verifier, k.readToken()) && c.Role == auth.RoleAdmin && c.ServerURL == k.ServerURL && c.GRPCAddress == k.GRPCAddress && c.Expires.Sub(k.Wall()) > minRemainingLifetime {
 		return nil
 	}
 	v := k.Node.View()
