@@ -34,6 +34,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/memlimit"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/secret"
+	"github.com/limpet-dev/limpet/internal/timerslack"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/admin"
@@ -315,6 +316,7 @@ func (p *program) run(ctx context.Context) error {
 			if p.certificate != nil {
 				go p.certificate.Watch(ctx)
 			}
+			timerslack.Raise()
 			go gcpace.Run(ctx)
 			conditionCtx, endConditions := p.conditionContext(ctx)
 			defer endConditions()
