@@ -37,7 +37,7 @@ func NewCaller[In, Out any](c *Client, class, method string) *Method[In, Out] {
 // Call calls the method on the instance of a key, and waits for the result. It returns the errors of [Method.Start] and
 // [Call.Result].
 func (m *Method[In, Out]) Call(ctx context.Context, key string, in In, opts ...RunOption) (Out, error) {
-	call, err := m.Start(ctx, key, in, opts...)
+	call, err := m.Start(ctx, key, in, withAwaitedResult(opts)...)
 	if err != nil {
 		var none Out
 		return none, err

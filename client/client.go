@@ -1,6 +1,7 @@
 package limpet
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/base64"
@@ -9,13 +10,13 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
+	"github.com/limpet-dev/limpet/client/internal/callstream"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
@@ -30,6 +31,7 @@ type Client struct {
 	cfg     config
 	nodes   *nodes.Set
 	results *resultReceiver
+	streams callstream.Streams
 }
 
 type config struct {
@@ -40,6 +42,7 @@ type config struct {
 	log              *slog.Logger
 	hasNoLogger      bool
 	extraDialOptions []grpc.DialOption
+	streamsCalls     *bool // nil for the default
 	interceptors     []Interceptor
 	propagator       Propagator
 }
@@ -74,10 +77,15 @@ func WithTLS(cfg *tls.Config) Option { return func(c *config) { c.tls = cfg } }
 func WithLogger(log *slog.Logger) Option { return func(c *config) { c.log = log } }
 
 // WithDialOptions adds gRPC options to each connection, for example stats handlers or interceptors
-// for tracing.
+// for tracing. It changes the default of [WithCallStream].
 func WithDialOptions(opts ...grpc.DialOption) Option {
 	return func(c *config) { c.extraDialOptions = append(c.extraDialOptions, opts...) }
 }
+
+// WithCallStream sets whether small triggers and reports share one gRPC stream, which is faster than separate calls.
+// The default is true, except with [WithDialOptions], because stats handlers and credentials for single calls don't
+// apply to the calls in a stream. Interceptors do.
+func WithCallStream(enabled bool) Option { return func(c *config) { c.streamsCalls = &enabled } }
 
 // New returns a client. It does not connect yet. It returns an error if the token or the address is
 // missing, or if a setting is invalid.
@@ -93,7 +101,7 @@ func New(opts ...Option) (*Client, error) {
 		c.cfg.log, c.cfg.hasNoLogger = slog.New(slog.DiscardHandler), true
 	}
 	var err error
-	if c.nodes, err = nodes.New(c.cfg.endpoints, tlsfiles.Credentials(c.cfg.tlsConfig), c.cfg.dialOptions()...); err != nil {
+	if c.nodes, err = nodes.New(c.cfg.endpoints, tlsfiles.Credentials(c.cfg.tlsConfig), c.cfg.dialOptions(&c.streams)...); err != nil {
 		return nil, fmt.Errorf("limpet: %w", err)
 	}
 	c.results = newResultReceiver(c)
@@ -155,13 +163,20 @@ func (c *config) warningLogger() *slog.Logger {
 	return c.log
 }
 
-func (c *config) dialOptions() []grpc.DialOption {
+func (c *config) dialOptions(streams *callstream.Streams) []grpc.DialOption {
 	const interval, timeout = 10 * time.Second, 5 * time.Second
-	return append([]grpc.DialOption{
+	// With a fixed window, gRPC doesn't answer each message with a ping to measure the connection.
+	const window = 4 << 20
+	opts := append([]grpc.DialOption{
+		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
 		grpc.WithPerRPCCredentials(bearerToken(c.token)),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: interval, Timeout: timeout, PermitWithoutStream: true}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.MaxCallSendMsgSize(maxMessageBytes)),
-	}, slices.Clone(c.extraDialOptions)...)
+	}, c.extraDialOptions...)
+	if *cmp.Or(c.streamsCalls, new(len(c.extraDialOptions) == 0)) {
+		opts = append(opts, grpc.WithChainUnaryInterceptor(streams.Intercept))
+	}
+	return opts
 }
 
 // bearerToken adds the API token to each call.

@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/callstream"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -38,12 +39,13 @@ type RunOption func(*runOptions)
 
 // runOptions collects the options of a run.
 type runOptions struct {
-	sticky   bool
-	metadata map[string]any
-	priority *int32
-	key      string
-	worker   string
-	problem  error // set by an option with an invalid value
+	sticky       bool
+	metadata     map[string]any
+	priority     *int32
+	key          string
+	worker       string
+	awaitsResult bool
+	problem      error // set by an option with an invalid value
 }
 
 // WithRunSticky starts a child run on the worker of its parent task. Starting the run fails if its
@@ -77,10 +79,25 @@ func WithRunPriority(p int32) RunOption { return func(t *runOptions) { t.priorit
 // matched by the order in which the task starts them.
 func WithRunKey(key string) RunOption { return func(t *runOptions) { t.key = key } }
 
+// withAwaitedResult returns the options for a run whose caller waits for the result at once. If the run is short, the
+// answer to the trigger contains the result.
+func withAwaitedResult(opts []RunOption) []RunOption {
+	return append(slices.Clip(opts), func(t *runOptions) { t.awaitsResult = true })
+}
+
+func applyRunOptions(opts []RunOption) *runOptions {
+	t := &runOptions{metadata: map[string]any{}}
+	for _, o := range opts {
+		o(t)
+	}
+	return t
+}
+
 // RunRef refers to a run that was started.
 type RunRef struct {
 	client *Client
 	id     string
+	end    *compat.WorkflowRunEvent // the result, if the answer to the trigger contained it
 	// step and workflow are set if a durable task has started the run.
 	step     *step
 	workflow *workflow
@@ -94,6 +111,9 @@ func (r *RunRef) ID() string { return r.id }
 func (r *RunRef) Result(ctx context.Context) (*Result, error) {
 	if r.step != nil {
 		return r.stepResult(ctx)
+	}
+	if r.end != nil {
+		return resultOf(r.end)
 	}
 	return r.client.results.wait(ctx, r.id)
 }
@@ -119,7 +139,7 @@ func (r *TypedRef[Out]) Result(ctx context.Context) (Out, error) {
 // Run starts a run and waits until it has ended. It returns a [*RunError] if the run has failed. The input must encode
 // to a JSON object.
 func (w *Workflow[In]) Run(ctx context.Context, in In, opts ...RunOption) (*Result, error) {
-	ref, err := w.RunNoWait(ctx, in, opts...)
+	ref, err := w.RunNoWait(ctx, in, withAwaitedResult(opts)...)
 	if err != nil {
 		return nil, err
 	}
@@ -143,7 +163,7 @@ func (w *Workflow[In]) RunMany(ctx context.Context, in []In, opts ...RunOption) 
 
 // Run starts a run and waits for the output of the task. It returns the same errors as [TypedRef.Result].
 func (t *StandaloneTask[In, Out]) Run(ctx context.Context, in In, opts ...RunOption) (Out, error) {
-	ref, err := t.RunNoWait(ctx, in, opts...)
+	ref, err := t.RunNoWait(ctx, in, withAwaitedResult(opts)...)
 	if err != nil {
 		var none Out
 		return none, err
@@ -175,7 +195,8 @@ func (t *StandaloneTask[In, Out]) RunMany(ctx context.Context, in []In, opts ...
 }
 
 func (w *workflow) start(ctx context.Context, in any, opts []RunOption) (*RunRef, error) {
-	request, err := w.triggerRequest(ctx, in, opts)
+	options := applyRunOptions(opts)
+	request, err := w.triggerRequest(ctx, in, options)
 	if err != nil {
 		return nil, err
 	}
@@ -188,25 +209,30 @@ func (w *workflow) start(ctx context.Context, in any, opts []RunOption) (*RunRef
 		return refs[0], nil
 	}
 	var id string
+	var await callstream.AwaitResult
+	var callOptions []grpc.CallOption
+	if options.awaitsResult {
+		callOptions = append(callOptions, &await)
+	}
 	err = w.client.call(ctx, action, func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		if request.GetAdditionalMetadata() != "" || len(request.GetDesiredWorkerLabels()) > 0 { // other runs cause no warnings, and reading headers takes time
 			conn = warningConn{conn, w.client}
 		}
-		res, err := compat.NewWorkflowServiceClient(conn).TriggerWorkflow(withParentIncarnation(ctx), request)
+		res, err := compat.NewWorkflowServiceClient(conn).TriggerWorkflow(withParentIncarnation(ctx), request, callOptions...)
 		id = res.GetWorkflowRunId()
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &RunRef{client: w.client, id: id}, nil
+	return &RunRef{client: w.client, id: id, end: await.Result}, nil
 }
 
 func (w *workflow) startMany(ctx context.Context, in []any, opts []RunOption) ([]*RunRef, error) {
 	requests := make([]*compatv1.TriggerWorkflowRequest, len(in))
 	for i := range in {
 		var err error
-		if requests[i], err = w.triggerRequest(ctx, in[i], opts); err != nil {
+		if requests[i], err = w.triggerRequest(ctx, in[i], applyRunOptions(opts)); err != nil {
 			return nil, err
 		}
 	}
@@ -240,11 +266,7 @@ func withParentIncarnation(ctx context.Context) context.Context {
 }
 
 // triggerRequest returns the request that starts one run.
-func (w *workflow) triggerRequest(ctx context.Context, in any, opts []RunOption) (*compatv1.TriggerWorkflowRequest, error) {
-	t := &runOptions{metadata: map[string]any{}}
-	for _, o := range opts {
-		o(t)
-	}
+func (w *workflow) triggerRequest(ctx context.Context, in any, t *runOptions) (*compatv1.TriggerWorkflowRequest, error) {
 	payload, err := encodeObject("input", in)
 	if err := errors.Join(err, t.problem); err != nil {
 		return nil, fmt.Errorf("limpet: start workflow %q: %w", w.request.GetName(), err)

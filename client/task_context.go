@@ -104,6 +104,7 @@ type taskContext struct {
 	payload          assignmentPayload
 	workflow         string
 	durable          *durableAttempt // nil if the task is not durable
+	start            *startReport
 	childCount       *atomic.Int32
 	classCalls       *callCounter
 	streamChunkCount *atomic.Int64
@@ -169,6 +170,7 @@ func (c *taskContext) Log(format string, args ...any) {
 }
 
 func (c *taskContext) Stream(chunk []byte) error {
+	c.start.sendNow() // subscribers expect the start of a task before its output
 	r := &compat.PutStreamEventRequest{
 		TaskRunExternalId: c.TaskRunID(), CreatedAt: timestamppb.Now(), Message: chunk, Metadata: "{}", EventIndex: new(c.streamChunkCount.Add(1) - 1),
 	}

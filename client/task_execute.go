@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/naming"
 )
@@ -87,21 +88,26 @@ func (w *Worker) cancel(a *compat.AssignedAction) {
 	}
 }
 
-// execute executes an attempt, and reports its start and its end. The two reports are sent at the
-// same time if the task is short: nodes accept them in any order, and the end must not wait for the
-// answer to the start.
+// execute executes an attempt, and reports its start and its end. Nodes accept the reports in any order, so the
+// end doesn't wait for the answer to the start. A short task reports only its end; see [startReport].
 //
 // The parameter durable is nil if the task is not durable.
 func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt) {
-	w.backgroundWork.Go(func() { w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_STARTED, "", false) })
-	out, err := w.callHandler(ctx, a, durable)
+	start := w.reportStart(a, durable == nil)
+	out, err := w.callHandler(ctx, a, durable, start)
 	var raw []byte
 	if err == nil {
 		if raw, err = json.Marshal(out); err != nil {
 			err = NonRetryable(fmt.Errorf("could not encode the output as JSON: %w", err))
 		}
 	}
-	switch cause := context.Cause(ctx); {
+	cause := context.Cause(ctx)
+	if cause == nil && err == nil && len(raw) < limpetv1.MaxStreamedBytes {
+		start.drop()
+	} else {
+		start.sendNow()
+	}
+	switch {
 	case errors.Is(cause, ErrEvicted):
 		return // the task continues in another attempt
 	case cause != nil && err != nil && (errors.Is(cause, ErrCancelled) || errors.Is(cause, ErrSuperseded) || errors.Is(cause, ErrFenced) || errors.Is(cause, ErrStopped)):
@@ -117,13 +123,13 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 
 // callHandler calls the task's function inside the interceptors. If the function panics,
 // callHandler returns an error with the stack.
-func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt) (out any, err error) {
+func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, start *startReport) (out any, err error) {
 	action := naming.Fold(a.GetActionId())
 	run, ok := w.handlers[action]
 	if !ok {
 		return nil, NonRetryable(fmt.Errorf("worker %q has no task %q", w.name, a.GetActionId()))
 	}
-	task := &taskContext{worker: w, action: a, durable: durable, workflow: w.workflowByAction[action], childCount: new(atomic.Int32), classCalls: new(callCounter), streamChunkCount: new(atomic.Int64)}
+	task := &taskContext{worker: w, action: a, durable: durable, start: start, workflow: w.workflowByAction[action], childCount: new(atomic.Int32), classCalls: new(callCounter), streamChunkCount: new(atomic.Int64)}
 	if err := json.Unmarshal([]byte(a.GetActionPayload()), &task.payload); err != nil {
 		return nil, NonRetryable(fmt.Errorf("could not decode the assignment of task %q: %w", a.GetTaskName(), err))
 	}

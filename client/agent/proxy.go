@@ -166,6 +166,9 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 		return p.forwardResults(stream, method)
 	case method == methodSteps:
 		return p.forwardSteps(stream)
+	case method == limpetv1.Member_StreamCalls_FullMethodName:
+		// The agent must add its incarnation to each call.
+		return status.Error(codes.Unimplemented, "the agent forwards only separate calls")
 	case p.streamingMethods[method]:
 		return p.forwardStream(stream, method)
 	default:

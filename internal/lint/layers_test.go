@@ -49,8 +49,8 @@ var layers = []layer{
 	// All other packages of transport import transport/metrics, so it can't import them.
 	// Its external tests create runs and workers through the API.
 	{dir: "transport/metrics", allowedDirs: []string{"api", "fsm", "internal"}, deniedLibs: []string{raftLib, memberlistLib}, testOnlyDirs: []string{"transport/auth", "transport/transporttest"}},
-	// The client checks values with the same rules as a node, before it sends them.
-	{dir: "client", allowedDirs: []string{"api", "internal/files", "internal/frozennode", "internal/gossipnet", "internal/input", "internal/naming", "internal/netlimit", "internal/tlsfiles"}, deniedLibs: []string{raftLib, metricsLib}},
+	// The client checks values with the same rules as a node, before it sends them. Some of its tests use the real services.
+	{dir: "client", allowedDirs: []string{"api", "internal/files", "internal/frozennode", "internal/gossipnet", "internal/input", "internal/naming", "internal/netlimit", "internal/outbox", "internal/tlsfiles"}, deniedLibs: []string{raftLib, metricsLib}, testOnlyDirs: []string{"transport/transporttest"}},
 	{dir: "web"},
 	{dir: "docs"},
 	{dir: "examples", allowedDirs: []string{"api", "client"}, deniedLibs: []string{raftLib}},
@@ -74,8 +74,9 @@ var layers = []layer{
 	{dir: "tests/liveness", allowedDirs: []string{"faults/lab"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "tests/retry", allowedDirs: []string{"client", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// The benchmark can measure any server with the same API, so it imports only the API.
-	// bench/ceiling compares it with a plain replicated log.
-	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "internal/chart", "internal/choice", "internal/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
+	// bench/ceiling compares it with a plain replicated log, and bench/gosdk measures with the Go SDK.
+	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "bench/gosdk", "internal/chart", "internal/choice", "internal/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
+	{dir: "bench/gosdk", allowedDirs: []string{"bench", "client"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "bench/ceiling", allowedDirs: []string{"api"}, deniedLibs: []string{memberlistLib}, testOnlyDirs: []string{"bench"}},
 	{dir: "cmd", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "bench", "faults/lab"}, deniedLibs: []string{raftLib, metricsLib}},
 	{dir: "faults", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "cmd"}},

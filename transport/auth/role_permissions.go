@@ -149,6 +149,7 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Member/DrainWorker":   {work, Cheap},
 	"/limpet.v1.Member/GetPlace":      {work, Cheap},
 	"/limpet.v1.Member/FindStaleKeys": {work, Sized},
+	"/limpet.v1.Member/StreamCalls":   {AnyToken, Cheap}, // the row of its method applies to each call in the stream
 
 	// Most of these calls are expensive, because they search all runs or workers, even to find one by its name or by the
 	// beginning of its ID.
@@ -390,6 +391,7 @@ var messageCosts = map[string]Cost{ //nolint:gochecknoglobals // a table that is
 	"v1.DurableTaskRequest.evict_invocation": Sized,
 	"v1.ListenForDurableEventRequest":        Cheap,
 	"SubscribeToWorkflowRunsRequest":         Cheap,
+	"limpet.v1.StreamCallsRequest":           Cheap,
 	"limpet.v1.UploadSnapshotRequest":        Sized,
 }
 

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // localMethod is a unary method that the process can call without the network.
@@ -52,6 +53,17 @@ func (s *Server) Call(ctx context.Context, c *auth.Claims, method string, read f
 		return nil, unsupportedMethodError(method)
 	}
 	return msg, nil
+}
+
+// CallEncoded is like [Server.Call], for a small request as a client has encoded it.
+func (s *Server) CallEncoded(ctx context.Context, c *auth.Claims, method string, encoded []byte) (proto.Message, error) {
+	return s.Call(ctx, c, method, func(into proto.Message) error {
+		if err := proto.Unmarshal(encoded, into); err != nil {
+			return decodeError(into, encoded, err)
+		}
+		request.Warn(ctx, s.log, request.UnknownFieldWarnings(into)...)
+		return nil
+	})
 }
 
 // Methods returns the sorted names of a service's unary methods, which [Server.Call] can call.

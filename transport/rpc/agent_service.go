@@ -9,6 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -19,6 +20,7 @@ const maxBlockers = 50
 type memberService struct {
 	limpetv1.UnimplementedMemberServer
 	*Services
+	server *grpcserver.Server // serves the calls in streams
 }
 
 // GetNodes returns the addresses of the nodes, and the keys and the label that a worker needs to join their gossip.

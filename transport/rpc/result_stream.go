@@ -167,16 +167,20 @@ func (s *resultSubscription) sendResults(runs ...state.RunID) error {
 
 // sendResult sends the event for a run that has ended. Large results wait for a permit.
 func (s *resultSubscription) sendResult(view state.View, run *state.Run) error {
-	size := 0
+	if err := cpubudget.YieldIfLarge(s.ctx, estimateResultSize(view, run)); err != nil {
+		return err
+	}
+	return s.stream.Send(s.resultEvent(view, run))
+}
+
+// estimateResultSize returns about how many bytes the event for a run that has ended would have.
+func estimateResultSize(view state.View, run *state.Run) (size int) {
 	for _, id := range run.Tasks {
 		if t, ok := view.TaskRun(id); ok {
 			size += taskResultSize + len(t.Output) + len(t.Error)
 		}
 	}
-	if err := cpubudget.YieldIfLarge(s.ctx, size); err != nil {
-		return err
-	}
-	return s.stream.Send(s.resultEvent(view, run))
+	return size
 }
 
 // resultEvent returns the event for a run that has ended. If the results are too large for one message, the answer

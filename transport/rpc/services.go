@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"google.golang.org/grpc"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
@@ -92,14 +91,14 @@ func New(cfg Config) *Services {
 
 // Register adds the SDKs' six services and Limpet's own member service to a server. Methods that Limpet doesn't
 // implement return Unimplemented with the name of the method.
-func (s *Services) Register(r grpc.ServiceRegistrar) {
+func (s *Services) Register(r *grpcserver.Server) {
 	compat.RegisterDispatcherServer(r, &dispatcherService{Services: s})
 	compat.RegisterWorkflowServiceServer(r, &workflowService{Services: s})
 	compat.RegisterEventsServiceServer(r, &eventService{Services: s})
 	compatv1.RegisterAdminServiceServer(r, &adminService{Services: s})
 	compatv1.RegisterV1DispatcherServer(r, &durableService{Services: s})
 	compatv1.RegisterV1StreamsServer(r, &topicService{Services: s})
-	limpetv1.RegisterMemberServer(r, &memberService{Services: s})
+	limpetv1.RegisterMemberServer(r, &memberService{Services: s, server: r})
 }
 
 // worker returns a worker of the caller's tenant. It reports a missing worker only after this node has confirmed that

@@ -131,12 +131,15 @@ func (n *Node) TokenOf(tb testing.TB, tenant state.TenantID, role auth.Role) str
 	return token
 }
 
+// Connect opens a connection in memory to the node's gRPC port.
+func (n *Node) Connect(ctx context.Context) (net.Conn, error) { return n.listener.DialContext(ctx) }
+
 // Dial connects to the node. If token is "", calls have no token.
 func (n *Node) Dial(tb testing.TB, token string, opts ...grpc.DialOption) *grpc.ClientConn {
 	tb.Helper()
 	opts = append([]grpc.DialOption{
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return n.listener.DialContext(ctx) }),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return n.Connect(ctx) }),
 	}, opts...)
 	if token != "" {
 		opts = append(opts, grpc.WithPerRPCCredentials(bearerToken(token)))

@@ -24,6 +24,65 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type StreamedCall_Kind int32
+
+const (
+	StreamedCall_KIND_UNSPECIFIED StreamedCall_Kind = 0
+	// WorkflowService.TriggerWorkflow.
+	StreamedCall_TRIGGER StreamedCall_Kind = 1
+	// Like TRIGGER, but the answer waits up to 100 ms for the result of the run.
+	StreamedCall_TRIGGER_AND_WAIT StreamedCall_Kind = 2
+	// Dispatcher.SendStepActionEvent.
+	StreamedCall_REPORT StreamedCall_Kind = 3
+	// Cancels the earlier call with this ID. That call still gets an answer, and may have taken effect.
+	StreamedCall_CANCEL StreamedCall_Kind = 4
+)
+
+// Enum value maps for StreamedCall_Kind.
+var (
+	StreamedCall_Kind_name = map[int32]string{
+		0: "KIND_UNSPECIFIED",
+		1: "TRIGGER",
+		2: "TRIGGER_AND_WAIT",
+		3: "REPORT",
+		4: "CANCEL",
+	}
+	StreamedCall_Kind_value = map[string]int32{
+		"KIND_UNSPECIFIED": 0,
+		"TRIGGER":          1,
+		"TRIGGER_AND_WAIT": 2,
+		"REPORT":           3,
+		"CANCEL":           4,
+	}
+)
+
+func (x StreamedCall_Kind) Enum() *StreamedCall_Kind {
+	p := new(StreamedCall_Kind)
+	*p = x
+	return p
+}
+
+func (x StreamedCall_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (StreamedCall_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_limpet_v1_member_proto_enumTypes[0].Descriptor()
+}
+
+func (StreamedCall_Kind) Type() protoreflect.EnumType {
+	return &file_limpet_v1_member_proto_enumTypes[0]
+}
+
+func (x StreamedCall_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use StreamedCall_Kind.Descriptor instead.
+func (StreamedCall_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{16, 0}
+}
+
 type GetNodesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1025,6 +1084,256 @@ func (x *GetPlaceResponse) GetNode() string {
 	return ""
 }
 
+// StreamCallsRequest has up to 64 KiB.
+type StreamCallsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Calls         []*StreamedCall        `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StreamCallsRequest) Reset() {
+	*x = StreamCallsRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StreamCallsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StreamCallsRequest) ProtoMessage() {}
+
+func (x *StreamCallsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StreamCallsRequest.ProtoReflect.Descriptor instead.
+func (*StreamCallsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *StreamCallsRequest) GetCalls() []*StreamedCall {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
+// StreamedCall has up to 16 KiB. A stream can have 4,096 calls without an answer.
+type StreamedCall struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Differs from the IDs of all calls of the stream that have no answer yet.
+	Id   uint64            `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Kind StreamedCall_Kind `protobuf:"varint,2,opt,name=kind,proto3,enum=limpet.v1.StreamedCall_Kind" json:"kind,omitempty"`
+	// The encoded request of the method.
+	Request []byte `protobuf:"bytes,3,opt,name=request,proto3" json:"request,omitempty"`
+	// Values of the headers limpet-request-id and limpet-incarnation.
+	RequestId     string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Incarnation   string `protobuf:"bytes,5,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StreamedCall) Reset() {
+	*x = StreamedCall{}
+	mi := &file_limpet_v1_member_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StreamedCall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StreamedCall) ProtoMessage() {}
+
+func (x *StreamedCall) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StreamedCall.ProtoReflect.Descriptor instead.
+func (*StreamedCall) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *StreamedCall) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *StreamedCall) GetKind() StreamedCall_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return StreamedCall_KIND_UNSPECIFIED
+}
+
+func (x *StreamedCall) GetRequest() []byte {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *StreamedCall) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *StreamedCall) GetIncarnation() string {
+	if x != nil {
+		return x.Incarnation
+	}
+	return ""
+}
+
+type StreamCallsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Answers       []*StreamedAnswer      `protobuf:"bytes,1,rep,name=answers,proto3" json:"answers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StreamCallsResponse) Reset() {
+	*x = StreamCallsResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StreamCallsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StreamCallsResponse) ProtoMessage() {}
+
+func (x *StreamCallsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StreamCallsResponse.ProtoReflect.Descriptor instead.
+func (*StreamCallsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *StreamCallsResponse) GetAnswers() []*StreamedAnswer {
+	if x != nil {
+		return x.Answers
+	}
+	return nil
+}
+
+type StreamedAnswer struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The encoded response of the method.
+	Response []byte `protobuf:"bytes,2,opt,name=response,proto3" json:"response,omitempty"`
+	// The encoded google.rpc.Status if the call has failed; otherwise empty.
+	Status []byte `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
+	// Values of the header limpet-warning.
+	Warnings []string `protobuf:"bytes,4,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// For TRIGGER_AND_WAIT, the encoded WorkflowRunEvent. It is empty if the run has not ended, or if the event has more
+	// than 16 KiB. Dispatcher.SubscribeToWorkflowRuns then returns the result.
+	Result        []byte `protobuf:"bytes,5,opt,name=result,proto3" json:"result,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StreamedAnswer) Reset() {
+	*x = StreamedAnswer{}
+	mi := &file_limpet_v1_member_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StreamedAnswer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StreamedAnswer) ProtoMessage() {}
+
+func (x *StreamedAnswer) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StreamedAnswer.ProtoReflect.Descriptor instead.
+func (*StreamedAnswer) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *StreamedAnswer) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *StreamedAnswer) GetResponse() []byte {
+	if x != nil {
+		return x.Response
+	}
+	return nil
+}
+
+func (x *StreamedAnswer) GetStatus() []byte {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+func (x *StreamedAnswer) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *StreamedAnswer) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
 var File_limpet_v1_member_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_member_proto_rawDesc = "" +
@@ -1105,14 +1414,40 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\bidentity\x18\x04 \x01(\tR\bidentity\x12\x14\n" +
 	"\x05lease\x18\x05 \x01(\tR\x05lease\x12#\n" +
 	"\rlease_seconds\x18\x06 \x01(\x01R\fleaseSeconds\x12\x12\n" +
-	"\x04node\x18\a \x01(\tR\x04node2\xff\x02\n" +
+	"\x04node\x18\a \x01(\tR\x04node\"C\n" +
+	"\x12StreamCallsRequest\x12-\n" +
+	"\x05calls\x18\x01 \x03(\v2\x17.limpet.v1.StreamedCallR\x05calls\"\x84\x02\n" +
+	"\fStreamedCall\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x120\n" +
+	"\x04kind\x18\x02 \x01(\x0e2\x1c.limpet.v1.StreamedCall.KindR\x04kind\x12\x18\n" +
+	"\arequest\x18\x03 \x01(\fR\arequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x04 \x01(\tR\trequestId\x12 \n" +
+	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"W\n" +
+	"\x04Kind\x12\x14\n" +
+	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
+	"\aTRIGGER\x10\x01\x12\x14\n" +
+	"\x10TRIGGER_AND_WAIT\x10\x02\x12\n" +
+	"\n" +
+	"\x06REPORT\x10\x03\x12\n" +
+	"\n" +
+	"\x06CANCEL\x10\x04\"J\n" +
+	"\x13StreamCallsResponse\x123\n" +
+	"\aanswers\x18\x01 \x03(\v2\x19.limpet.v1.StreamedAnswerR\aanswers\"\x88\x01\n" +
+	"\x0eStreamedAnswer\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
+	"\bresponse\x18\x02 \x01(\fR\bresponse\x12\x16\n" +
+	"\x06status\x18\x03 \x01(\fR\x06status\x12\x1a\n" +
+	"\bwarnings\x18\x04 \x03(\tR\bwarnings\x12\x16\n" +
+	"\x06result\x18\x05 \x01(\fR\x06result2\xd1\x03\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
 	"ReportExit\x12\x1c.limpet.v1.ReportExitRequest\x1a\x1d.limpet.v1.ReportExitResponse\x12L\n" +
 	"\vDrainWorker\x12\x1d.limpet.v1.DrainWorkerRequest\x1a\x1e.limpet.v1.DrainWorkerResponse\x12R\n" +
 	"\rFindStaleKeys\x12\x1f.limpet.v1.FindStaleKeysRequest\x1a .limpet.v1.FindStaleKeysResponse\x12C\n" +
-	"\bGetPlace\x12\x1a.limpet.v1.GetPlaceRequest\x1a\x1b.limpet.v1.GetPlaceResponseB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
+	"\bGetPlace\x12\x1a.limpet.v1.GetPlaceRequest\x1a\x1b.limpet.v1.GetPlaceResponse\x12P\n" +
+	"\vStreamCalls\x12\x1d.limpet.v1.StreamCallsRequest\x1a\x1e.limpet.v1.StreamCallsResponse(\x010\x01B5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
 
 var (
 	file_limpet_v1_member_proto_rawDescOnce sync.Once
@@ -1126,49 +1461,60 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_member_proto_rawDescData
 }
 
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_limpet_v1_member_proto_goTypes = []any{
-	(*GetNodesRequest)(nil),       // 0: limpet.v1.GetNodesRequest
-	(*GetNodesResponse)(nil),      // 1: limpet.v1.GetNodesResponse
-	(*MemberNode)(nil),            // 2: limpet.v1.MemberNode
-	(*ReportExitRequest)(nil),     // 3: limpet.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),    // 4: limpet.v1.ReportExitResponse
-	(*DrainWorkerRequest)(nil),    // 5: limpet.v1.DrainWorkerRequest
-	(*DrainWorkerResponse)(nil),   // 6: limpet.v1.DrainWorkerResponse
-	(*DrainInfo)(nil),             // 7: limpet.v1.DrainInfo
-	(*DrainKey)(nil),              // 8: limpet.v1.DrainKey
-	(*DrainBlocker)(nil),          // 9: limpet.v1.DrainBlocker
-	(*FencedKey)(nil),             // 10: limpet.v1.FencedKey
-	(*FindStaleKeysRequest)(nil),  // 11: limpet.v1.FindStaleKeysRequest
-	(*FindStaleKeysResponse)(nil), // 12: limpet.v1.FindStaleKeysResponse
-	(*GetPlaceRequest)(nil),       // 13: limpet.v1.GetPlaceRequest
-	(*GetPlaceResponse)(nil),      // 14: limpet.v1.GetPlaceResponse
-	(DrainKeys)(0),                // 15: limpet.v1.DrainKeys
+	(StreamedCall_Kind)(0),        // 0: limpet.v1.StreamedCall.Kind
+	(*GetNodesRequest)(nil),       // 1: limpet.v1.GetNodesRequest
+	(*GetNodesResponse)(nil),      // 2: limpet.v1.GetNodesResponse
+	(*MemberNode)(nil),            // 3: limpet.v1.MemberNode
+	(*ReportExitRequest)(nil),     // 4: limpet.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),    // 5: limpet.v1.ReportExitResponse
+	(*DrainWorkerRequest)(nil),    // 6: limpet.v1.DrainWorkerRequest
+	(*DrainWorkerResponse)(nil),   // 7: limpet.v1.DrainWorkerResponse
+	(*DrainInfo)(nil),             // 8: limpet.v1.DrainInfo
+	(*DrainKey)(nil),              // 9: limpet.v1.DrainKey
+	(*DrainBlocker)(nil),          // 10: limpet.v1.DrainBlocker
+	(*FencedKey)(nil),             // 11: limpet.v1.FencedKey
+	(*FindStaleKeysRequest)(nil),  // 12: limpet.v1.FindStaleKeysRequest
+	(*FindStaleKeysResponse)(nil), // 13: limpet.v1.FindStaleKeysResponse
+	(*GetPlaceRequest)(nil),       // 14: limpet.v1.GetPlaceRequest
+	(*GetPlaceResponse)(nil),      // 15: limpet.v1.GetPlaceResponse
+	(*StreamCallsRequest)(nil),    // 16: limpet.v1.StreamCallsRequest
+	(*StreamedCall)(nil),          // 17: limpet.v1.StreamedCall
+	(*StreamCallsResponse)(nil),   // 18: limpet.v1.StreamCallsResponse
+	(*StreamedAnswer)(nil),        // 19: limpet.v1.StreamedAnswer
+	(DrainKeys)(0),                // 20: limpet.v1.DrainKeys
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
-	2,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	15, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
-	7,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	9,  // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
-	8,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	15, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
-	10, // 6: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
-	10, // 7: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
-	0,  // 8: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	3,  // 9: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	5,  // 10: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	11, // 11: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	13, // 12: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	1,  // 13: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	4,  // 14: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	6,  // 15: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	12, // 16: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	14, // 17: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	13, // [13:18] is the sub-list for method output_type
-	8,  // [8:13] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
+	20, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	10, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
+	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
+	20, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	11, // 6: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
+	11, // 7: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
+	17, // 8: limpet.v1.StreamCallsRequest.calls:type_name -> limpet.v1.StreamedCall
+	0,  // 9: limpet.v1.StreamedCall.kind:type_name -> limpet.v1.StreamedCall.Kind
+	19, // 10: limpet.v1.StreamCallsResponse.answers:type_name -> limpet.v1.StreamedAnswer
+	1,  // 11: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 12: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 13: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	12, // 14: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	14, // 15: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	16, // 16: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	2,  // 17: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 18: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 19: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	13, // 20: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	15, // 21: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	18, // 22: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	17, // [17:23] is the sub-list for method output_type
+	11, // [11:17] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -1182,13 +1528,14 @@ func file_limpet_v1_member_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   15,
+			NumEnums:      1,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_limpet_v1_member_proto_goTypes,
 		DependencyIndexes: file_limpet_v1_member_proto_depIdxs,
+		EnumInfos:         file_limpet_v1_member_proto_enumTypes,
 		MessageInfos:      file_limpet_v1_member_proto_msgTypes,
 	}.Build()
 	File_limpet_v1_member_proto = out.File

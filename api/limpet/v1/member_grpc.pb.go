@@ -27,6 +27,7 @@ const (
 	Member_DrainWorker_FullMethodName   = "/limpet.v1.Member/DrainWorker"
 	Member_FindStaleKeys_FullMethodName = "/limpet.v1.Member/FindStaleKeys"
 	Member_GetPlace_FullMethodName      = "/limpet.v1.Member/GetPlace"
+	Member_StreamCalls_FullMethodName   = "/limpet.v1.Member/StreamCalls"
 )
 
 // MemberClient is the client API for Member service.
@@ -45,6 +46,9 @@ type MemberClient interface {
 	FindStaleKeys(ctx context.Context, in *FindStaleKeysRequest, opts ...grpc.CallOption) (*FindStaleKeysResponse, error)
 	// Returns which worker has an identity. A process that wants to use the identity calls this before it waits for it.
 	GetPlace(ctx context.Context, in *GetPlaceRequest, opts ...grpc.CallOption) (*GetPlaceResponse, error)
+	// Carries many triggers and reports in one stream. Every token can open it, and each call needs the role of its
+	// method. The node first sends a response without answers. Calls are served and answered in any order.
+	StreamCalls(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[StreamCallsRequest, StreamCallsResponse], error)
 }
 
 type memberClient struct {
@@ -105,6 +109,19 @@ func (c *memberClient) GetPlace(ctx context.Context, in *GetPlaceRequest, opts .
 	return out, nil
 }
 
+func (c *memberClient) StreamCalls(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[StreamCallsRequest, StreamCallsResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Member_ServiceDesc.Streams[0], Member_StreamCalls_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[StreamCallsRequest, StreamCallsResponse]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Member_StreamCallsClient = grpc.BidiStreamingClient[StreamCallsRequest, StreamCallsResponse]
+
 // MemberServer is the server API for Member service.
 // All implementations must embed UnimplementedMemberServer
 // for forward compatibility.
@@ -121,6 +138,9 @@ type MemberServer interface {
 	FindStaleKeys(context.Context, *FindStaleKeysRequest) (*FindStaleKeysResponse, error)
 	// Returns which worker has an identity. A process that wants to use the identity calls this before it waits for it.
 	GetPlace(context.Context, *GetPlaceRequest) (*GetPlaceResponse, error)
+	// Carries many triggers and reports in one stream. Every token can open it, and each call needs the role of its
+	// method. The node first sends a response without answers. Calls are served and answered in any order.
+	StreamCalls(grpc.BidiStreamingServer[StreamCallsRequest, StreamCallsResponse]) error
 	mustEmbedUnimplementedMemberServer()
 }
 
@@ -145,6 +165,9 @@ func (UnimplementedMemberServer) FindStaleKeys(context.Context, *FindStaleKeysRe
 }
 func (UnimplementedMemberServer) GetPlace(context.Context, *GetPlaceRequest) (*GetPlaceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPlace not implemented")
+}
+func (UnimplementedMemberServer) StreamCalls(grpc.BidiStreamingServer[StreamCallsRequest, StreamCallsResponse]) error {
+	return status.Error(codes.Unimplemented, "method StreamCalls not implemented")
 }
 func (UnimplementedMemberServer) mustEmbedUnimplementedMemberServer() {}
 func (UnimplementedMemberServer) testEmbeddedByValue()                {}
@@ -257,6 +280,13 @@ func _Member_GetPlace_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_StreamCalls_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(MemberServer).StreamCalls(&grpc.GenericServerStream[StreamCallsRequest, StreamCallsResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Member_StreamCallsServer = grpc.BidiStreamingServer[StreamCallsRequest, StreamCallsResponse]
+
 // Member_ServiceDesc is the grpc.ServiceDesc for Member service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -285,6 +315,13 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Member_GetPlace_Handler,
 		},
 	},
-	Streams:  []grpc.StreamDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "StreamCalls",
+			Handler:       _Member_StreamCalls_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
+		},
+	},
 	Metadata: "limpet/v1/member.proto",
 }

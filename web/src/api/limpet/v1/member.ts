@@ -150,6 +150,64 @@ export interface GetPlaceResponse {
   node: string;
 }
 
+/** StreamCallsRequest has up to 64 KiB. */
+export interface StreamCallsRequest {
+  calls: StreamedCall[];
+}
+
+/** StreamedCall has up to 16 KiB. A stream can have 4,096 calls without an answer. */
+export interface StreamedCall {
+  /** Differs from the IDs of all calls of the stream that have no answer yet. */
+  id: string;
+  kind: StreamedCall_Kind;
+  /** The encoded request of the method. */
+  request: Uint8Array;
+  /** Values of the headers limpet-request-id and limpet-incarnation. */
+  requestId: string;
+  incarnation: string;
+}
+
+export const StreamedCall_Kind = {
+  KIND_UNSPECIFIED: "KIND_UNSPECIFIED",
+  /** TRIGGER - WorkflowService.TriggerWorkflow. */
+  TRIGGER: "TRIGGER",
+  /** TRIGGER_AND_WAIT - Like TRIGGER, but the answer waits up to 100 ms for the result of the run. */
+  TRIGGER_AND_WAIT: "TRIGGER_AND_WAIT",
+  /** REPORT - Dispatcher.SendStepActionEvent. */
+  REPORT: "REPORT",
+  /** CANCEL - Cancels the earlier call with this ID. That call still gets an answer, and may have taken effect. */
+  CANCEL: "CANCEL",
+} as const;
+
+export type StreamedCall_Kind = typeof StreamedCall_Kind[keyof typeof StreamedCall_Kind];
+
+export namespace StreamedCall_Kind {
+  export type KIND_UNSPECIFIED = typeof StreamedCall_Kind.KIND_UNSPECIFIED;
+  export type TRIGGER = typeof StreamedCall_Kind.TRIGGER;
+  export type TRIGGER_AND_WAIT = typeof StreamedCall_Kind.TRIGGER_AND_WAIT;
+  export type REPORT = typeof StreamedCall_Kind.REPORT;
+  export type CANCEL = typeof StreamedCall_Kind.CANCEL;
+}
+
+export interface StreamCallsResponse {
+  answers: StreamedAnswer[];
+}
+
+export interface StreamedAnswer {
+  id: string;
+  /** The encoded response of the method. */
+  response: Uint8Array;
+  /** The encoded google.rpc.Status if the call has failed; otherwise empty. */
+  status: Uint8Array;
+  /** Values of the header limpet-warning. */
+  warnings: string[];
+  /**
+   * For TRIGGER_AND_WAIT, the encoded WorkflowRunEvent. It is empty if the run has not ended, or if the event has more
+   * than 16 KiB. Dispatcher.SubscribeToWorkflowRuns then returns the result.
+   */
+  result: Uint8Array;
+}
+
 export interface Member {
   /** Returns the addresses of the nodes, and the keys for gossip. */
   GetNodes(request: GetNodesRequest): Promise<GetNodesResponse>;
@@ -167,4 +225,9 @@ export interface Member {
   FindStaleKeys(request: FindStaleKeysRequest): Promise<FindStaleKeysResponse>;
   /** Returns which worker has an identity. A process that wants to use the identity calls this before it waits for it. */
   GetPlace(request: GetPlaceRequest): Promise<GetPlaceResponse>;
+  /**
+   * Carries many triggers and reports in one stream. Every token can open it, and each call needs the role of its
+   * method. The node first sends a response without answers. Calls are served and answered in any order.
+   */
+  StreamCalls(request: AsyncIterable<StreamCallsRequest>): AsyncIterable<StreamCallsResponse>;
 }

@@ -1,0 +1,267 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/limpet-dev/limpet/api/compat"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/outbox"
+	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/grpcserver"
+	"github.com/limpet-dev/limpet/transport/request"
+)
+
+// maxResultWait limits how long the answer to a trigger waits for the end of the run. It is short, because a client
+// that lacks the ID of its run must repeat the trigger if this node fails, and request ids expire.
+const maxResultWait = 100 * time.Millisecond
+
+// callStream serves triggers and reports that share one gRPC stream. A separate gRPC call needs headers, trailers and a
+// check of the token's text, which cost more than the work for a small trigger or report.
+//
+//	client --> receiveCalls --> one goroutine for each call --> answers --> StreamCalls --> client
+//
+// Each call goes through [grpcserver.Server.Call]. So it has the permissions, limits, errors, metrics and request id of
+// the separate call, and a client can repeat it in either way.
+//
+// # Invariants
+//
+//   - Each call gets one answer, also a cancelled call, unless the stream breaks. A failed call doesn't end the stream.
+//   - A call counts against the limits of the stream and of the connection until its answer is sent. So a client that
+//     doesn't read can't fill the memory.
+//   - If the node stops or is isolated, or the token becomes invalid, the stream refuses new calls. It ends after it has
+//     answered the open ones, because their callers must learn the outcome.
+//
+// mu protects openCalls, and is not held during a wait.
+type callStream struct {
+	*memberService
+	claims  *auth.Claims
+	conn    *netlimit.Conn
+	closing <-chan struct{} // closed when the stream accepts no more calls
+	answers *outbox.Outbox[*limpetv1.StreamedAnswer]
+
+	mu        sync.Mutex
+	openCalls map[uint64]context.CancelFunc // by ID; nil after the stream has ended
+}
+
+// StreamCalls serves many small calls in one stream; see [callStream].
+func (m *memberService) StreamCalls(stream limpetv1.Member_StreamCallsServer) error {
+	gate, err := m.cfg.Hub.EndSignal()
+	if err != nil {
+		return err
+	}
+	ctx, stop := gate.Context(stream.Context())
+	defer stop()
+	claims, _ := auth.FromContext(ctx) // the method needs a token
+	s := &callStream{
+		memberService: m, claims: claims, conn: netlimit.ConnOfCall(ctx), closing: ctx.Done(),
+		answers: outbox.New[*limpetv1.StreamedAnswer](), openCalls: map[uint64]context.CancelFunc{},
+	}
+	defer s.cancelOpenCalls()
+	if err := stream.Send(&limpetv1.StreamCallsResponse{}); err != nil {
+		return err
+	}
+	inputEnded := make(chan error, 1)
+	// This goroutine ends with the stream, whose context is cancelled when the method returns.
+	go func() { inputEnded <- s.receiveCalls(stream) }()
+	for closing := s.closing; closing != nil || s.hasOpenCalls(); {
+		select {
+		case <-s.answers.Ready():
+			answers := s.answers.Take()
+			s.removeCalls(answers)
+			if err := stream.Send(&limpetv1.StreamCallsResponse{Answers: answers}); err != nil {
+				return err
+			}
+		case <-closing:
+			closing = nil
+		case err := <-inputEnded:
+			if !errors.Is(err, io.EOF) {
+				return err
+			}
+			closing = nil
+		}
+	}
+	return gate.Reason(context.Cause(ctx))
+}
+
+// receiveCalls starts the calls of the client, and returns the error that ends the input.
+func (s *callStream) receiveCalls(stream limpetv1.Member_StreamCallsServer) error {
+	for {
+		r, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		for _, c := range r.GetCalls() {
+			if err := s.startCall(c); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// startCall starts or cancels a call. An error means that the stream must end.
+func (s *callStream) startCall(c *limpetv1.StreamedCall) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	cancel, isOpen := s.openCalls[c.GetId()]
+	switch {
+	case s.openCalls == nil:
+		return context.Canceled
+	case c.GetKind() == limpetv1.StreamedCall_CANCEL:
+		if isOpen {
+			cancel()
+		}
+		return nil
+	case isOpen:
+		return input.Invalid("calls.id", fmt.Sprint(c.GetId()), "must differ from the IDs of all calls without an answer", "")
+	case len(s.openCalls) == limpetv1.MaxStreamedCalls:
+		return apierror.Exhausted("calls.id", fmt.Sprint(c.GetId()),
+			"a stream can have at most "+itoa(limpetv1.MaxStreamedCalls)+" calls without an answer", "make further calls separately")
+	}
+	// The context of the stream would end the call too early, and has the headers of the stream.
+	ctx, cancel := context.WithCancel(context.Background()) //nolint:gosec // removeCalls and cancelOpenCalls cancel it
+	s.openCalls[c.GetId()] = cancel
+	if !s.conn.Begin() {
+		return context.Canceled
+	}
+	go func() {
+		answer := &limpetv1.StreamedAnswer{Id: c.GetId()}
+		if err := s.serveCall(ctx, c, answer); err != nil {
+			failure := grpcserver.ReplaceInvalidUTF8(status.Convert(apierror.Status(err)).Proto())
+			answer.Status, _ = proto.Marshal(failure) // only invalid UTF-8 would be an error
+		}
+		s.answers.Put(answer)
+	}()
+	return nil
+}
+
+// serveCall makes a call, and fills its answer.
+func (s *callStream) serveCall(ctx context.Context, c *limpetv1.StreamedCall, answer *limpetv1.StreamedAnswer) error {
+	method, err := s.checkCall(c)
+	if err != nil {
+		return err
+	}
+	header := http.Header{}
+	callCtx := metadata.NewIncomingContext(request.WithHTTPWarnings(ctx, header), metadata.MD{
+		limpetv1.HeaderRequestID: {c.GetRequestId()}, limpetv1.HeaderIncarnation: {c.GetIncarnation()},
+	})
+	response, err := s.server.CallEncoded(callCtx, s.claims, method, c.GetRequest())
+	if len(header) > 0 {
+		answer.Warnings = header.Values(limpetv1.HeaderWarning)
+	}
+	if err != nil {
+		return err
+	}
+	if run, ok := response.(*compat.TriggerWorkflowResponse); ok && c.GetKind() == limpetv1.StreamedCall_TRIGGER_AND_WAIT {
+		answer.Result = s.awaitResult(ctx, state.RunID(run.GetWorkflowRunId()))
+	}
+	answer.Response, err = proto.Marshal(response)
+	return err
+}
+
+// checkCall returns the gRPC method of a call, or the reason why the stream doesn't serve the call.
+func (s *callStream) checkCall(c *limpetv1.StreamedCall) (method string, err error) {
+	select {
+	case <-s.closing:
+		return "", apierror.Unavailable("the stream is closing; repeat the call")
+	default:
+	}
+	if size := proto.Size(c); size > limpetv1.MaxStreamedBytes {
+		return "", input.Invalid("calls", itoa(size)+" bytes",
+			"a call in a stream can have at most "+itoa(limpetv1.MaxStreamedBytes)+" bytes", "make the call separately")
+	}
+	switch c.GetKind() {
+	case limpetv1.StreamedCall_REPORT:
+		return compat.Dispatcher_SendStepActionEvent_FullMethodName, nil
+	case limpetv1.StreamedCall_TRIGGER, limpetv1.StreamedCall_TRIGGER_AND_WAIT:
+		return compat.WorkflowService_TriggerWorkflow_FullMethodName, nil
+	case limpetv1.StreamedCall_KIND_UNSPECIFIED, limpetv1.StreamedCall_CANCEL:
+	}
+	return "", input.Invalid("calls.kind", c.GetKind().String(), "must be TRIGGER, TRIGGER_AND_WAIT, REPORT or CANCEL", "")
+}
+
+// awaitResult returns the encoded result of a run that this node has started. It returns nil if the run doesn't end
+// within maxResultWait, or if the result is large. The client then subscribes to the run.
+func (s *callStream) awaitResult(ctx context.Context, id state.RunID) []byte {
+	if !s.claims.Role.May(auth.RequiredPermissions(compat.Dispatcher_SubscribeToWorkflowRuns_FullMethodName)) {
+		return nil
+	}
+	watcher := s.cfg.Hub.Watch()
+	defer watcher.Close()
+	watcher.Add(id)
+	timeout := time.NewTimer(maxResultWait)
+	defer timeout.Stop()
+	for {
+		view := s.cfg.Backend.View()
+		run, ok := view.Run(id)
+		if !ok {
+			return nil
+		}
+		if run.Status.Final() {
+			return s.encodeSmallResult(view, run)
+		}
+		select {
+		case <-watcher.C():
+			continue
+		case <-timeout.C:
+		case <-s.closing:
+		case <-ctx.Done():
+		}
+		return nil
+	}
+}
+
+// encodeSmallResult returns the encoded result of a run that has ended, or nil if it doesn't fit into an answer.
+func (s *callStream) encodeSmallResult(view state.View, run *state.Run) []byte {
+	limit := min(limpetv1.MaxStreamedBytes, s.cfg.MaxMessage)
+	if estimateResultSize(view, run) > limit {
+		return nil
+	}
+	result, err := proto.Marshal(runFinishedEvent(view, run, s.cfg.MaxMessage))
+	if err != nil || len(result) > limit {
+		return nil
+	}
+	s.cfg.Metrics.Results.Inc()
+	return result
+}
+
+func (s *callStream) hasOpenCalls() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.openCalls) > 0
+}
+
+// removeCalls makes room for new calls. It must be called before the client can have the answers.
+func (s *callStream) removeCalls(answers []*limpetv1.StreamedAnswer) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, a := range answers {
+		s.openCalls[a.GetId()]()
+		delete(s.openCalls, a.GetId())
+		s.conn.End()
+	}
+}
+
+// cancelOpenCalls ends the calls of a stream that has ended.
+func (s *callStream) cancelOpenCalls() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, cancel := range s.openCalls {
+		cancel()
+		s.conn.End()
+	}
+	s.openCalls = nil
+}
