@@ -41,42 +41,6 @@ func (b bulkRequest) send(ctx context.Context, c compat.WorkflowServiceClient) (
 	return res.GetWorkflowRunIds(), nil
 }
 
-// Throughput measures one-task runs. Each call triggers one run.
-func Throughput(ctx context.Context, o *Options) (*Result, error) {
-	r := o.newResult("throughput", map[string]any{"outstanding": o.Outstanding, "sticky": o.Sticky})
-	ctx, s, err := o.newSession(ctx, nil, oneTaskWorkflow("throughput", o.Sticky))
-	if err != nil {
-		return nil, err
-	}
-	defer s.close(ctx)
-	if r.Figures, err = s.measureLoad(ctx, "throughput", 1); err != nil {
-		return nil, err
-	}
-	r.addWarnings()
-	return r, nil
-}
-
-// Loads measures one-task runs with different numbers of runs in flight. The result has a phase for each number in
-// inFlight.
-func Loads(ctx context.Context, o *Options, inFlight []int) (*Result, error) {
-	if err := checkCounts("loads", inFlight, 1, maxOutstanding); err != nil {
-		return nil, err
-	}
-	r := o.newResult("throughput", map[string]any{"loads": inFlight, "sticky": o.Sticky})
-	for _, n := range inFlight {
-		one := *o
-		one.Outstanding = n
-		load, err := Throughput(ctx, &one)
-		if err != nil {
-			return nil, err
-		}
-		r.Phases = append(r.Phases, Phase{Label: fmt.Sprintf("%d in flight", n), X: float64(n), Figures: load.Figures})
-	}
-	r.copyFrom(&r.Phases[0].Figures)
-	r.addWarnings()
-	return r, nil
-}
-
 // Bulk measures one-task runs that are triggered in batches. The parameter batch is the number of runs that each call
 // triggers.
 func Bulk(ctx context.Context, o *Options, batch int) (*Result, error) {

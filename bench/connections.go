@@ -14,6 +14,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
 // Target is the server or cluster to measure.
@@ -117,6 +118,7 @@ type workflow struct {
 	tasks           []task
 	sticky          string // none, soft or hard
 	limitExpression string // expression of a concurrency limit that allows one run for each value; empty for no limit
+	hasStickyKey    bool   // the runs have sticky keys, in a space with the name of the workflow
 	durable         bool   // the tasks are durable
 }
 
@@ -149,6 +151,10 @@ func (w *connections) registerWorkflows(ctx context.Context, list ...workflow) e
 			req.ConcurrencyArr = []*compatv1.Concurrency{{
 				Expression: def.limitExpression, MaxRuns: new(int32(1)), LimitStrategy: compatv1.ConcurrencyLimitStrategy_GROUP_ROUND_ROBIN.Enum(),
 			}}
+		}
+		if def.hasStickyKey {
+			limit := req.GetConcurrencyArr()[0]
+			limit.Name, limit.IsTenantScoped = new(limpetv1.StickyKeyPrefix+def.name), new(true)
 		}
 		wait := "24h"
 		for _, t := range def.tasks {

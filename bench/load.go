@@ -56,9 +56,9 @@ func (w *measurementWindow) figures() Figures {
 // closedLoop keeps a fixed number of runs in flight. Each caller triggers a batch of runs, and waits for all results
 // before it triggers the next batch.
 type closedLoop struct {
-	session     *targetSession
+	options     *Options
 	window      *measurementWindow
-	flow        workflow
+	newStarter  func(caller int) batchStarter
 	label       string
 	duration    time.Duration
 	runs        int64        // number of runs after which the measurement ends; 0 to end it after duration
@@ -75,15 +75,35 @@ func (s *targetSession) measureLoad(ctx context.Context, label string, batch int
 
 // measureWorkflow is like measureLoad, but measures the given workflow.
 func (s *targetSession) measureWorkflow(ctx context.Context, flow workflow, label string, batch int) (Figures, error) {
-	l := &closedLoop{
-		session: s, window: &measurementWindow{nodePIDs: s.Target.PIDs}, flow: flow, label: label, batch: batch,
-		duration: s.Duration, runs: int64(s.Runs),
+	return s.newWorkflowLoop(flow, label, batch).run(ctx)
+}
+
+// newWorkflowLoop returns a loop that makes the calls of the published SDKs.
+func (s *targetSession) newWorkflowLoop(flow workflow, label string, batch int) *closedLoop {
+	return s.newClosedLoop(label, batch, func(caller int) batchStarter {
+		t := newRunStarter(s, flow, batch, caller)
+		return func(ctx context.Context, ends resultChan) error {
+			ids, err := t.send(ctx)
+			for _, id := range ids {
+				s.results.requestResult(caller, id, ends)
+			}
+			return err
+		}
+	})
+}
+
+// batchStarter starts the next runs of one caller. Unless it returns an error, ends receives the end of each run.
+type batchStarter func(ctx context.Context, ends resultChan) error
+
+func (o *Options) newClosedLoop(label string, batch int, newStarter func(caller int) batchStarter) *closedLoop {
+	return &closedLoop{
+		options: o, window: &measurementWindow{nodePIDs: o.Target.PIDs}, newStarter: newStarter, label: label, batch: batch,
+		duration: o.Duration, runs: int64(o.Runs),
 	}
-	return l.run(ctx)
 }
 
 func (l *closedLoop) run(ctx context.Context) (Figures, error) {
-	callers := max(l.session.Outstanding/l.batch, 1)
+	callers := max(l.options.Outstanding/l.batch, 1)
 	errs := make(chan error, callers)
 	var group sync.WaitGroup
 	for i := range callers {
@@ -111,9 +131,9 @@ func (l *closedLoop) run(ctx context.Context) (Figures, error) {
 func (l *closedLoop) timeMeasurement(ctx context.Context) {
 	const tick = 200 * time.Millisecond
 	defer l.stopped.Store(true)
-	if l.session.Warmup > 0 {
-		l.session.progress(0, l.label+": warming up")
-		pause(ctx, l.session.Warmup)
+	if l.options.Warmup > 0 {
+		l.options.progress(0, l.label+": warming up")
+		pause(ctx, l.options.Warmup)
 	}
 	l.window.begin()
 	for start := time.Now(); !l.stopped.Load() && ctx.Err() == nil; {
@@ -121,7 +141,7 @@ func (l *closedLoop) timeMeasurement(ctx context.Context) {
 		if l.runs > 0 {
 			share = float64(l.window.runs.Load()) / float64(l.runs)
 		}
-		l.session.progress(share, l.label)
+		l.options.progress(share, l.label)
 		if l.runs == 0 && time.Since(start) >= l.duration {
 			l.window.end()
 			return
@@ -140,7 +160,7 @@ func (l *closedLoop) timeMeasurement(ctx context.Context) {
 // runCaller triggers a batch of runs, waits for their results, and repeats this until the measurement ends. The
 // parameter n is the index of the caller.
 func (l *closedLoop) runCaller(ctx context.Context, n int) error {
-	t := newRunStarter(l.session, l.flow, l.batch, n)
+	startBatch := l.newStarter(n)
 	ends := make(resultChan, l.batch)
 	for !l.stopped.Load() && ctx.Err() == nil {
 		measured := l.window.isOpen.Load()
@@ -148,17 +168,13 @@ func (l *closedLoop) runCaller(ctx context.Context, n int) error {
 			return nil
 		}
 		begin := time.Now()
-		ids, err := t.send(ctx)
-		if err != nil {
+		if err := startBatch(ctx, ends); err != nil {
 			if err = l.handleError(ctx, err); err != nil {
 				return err
 			}
 			continue
 		}
-		for _, id := range ids {
-			l.session.results.requestResult(n, id, ends)
-		}
-		for range ids {
+		for range l.batch {
 			select {
 			case <-ctx.Done():
 				return nil
@@ -197,15 +213,23 @@ type runStarter struct {
 	batch       int
 	ids         []string
 	bulkRequest bulkRequest
-	// If hasOwnKeys is true, each run has its own key for the concurrency limit. The key contains the number of the
-	// run, from the counter runs.
-	hasOwnKeys bool
-	runs       int
+	nextInput   func() string // nil if all runs have the same input
 }
 
 func newRunStarter(s *targetSession, flow workflow, batch, node int) *runStarter {
 	t := &runStarter{
-		conns: s.conns, node: node, single: &compatv1.TriggerWorkflowRequest{Name: flow.name, Input: s.runInput()}, batch: batch, ids: make([]string, 1), hasOwnKeys: flow.limitExpression != "",
+		conns: s.conns, node: node, single: &compatv1.TriggerWorkflowRequest{Name: flow.name, Input: s.runInput()}, batch: batch, ids: make([]string, 1),
+	}
+	switch {
+	case flow.hasStickyKey:
+		input := s.runInput()
+		t.nextInput = func() string { return s.withRandomKey(input) }
+	case flow.limitExpression != "": // each run has its own key for the concurrency limit
+		runs := 0
+		t.nextInput = func() string {
+			runs++
+			return fmt.Sprintf(`{"key":"%p-%d"}`, t, runs)
+		}
 	}
 	if batch > 1 {
 		t.bulkRequest = newBulkRequest(t.single, batch)
@@ -217,9 +241,8 @@ func (t *runStarter) send(ctx context.Context) ([]string, error) {
 	if t.batch > 1 {
 		return t.bulkRequest.send(ctx, t.conns.workflowClient(t.node))
 	}
-	if t.hasOwnKeys {
-		t.runs++
-		t.single.Input = fmt.Sprintf(`{"key":"%p-%d"}`, t, t.runs)
+	if t.nextInput != nil {
+		t.single.Input = t.nextInput()
 	}
 	res, err := t.conns.workflowClient(t.node).TriggerWorkflow(ctx, t.single)
 	if err != nil {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -25,6 +27,10 @@ type Options struct {
 	Runs int
 	// Outstanding is the number of runs in flight.
 	Outstanding int
+	// Keys, if not 0, gives each run of the workload throughput a random one of this many sticky keys.
+	Keys int
+	// StartSDK, if not nil, replaces the callers and workers of the workload throughput.
+	StartSDK func(ctx context.Context, o *Options, workflow string) (SDK, error)
 	// Progress, if not nil, is called with the progress of the workload, from 0 to 1.
 	Progress func(share float64, text string)
 }
@@ -41,8 +47,10 @@ func (o *Options) Check() error {
 		{o.Payload < 0 || o.Payload > maxPayload, "payload", o.Payload, fmt.Sprintf("0 to %d bytes", maxPayload)},
 		{o.Duration <= 0, "duration", o.Duration, "more than 0s"},
 		{o.Warmup < 0, "warmup", o.Warmup, "0s or more"},
+		{o.Keys < 0 || o.Keys > maxKeys, "keys", o.Keys, fmt.Sprintf("0 to %d", maxKeys)},
 		{o.Runs < 0, "runs", o.Runs, "0 or more; 0 uses --duration"},
 		{o.Outstanding < 1 || o.Outstanding > maxOutstanding, "outstanding", o.Outstanding, fmt.Sprintf("1 to %d", maxOutstanding)},
+		{o.Keys > 0 && o.Sticky == "none", "sticky", o.Sticky, "soft or hard with --keys"},
 		{!slices.Contains(StickyStrategies(), o.Sticky), "sticky", o.Sticky, choice.Or(StickyStrategies())},
 	} {
 		if c.bad {
@@ -55,6 +63,7 @@ func (o *Options) Check() error {
 const (
 	maxPayload     = 3 << 20
 	maxOutstanding = 100_000
+	maxKeys        = 1_000_000
 	maxWorkers     = 100_000
 )
 
@@ -86,6 +95,18 @@ func (o *Options) runInput() string {
 		return "{}"
 	}
 	return `{"p":"` + strings.Repeat("x", o.Payload-around) + `"}`
+}
+
+// withRandomKey adds the field of [KeyExpression] to a result of runInput, if runs have keys.
+func (o *Options) withRandomKey(input string) string {
+	if o.Keys == 0 {
+		return input
+	}
+	separator := ","
+	if input == "{}" {
+		separator = ""
+	}
+	return `{"key":"k` + strconv.Itoa(rand.IntN(o.Keys)) + `"` + separator + input[1:] //nolint:gosec // needs no secure random number
 }
 
 // targetSession is a target with registered workflows, connected workers and open result streams.

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/limpet-dev/limpet/bench"
+	"github.com/limpet-dev/limpet/bench/gosdk"
 	"github.com/limpet-dev/limpet/internal/choice"
 )
 
@@ -19,15 +20,7 @@ func (p simpleWorkload) run(ctx context.Context, o *bench.Options, _ bench.Clust
 
 func (c *command) addWorkloads(root *cobra.Command) {
 	root.AddCommand(
-		c.newWorkloadCommand("throughput", "Start one-task runs, one in each call", func(cmd *cobra.Command) workload {
-			loads := cmd.Flags().IntSlice("loads", nil, "measure once with each of these numbers of runs in flight, instead of --outstanding")
-			return workload{closedLoopFlags(cmd, 64, "none"), simpleWorkload(func(ctx context.Context, o *bench.Options) (*bench.Result, error) {
-				if len(*loads) > 0 {
-					return bench.Loads(ctx, o, *loads)
-				}
-				return bench.Throughput(ctx, o)
-			}).run}
-		}),
+		c.newWorkloadCommand("throughput", "Start one-task runs, one in each call", throughputWorkload),
 		c.newWorkloadCommand("bulk", "Start one-task runs, many in each call", func(cmd *cobra.Command) workload {
 			batch := cmd.Flags().Int("batch", 100, "number of runs to start in each call")
 			return workload{closedLoopFlags(cmd, 1000, "none"), simpleWorkload(func(ctx context.Context, o *bench.Options) (*bench.Result, error) {
@@ -77,6 +70,33 @@ func (c *command) addWorkloads(root *cobra.Command) {
 	)
 	c.addFaultWorkloads(root)
 	root.AddCommand(c.newCeiling(), newStub(), c.newReport(), c.newPlot())
+}
+
+// throughputWorkload adds the flags of the workload throughput to its command.
+func throughputWorkload(cmd *cobra.Command) workload {
+	f := cmd.Flags()
+	loads := f.IntSlice("loads", nil, "measure once with each of these numbers of runs in flight, instead of --outstanding")
+	keys := f.Int("keys", 0, "number of sticky keys; each run gets a random one")
+	client := f.String("client", "", "go for Limpet's Go SDK, or hatchet for the calls of the published SDKs (default: go with --keys, otherwise hatchet)")
+	setLoad := closedLoopFlags(cmd, 64, "none")
+	setOptions := func(o *bench.Options) {
+		setLoad(o)
+		if o.Keys = *keys; o.Keys > 0 && !f.Changed("sticky") {
+			o.Sticky = "hard"
+		}
+	}
+	return workload{setOptions, simpleWorkload(func(ctx context.Context, o *bench.Options) (*bench.Result, error) {
+		switch {
+		case *client == "go" || *client == "" && o.Keys > 0:
+			o.StartSDK = gosdk.Start
+		case *client != "" && *client != "hatchet":
+			return nil, &bench.OptionError{Option: "client", Got: *client, Want: "go or hatchet"}
+		}
+		if len(*loads) > 0 {
+			return bench.Loads(ctx, o, *loads)
+		}
+		return bench.Throughput(ctx, o)
+	}).run}
 }
 
 // addFaultWorkloads adds the workloads that overload the target or kill its nodes.
