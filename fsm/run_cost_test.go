@@ -1,0 +1,124 @@
+package fsm_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/scheduler"
+)
+
+// lead makes one log entry exactly as the leader does: it applies the commands, makes a single pass of the scheduler, and
+// creates a view for readers.
+func (b *testCluster) lead(cmds ...fsm.Command) *fsm.Entry {
+	draft := b.m.Draft(state.Stamp{Instant: b.now, Wall: int64(b.now) + 1})
+	for _, r := range draft.Add(cmds...) {
+		if r.Refusal != nil {
+			b.t.Fatal(r.Refusal)
+		}
+	}
+	scheduler.Decide(draft, state.Cursor{})
+	b.m.View()
+	return draft.Entry()
+}
+
+// newChatCluster returns a cluster with four workers for the one-task workflow "w". With hasKey, the field chat of the
+// input is the sticky key. With hasLimit, only one run of each chat runs at a time.
+func newChatCluster(tb testing.TB, hasKey, hasLimit bool) *testCluster {
+	tb.Helper()
+	b := newTestCluster(tb)
+	def := &limpetv1.WorkflowDefinition{Name: "w", Tasks: []*limpetv1.TaskDefinition{
+		{Name: "a", Action: "w:a", Slots: []*limpetv1.SlotRequest{{Type: "default", Units: 1}}},
+	}}
+	var labels []*limpetv1.Label
+	if hasKey {
+		def.StickyKey = &limpetv1.StickyKeyDeclaration{Space: "chat", Expression: "input.chat"}
+		labels = []*limpetv1.Label{{Key: limpetv1.StickyKeyPrefix + "chat", Text: "max=10000 idle=1h"}}
+	}
+	if hasLimit {
+		def.Concurrency = []*limpetv1.Concurrency{concurrencyLimit(definition.GroupRoundRobin, 1, "input.chat")}
+	}
+	b.lead(&limpetv1.Command{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{
+		TenantId: testTenant, WorkflowId: b.nextID(), VersionId: b.nextID(), Definition: marshal(tb, def),
+	}}})
+	for i := range 4 {
+		b.registerNamedWorker(fmt.Sprint("worker ", i), 250, labels, "w:a")
+		b.attach(fmt.Sprint("worker ", i), "node-1")
+	}
+	return b
+}
+
+// chatTrigger returns the command that starts a run of a chat, with the results of its expressions.
+func (b *testCluster) chatTrigger(run string, chat int) fsm.Command {
+	cmd := &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{
+		TenantId: testTenant,
+		Runs:     []*limpetv1.RunSpec{{RunId: run, Workflow: "w", Input: fmt.Appendf(nil, `{"chat":"c%d"}`, chat)}},
+	}}}
+	b.expressionEvaluator.Fill(b.m.Peek, cmd)
+	return cmd
+}
+
+// A second entry for the assignment would add a disk write and a round trip to each run of a busy key.
+func TestResultAndNextAssignmentOfKeyShareEntry(t *testing.T) {
+	b := newChatCluster(t, true, true)
+	runs := generate(20, func(int) string { return b.nextID() })
+	for _, run := range runs {
+		b.lead(b.chatTrigger(run, 1))
+	}
+	worker := b.m.Peek().MustTaskRun(state.TaskRunID(runs[0])).Worker
+	for i, next := range runs[1:] {
+		cmds := b.lead(reportCommand("completed", runs[i], 0, "")).Commands
+		if len(cmds) != 2 || cmds[1].GetAssign().GetTaskRunId() != next || cmds[1].GetAssign().GetWorkerId() != string(worker) {
+			t.Fatalf("the entry with result %d is %v, want the result and the assignment of %s to %s", i, cmds, next, worker)
+		}
+	}
+}
+
+// BenchmarkRunOnLeader measures all work of the leader's state machine for a one-task run: its expressions, its commands,
+// the scheduler, the views, and the removal of the finished run. The runs belong to 10,000 warm chats.
+func BenchmarkRunOnLeader(b *testing.B) {
+	for _, c := range []struct {
+		name             string
+		hasKey, hasLimit bool
+		runsPerEntry     int
+	}{
+		{"plain", false, false, 32},
+		{"bulk", false, false, 500},
+		{"key", true, false, 32},
+		{"key-and-limit", true, true, 32},
+	} {
+		b.Run(c.name, func(b *testing.B) {
+			const chats = 10_000
+			random := rand.New(rand.NewPCG(1, 0))
+			cluster := newChatCluster(b, c.hasKey, c.hasLimit)
+			cluster.lead(settingsCommand(&limpetv1.Settings{RetentionRuns: 1}))
+			runs, cmds := make([]string, c.runsPerEntry), make([]fsm.Command, c.runsPerEntry)
+			play := func(count int, chatOf func(run int) int) {
+				for n := 0; n < count; n += len(runs) {
+					cluster.now = cluster.now.Add(time.Duration(len(runs)) * 2 * time.Millisecond)
+					for i := range runs {
+						runs[i] = cluster.nextID()
+						cmds[i] = cluster.chatTrigger(runs[i], chatOf(n+i))
+					}
+					cluster.lead(cmds...)
+					for _, verb := range []string{"started", "completed"} {
+						for i, run := range runs {
+							cmds[i] = reportCommand(verb, run, 0, "")
+						}
+						cluster.lead(cmds...)
+					}
+				}
+			}
+			play(chats, func(run int) int { return run % chats })
+			b.ReportAllocs()
+			b.ResetTimer()
+			// The chats are random, but those of one entry are all different.
+			play(b.N, func(run int) int { return random.IntN(chats/len(runs))*len(runs) + run%len(runs) })
+		})
+	}
+}
