@@ -324,13 +324,38 @@ func (e *Evaluator) eval(text string, output []byte, event *Event) (ref.Val, err
 	return e.run(p, values[0], values[1], values[2], values[3], event)
 }
 
-func (e *Evaluator) run(p cel.Program, output, payload, meta, filter any, event *Event) (ref.Val, error) {
-	vars := map[string]any{
-		"output": output, "input": payload, "payload": payload, metadataVariable: meta, "headers": meta,
-		"event_key": event.Key, "event_id": event.ID, "workflow_run_id": event.ID,
+// variables contains the values that an expression can read. A map would cost more than a usual evaluation.
+type variables struct {
+	output, input, payload, metadata any
+	id, eventKey                     string
+}
+
+// ResolveName implements [interpreter.Activation].
+func (v *variables) ResolveName(name string) (any, bool) {
+	switch name {
+	case "output":
+		return v.output, true
+	case "input":
+		return v.input, true
+	case "payload":
+		return v.payload, true
+	case metadataVariable, "headers":
+		return v.metadata, true
+	case "event_key":
+		return v.eventKey, true
+	case "event_id", "workflow_run_id":
+		return v.id, true
 	}
+	return nil, false
+}
+
+// Parent implements [interpreter.Activation].
+func (*variables) Parent() interpreter.Activation { return nil }
+
+func (e *Evaluator) run(p cel.Program, output, payload, meta, filter any, event *Event) (ref.Val, error) {
+	vars := &variables{output: output, input: payload, payload: payload, metadata: meta, id: event.ID, eventKey: event.Key}
 	if e.scope == Filters {
-		vars["payload"] = filter
+		vars.payload = filter
 	}
 	got, _, err := p.Eval(vars)
 	if err != nil {
@@ -374,7 +399,7 @@ func (d *cachedJSON) lastValue(raw []byte) any {
 // read decodes a JSON text, unless it is the same slice as in the last call.
 func (d *cachedJSON) read(raw []byte, m *meter) (any, error) {
 	if len(raw) == 0 {
-		return map[string]any{}, nil
+		return map[string]any(nil), nil // an empty object that needs no allocation
 	}
 	if len(d.raw) == len(raw) && &d.raw[0] == &raw[0] {
 		return d.value, nil
