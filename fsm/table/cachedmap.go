@@ -1,5 +1,7 @@
 package table
 
+import "encoding/binary"
+
 // These constants are sizes of the cache, as powers of two. The cache begins small, because some machines are created
 // for a single query. It grows with the number of misses, until it has room for the task runs of a few log entries.
 const (
@@ -38,6 +40,10 @@ func (t *CachedMap[K, V]) Clone() CachedMap[K, V] { return CachedMap[K, V]{Map: 
 
 // Get returns the object with a key.
 func (t *CachedMap[K, V]) Get(key K) (V, bool) {
+	if t.Len() == 0 { // an unused table needs no cache
+		var none V
+		return none, false
+	}
 	place := t.entryFor(key)
 	if place != nil && place.key == key {
 		return place.value, true
@@ -76,10 +82,7 @@ func (t *CachedMap[K, V]) entryFor(key K) *cacheEntry[K, V] {
 	if t.misses >= len(t.entries) && len(t.entries) < 1<<maxCacheBits {
 		t.grow()
 	}
-	var x uint64
-	for i := range tail {
-		x = x<<8 | uint64(key[len(key)-tail+i])
-	}
+	x := binary.BigEndian.Uint64([]byte(key[len(key)-tail:]))
 	return &t.entries[x*hashMultiplier>>t.shift]
 }
 

@@ -5,8 +5,16 @@ import "github.com/tidwall/btree"
 // Index is an ordered set of keys. It can be copied at no cost, like [Map].
 type Index[T any] struct {
 	tree     *btree.BTreeG[T]
-	isShared bool // a copy shares the tree, so neither set writes to it
+	isShared bool       // a copy shares the tree, so neither set writes to it
+	hints    *pathHints // nil in a copy until it changes, and while the set is small
 }
+
+// pathHints contains the positions in the tree at which the latest key was added and removed. Most indexes are ordered by
+// time or by a sequence number, so the next change is usually beside the previous one, and needs no search.
+type pathHints struct{ set, remove btree.PathHint }
+
+// minKeysForHints is the size from which hints save comparisons.
+const minKeysForHints = 8
 
 // NewIndex returns an empty set that is ordered by less.
 func NewIndex[T any](less func(a, b T) bool) Index[T] {
@@ -18,7 +26,7 @@ func (x *Index[T]) Clone() Index[T] {
 	if !x.isShared {
 		x.isShared = true
 	}
-	return *x
+	return Index[T]{tree: x.tree, isShared: true}
 }
 
 // writableTree returns the tree for writing. It copies a tree that a copy of the set shares.
@@ -31,14 +39,25 @@ func (x *Index[T]) writableTree() *btree.BTreeG[T] {
 }
 
 // Set adds a key. If the set contained an equal key, Set replaces and returns it.
-func (x *Index[T]) Set(key T) (T, bool) { return x.writableTree().Set(key) }
+func (x *Index[T]) Set(key T) (T, bool) {
+	if x.hints == nil {
+		if x.tree.Len() < minKeysForHints {
+			return x.writableTree().Set(key)
+		}
+		x.hints = new(pathHints)
+	}
+	return x.writableTree().SetHint(key, &x.hints.set)
+}
 
 // Delete removes a key, and returns it.
 func (x *Index[T]) Delete(key T) (was T, ok bool) {
 	if x.tree.Len() == 0 {
 		return was, false
 	}
-	return x.writableTree().Delete(key)
+	if x.hints == nil {
+		return x.writableTree().Delete(key)
+	}
+	return x.writableTree().DeleteHint(key, &x.hints.remove)
 }
 
 // PopMin removes the smallest key, and returns it.
@@ -91,6 +110,9 @@ func (x *Index[T]) Items() []T { return x.tree.Items() }
 // First returns the smallest key that is not less than pivot.
 func (x *Index[T]) First(pivot T) (T, bool) {
 	var found T
+	if x.tree.Len() == 0 {
+		return found, false
+	}
 	ok := false
 	x.Ascend(pivot, func(item T) bool {
 		found, ok = item, true
