@@ -180,7 +180,7 @@ func damages() []damage {
 		{"a holder of another epoch", "is held at epoch 7 by worker", damageTaskRun(isRunningWithSlots, func(t *state.TaskRun) { t.Epoch = 7 })},
 		{"a holder that is lost", "whose lease is lost at epoch 1", damageWorker("one", func(w *state.Worker) { w.Lease.State = state.LeaseLost })},
 		{"a holder that is not the pinned worker", "of a run pinned HARD to ghost is held by", func(v state.View) {
-			all := fsm.TableOf[table.Map[state.RunID, *state.Pin]](v, "pins")
+			all := fsm.TableOf[table.CachedMap[state.RunID, *state.Pin]](v, "pins")
 			for _, p := range all.Values() {
 				n := *p
 				n.Worker = "ghost"
@@ -222,7 +222,7 @@ func damages() []damage {
 			fsm.TableOf[table.Map[state.TenantID, *state.Tenant]](v, "tenants").Set("gone", &state.Tenant{ID: "gone", SweepAt: 1})
 		}},
 		{"a claim of a run that has ended", "which has ended", func(v state.View) {
-			fsm.TableOf[table.Map[limitstate.ClaimID, *limitstate.Claim]](v, "claims").Set("x", &limitstate.Claim{Run: "x"})
+			fsm.TableOf[table.CachedMap[limitstate.ClaimID, *limitstate.Claim]](v, "claims").Set("x", &limitstate.Claim{Run: "x"})
 		}},
 		{"counted keys without a claim", "#keys of limits", func(v state.View) {
 			fsm.TableOf[table.Map[string, limitstate.Counts]](v, "claimCounts").Set("x", limitstate.Counts{Holding: 1})

@@ -101,13 +101,14 @@ func (m *Machine) settleInNextEntry(b *state.Binding) {
 
 // settleKeys settles the keys and workers that the command has noted.
 func (m *Machine) settleKeys() {
+	emptied := m.keysToSettle[:0] // the next command reuses the memory
 	for len(m.keysToSettle) > 0 {
 		id := m.keysToSettle[0]
 		m.keysToSettle = m.keysToSettle[1:]
 		m.settleKey(id)
 	}
 	workers := m.workersToSettle
-	m.keysToSettle, m.keysWithAwaitedRuns, m.workersToSettle = nil, nil, nil
+	m.keysToSettle, m.keysWithAwaitedRuns, m.workersToSettle = emptied, nil, nil
 	for _, id := range workers {
 		m.freeDueKeys(id)
 		m.endLeaseIfDrained(id)
@@ -186,15 +187,14 @@ func (m *Machine) settleKey(id state.KeyID) {
 		b.End = current.End
 	}
 	if b != *current {
-		s.SetBinding(&b)
+		s.SetBinding(new(b))
 	}
 }
 
 // openOrClose decides whether a binding, which the caller owns, is open or closing.
 func (m *Machine) openOrClose(b *state.Binding, options definition.KeyOptions, host keyHost) {
 	s := m.st
-	hasRuns := s.KeyHasRuns(b.ID)
-	if hasRuns && b.End != 0 && reopensForRuns(b, host) && canWithdrawFreeRun(s.View, b) {
+	if b.End != 0 && s.KeyHasRuns(b.ID) && reopensForRuns(b, host) && canWithdrawFreeRun(s.View, b) {
 		if b.FreeRun != "" {
 			m.cancelFreeRun(b, cause.Because(cause.KeyStillUsed, b.ID.Name()))
 		}
@@ -207,7 +207,7 @@ func (m *Machine) openOrClose(b *state.Binding, options definition.KeyOptions, h
 		b.End = state.KeyDrained
 	case options.Age > 0 && s.Now() >= b.Since.Add(options.Age):
 		b.End = state.KeyAged
-	case !hasRuns && b.Phase == state.BindingIdle && s.Now() >= b.IdleSince.Add(b.IdleTime(options)):
+	case b.Phase == state.BindingIdle && s.Now() >= b.IdleSince.Add(b.IdleTime(options)) && !s.KeyHasRuns(b.ID):
 		b.End = state.KeyIdle
 	}
 }
@@ -259,7 +259,7 @@ func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBo
 			t.KeyState = state.KeyWarm
 		}
 		if !isBound || b != *stored {
-			s.SetBinding(&b)
+			s.SetBinding(new(b))
 		}
 	}
 	m.addKeyNews(News{Kind: KeyTaskAssigned, Key: id, Worker: w.ID, KeyState: t.KeyState})

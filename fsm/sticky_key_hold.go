@@ -30,7 +30,8 @@ const maxKeyAncestors = 16
 func (m *Machine) joinKey(r *state.Run) state.WorkerID {
 	s, id := m.st, r.Sticky.ID
 	m.noteKey(id)
-	mustWait := s.OldestKeyRun(id, state.KeyHeld) != nil || s.CountKeyRuns(id, state.KeyReady) >= maxReadyRuns
+	mustWait := s.KeyHasRuns(id) &&
+		(s.OldestKeyRun(id, state.KeyHeld) != nil || s.CountKeyRuns(id, state.KeyReady) >= maxReadyRuns)
 	var worker state.WorkerID
 	b, isBound := s.Binding(id)
 	if isBound {

@@ -71,9 +71,7 @@ func (m *Machine) reportCompleted(c *limpetv1.ReportCompleted) (Result, *Refusal
 	if t.Fence != 0 {
 		m.markKeyWarm(t)
 	}
-	withOutput := *t
-	withOutput.Output = c.GetOutput()
-	m.endTaskRun(&withOutput, state.Completed, endReason{})
+	m.endTaskRunWithOutput(t, state.Completed, endReason{}, c.GetOutput())
 	return Result{IDs: []string{string(t.ID)}}, nil
 }
 

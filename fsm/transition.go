@@ -479,6 +479,11 @@ func (m *Machine) resetTaskRun(t *state.TaskRun, why taskevent.Event) {
 // endTaskRun sets the final status of a task run. It also ends or queues the task runs that depend on it, and ends the
 // run after its last task run.
 func (m *Machine) endTaskRun(t *state.TaskRun, status state.Status, why endReason) {
+	m.endTaskRunWithOutput(t, status, why, t.Output)
+}
+
+// endTaskRunWithOutput is like endTaskRun, and also stores the output of t.
+func (m *Machine) endTaskRunWithOutput(t *state.TaskRun, status state.Status, why endReason, output []byte) {
 	// A list replaces recursion, because the end of one task run can end a chain of a thousand others.
 	type pendingEnd struct {
 		task   *state.TaskRun
@@ -494,6 +499,9 @@ func (m *Machine) endTaskRun(t *state.TaskRun, status state.Status, why endReaso
 			continue
 		}
 		final := *end.task
+		if end.task == t {
+			final.Output = output
+		}
 		final.Status, final.Cause, final.Error, final.Why = end.status, end.why.cause, end.why.text, end.why.detail
 		final.Deadline, final.FinishedWall, final.Paused, final.HeldByKey = 0, s.Wall(), false, false
 		if final.Status == state.Completed {

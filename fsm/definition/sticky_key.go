@@ -36,11 +36,11 @@ func CheckKeySpace(space string) *cause.Reason {
 
 // CheckStickyKey returns the reason why a text can't be a sticky key, or nil.
 func CheckStickyKey(key string) *cause.Reason {
-	switch limit := strconv.Itoa(MaxStickyKeyBytes); {
+	switch {
 	case key == "":
-		return new(cause.Because(cause.StickyKeyEmpty, limit))
+		return new(cause.Because(cause.StickyKeyEmpty, strconv.Itoa(MaxStickyKeyBytes)))
 	case len(key) > MaxStickyKeyBytes:
-		return new(cause.Because(cause.StickyKeyTooLong, limit, strconv.Itoa(len(key))))
+		return new(cause.Because(cause.StickyKeyTooLong, strconv.Itoa(MaxStickyKeyBytes), strconv.Itoa(len(key))))
 	case !utf8.ValidString(key) || strings.Contains(key, "\x00"):
 		return new(cause.Because(cause.StickyKeyNotText))
 	}

@@ -163,6 +163,9 @@ func (l *Limiter) taskRunsToEnd(c *limitstate.Claim, withOnFailure bool) (tasks 
 // no longer has room wait again.
 func (l *Limiter) admitWaitingClaims(key string) {
 	s, isRate := l.st, limitstate.IsRateKey(key)
+	if !s.MayHaveRequestsAt(key) {
+		return
+	}
 	if !isRate {
 		for _, queueKey := range s.QueuesAt(key) {
 			l.admitWaitingClaims(queueKey)
@@ -253,7 +256,8 @@ func (l *Limiter) requestAgain(c *limitstate.Claim, queued bool) bool {
 
 // isRunBlocked reports whether the claim of a run keeps its task runs from getting workers.
 func (l *Limiter) isRunBlocked(id state.RunID) bool {
-	return l.st.BlockingClaim(&state.TaskRun{Run: id}) != nil
+	c, ok := l.st.Claim(limitstate.RunClaim(id))
+	return ok && c.Stage <= limitstate.Waiting
 }
 
 // handlePinChange requests the places of a claim again, after the pin of its run has changed, or after the pinned
@@ -281,7 +285,7 @@ func (l *Limiter) updateHeldByLimit(c *limitstate.Claim) {
 		}
 		// A task run requests no places while its run waits for a place. So when the run begins or stops waiting, the
 		// requests of its task runs must end or begin.
-		if own, ok := s.Claim(limitstate.TaskRunClaim(id)); ok && c.Task == "" && runBlocked != (own.Stage == limitstate.Idle) && !l.requestAgain(own, true) {
+		if own, ok := s.ClaimOfTaskRun(t); ok && c.Task == "" && runBlocked != (own.Stage == limitstate.Idle) && !l.requestAgain(own, true) {
 			continue // a limit has cancelled the task run
 		}
 		t = s.MustTaskRun(id)

@@ -216,7 +216,7 @@ func (l *Limiter) sortKeys(r *state.Run, c *limitstate.Claim) {
 // of r. It returns an empty ID if there is no such ancestor.
 func (l *Limiter) findAncestorHolder(r *state.Run, key string) limitstate.ClaimID {
 	s := l.st
-	if limitstate.IsRateKey(key) {
+	if r.ParentTaskRun == "" || limitstate.IsRateKey(key) {
 		return ""
 	}
 	isSameLimit := func(k limitstate.Key) bool { return limitstate.BaseKey(k.Key) == limitstate.BaseKey(key) }

@@ -73,10 +73,10 @@ func (l *Limiter) RunReplayed(r *state.Run, v *state.Version) (needsKeys bool) {
 func (l *Limiter) RequestPlaces(t *state.TaskRun, def *definition.Task, paused bool) bool {
 	s := l.st
 	r := s.MustRun(t.Run)
-	c, hasClaim := s.Claim(limitstate.TaskRunClaim(t.ID))
+	c, hasClaim := s.ClaimOfTaskRun(t)
 	if len(def.Limits) > 0 && !hasClaim && !hasExpression(def.Limits) {
 		l.createClaim(r, t, def.Limits, r.Seq, nil)
-		c, hasClaim = s.Claim(limitstate.TaskRunClaim(t.ID))
+		c, hasClaim = s.ClaimOfTaskRun(t)
 	}
 	if len(def.Limits) > 0 && (!hasClaim || c.Stage == limitstate.NeedsKeys) {
 		l.host.Block(t)
@@ -104,10 +104,11 @@ func (l *Limiter) TaskQueued(t *state.TaskRun, def *definition.Task) {
 // If a limit has no room, it takes nothing and returns a refusal.
 func (l *Limiter) TakePlaces(t *state.TaskRun) *refusal.Refusal {
 	s := l.st
-	claims := [...]limitstate.ClaimID{limitstate.RunClaim(t.Run), limitstate.TaskRunClaim(t.ID)}
-	for _, id := range claims {
-		c, ok := s.Claim(id)
-		if !ok || c.Stage == limitstate.Holding {
+	ofRun, _ := s.Claim(limitstate.RunClaim(t.Run))
+	ofTask, _ := s.ClaimOfTaskRun(t)
+	claims := [...]*limitstate.Claim{ofRun, ofTask}
+	for _, c := range claims {
+		if c == nil || c.Stage == limitstate.Holding {
 			continue
 		}
 		for _, k := range c.NextKeys() {
@@ -116,8 +117,8 @@ func (l *Limiter) TakePlaces(t *state.TaskRun) *refusal.Refusal {
 			}
 		}
 	}
-	for _, id := range claims {
-		if c, ok := s.Claim(id); ok && c.Stage != limitstate.Holding {
+	for _, c := range claims {
+		if c != nil && c.Stage != limitstate.Holding {
 			l.hold(*c)
 		}
 	}
@@ -127,7 +128,7 @@ func (l *Limiter) TakePlaces(t *state.TaskRun) *refusal.Refusal {
 // TaskRetried is called when an attempt has ended after its start, and another attempt follows. The next attempt needs
 // new units. If it is delayed, the task run releases its places until it is queued again.
 func (l *Limiter) TaskRetried(t *state.TaskRun, delayed bool) {
-	c, ok := l.st.Claim(limitstate.TaskRunClaim(t.ID))
+	c, ok := l.st.ClaimOfTaskRun(t)
 	if !ok {
 		return
 	}
@@ -144,7 +145,7 @@ func (l *Limiter) TaskRetried(t *state.TaskRun, delayed bool) {
 // TaskEvicted is called when a durable task leaves its worker. Its next attempt continues the work, so it needs no new
 // units.
 func (l *Limiter) TaskEvicted(t *state.TaskRun) {
-	if c, ok := l.st.Claim(limitstate.TaskRunClaim(t.ID)); ok && c.UnitsTakenAt != 0 {
+	if c, ok := l.st.ClaimOfTaskRun(t); ok && c.UnitsTakenAt != 0 {
 		evicted := *c
 		evicted.UnitsTakenAt = limitstate.UnitsUsed
 		l.st.SetClaim(&evicted)
@@ -155,7 +156,7 @@ func (l *Limiter) TaskEvicted(t *state.TaskRun) {
 // waits at a limit that cancels queued runs keeps waiting. Otherwise it would count as the newest after the pause, and
 // the limit could cancel it.
 func (l *Limiter) TaskPaused(t *state.TaskRun) {
-	c, ok := l.st.Claim(limitstate.TaskRunClaim(t.ID))
+	c, ok := l.st.ClaimOfTaskRun(t)
 	if ok && c.Stage > limitstate.Idle && (c.Stage != limitstate.Waiting || !isAtCancellingLimit(c)) {
 		l.makeIdle(c)
 	}
@@ -167,7 +168,7 @@ func (l *Limiter) RunPaused(id state.RunID) { l.withdrawRunClaim(id, 0) }
 // TaskEnded releases the places of a task run that has ended, or that a replay has reset. If the worker never started
 // the attempt, the task run also returns its units.
 func (l *Limiter) TaskEnded(t *state.TaskRun, started bool) {
-	if c, ok := l.st.Claim(limitstate.TaskRunClaim(t.ID)); ok {
+	if c, ok := l.st.ClaimOfTaskRun(t); ok {
 		l.st.DeleteClaim(c.ID())
 		if c.UnitsTakenAt != 0 && !started {
 			l.returnUnits(c)

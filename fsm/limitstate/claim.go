@@ -141,6 +141,10 @@ func (c *Claim) ID() ClaimID {
 // shared returns true come first: an ancestor of the run has a place there, which the claim may use too. SortKeys moves
 // the group key of a batch task, which isn't a limit, to BatchGroup.
 func (c *Claim) SortKeys(shared func(Key) bool) {
+	if len(c.Keys) == 1 && c.Keys[0].Strategy != definition.BatchGroupKey && !shared(c.Keys[0]) {
+		c.Shared, c.Held = 0, 0
+		return
+	}
 	slices.SortFunc(c.Keys, compareKeys)
 	once := c.Keys[:0:0]
 	for _, k := range c.Keys {

@@ -34,6 +34,8 @@ type Binding struct {
 	TTL    time.Duration // from the latest run that was assigned; see [KeyRule]
 	// FreeRun is the run that frees the state of the key, in the phase [BindingFreeing].
 	FreeRun RunID
+
+	space string // derived from ID, because each comparison in lessOnWorker needs it
 }
 
 // Fields implements codec.Object.
@@ -122,7 +124,13 @@ func lessOnWorker(a, b *Binding) bool {
 	if a.Phase != b.Phase {
 		return a.Phase < b.Phase
 	}
-	return cmp.Or(strings.Compare(a.ID.Space(), b.ID.Space()), cmp.Compare(a.LastUse, b.LastUse), cmp.Compare(a.ID, b.ID)) < 0
+	if a.space != b.space {
+		return a.space < b.space
+	}
+	if a.LastUse != b.LastUse {
+		return a.LastUse < b.LastUse
+	}
+	return a.ID < b.ID
 }
 
 // Binding returns the binding of a sticky key.
@@ -162,8 +170,8 @@ func (v View) BindingsInPhase(w WorkerID, phase BindingPhase, space string) iter
 }
 
 func (v View) eachBindingInPhase(w WorkerID, phase BindingPhase, space string, yield func(*Binding) bool) {
-	tablesOf(v).bindingsOfWorkers.Ascend(&Binding{Worker: w, Phase: phase, ID: NewKeyID("", space, "")}, func(b *Binding) bool {
-		return b.Worker == w && b.Phase == phase && b.ID.Space() == space && yield(b)
+	tablesOf(v).bindingsOfWorkers.Ascend(&Binding{Worker: w, Phase: phase, space: space}, func(b *Binding) bool {
+		return b.Worker == w && b.Phase == phase && b.space == space && yield(b)
 	})
 }
 
@@ -181,8 +189,8 @@ func (v View) HasBindings(w WorkerID) bool {
 //
 //go:noinline
 func (v View) OldestBinding(w WorkerID, phase BindingPhase, space string) *Binding {
-	b, ok := tablesOf(v).bindingsOfWorkers.First(&Binding{Worker: w, Phase: phase, ID: NewKeyID("", space, "")})
-	if !ok || b.Worker != w || b.Phase != phase || space != "" && b.ID.Space() != space {
+	b, ok := tablesOf(v).bindingsOfWorkers.First(&Binding{Worker: w, Phase: phase, space: space})
+	if !ok || b.Worker != w || b.Phase != phase || space != "" && b.space != space {
 		return nil
 	}
 	return b
@@ -198,7 +206,7 @@ func (v View) CountInPhase(w WorkerID, phase BindingPhase, space string) int {
 	}
 	end := &Binding{Worker: w, Phase: phase + 1}
 	if space != "" {
-		end.Phase, end.ID = phase, NewKeyID("", space+"\x00", "")
+		end.Phase, end.space = phase, space+"\x00"
 	}
 	return tablesOf(v).bindingsOfWorkers.Rank(end) - tablesOf(v).bindingsOfWorkers.Rank(first)
 }
@@ -288,6 +296,9 @@ func (s *State) DeleteBinding(id KeyID) {
 }
 
 func (s *State) indexBinding(b *Binding) {
+	if b.space == "" {
+		b.space = b.ID.Space()
+	}
 	tablesOf(s.View).bindingsOfWorkers.Set(b)
 	s.setTimer(BindingTimer, b.WakeAt, string(b.ID))
 }

@@ -15,15 +15,27 @@ func (v View) Claim(id limitstate.ClaimID) (*limitstate.Claim, bool) {
 	return tablesOf(v).claims.Get(id)
 }
 
+// ClaimOfTaskRun returns the claim of a task run to the limits of its task. For a task without limits, it is cheaper than
+// [View.Claim], because it doesn't build the ID.
+//
+//go:noinline
+func (v View) ClaimOfTaskRun(t *TaskRun) (*limitstate.Claim, bool) {
+	if len(v.Task(t).Limits) == 0 {
+		return nil, false
+	}
+	return v.Claim(limitstate.TaskRunClaim(t.ID))
+}
+
 // BlockingClaim returns the request for places at limits that keeps a task run from being assigned to a worker, or nil.
 // If both the run and the task run have such a request, it returns the request of the run.
 //
 //go:noinline
 func (v View) BlockingClaim(t *TaskRun) *limitstate.Claim {
-	for _, id := range []limitstate.ClaimID{limitstate.RunClaim(t.Run), limitstate.TaskRunClaim(t.ID)} {
-		if c, ok := tablesOf(v).claims.Get(id); ok && c.Stage <= limitstate.Waiting {
-			return c
-		}
+	if c, ok := v.Claim(limitstate.RunClaim(t.Run)); ok && c.Stage <= limitstate.Waiting {
+		return c
+	}
+	if c, ok := v.ClaimOfTaskRun(t); ok && c.Stage <= limitstate.Waiting {
+		return c
 	}
 	return nil
 }
@@ -38,6 +50,12 @@ func (s *State) SetClaim(c *limitstate.Claim) {
 		s.indexClaim(old, -1)
 	}
 	s.indexClaim(c, 1)
+	if !had || old.Seq != c.Seq || old.Hard != c.Hard || old.Worker != c.Worker {
+		if had {
+			s.indexHardClaim(old, -1)
+		}
+		s.indexHardClaim(c, 1)
+	}
 	if !had || old.Seq != c.Seq || !slices.Equal(old.KeysWithComputedSize(), c.KeysWithComputedSize()) {
 		if had {
 			s.indexComputedSizes(old, -1)
@@ -52,6 +70,7 @@ func (s *State) SetClaim(c *limitstate.Claim) {
 func (s *State) DeleteClaim(id limitstate.ClaimID) {
 	if old, had := tablesOf(s.View).claims.Delete(id); had {
 		s.indexClaim(old, -1)
+		s.indexHardClaim(old, -1)
 		s.indexComputedSizes(old, -1)
 	}
 }
@@ -73,7 +92,6 @@ const (
 func (s *State) NextChange() (what string, ok bool) {
 	t := tablesOf(s.View)
 	if len(t.pendingChanges) == 0 {
-		t.pendingChanges = nil // the next change needs a new array, because copies of the state may share this one
 		return "", false
 	}
 	last := len(t.pendingChanges) - 1

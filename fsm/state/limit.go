@@ -49,7 +49,7 @@ func (v View) DeclaredMax(key string) int {
 // key has computed. If no run has computed one, the result is fallback.
 func (v View) maxOfNewestClaim(key string, fallback int) int {
 	key = limitstate.BaseKey(key)
-	tablesOf(v).claimEntries.Descend(claimIndexEntry{key: key, role: computedSizeRole, queuePosition: queuePosition{priority: 1}}, func(k claimIndexEntry) bool {
+	tablesOf(v).claimEntries.Descend(claimIndexEntry{key: key, role: computedSizeRole, priority: 1}, func(k claimIndexEntry) bool {
 		if k.key == key && k.role == computedSizeRole {
 			c, _ := tablesOf(v).claims.Get(k.claim)
 			fallback = int(c.KeyAt(key).Limit)

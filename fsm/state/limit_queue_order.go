@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"iter"
 	"math"
 	"slices"
@@ -32,18 +31,25 @@ const (
 // claimIndexEntry is an entry of the index that finds claims by limit, queue or worker. A claim is the request of a run
 // or task run for places at limits.
 type claimIndexEntry struct {
-	key  string // the key of a limit, the name of a queue, or a worker; this depends on the role
-	role claimEntryRole
-	queuePosition
-	claim limitstate.ClaimID
+	key      string // the key of a limit, the name of a queue, or a worker; this depends on the role
+	role     claimEntryRole
+	priority int32 // see queuePosition
+	seq      Seq
+	claim    limitstate.ClaimID
 }
 
 func lessClaimEntry(a, b claimIndexEntry) bool {
 	if order := strings.Compare(a.key, b.key); order != 0 {
 		return order < 0
 	}
-	if order := cmp.Or(cmp.Compare(a.role, b.role), cmp.Compare(a.priority, b.priority), cmp.Compare(a.seq, b.seq)); order != 0 {
-		return order < 0
+	if a.role != b.role {
+		return a.role < b.role
+	}
+	if a.priority != b.priority {
+		return a.priority < b.priority
+	}
+	if a.seq != b.seq {
+		return a.seq < b.seq
 	}
 	return a.claim < b.claim
 }
@@ -55,7 +61,7 @@ func waitingEntryOf(c *limitstate.Claim) claimIndexEntry {
 	if c.Worker != "" {
 		as = waitingPinnedRole
 	}
-	return claimIndexEntry{key: c.Queue(), role: as, queuePosition: queuePosition{priority: -c.Priority, seq: c.Seq}, claim: c.ID()}
+	return claimIndexEntry{key: c.Queue(), role: as, priority: -c.Priority, seq: c.Seq, claim: c.ID()}
 }
 
 // entryAtFullKey returns a second index entry for the first run in the queue of a limit. Its key is the full limit that
@@ -109,11 +115,25 @@ func (v View) hasRoomAtKey(c *limitstate.Claim, k limitstate.Key) bool {
 //go:noinline
 func (v View) MustQueue(c *limitstate.Claim) bool {
 	for _, k := range c.NextKeys() {
-		if v.firstClaim(k.Key, headPinnedRole) != nil || v.firstClaim(k.Key, headRole) != nil {
+		if v.hasQueueHead(k.Key) {
 			return true
 		}
 	}
 	return false
+}
+
+// hasQueueHead reports whether the first claim of any queue waits for a key.
+func (v View) hasQueueHead(key string) bool {
+	k, ok := tablesOf(v).claimEntries.First(claimIndexEntry{key: key, role: headPinnedRole, priority: frontPriority})
+	return ok && k.key == key && k.role <= headRole
+}
+
+// MayHaveRequestsAt returns false if no claim waits or is admitted at a key of a limit, or in one of its queues.
+//
+//go:noinline
+func (v View) MayHaveRequestsAt(key string) bool {
+	k, ok := tablesOf(v).claimEntries.First(claimIndexEntry{key: key, role: admittedRole, priority: frontPriority})
+	return ok && strings.HasPrefix(k.key, key)
 }
 
 // maxQueuesChecked limits how many queues NextToAdmit checks. If a limit has no room for the first run in any of these
@@ -126,10 +146,13 @@ const maxQueuesChecked = 1000
 //
 //go:noinline
 func (v View) NextToAdmit(key string) *limitstate.Claim {
+	if !v.hasQueueHead(key) {
+		return nil // usually, no claim waits
+	}
 	looked := 0
 	for _, as := range []claimEntryRole{headPinnedRole, headRole} {
 		if v.firstClaim(key, as) == nil {
-			continue // usually, no claim waits
+			continue
 		}
 		for c := range v.queueHeads(key, as) {
 			k := c.NextKeys()[c.FullKey]
@@ -163,7 +186,7 @@ func (v View) isSmallestRequest(k limitstate.Key) bool {
 //go:noinline
 func (v View) queueHeads(key string, as claimEntryRole) iter.Seq[*limitstate.Claim] {
 	return func(yield func(*limitstate.Claim) bool) {
-		tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: key, role: as, queuePosition: queuePosition{priority: frontPriority}}, func(k claimIndexEntry) bool {
+		tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: key, role: as, priority: frontPriority}, func(k claimIndexEntry) bool {
 			if k.key != key || k.role != as {
 				return false
 			}
@@ -241,7 +264,7 @@ func (v View) MaxHolders(key string) int {
 //go:noinline
 func (v View) OldestHolder(key string, exclude limitstate.ClaimID) (found *limitstate.Claim) {
 	key = limitstate.BaseKey(key)
-	tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: key, role: holdingRole, queuePosition: queuePosition{priority: frontPriority}}, func(k claimIndexEntry) bool {
+	tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: key, role: holdingRole, priority: frontPriority}, func(k claimIndexEntry) bool {
 		if k.key == key && k.role == holdingRole && k.claim != exclude {
 			found, _ = tablesOf(v).claims.Get(k.claim)
 		}
@@ -254,7 +277,7 @@ func (v View) OldestHolder(key string, exclude limitstate.ClaimID) (found *limit
 //
 //go:noinline
 func (v View) WaitingAt(key string) (out []*limitstate.Claim) {
-	tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: key, role: waitingPinnedRole, queuePosition: queuePosition{priority: frontPriority}}, func(k claimIndexEntry) bool {
+	tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: key, role: waitingPinnedRole, priority: frontPriority}, func(k claimIndexEntry) bool {
 		if k.key != key || k.role > waitingRole {
 			return false
 		}
@@ -269,7 +292,7 @@ func (v View) WaitingAt(key string) (out []*limitstate.Claim) {
 //
 //go:noinline
 func (v View) HardClaimsOf(w string) (out []*limitstate.Claim) {
-	tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: MarkWorker + w, role: hardPinnedRole, queuePosition: queuePosition{priority: frontPriority}}, func(k claimIndexEntry) bool {
+	tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: MarkWorker + w, role: hardPinnedRole, priority: frontPriority}, func(k claimIndexEntry) bool {
 		if k.key != MarkWorker+w {
 			return false
 		}
@@ -281,7 +304,7 @@ func (v View) HardClaimsOf(w string) (out []*limitstate.Claim) {
 }
 
 func (v View) firstClaim(key string, r claimEntryRole) *limitstate.Claim {
-	k, ok := tablesOf(v).claimEntries.First(claimIndexEntry{key: key, role: r, queuePosition: queuePosition{priority: frontPriority}})
+	k, ok := tablesOf(v).claimEntries.First(claimIndexEntry{key: key, role: r, priority: frontPriority})
 	if !ok || k.key != key || k.role != r {
 		return nil
 	}
@@ -289,17 +312,22 @@ func (v View) firstClaim(key string, r claimEntryRole) *limitstate.Claim {
 	return c
 }
 
+// indexHardClaim adds the claim of a HARD run to the index of its worker if sign is 1, and removes it if sign is -1. The
+// entry is the same in all stages.
+func (s *State) indexHardClaim(c *limitstate.Claim, sign int) {
+	if c.Hard {
+		s.updateClaimEntry(claimIndexEntry{key: MarkWorker + string(c.Worker), role: hardPinnedRole, seq: c.Seq, claim: c.ID()}, sign)
+	}
+}
+
 // indexClaim adds a claim, which is the request of a run or task run for places at limits, to the indexes if sign is 1.
 // It removes the claim if sign is -1.
 func (s *State) indexClaim(c *limitstate.Claim, sign int) {
-	if c.Hard {
-		s.updateClaimEntry(claimIndexEntry{key: MarkWorker + string(c.Worker), role: hardPinnedRole, queuePosition: queuePosition{seq: c.Seq}, claim: c.ID()}, sign)
-	}
 	for i := range int(c.Held) {
 		s.indexClaimAtKey(c, i, holdingRole, sign)
 	}
 	for _, k := range c.BorrowedKeys() {
-		s.updateClaimEntry(claimIndexEntry{key: extraPlaceKey(k.Key), role: holdingRole, queuePosition: queuePosition{seq: c.Seq}, claim: c.ID()}, sign)
+		s.updateClaimEntry(claimIndexEntry{key: extraPlaceKey(k.Key), role: holdingRole, seq: c.Seq, claim: c.ID()}, sign)
 	}
 	switch c.Stage {
 	case limitstate.Admitted:
@@ -321,7 +349,7 @@ func (s *State) indexClaim(c *limitstate.Claim, sign int) {
 func (s *State) indexComputedSizes(c *limitstate.Claim, sign int) {
 	for _, k := range c.KeysWithComputedSize() {
 		place := limitstate.BaseKey(k.Key)
-		s.updateClaimEntry(claimIndexEntry{key: place, role: computedSizeRole, queuePosition: queuePosition{seq: c.Seq}, claim: c.ID()}, sign)
+		s.updateClaimEntry(claimIndexEntry{key: place, role: computedSizeRole, seq: c.Seq, claim: c.ID()}, sign)
 		s.addPendingChange(place)
 	}
 }
@@ -339,7 +367,7 @@ func (s *State) indexClaimAtKey(c *limitstate.Claim, i int, as claimEntryRole, s
 	if as == holdingRole {
 		key = limitstate.BaseKey(key)
 	}
-	s.updateClaimEntry(claimIndexEntry{key: key, role: as, queuePosition: queuePosition{priority: int32(-min(units, -frontPriority-1)), seq: c.Seq}, claim: c.ID()}, sign)
+	s.updateClaimEntry(claimIndexEntry{key: key, role: as, priority: int32(-min(units, -frontPriority-1)), seq: c.Seq, claim: c.ID()}, sign)
 	n, _ := tablesOf(s.View).claimCounts.Get(key)
 	n.Units += int64(sign) * units
 	switch as { //nolint:exhaustive // indexWaiter counts waiting claims
@@ -407,7 +435,7 @@ func (v View) fullKeyOf(first claimIndexEntry, c *limitstate.Claim) string {
 
 // queueHead returns the index entry of the first run in the queue that contains k.
 func (v View) queueHead(k claimIndexEntry) (claimIndexEntry, bool) {
-	first, ok := tablesOf(v).claimEntries.First(claimIndexEntry{key: k.key, role: k.role, queuePosition: queuePosition{priority: frontPriority}})
+	first, ok := tablesOf(v).claimEntries.First(claimIndexEntry{key: k.key, role: k.role, priority: frontPriority})
 	return first, ok && first.key == k.key && first.role == k.role
 }
 

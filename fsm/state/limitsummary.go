@@ -67,7 +67,7 @@ func (v View) eachLimitSummary(maxFirst int, yield func(LimitSummary) bool) {
 // appendWaiters appends the first queued task run of each run that waits for a key of a limit, until out has limit task
 // runs.
 func (v View) appendWaiters(out []*TaskRun, limit int, key string) []*TaskRun {
-	tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: key, role: waitingPinnedRole, queuePosition: queuePosition{priority: frontPriority}}, func(k claimIndexEntry) bool {
+	tablesOf(v).claimEntries.Ascend(claimIndexEntry{key: key, role: waitingPinnedRole, priority: frontPriority}, func(k claimIndexEntry) bool {
 		if !k.waitsFor(key) {
 			return k.key == key && len(out) < limit
 		}
@@ -101,7 +101,7 @@ func (v View) CountLimitQueue(t *TaskRun) (n QueueCounts) {
 	n = v.countQueue(c)
 	for _, line := range v.QueuesAt(limitstate.BaseKey(own.key)) {
 		if line != own.key {
-			n = n.plus(v.countBefore(line, own.role, own.queuePosition))
+			n = n.plus(v.countBefore(line, own.role, queuePosition{priority: own.priority, seq: own.seq}))
 		}
 	}
 	return n
@@ -111,13 +111,13 @@ func (v View) CountLimitQueue(t *TaskRun) (n QueueCounts) {
 // come first. c is its request for these places.
 func (v View) countQueue(c *limitstate.Claim) QueueCounts {
 	own := waitingEntryOf(c)
-	return v.countBefore(own.key, own.role, own.queuePosition)
+	return v.countBefore(own.key, own.role, queuePosition{priority: own.priority, seq: own.seq})
 }
 
 //go:noinline
 func (v View) countBefore(key string, as claimEntryRole, own queuePosition) QueueCounts {
 	return countInQueue(func(k queuePosition) int {
-		return tablesOf(v).claimEntries.Rank(claimIndexEntry{key: key, role: as, queuePosition: k})
+		return tablesOf(v).claimEntries.Rank(claimIndexEntry{key: key, role: as, priority: k.priority, seq: k.seq})
 	}, own)
 }
 

@@ -195,6 +195,7 @@ func (s *State) rebuildSmallTables() {
 	})
 	tablesOf(s.View).claims.Scan(func(_ limitstate.ClaimID, c *limitstate.Claim) bool {
 		s.indexClaim(c, 1)
+		s.indexHardClaim(c, 1)
 		s.indexComputedSizes(c, 1)
 		return true
 	})

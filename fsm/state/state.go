@@ -28,7 +28,7 @@ type tables struct {
 	workers         table.Map[WorkerID, *Worker]
 	runs            table.CachedMap[RunID, *Run]
 	tasks           table.CachedMap[TaskRunID, *TaskRun]
-	pins            table.Map[RunID, *Pin]
+	pins            table.CachedMap[RunID, *Pin]
 	runsByDedupeKey table.Map[string, RunID]
 	storedResults   table.Map[string, *StoredResult]
 	events          table.Map[string, *Event]
@@ -40,7 +40,7 @@ type tables struct {
 	tokens          table.Map[string, *Token]
 	schedules       table.Map[ScheduleID, *Schedule]
 	idempotencyKeys table.Map[string, *KeyHold] // idempotency keys
-	claims          table.Map[limitstate.ClaimID, *limitstate.Claim]
+	claims          table.CachedMap[limitstate.ClaimID, *limitstate.Claim]
 	filters         table.Map[FilterID, *Filter]
 	rateLimits      table.Map[string, *RateLimit]
 	deliveries      table.Map[string, *Deliveries] // deliveries to webhooks
@@ -53,7 +53,7 @@ type tables struct {
 	topicsByAge table.Index[topicAgeKey] // published topics, by tenant and by their oldest message
 	topicBytes  int                      // total size of topics, uploads and producers
 
-	bindings          table.Map[KeyID, *Binding]
+	bindings          table.CachedMap[KeyID, *Binding]
 	bindingsOfWorkers table.Index[*Binding]    // see lessOnWorker
 	bindingCounts     table.Map[string, int]   // by the ID of a worker or a tenant, and by space
 	runsOfKeys        table.Index[keyRunEntry] // unfinished runs with a sticky key
@@ -171,11 +171,14 @@ func (s *State) SetFormerIDs(ids []string) { tablesOf(s.View).formerIDs = ids }
 //go:noinline
 func (s *State) SetSettings(to settings.Settings) { tablesOf(s.View).settings = to }
 
-// EnableCache turns on the caches of runs and task runs. Even reading a state with caches changes them, so only a
-// single goroutine may use it.
+// EnableCache turns on the caches of the tables that each run uses. Even reading a state with caches changes them, so
+// only a single goroutine may use it.
 //
 //go:noinline
 func (s *State) EnableCache() {
 	tablesOf(s.View).runs.EnableCache(true)
 	tablesOf(s.View).tasks.EnableCache(true)
+	tablesOf(s.View).pins.EnableCache(true)
+	tablesOf(s.View).claims.EnableCache(true)
+	tablesOf(s.View).bindings.EnableCache(true)
 }

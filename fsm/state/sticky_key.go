@@ -168,7 +168,13 @@ type keyRunEntry struct {
 }
 
 func lessKeyRun(a, b keyRunEntry) bool {
-	return cmp.Or(cmp.Compare(a.key, b.key), cmp.Compare(a.stage, b.stage), cmp.Compare(a.seq, b.seq)) < 0
+	if order := strings.Compare(string(a.key), string(b.key)); order != 0 {
+		return order < 0
+	}
+	if a.stage != b.stage {
+		return a.stage < b.stage
+	}
+	return a.seq < b.seq
 }
 
 // keyRunEntryOf returns the index entry of a run. It is zero unless the run is unfinished and uses a key.
@@ -185,14 +191,16 @@ func (s *State) reindexKeyRun(old, r *Run) {
 	if from == to {
 		return
 	}
-	was := s.HasStickyKey(r.Sticky.ID)
+	was := from.run != "" || s.HasStickyKey(r.Sticky.ID)
 	if to.run != "" {
 		tablesOf(s.View).runsOfKeys.Set(to)
 	}
 	if from.run != "" {
 		tablesOf(s.View).runsOfKeys.Delete(from)
 	}
-	s.recountStickyKey(r.Sticky.ID, was)
+	if !was || to.run == "" {
+		s.recountStickyKey(r.Sticky.ID, was)
+	}
 }
 
 // HasStickyKey reports whether a key is bound or has unfinished runs. Such keys count towards the limits.

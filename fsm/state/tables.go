@@ -44,7 +44,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 		}
 		return t.ID
 	}),
-	objectTableInfo(kindPin, func(t *tables) *table.Map[RunID, *Pin] { return &t.pins }, func(p *Pin) RunID { return p.Run }),
+	cachedTableInfo(kindPin, func(t *tables) *table.CachedMap[RunID, *Pin] { return &t.pins }, func(p *Pin) RunID { return p.Run }),
 	objectTableInfo(kindRequest, func(t *tables) *table.Map[string, *StoredResult] { return &t.storedResults }, func(r *StoredResult) string { return r.ID }),
 	childTableInfo(),
 	objectTableInfo(kindEvent, func(t *tables) *table.Map[string, *Event] { return &t.events }, func(e *Event) string { return e.ID }),
@@ -56,13 +56,13 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	objectTableInfo(kindToken, func(t *tables) *table.Map[string, *Token] { return &t.tokens }, (*Token).key),
 	objectTableInfo(kindSchedule, func(t *tables) *table.Map[ScheduleID, *Schedule] { return &t.schedules }, func(x *Schedule) ScheduleID { return x.ID }),
 	objectTableInfo(kindKeyHold, func(t *tables) *table.Map[string, *KeyHold] { return &t.idempotencyKeys }, (*KeyHold).key),
-	objectTableInfo(kindClaim, func(t *tables) *table.Map[limitstate.ClaimID, *limitstate.Claim] { return &t.claims }, (*limitstate.Claim).ID),
+	cachedTableInfo(kindClaim, func(t *tables) *table.CachedMap[limitstate.ClaimID, *limitstate.Claim] { return &t.claims }, (*limitstate.Claim).ID),
 	objectTableInfo(kindFilter, func(t *tables) *table.Map[FilterID, *Filter] { return &t.filters }, func(x *Filter) FilterID { return x.ID }),
 	objectTableInfo(kindRateLimit, func(t *tables) *table.Map[string, *RateLimit] { return &t.rateLimits }, (*RateLimit).ID),
 	objectTableInfo(kindDeliveries, func(t *tables) *table.Map[string, *Deliveries] { return &t.deliveries }, (*Deliveries).tableKey),
 	objectTableInfo(kindDurableLog, func(t *tables) *table.Map[TaskRunID, *DurableLog] { return &t.durableLogs }, func(l *DurableLog) TaskRunID { return l.Task }),
 	objectTableInfo(kindDurableStep, func(t *tables) *table.Map[string, *DurableStep] { return &t.durableSteps }, (*DurableStep).key),
-	objectTableInfo(kindBinding, func(t *tables) *table.Map[KeyID, *Binding] { return &t.bindings }, func(b *Binding) KeyID { return b.ID }),
+	cachedTableInfo(kindBinding, func(t *tables) *table.CachedMap[KeyID, *Binding] { return &t.bindings }, func(b *Binding) KeyID { return b.ID }),
 	objectTableInfo(kindTopic, func(t *tables) *table.Map[TopicID, *Topic] { return &t.topics }, func(x *Topic) TopicID { return x.ID }),
 	objectTableInfo(kindProducer, func(t *tables) *table.Map[string, *Producer] { return &t.producers }, (*Producer).key),
 
@@ -231,6 +231,8 @@ func (v View) Clone() *State {
 	for i := range tableInfos {
 		tableInfos[i].clone(tablesOf(v), &n.tables)
 	}
+	// The two states must not append to the same array.
+	n.tables.pendingChanges = append([]string(nil), n.tables.pendingChanges...)
 	n.state.View = viewOf(&n.tables)
 	return &n.state
 }

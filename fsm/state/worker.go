@@ -378,7 +378,7 @@ func (s *State) SetWorker(w *Worker) {
 // task run changes its worker twice. To save memory, UpdateUsedSlots changes the stored object in place, unless a copy
 // of the state shares it.
 func (s *State) UpdateUsedSlots(w *Worker, request []definition.Slots, sign int32, at Seq) *Worker {
-	s.unindexWorker(w)
+	before := w.freeKey()
 	if tablesOf(s.View).unsharedMark == nil {
 		tablesOf(s.View).unsharedMark = new(unsharedMark)
 	}
@@ -392,7 +392,15 @@ func (s *State) UpdateUsedSlots(w *Worker, request []definition.Slots, sign int3
 	if at != 0 {
 		w.LastAssigned = at
 	}
-	s.indexWorker(w)
+	// Adding comes first, because an index that becomes empty frees its memory.
+	after, isFree := w.freeKey(), w.acceptsUnpinned()
+	if isFree {
+		tablesOf(s.View).freeWorkers.Set(after)
+	}
+	if !isFree || after != before {
+		tablesOf(s.View).freeWorkers.Delete(before)
+	}
+	s.updateSchedulerAttention(w)
 	return w
 }
 
@@ -413,9 +421,13 @@ func (s *State) DeleteWorker(w *Worker) {
 	}
 }
 
+func (w *Worker) freeKey() freeWorkerKey {
+	return freeWorkerKey{w.profile, w.Load(), w.LastAssigned, w.ID}
+}
+
 func (s *State) indexWorker(w *Worker) {
 	if w.acceptsUnpinned() {
-		tablesOf(s.View).freeWorkers.Set(freeWorkerKey{w.profile, w.Load(), w.LastAssigned, w.ID})
+		tablesOf(s.View).freeWorkers.Set(w.freeKey())
 	}
 	if w.Lease.State == LeaseLost && !s.HasPins(w.ID, definition.StrategySoft) {
 		tablesOf(s.View).lostWorkers.Set(timedObjectKey{w.deleteAt(), string(w.ID)})
@@ -425,7 +437,7 @@ func (s *State) indexWorker(w *Worker) {
 }
 
 func (s *State) unindexWorker(w *Worker) {
-	tablesOf(s.View).freeWorkers.Delete(freeWorkerKey{w.profile, w.Load(), w.LastAssigned, w.ID})
+	tablesOf(s.View).freeWorkers.Delete(w.freeKey())
 	if w.Lease.State == LeaseLost {
 		tablesOf(s.View).lostWorkers.Delete(timedObjectKey{w.deleteAt(), string(w.ID)})
 	}
@@ -443,6 +455,9 @@ func (s *State) updateSchedulerAttention(w *Worker) {
 }
 
 func (v View) needsSchedulerAttention(w *Worker) bool {
+	if tablesOf(v).parkedCounts.Len()+tablesOf(v).slotBorrowers.Len() == 0 {
+		return false
+	}
 	n, _ := tablesOf(v).parkedCounts.Get(w.ID)
 	look := false
 	lends := false
