@@ -203,7 +203,7 @@ func sdkRunStatus(s state.Status) compatv1.RunStatus {
 }
 
 // GetRunDetails returns the state of a run and of its task runs. If the answer would be too large for an SDK, some
-// payloads are left out: see shrinkRunDetails.
+// payloads are left out: see shrinkRunDetails. The first call for a new run can wait for its end: see pollHolds.
 func (a *adminService) GetRunDetails(ctx context.Context, r *compatv1.GetRunDetailsRequest) (*compatv1.GetRunDetailsResponse, error) {
 	t, err := call.Tenant(ctx)
 	if err != nil {
@@ -216,6 +216,14 @@ func (a *adminService) GetRunDetails(ctx context.Context, r *compatv1.GetRunDeta
 	view, run, err := a.cluster.Run(ctx, t, "external_id", state.RunID(id))
 	if err != nil {
 		return nil, err
+	}
+	if limit := a.pollHolds.recordPoll(ctx, view, run); limit > 0 {
+		if err = a.holdPoll(ctx, run.ID, limit); err != nil {
+			return nil, err
+		}
+		if view, run, err = a.cluster.Run(ctx, t, "external_id", run.ID); err != nil {
+			return nil, err
+		}
 	}
 	out := runDetails(view, run)
 	shrinkRunDetails(out, min(a.cfg.MaxMessage, maxSDKMessageSize))

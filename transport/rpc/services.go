@@ -74,6 +74,7 @@ type Services struct {
 	waitLimiter *waitLimiter
 
 	deferredCleanups deferredCleanups
+	pollHolds        pollHolds
 }
 
 // New returns the services. Call [Services.Register] to add them to a server.

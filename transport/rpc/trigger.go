@@ -24,6 +24,7 @@ func (w *workflowService) TriggerWorkflow(ctx context.Context, r *compatv1.Trigg
 	if err != nil {
 		return nil, err
 	}
+	w.pollHolds.recordTrigger(ctx, id)
 	return &compat.TriggerWorkflowResponse{WorkflowRunId: id}, nil
 }
 
@@ -50,6 +51,7 @@ func (w *workflowService) BulkTriggerWorkflow(ctx context.Context, r *compat.Bul
 	if err != nil {
 		return nil, err
 	}
+	w.pollHolds.recordTrigger(ctx, ids...)
 	return &compat.BulkTriggerWorkflowResponse{WorkflowRunIds: ids}, nil
 }
 

@@ -1,0 +1,186 @@
+package rpc
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/request"
+)
+
+const (
+	// pollHoldTime is the time after a trigger during which the first poll for its run can be held.
+	pollHoldTime = 500 * time.Millisecond
+	// maxStartedRuns limits how many runs a node records in one period of pollHoldTime. Polls for further runs aren't held.
+	maxStartedRuns = 10_000
+	// maxSampledWorkflows limits the number of workflows whose speed a node remembers.
+	maxSampledWorkflows = 4096
+)
+
+// pollHolds decides which calls of GetRunDetails wait for the end of their run.
+//
+// Without async, the Python SDKs poll for a result: right after the trigger, and then once a second. So even the shortest
+// run would take a second, unless the node holds the first poll until the run has ended. But a caller that only checks
+// the status sends the same request. To delay few of these checks, a poll is held only if all of this is true:
+//
+//   - A Python SDK sends it, and has started the run at this node with the same token. The connection can't identify the
+//     caller, because the SDKs use one gRPC channel for triggers and another for polls.
+//   - It is the first such poll for the run.
+//   - Less than pollHoldTime has passed since the trigger. The hold ends then too, so a caller that starts many runs and
+//     then checks each of them loses this time only once.
+//   - The workflow isn't known to be slow: see speedSample. Holding the poll for a slow run would only delay the next poll.
+//   - The workflow has no durable task. Callers often poll until such a run is RUNNING, and then send it an event. A held
+//     poll would never show this status for a short run.
+//
+// The zero value is ready to use. mu protects all fields, and no other lock is taken while it is held.
+type pollHolds struct {
+	mu sync.Mutex
+	// current and previous contain the ends of the holds for the runs of the last two periods. Dropping a whole map
+	// removes the runs that nobody has polled, without a timer.
+	current, previous map[startedRun]time.Time
+	periodEnd         time.Time
+	recorded          int // number of runs that were added to current
+	samples           map[state.WorkflowID]speedSample
+}
+
+// startedRun is a run, with the ID of the token that has started it.
+type startedRun struct {
+	run   state.RunID
+	token string
+}
+
+// speedSample predicts whether the runs of a workflow outlast a hold. It follows one polled run at a time, also if the
+// poll wasn't held, so it notices when the workflow is quick again.
+type speedSample struct {
+	run     state.RunID
+	holdEnd time.Time
+	isSlow  bool // the previous sample has taken longer than pollHoldTime
+}
+
+// pythonToken returns the ID of the caller's token, if the caller uses a Python SDK, directly or through an agent. Unlike
+// hasUserAgent it doesn't copy all headers, because every trigger calls it.
+func pythonToken(ctx context.Context) (token string, isPython bool) {
+	agent := request.Header(ctx, limpetv1.HeaderUserAgent)
+	if agent == "" {
+		agent = request.Header(ctx, "user-agent")
+	}
+	if !strings.Contains(agent, "grpc-python") {
+		return "", false
+	}
+	claims, ok := auth.FromContext(ctx)
+	if !ok {
+		return "", false
+	}
+	return claims.TokenID, true
+}
+
+// recordTrigger records the runs that the caller has just started, if it uses a Python SDK.
+func (p *pollHolds) recordTrigger(ctx context.Context, runs ...string) {
+	token, isPython := pythonToken(ctx)
+	if !isPython {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	holdEnd := now.Add(pollHoldTime)
+	if !now.Before(p.periodEnd) {
+		p.previous, p.current = p.current, map[startedRun]time.Time{}
+		p.periodEnd, p.recorded = holdEnd, 0
+	}
+	for _, id := range runs[:min(len(runs), maxStartedRuns-p.recorded)] {
+		p.current[startedRun{state.RunID(id), token}] = holdEnd
+		p.recorded++
+	}
+}
+
+// recordPoll records a poll for a run, and returns for how long it can be held. It returns 0 if the poll must be answered
+// at once.
+func (p *pollHolds) recordPoll(ctx context.Context, view state.View, run *state.Run) time.Duration {
+	token, isPython := pythonToken(ctx)
+	if !isPython || hasDurableTask(view, run) {
+		return 0
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	key := startedRun{run.ID, token}
+	holdEnd, ok := p.current[key]
+	if !ok {
+		holdEnd = p.previous[key]
+	}
+	delete(p.current, key)
+	delete(p.previous, key)
+	left := time.Until(holdEnd)
+	if left <= 0 {
+		return 0
+	}
+	if isSlow := p.updateSampleLocked(view, run, holdEnd); isSlow || run.Status.Final() {
+		return 0
+	}
+	return left
+}
+
+func hasDurableTask(view state.View, run *state.Run) bool {
+	version, ok := view.Version(run.Version)
+	return ok && slices.ContainsFunc(version.Tasks, func(t definition.Task) bool { return t.Durable })
+}
+
+// updateSampleLocked reports whether the workflow of a run is slow. The run becomes the workflow's sample, unless the
+// present sample can still end in time. A workflow counts as quick if it has no sample, or the sample has left memory.
+func (p *pollHolds) updateSampleLocked(view state.View, run *state.Run, holdEnd time.Time) (isSlow bool) {
+	sample, hasSample := p.samples[run.Workflow]
+	if sampled, ok := view.Run(sample.run); ok {
+		switch {
+		case sampled.Status.Final():
+			isSlow = time.Duration(sampled.FinishedWall-sampled.CreatedWall) > pollHoldTime
+		case time.Now().Before(sample.holdEnd):
+			return sample.isSlow
+		default:
+			isSlow = true
+		}
+	}
+	if p.samples == nil || !hasSample && len(p.samples) >= maxSampledWorkflows {
+		p.samples = map[state.WorkflowID]speedSample{}
+	}
+	p.samples[run.Workflow] = speedSample{run: run.ID, holdEnd: holdEnd, isSlow: isSlow}
+	return isSlow
+}
+
+// holdPoll waits until a run has ended, for at most limit, and has no permit for a processor meanwhile. It returns nil
+// earlier if the node stops or has lost the majority, or if half of the time until the caller's deadline has passed.
+func (s *Services) holdPoll(ctx context.Context, id state.RunID, limit time.Duration) error {
+	nodeEnd, err := s.cfg.Hub.EndSignal()
+	if err != nil {
+		return nil //nolint:nilerr // a node that accepts no streams still answers polls
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2)
+	}
+	timeout := time.After(limit)
+	watcher := s.cfg.Hub.Watch()
+	defer watcher.Close()
+	watcher.Add(id)
+	return cpubudget.Wait(ctx, func() error {
+		for {
+			if run, ok := s.cfg.Backend.View().Run(id); !ok || run.Status.Final() {
+				return nil
+			}
+			select {
+			case <-watcher.C():
+			case <-timeout:
+				return nil
+			case <-nodeEnd.Done():
+				return nil
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
+	})
+}
