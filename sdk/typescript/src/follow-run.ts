@@ -45,6 +45,7 @@ export class RunFollower {
 
   async *chunks(): AsyncGenerator<Chunk> {
     const headers: Record<string, string> = { Accept: 'text/event-stream' };
+    let hasCompleted = false;
     for (;;) {
       try {
         const body = this.api.read({ path: this.#path, headers, timeoutMs, signal: this.signal });
@@ -53,10 +54,13 @@ export class RunFollower {
           if (id) headers['Last-Event-ID'] = id;
           if (event === 'chunk') yield { text: JSON.parse(data).text, restart: false };
           if (event === 'attempt') yield { text: '', restart: true };
-          if (event === 'result' && this.#hasCompleted(JSON.parse(data))) return;
+          // The body ends after this event. Leaving it earlier would close the connection, which the next call can use.
+          if (event === 'result') hasCompleted = this.#hasCompleted(JSON.parse(data));
         }
+        if (hasCompleted) return;
         await sleep(100); // a node that is stopping ends its streams at once
       } catch (error) {
+        if (hasCompleted) return;
         await this.#pauseAfter(error);
       }
     }

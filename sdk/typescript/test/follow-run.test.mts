@@ -74,3 +74,23 @@ test('a broken stream continues after its last complete event', async (t) => {
   assert.deepEqual(await textsOf(follower.chunks()), ['a\n\n', '<restart>', 'é']);
   assert.equal(resumedAfter, '1');
 });
+
+test('the next request uses the connection of a finished stream', async (t) => {
+  const sockets = new Set<unknown>();
+  const answer: RequestListener = (request, response) => {
+    sockets.add(request.socket);
+    // Like a node, send the end of the body apart from the result. The caller reads the result in between.
+    response.write(event('result', '1', { status: 'COMPLETED' }));
+    setImmediate(() => setImmediate(() => response.end()));
+  };
+  const follower = await follow(t, answer, answer);
+  await textsOf(follower.chunks());
+  await textsOf(follower.chunks());
+  assert.equal(sockets.size, 1);
+});
+
+test('a stream that breaks after its result is complete', async (t) => {
+  const events = event('chunk', '1', { text: 'a' }) + event('result', '1', { status: 'COMPLETED' });
+  const follower = await follow(t, (request, response) => response.write(events, () => request.socket.end()));
+  assert.deepEqual(await textsOf(follower.chunks()), ['a']);
+});
