@@ -309,6 +309,13 @@ speed: ## compare runs per second and processor time with a release: RELEASE=236
 	cp bin/limpet "$$new" # so that a build during the measurement doesn't change it
 	"$$new" bench throughput --compare "self:$$old" "self:$$new" --restart --dir $(CACHE) --loads $(LOADS) --rounds $(PAIRS) --duration $(or $(SECONDS),5)s $(ARGS)
 
+.PHONY: sdk-speed
+sdk-speed: build $(TYPESCRIPT_TOOLS) ## measure runs with the Python and TypeScript SDKs, and calls of stateful classes, on three nodes (about 2 min); ARGS=--help for its flags
+	@$(MAKE) --no-print-directory deps DEBIAN="python3=python3-venv"
+	scripts/install-sdks.sh
+	npm run --prefix sdk/typescript --silent build -- --noCheck
+	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python $(CACHE)/venv/bin/python sdk/python/speed/measure.py $(ARGS)
+
 .PHONY: lint
 lint: $(TOOLS)/golangci-lint@$(GOLANGCI_LINT) ## check the format, run the linters, and check the module file
 	$(BIN)/golangci-lint fmt --diff
