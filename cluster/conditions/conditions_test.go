@@ -496,3 +496,22 @@ func BenchmarkOpenConditions(b *testing.B) {
 		})
 	}
 }
+
+func TestIdleNodeDoesNotPoll(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		workflow := n.addWorkflow("output.l[0] == 1.0")
+		go conditions.Run(t.Context(), n)
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		if n.polls != 1 {
+			t.Errorf("got %d polls in an idle minute, want 1", n.polls)
+		}
+		n.startRunsWithCases(workflow, outputWithList(1))
+		time.Sleep(50 * time.Millisecond)
+		synctest.Wait()
+		if n.proposalCount != 1 {
+			t.Errorf("got %d results for a new condition, want 1", n.proposalCount)
+		}
+	})
+}
