@@ -11,8 +11,8 @@ const KeyExpression = "input.key"
 
 // SDK contains the callers and the running workers of an SDK, for one workflow.
 type SDK interface {
-	// Run starts a run with a JSON input, and reports whether it has completed. caller is the index of the caller.
-	Run(ctx context.Context, caller int, input string) (completed bool, err error)
+	// Run starts a run with a JSON input, and reports whether it has completed.
+	Run(ctx context.Context, input string) (completed bool, err error)
 	// Close stops the workers, and closes all connections.
 	Close()
 }
@@ -65,9 +65,9 @@ func (o *Options) measureSDK(ctx context.Context, flow workflow) (Figures, error
 	}
 	defer sdk.Close()
 	input := o.runInput()
-	return o.newClosedLoop("throughput", 1, func(caller int) batchStarter {
+	return o.newClosedLoop("throughput", 1, func(int) batchStarter {
 		return func(ctx context.Context, ends resultChan) error {
-			completed, err := sdk.Run(ctx, caller, o.withRandomKey(input))
+			completed, err := sdk.Run(ctx, o.withRandomKey(input))
 			if err == nil {
 				ends <- runOutcome{ok: completed, at: time.Now()}
 			}

@@ -1,7 +1,6 @@
 package limpet
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/base64"
@@ -11,6 +10,7 @@ import (
 	"log/slog"
 	"os"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -32,6 +32,8 @@ type Client struct {
 	nodes   *nodes.Set
 	results *resultReceiver
 	streams callstream.Streams
+	// hasSoughtLeader is true for leaderSearchPause after the start of a search for the leader.
+	hasSoughtLeader atomic.Bool
 }
 
 type config struct {
@@ -43,6 +45,7 @@ type config struct {
 	hasNoLogger      bool
 	extraDialOptions []grpc.DialOption
 	streamsCalls     *bool // nil for the default
+	prefersLeader    bool
 	interceptors     []Interceptor
 	propagator       Propagator
 }
@@ -100,6 +103,9 @@ func New(opts ...Option) (*Client, error) {
 	if c.cfg.log == nil {
 		c.cfg.log, c.cfg.hasNoLogger = slog.New(slog.DiscardHandler), true
 	}
+	if c.cfg.prefersLeader {
+		c.streams.OnFollower = c.seekLeader
+	}
 	var err error
 	if c.nodes, err = nodes.New(c.cfg.endpoints, tlsfiles.Credentials(c.cfg.tlsConfig), c.cfg.dialOptions(&c.streams)...); err != nil {
 		return nil, fmt.Errorf("limpet: %w", err)
@@ -131,7 +137,17 @@ func (c *config) setDefaultsAndCheck() error {
 	if len(c.endpoints) == 0 {
 		return errors.New("limpet: the address of a node is missing: use WithEndpoints, or set LIMPET_ADDR")
 	}
+	if c.prefersLeader && !c.usesCallStream() {
+		return errors.New("limpet: WithPreferLeader needs the stream for calls: add WithCallStream(true)")
+	}
 	return c.configureTLS()
+}
+
+func (c *config) usesCallStream() bool {
+	if c.streamsCalls != nil {
+		return *c.streamsCalls
+	}
+	return len(c.extraDialOptions) == 0
 }
 
 // configureTLS sets how connections are encrypted: by the settings of the program, or else by the
@@ -173,7 +189,7 @@ func (c *config) dialOptions(streams *callstream.Streams) []grpc.DialOption {
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: interval, Timeout: timeout, PermitWithoutStream: true}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.MaxCallSendMsgSize(maxMessageBytes)),
 	}, c.extraDialOptions...)
-	if *cmp.Or(c.streamsCalls, new(len(c.extraDialOptions) == 0)) {
+	if c.usesCallStream() {
 		opts = append(opts, grpc.WithChainUnaryInterceptor(streams.Intercept))
 	}
 	return opts

@@ -222,6 +222,10 @@ func (w *workflow) start(ctx context.Context, in any, opts []RunOption) (*RunRef
 		id = res.GetWorkflowRunId()
 		return err
 	})
+	if cause := context.Cause(ctx); err != nil && cause != nil && options.awaitsResult && !errors.Is(err, cause) {
+		// Callers check for the cause, and can't know whether the trigger or the wait for the result has ended.
+		err = fmt.Errorf("%w (%w; the run may have started)", err, cause)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -25,12 +25,12 @@ type output struct {
 
 type task = limpet.StandaloneTask[json.RawMessage, output]
 
-// load has one client for the callers of each node, and one for each worker.
+// load has one client for all callers, and one for each worker.
 type load struct {
 	options  *bench.Options
 	workflow string
 	clients  []*limpet.Client
-	tasks    []*task // by node
+	task     *task
 	stop     context.CancelFunc
 	workers  sync.WaitGroup
 }
@@ -47,12 +47,8 @@ func Start(ctx context.Context, o *bench.Options, workflow string) (_ bench.SDK,
 			l.Close()
 		}
 	}()
-	for node := range o.Target.Addrs {
-		_, t, err := l.connect(node)
-		if err != nil {
-			return nil, err
-		}
-		l.tasks = append(l.tasks, t)
+	if _, l.task, err = l.connect(); err != nil {
+		return nil, err
 	}
 	for number := range o.Workers {
 		if err := l.startWorker(ctx, number); err != nil {
@@ -62,11 +58,11 @@ func Start(ctx context.Context, o *bench.Options, workflow string) (_ bench.SDK,
 	return l, nil
 }
 
-// connect returns a new client and its task. Consecutive numbers get different nodes.
-func (l *load) connect(number int) (*limpet.Client, *task, error) {
+// connect returns a new client and its task.
+func (l *load) connect() (*limpet.Client, *task, error) {
 	target := l.options.Target
 	client, err := limpet.New(
-		limpet.WithEndpoints(target.Addrs[number%len(target.Addrs)]), limpet.WithToken(target.Token), limpet.WithTLS(target.TLS))
+		limpet.WithEndpoints(target.Addrs...), limpet.WithPreferLeader(), limpet.WithToken(target.Token), limpet.WithTLS(target.TLS))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -84,7 +80,7 @@ func (l *load) connect(number int) (*limpet.Client, *task, error) {
 
 // startWorker starts a worker that runs until ctx ends, and waits for its registration.
 func (l *load) startWorker(ctx context.Context, number int) error {
-	client, t, err := l.connect(number)
+	client, t, err := l.connect()
 	if err != nil {
 		return err
 	}
@@ -108,8 +104,8 @@ func (l *load) startWorker(ctx context.Context, number int) error {
 }
 
 // Run implements [bench.SDK].
-func (l *load) Run(ctx context.Context, caller int, input string) (completed bool, err error) {
-	out, err := l.tasks[caller%len(l.tasks)].Run(ctx, json.RawMessage(input))
+func (l *load) Run(ctx context.Context, input string) (completed bool, err error) {
+	out, err := l.task.Run(ctx, json.RawMessage(input))
 	if _, hasFailed := errors.AsType[*limpet.RunError](err); hasFailed {
 		return false, nil
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
@@ -34,10 +35,26 @@ func TestMain(m *testing.M) {
 
 func TestBenchWithSelfCluster(t *testing.T) {
 	t.Parallel()
+	for flags, params := range map[string]string{
+		"":                          "<nil> <nil> none",
+		"--keys 5":                  "5 go hard",
+		"--keys 5 --client hatchet": "5 <nil> hard",
+	} {
+		r := benchSelfCluster(t, strings.Fields(flags))
+		if got := fmt.Sprintf("%v %v %v", r.Params["keys"], r.Params["client"], r.Params["sticky"]); got != params {
+			t.Errorf("%q: got the keys, client and strategy %q, want %q", flags, got, params)
+		}
+	}
+}
+
+// benchSelfCluster measures 100 runs on a new cluster, and checks the figures.
+func benchSelfCluster(t *testing.T, flags []string) bench.Result {
+	t.Helper()
 	dir := t.TempDir()
 	var out, errs strings.Builder
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "bench", "throughput", "--self-cluster", "3", "--dir", dir,
 		"--runs", "100", "--outstanding", "10", "--warmup", "0s", "--payload", "100", "--csv", dir+"/figures.csv", "-o", "json")
+	cmd.Args = append(cmd.Args, flags...)
 	cmd.Stdout, cmd.Stderr, cmd.Env = &out, &errs, append(os.Environ(), raftTimeout(3))
 	if err := cmd.Run(); err != nil {
 		t.Fatalf("%v: %s", err, errs.String())
@@ -53,6 +70,7 @@ func TestBenchWithSelfCluster(t *testing.T) {
 	if err != nil || len(left) != 1 || left[0].Name() != "figures.csv" {
 		t.Errorf("the directory contains %v, %v, want only figures.csv", left, err)
 	}
+	return r
 }
 
 func TestBenchReportsInvalidFlags(t *testing.T) {
@@ -73,6 +91,10 @@ func TestBenchReportsInvalidFlags(t *testing.T) {
 		{"throughput --compare a:1 b:1 --rounds 0", `--rounds is "0"`},
 		{"throughput --compare a:1 b:1 --restart", `--restart is "true"`},
 		{"throughput --loads 16,1 --target a:1 --token x", `--loads is "[16 1]"`},
+		{"throughput --keys -1 --target a:1", `--keys is "-1"`},
+		{"throughput --keys 5 --sticky none --target a:1", `--sticky is "none"`},
+		{"throughput --client rust --target a:1 --token x", `--client is "rust"`},
+		{"throughput --keys 5 --gzip --target a:1 --token x", `--client is "go"`},
 		{"ceiling --command 0", `--command is "0"`},
 		{"throughput --target a:1 --token x -o xml", `--output is "xml"`},
 	} {

@@ -237,6 +237,7 @@ func (p *program) createServers() {
 	rpc.New(rpc.Config{
 		Backend: b, Hub: p.hub, Metrics: p.metrics, Logger: p.log.Named("rpc"), MaxMessage: p.settings.MaxMessage,
 		Membership: p.node.Membership, Keys: p.keys,
+		Leading: p.node.Leading,
 	}).Register(p.grpc)
 	operators := admin.New(admin.Config{
 		Backend: b, Hub: p.hub, Leaver: p.node, Snapshots: p.node, GRPCAddress: p.settings.Broadcast, ServerURL: p.settings.ServerURL, Version: version(), Now: p.wallClock, Keys: p.keys,

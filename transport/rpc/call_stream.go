@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -27,12 +28,12 @@ import (
 
 // maxResultWait limits how long the answer to a trigger waits for the end of the run. It is short, because a client
 // that lacks the ID of its run must repeat the trigger if this node fails, and request ids expire.
-const maxResultWait = 100 * time.Millisecond
+const maxResultWait = 250 * time.Millisecond
 
 // callStream serves triggers and reports that share one gRPC stream. A separate gRPC call needs headers, trailers and a
 // check of the token's text, which cost more than the work for a small trigger or report.
 //
-//	client --> receiveCalls --> one goroutine for each call --> answers --> StreamCalls --> client
+//	client --> receiveCalls --> one goroutine for each call --> answers --> serveCallStream --> client
 //
 // Each call goes through [grpcserver.Server.Call]. So it has the permissions, limits, errors, metrics and request id of
 // the separate call, and a client can repeat it in either way.
@@ -59,6 +60,14 @@ type callStream struct {
 
 // StreamCalls serves many small calls in one stream; see [callStream].
 func (m *memberService) StreamCalls(stream limpetv1.Member_StreamCallsServer) error {
+	err := m.serveCallStream(stream)
+	if errors.Is(err, context.Canceled) || status.Code(err) == codes.Canceled {
+		return nil // clients cancel unused streams, which must not count as failures
+	}
+	return err
+}
+
+func (m *memberService) serveCallStream(stream limpetv1.Member_StreamCallsServer) error {
 	gate, err := m.cfg.Hub.EndSignal()
 	if err != nil {
 		return err
@@ -71,7 +80,7 @@ func (m *memberService) StreamCalls(stream limpetv1.Member_StreamCallsServer) er
 		answers: outbox.New[*limpetv1.StreamedAnswer](), openCalls: map[uint64]context.CancelFunc{},
 	}
 	defer s.cancelOpenCalls()
-	if err := stream.Send(&limpetv1.StreamCallsResponse{}); err != nil {
+	if err := stream.Send(&limpetv1.StreamCallsResponse{IsLeader: m.isLeader()}); err != nil {
 		return err
 	}
 	inputEnded := make(chan error, 1)
@@ -82,7 +91,7 @@ func (m *memberService) StreamCalls(stream limpetv1.Member_StreamCallsServer) er
 		case <-s.answers.Ready():
 			answers := s.answers.Take()
 			s.removeCalls(answers)
-			if err := stream.Send(&limpetv1.StreamCallsResponse{Answers: answers}); err != nil {
+			if err := stream.Send(&limpetv1.StreamCallsResponse{Answers: answers, IsLeader: m.isLeader()}); err != nil {
 				return err
 			}
 		case <-closing:
@@ -96,6 +105,8 @@ func (m *memberService) StreamCalls(stream limpetv1.Member_StreamCallsServer) er
 	}
 	return gate.Reason(context.Cause(ctx))
 }
+
+func (m *memberService) isLeader() bool { return m.cfg.Leading != nil && m.cfg.Leading() }
 
 // receiveCalls starts the calls of the client, and returns the error that ends the input.
 func (s *callStream) receiveCalls(stream limpetv1.Member_StreamCallsServer) error {

@@ -57,6 +57,8 @@ type Config struct {
 	RegisterTimeout time.Duration
 	// Membership returns the data that a worker needs to join the gossip. It is nil if workers can't join.
 	Membership func() clusterapi.Membership
+	// Leading reports whether this node is the leader. If it is nil, clients are told that it isn't.
+	Leading func() bool
 	// Keys decrypt the signing keys. From these, the services derive the secret that a worker receives with each
 	// attempt and returns in its reports.
 	Keys *secret.Keys

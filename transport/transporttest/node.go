@@ -76,6 +76,7 @@ func newNode(tb testing.TB, c *Cluster, name string) *Node {
 	rpc.New(rpc.Config{
 		Backend: n, Hub: n.Hub, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage,
 		RegisterTimeout: c.cfg.RegisterTimeout, MaxAwaitedRuns: c.cfg.MaxAwaitedRuns,
+		Leading: func() bool { return n == c.Nodes[0] },
 	}).Register(n.server)
 	if c.cfg.Services != nil {
 		c.cfg.Services(n, n.server)

@@ -30,7 +30,7 @@ const (
 	StreamedCall_KIND_UNSPECIFIED StreamedCall_Kind = 0
 	// WorkflowService.TriggerWorkflow.
 	StreamedCall_TRIGGER StreamedCall_Kind = 1
-	// Like TRIGGER, but the answer waits up to 100 ms for the result of the run.
+	// Like TRIGGER, but the answer waits up to 250 ms for the result of the run.
 	StreamedCall_TRIGGER_AND_WAIT StreamedCall_Kind = 2
 	// Dispatcher.SendStepActionEvent.
 	StreamedCall_REPORT StreamedCall_Kind = 3
@@ -1210,8 +1210,10 @@ func (x *StreamedCall) GetIncarnation() string {
 }
 
 type StreamCallsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Answers       []*StreamedAnswer      `protobuf:"bytes,1,rep,name=answers,proto3" json:"answers,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Answers []*StreamedAnswer      `protobuf:"bytes,1,rep,name=answers,proto3" json:"answers,omitempty"`
+	// True if the node is the leader, so that calls need no further hop.
+	IsLeader      bool `protobuf:"varint,2,opt,name=is_leader,json=isLeader,proto3" json:"is_leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1251,6 +1253,13 @@ func (x *StreamCallsResponse) GetAnswers() []*StreamedAnswer {
 		return x.Answers
 	}
 	return nil
+}
+
+func (x *StreamCallsResponse) GetIsLeader() bool {
+	if x != nil {
+		return x.IsLeader
+	}
+	return false
 }
 
 type StreamedAnswer struct {
@@ -1431,9 +1440,10 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\n" +
 	"\x06REPORT\x10\x03\x12\n" +
 	"\n" +
-	"\x06CANCEL\x10\x04\"J\n" +
+	"\x06CANCEL\x10\x04\"g\n" +
 	"\x13StreamCallsResponse\x123\n" +
-	"\aanswers\x18\x01 \x03(\v2\x19.limpet.v1.StreamedAnswerR\aanswers\"\x88\x01\n" +
+	"\aanswers\x18\x01 \x03(\v2\x19.limpet.v1.StreamedAnswerR\aanswers\x12\x1b\n" +
+	"\tis_leader\x18\x02 \x01(\bR\bisLeader\"\x88\x01\n" +
 	"\x0eStreamedAnswer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
 	"\bresponse\x18\x02 \x01(\fR\bresponse\x12\x16\n" +

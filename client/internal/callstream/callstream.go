@@ -37,6 +37,9 @@ const (
 
 // Streams contains the streams of a client. They end with their connections. The zero value is ready to use.
 type Streams struct {
+	// OnFollower is called for each message from a node that is not the leader. It must not block, and may be nil.
+	OnFollower func()
+
 	byConn sync.Map // *grpc.ClientConn to *stream
 }
 
@@ -82,7 +85,7 @@ func (s *Streams) streamOf(conn *grpc.ClientConn) *stream {
 	if !exists {
 		go func() {
 			delay := reopenDelay
-			if status.Code(st.run(conn)) == codes.Unimplemented {
+			if status.Code(st.run(conn, s.OnFollower)) == codes.Unimplemented {
 				delay = unsupportedDelay
 			}
 			time.AfterFunc(delay, func() { s.byConn.Delete(conn) })

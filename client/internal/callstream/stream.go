@@ -71,7 +71,7 @@ func (s *stream) await(ctx context.Context, id uint64, answered <-chan *limpetv1
 }
 
 // run opens the stream, and passes answers to their callers. It returns the error that has ended the stream.
-func (s *stream) run(conn *grpc.ClientConn) error {
+func (s *stream) run(conn *grpc.ClientConn, onFollower func()) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	wire, err := limpetv1.NewMemberClient(conn).StreamCalls(ctx)
@@ -92,6 +92,9 @@ func (s *stream) run(conn *grpc.ClientConn) error {
 			return err
 		}
 		s.deliver(response.GetAnswers())
+		if onFollower != nil && !response.GetIsLeader() {
+			onFollower()
+		}
 	}
 }
 

@@ -138,6 +138,27 @@ func (s *Set) MarkFailed(c *Conn) {
 	c.ResetConnectBackoff()
 }
 
+// Configured returns the connections to the addresses that were passed to New. It returns none after Close.
+func (s *Set) Configured() (conns []*Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, addr := range s.configuredAddrs {
+		if c, err := s.connTo(addr); err == nil {
+			conns = append(conns, c)
+		}
+	}
+	return conns
+}
+
+// Use makes a node the current one, unless it has left the set.
+func (s *Set) Use(c *Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if at := slices.Index(s.addrs, c.Addr); at >= 0 {
+		s.current = at
+	}
+}
+
 // Count returns the number of known nodes.
 func (s *Set) Count() int {
 	s.mu.Lock()

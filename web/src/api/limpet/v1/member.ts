@@ -171,7 +171,7 @@ export const StreamedCall_Kind = {
   KIND_UNSPECIFIED: "KIND_UNSPECIFIED",
   /** TRIGGER - WorkflowService.TriggerWorkflow. */
   TRIGGER: "TRIGGER",
-  /** TRIGGER_AND_WAIT - Like TRIGGER, but the answer waits up to 100 ms for the result of the run. */
+  /** TRIGGER_AND_WAIT - Like TRIGGER, but the answer waits up to 250 ms for the result of the run. */
   TRIGGER_AND_WAIT: "TRIGGER_AND_WAIT",
   /** REPORT - Dispatcher.SendStepActionEvent. */
   REPORT: "REPORT",
@@ -191,6 +191,8 @@ export namespace StreamedCall_Kind {
 
 export interface StreamCallsResponse {
   answers: StreamedAnswer[];
+  /** True if the node is the leader, so that calls need no further hop. */
+  isLeader: boolean;
 }
 
 export interface StreamedAnswer {
