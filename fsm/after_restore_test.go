@@ -307,6 +307,14 @@ func stateFeatures() []stateFeature {
 			script("trigger more say sticky=c/2"),
 		},
 		{
+			"children with sticky keys",
+			script(chatWorkflows + `worker one 1 say
+				trigger r say sticky=c/1
+				trigger k1 say sticky=c/2 parent=r.a key=1
+				trigger k2 say sticky=c/3 parent=r.a key=2`),
+			script("trigger more say sticky=c/3"),
+		},
+		{
 			"a loop of messages",
 			script(durableFlow + threeMessages + "wait r.a earlier/m/s\nwait r.a earlier/m/s/input.n>3\nevict r.a"),
 			script(`push m scope=s {"n":4}`),

@@ -31,6 +31,7 @@ func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 	p.playLines("trigger woken steps", "wait woken.a event/up", "push up")
 	p.playLines("push mail scope=s", "wait woken.a earlier/mail/other")
 	p.playLines("workflow chat NONE a", "worker keeper 1 chat", "trigger said chat sticky=c/1", "trigger next chat sticky=c/1")
+	p.playLines("trigger unfit soft parent=said.a") // its parent has a slot to lend, but on a worker without the action
 	p.fillLongQueue()
 	p.registerWorkflowForEvent("started", "event")
 	p.apply(pushEvents(&limpetv1.Event{Id: p.nextID(), Key: "nobody listens"}))

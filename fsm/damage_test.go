@@ -255,6 +255,9 @@ func damages() []damage {
 		{"a wait whose conditions are met", "and waits for 0 of its conditions", damageStep(isWait, func(x *state.DurableStep) { x.Conds = nil })},
 		{"a sleep that has ended early", "has ended early", damageStep(isWait, func(x *state.DurableStep) { x.Conds = []state.StepCond{{State: state.CondMet, At: 1 << 60}} })},
 		{"an evicted task that waits for nothing", "is evicted and waits for a step: false", damageTaskRun(isRunningWithSlots, func(t *state.TaskRun) { t.Status = state.Evicted })},
+		{"a wrong number of children with keys", "#has children with keys", func(v state.View) {
+			fsm.TableOf[table.Map[state.WorkerID, int]](v, "keyBorrowerCounts").Set("zz", 1)
+		}},
 		{"payloads", "#payloads", damageCounter("payloadBytes")},
 		{"paused workflows", "#paused workflows", damageCounter("pausedWorkflows")},
 		{"lines", "#lines", damageCounter("outputBytes")},
@@ -273,6 +276,7 @@ func damages() []damage {
 		{"endedSteps", "ended steps"},
 		{"unservedClasses", "classes without a worker"},
 		{"slotBorrowers", "borrowers"},
+		{"lenders", "lenders"},
 		{"eventConditions", "event conditions"},
 		{"timers", "timers"},
 		{"lostWorkers", "lost ones"},

@@ -219,3 +219,24 @@ func TestDurationOfSlotLoans(t *testing.T) {
 		t.Errorf("the parents that can lend slots are %q, want %q and %q", got, runs[3], runs[7])
 	}
 }
+
+func TestParentIsVisitedOnlyWhileItCanLend(t *testing.T) {
+	p := &scenarioPlayer{testCluster: newTestCluster(t)}
+	p.playText(lendingWorkflowsScript)
+	p.playLines("no-scheduler", "trigger k1 c parent=r.a key=1", "trigger k2 c parent=r.a key=2")
+	for _, step := range []struct {
+		line    string
+		canLend bool
+	}{
+		{"assign k1.x one borrow", false},
+		{"complete k1.x", true},
+		{"cancel k2", false},
+		{"trigger k3 c parent=r.a key=3", true},
+		{"release-slot r.a", false},
+	} {
+		p.playLines(step.line)
+		if _, isVisited := p.m.Peek().NextWorkerToVisit(""); isVisited != step.canLend {
+			t.Errorf("after %q, the scheduler visits the worker: %t, want %t", step.line, isVisited, step.canLend)
+		}
+	}
+}

@@ -28,13 +28,10 @@ const (
 
 // breakDeadlock makes at most one loan for the children that wait for a worker, or whose parents are there.
 func (d *decider) breakDeadlock(id state.WorkerID) {
-	if d.view.CountStickyKeys() == 0 || d.reachedMaxAssignments() {
+	if !d.view.HasKeyBorrowers(id) || d.reachedMaxAssignments() {
 		return
 	}
 	parents := d.view.ParentsWaitingAt(id, maxExaminedCallers)
-	if len(parents) == 0 {
-		return
-	}
 	w, stalled := d.view.MustWorker(id), stalledWorkers{}
 	stuck := d.stuckParents(w, stalled)
 	var unbound *state.TaskRun
@@ -169,7 +166,7 @@ func (d *decider) stuckParents(w *state.Worker, stalled stalledWorkers) (out []*
 	}
 	isStuck := func(child *state.TaskRun) bool { return d.needsStalledWorker(child, stalled) }
 	for parent := range d.view.Lenders(w.ID, "") {
-		if parent.TakesSlots() && slices.ContainsFunc(d.childPerKey(w.ID, parent.ID), isStuck) {
+		if slices.ContainsFunc(d.childPerKey(w.ID, parent.ID), isStuck) {
 			out = append(out, parent)
 		}
 		if len(out) == maxExaminedCalls || d.hasUsedTwoBudgets() {

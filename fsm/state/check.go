@@ -15,6 +15,7 @@ func (v View) Check() []string {
 	c := &checker{v: v}
 	c.checkTaskRuns()
 	c.checkClasses()
+	c.checkLenders()
 	c.checkTenants()
 	c.checkWorkflows()
 	c.checkWorkers()

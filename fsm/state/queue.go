@@ -67,11 +67,7 @@ func (s *State) enterQueue(t *TaskRun) {
 	if t.Paused {
 		tablesOf(s.View).pausedTasks.Set(s.pausedKeyOf(t))
 	}
-	keys, n := s.slotBorrowerKeysOf(t)
-	for _, k := range keys[:n] {
-		tablesOf(s.View).slotBorrowers.Set(k)
-		s.updateSchedulerAttentionOf(k.worker)
-	}
+	s.indexBorrower(t, true)
 	if !t.IsAssignable() {
 		if k, ok := s.parkedTaskKeyOf(t); ok && s.isAffectedByWorkerLoss(k, t) { // if the pinned worker is lost, the run fails or moves
 			tablesOf(s.View).affectedByLoss.Set(k)
@@ -96,11 +92,7 @@ func (s *State) leaveQueue(t *TaskRun) {
 	if t.Paused {
 		tablesOf(s.View).pausedTasks.Delete(s.pausedKeyOf(t))
 	}
-	keys, n := s.slotBorrowerKeysOf(t)
-	for _, k := range keys[:n] {
-		tablesOf(s.View).slotBorrowers.Delete(k)
-		s.updateSchedulerAttentionOf(k.worker)
-	}
+	s.indexBorrower(t, false)
 	if !t.IsAssignable() {
 		if k, ok := s.parkedTaskKeyOf(t); ok && s.isAffectedByWorkerLoss(k, t) {
 			tablesOf(s.View).affectedByLoss.Delete(k)
@@ -122,6 +114,7 @@ func (s *State) leaveQueue(t *TaskRun) {
 // reindexTask updates the indexes after a change of a task run from old to t. When a worker starts a task, only the
 // timer changes. This case is fast, because every task run passes through it.
 func (s *State) reindexTask(old, t *TaskRun) {
+	s.reindexLender(old, t)
 	if old.Status.Held() && t.Status.Held() && heldTaskKeyOf(old) == heldTaskKeyOf(t) {
 		s.updateTaskTimer(old, t)
 		return

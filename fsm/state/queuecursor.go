@@ -213,23 +213,3 @@ func (v View) Wishes(t *TaskRun) []LabelWish {
 	r, _ := tablesOf(v).runs.Get(t.Run)
 	return v.WishesOf(v.Task(t), r)
 }
-
-// Lenders iterates over the task runs that a worker holds and whose child runs may use their slots, ordered by ID. It
-// begins at the ID from, and does not visit the other task runs of the worker, because these may be far more. The state
-// may change during the iteration.
-func (v View) Lenders(w WorkerID, from TaskRunID) iter.Seq[*TaskRun] {
-	return func(yield func(*TaskRun) bool) { v.eachLender(w, from, yield) }
-}
-
-func (v View) eachLender(w WorkerID, from TaskRunID, yield func(*TaskRun) bool) {
-	for at := (slotBorrowerKey{worker: w, parent: from}); ; at.parent += "\x00" {
-		k, ok := tablesOf(v).slotBorrowers.First(at)
-		if !ok || k.worker != w {
-			return
-		}
-		at.parent = k.parent
-		if p, ok := v.TaskRun(k.parent); ok && p.Status.Held() && p.Worker == w && !yield(p) {
-			return
-		}
-	}
-}

@@ -89,6 +89,8 @@ type tables struct {
 	profilesByAction     table.Index[profileActionKey]
 	freeWorkers          table.Index[freeWorkerKey]
 	slotBorrowers        table.Index[slotBorrowerKey]
+	lenders              table.Index[heldTaskKey] // see lender.go
+	keyBorrowerCounts    table.Map[WorkerID, int] // number of entries in slotBorrowers whose runs use a sticky key
 	eventConditions      table.Index[eventConditionKey]
 	stepEvents           table.Index[stepEventKey] // events that durable tasks wait for
 	stepsOfChildren      table.Index[childStepKey] // steps of durable tasks that wait for the end of a run

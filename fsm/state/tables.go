@@ -100,6 +100,8 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[profileActionKey] { return &t.profilesByAction }, lessProfileAction),
 	setTableInfo(func(t *tables) *table.Index[freeWorkerKey] { return &t.freeWorkers }, lessFreeWorker),
 	setTableInfo(func(t *tables) *table.Index[slotBorrowerKey] { return &t.slotBorrowers }, lessSlotBorrower),
+	setTableInfo(func(t *tables) *table.Index[heldTaskKey] { return &t.lenders }, lessHeldTask),
+	mapTableInfo(func(t *tables) *table.Map[WorkerID, int] { return &t.keyBorrowerCounts }),
 	setTableInfo(func(t *tables) *table.Index[eventConditionKey] { return &t.eventConditions }, lessEventCondition),
 	setTableInfo(func(t *tables) *table.Index[stepEventKey] { return &t.stepEvents }, lessStepEvent),
 	setTableInfo(func(t *tables) *table.Index[childStepKey] { return &t.stepsOfChildren }, lessChildStep),

@@ -461,7 +461,7 @@ func (v View) needsSchedulerAttention(w *Worker) bool {
 	n, _ := tablesOf(v).parkedCounts.Get(w.ID)
 	look := false
 	lends := false
-	if k, ok := tablesOf(v).slotBorrowers.First(slotBorrowerKey{worker: w.ID}); ok && k.worker == w.ID {
+	if k, ok := tablesOf(v).lenders.First(heldTaskKey{worker: w.ID}); ok && k.worker == w.ID || v.HasKeyBorrowers(w.ID) {
 		lends = w.Lease.State == LeaseLive && w.Mode != ModePaused
 	}
 	switch soft := n.byQueue[parkSoft] + n.byQueue[parkOverflow]; {
