@@ -87,10 +87,10 @@ func BenchmarkRunOnLeader(b *testing.B) {
 		hasKey, hasLimit bool
 		runsPerEntry     int
 	}{
-		{"plain", false, false, 32},
+		{"plain", false, false, 50},
 		{"bulk", false, false, 500},
-		{"key", true, false, 32},
-		{"key-and-limit", true, true, 32},
+		{"key", true, false, 50},
+		{"key-and-limit", true, true, 50},
 	} {
 		b.Run(c.name, func(b *testing.B) {
 			const chats = 10_000
