@@ -38,9 +38,7 @@ func BenchmarkReconnectAtLimit(b *testing.B) { benchGrowth(b, 100, reconnectWith
 // leadRun starts a run in its own log entry, and returns its ID.
 func (b *testCluster) leadRun(spec *limpetv1.RunSpec) string {
 	spec.RunId = b.nextID()
-	b.lead(&limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{
-		TenantId: testTenant, Runs: []*limpetv1.RunSpec{spec},
-	}}})
+	b.lead(triggerCommand(spec))
 	return spec.GetRunId()
 }
 
@@ -126,4 +124,61 @@ func reconnectWithRunsAtLimit(tb testing.TB, n int) func() {
 		b.attach("one", "node-1")
 		b.entries = nil
 	}
+}
+
+// Each visit of a parent or a queue allocates memory, so the allocations show the work without a clock.
+func TestWorkDoesNotGrowWithWaitingObjects(t *testing.T) {
+	for name, build := range map[string]growthCase{
+		"parents":                runBesideWaitingParents,
+		"queues of a rate limit": runBesideRateLimitQueues,
+		"queues of a batch":      batchBesidePinnedQueues,
+	} {
+		few, many := testing.AllocsPerRun(20, build(t, 10)), testing.AllocsPerRun(20, build(t, 300))
+		if many > 1.5*few {
+			t.Errorf("%s: %.0f allocations beside 300, and %.0f beside 10", name, many, few)
+		}
+	}
+}
+
+// A task run without a worker must wait at its rate limit exactly when other queues have left too few units for it.
+func TestTakenUnitsReachOtherQueues(t *testing.T) {
+	b := newRateLimitCluster(t, rateLimitedWorkflow{rates: apiRateLimit(1)})
+	b.apply(putRateLimitCommand("api", 8, time.Minute))
+	needs := []int32{1, 2, 5}
+	for _, units := range needs {
+		name := fmt.Sprint("needs-", units)
+		b.registerWorkflowWithRateLimits(rateLimitedWorkflow{name: name, rates: apiRateLimit(units), scheduleTimeout: time.Hour})
+		b.triggerWithInput(name, name, "")
+	}
+	expectWaits := func(left int32) {
+		for _, units := range needs {
+			if waits := b.task(fmt.Sprint("needs-", units)).HeldByLimit; waits != (units > left) {
+				t.Errorf("with %d units left, the task run that needs %d waits: %t", left, units, waits)
+			}
+		}
+	}
+	for left := int32(7); left >= 0; left-- {
+		b.triggerWithInput(fmt.Sprint("run ", left), "w", "")
+		expectWaits(left)
+		b.m = restoreFromSnapshot(t, b.m)
+	}
+	b.advance(time.Minute)
+	expectWaits(8)
+	verifyReplay(t, b)
+}
+
+func TestFullBatchGroupStopsAndResumesOtherQueues(t *testing.T) {
+	batch := &limpetv1.Batch{MaxSize: 2, MaxInterval: int64(time.Hour), GroupMaxRuns: 2}
+	b := newBatchCluster(t, batchWorkflow{sticky: limpetv1.Strategy_STRATEGY_HARD, batch: batch}, 9, 9, 9)
+	runs, workers := []string{"a", "b", "c", "d", "e", "f"}, []string{"one", "two", "three"}
+	b.apply(generate(len(runs), func(i int) fsm.Command {
+		return triggerCommand(&limpetv1.RunSpec{RunId: b.id(runs[i]), Workflow: "w", DesiredWorker: b.id(workers[i/2])})
+	})...)
+	for i, want := range []string{"ab cd", "b cd", "cd ef"} {
+		if got := b.assignedBatches(runs...); got != want {
+			t.Fatalf("after %d results, the batches are %q, want %q", i, got, want)
+		}
+		b.reportTaskRun("completed", runs[i], 0, "")
+	}
+	verifyReplay(t, b)
 }

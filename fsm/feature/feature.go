@@ -182,6 +182,9 @@ var (
 	CallerKeys = Feature{7, "the header Idempotency-Key"}
 	// RunRetries continues runs at their failed tasks, and lets runs return from the history for a replay or retry.
 	RunRetries = Feature{7, "retries of runs, and replays of runs in the history"}
+	// FewerQueueChecks checks all queues of a rate limit or a batch group only after a change that can affect them. This
+	// can change the order in which one command admits task runs.
+	FewerQueueChecks = Feature{7, "fewer checks of the queues of rate limits and batches"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

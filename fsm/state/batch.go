@@ -2,6 +2,7 @@ package state
 
 import (
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
@@ -39,9 +40,19 @@ func (s *State) indexBatchWaiter(t *TaskRun, by int) {
 func (s *State) indexBatchMember(t *TaskRun, by int) {
 	if t.Batch != nil {
 		group := s.BatchQueueOf(t).Group
+		wasFull := s.isBatchGroupFull(t, group)
 		changeBatches(s, func(all *limitstate.Batches) { all.AddMember(group, t.Batch.Batch, string(t.ID), by) })
-		s.addPendingChange(MarkGroup + group)
+		// The other queues of the group depend only on whether another batch may start.
+		if s.isBatchGroupFull(t, group) != wasFull || !s.Has(feature.FewerQueueChecks) {
+			s.addPendingChange(MarkGroup + group)
+		}
 	}
+}
+
+// isBatchGroupFull reports whether as many batches of a group are running as the task of t allows.
+func (v View) isBatchGroupFull(t *TaskRun, group string) bool {
+	batch := v.Task(t).Batch
+	return batch != nil && v.RunningBatches(group) >= int(batch.MaxRuns)
 }
 
 // changeBatches calls do, which may change the batches of the state. It isn't a method, because signatures of State's

@@ -36,6 +36,9 @@ func (c *checker) checkClaims() {
 			n.Units += k.Units
 			at[key] = n
 			entries++
+			if k.Units > 1 && i >= int(x.Held) {
+				entries++
+			}
 		}
 		if x.Stage == limitstate.Waiting {
 			k, wants := waitingEntryOf(x), x.NextKeys()

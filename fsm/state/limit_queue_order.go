@@ -26,6 +26,7 @@ const (
 	waitingRole                       // the run waits in a queue of unpinned runs; the key is the name of the queue
 	hardPinnedRole                    // the run is pinned HARD; the key is the worker
 	computedSizeRole                  // the run has computed the size of the limit
+	largeRequestRole                  // the task run is admitted, and needs several units; see largeRequestKey
 )
 
 // claimIndexEntry is an entry of the index that finds claims by limit, queue or worker. A claim is the request of a run
@@ -368,6 +369,10 @@ func (s *State) indexClaimAtKey(c *limitstate.Claim, i int, as claimEntryRole, s
 		key = limitstate.BaseKey(key)
 	}
 	s.updateClaimEntry(claimIndexEntry{key: key, role: as, priority: int32(-min(units, -frontPriority-1)), seq: c.Seq, claim: c.ID()}, sign)
+	if units > 1 && as != holdingRole {
+		largestFirst := int32(-min(units, math.MaxInt32))
+		s.updateClaimEntry(claimIndexEntry{key: largeRequestKey(key), role: largeRequestRole, priority: largestFirst, claim: c.ID()}, sign)
+	}
 	n, _ := tablesOf(s.View).claimCounts.Get(key)
 	n.Units += int64(sign) * units
 	switch as { //nolint:exhaustive // indexWaiter counts waiting claims

@@ -3,6 +3,7 @@ package state
 import (
 	"strings"
 
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
@@ -76,11 +77,32 @@ func (v View) eachQueueKey(prefix string, do func(key string)) {
 //
 //go:noinline
 func (s *State) SetRateLimit(x *RateLimit) {
-	if old, had := tablesOf(s.View).rateLimits.Set(x.ID(), x); had {
+	old, had := tablesOf(s.View).rateLimits.Set(x.ID(), x)
+	if had && s.Has(feature.FewerQueueChecks) && s.affectsNoQueue(old, x) {
+		return
+	}
+	if had {
 		s.indexRateLimit(old, -1)
 	}
 	s.indexRateLimit(x, 1)
 }
+
+// affectsNoQueue reports whether a rate limit has only lost units, and still has enough for each admitted task run. Then no
+// task run begins or stops waiting, and the timer stays the same.
+func (v View) affectsNoQueue(old, x *RateLimit) bool {
+	taken := *old
+	taken.Left = x.Left
+	if taken != *x || x.Left > old.Left || x.Left < 1 {
+		return false
+	}
+	key := largeRequestKey(x.QueuePrefix())
+	largest, ok := tablesOf(v).claimEntries.First(claimIndexEntry{key: key})
+	return !ok || largest.key != key || int64(-largest.priority) <= x.Left
+}
+
+// largeRequestKey returns the key of the index entries for all admitted task runs that need several units of a rate limit.
+// queue is the key of any queue of this limit.
+func largeRequestKey(queue string) string { return "!" + limitstate.LimitPrefix(queue) }
 
 // DeleteRateLimit deletes a rate limit.
 //
