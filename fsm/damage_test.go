@@ -31,7 +31,7 @@ func (d damage) applyTo(v state.View) state.View {
 type (
 	taskRuns = table.CachedMap[state.TaskRunID, *state.TaskRun]
 	runs     = table.CachedMap[state.RunID, *state.Run]
-	workers  = table.Map[state.WorkerID, *state.Worker]
+	workers  = table.CachedMap[state.WorkerID, *state.Worker]
 )
 
 // unusedKey returns a key that no index contains.

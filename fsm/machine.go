@@ -75,6 +75,7 @@ type Machine struct {
 	workersToSettle []state.WorkerID
 	// keysWithAwaitedRuns contains the keys in keysToSettle whose held runs admitAwaitedRuns must check.
 	keysWithAwaitedRuns []state.KeyID
+	keyOptions          state.KeyOptionsCache
 	// requestedEvaluations contains the expressions that the leader must evaluate because of the current entry.
 	requestedEvaluations []*state.Case
 }

@@ -164,7 +164,7 @@ func (m *Machine) settleKey(id state.KeyID) {
 	if host.isLost && m.deleteBindingIfLost(&b, w, host) {
 		return
 	}
-	options := w.KeyOptions(id.Space())
+	options := m.keyOptions.Of(w, id.Space())
 	m.openOrClose(&b, options, host)
 	if b.End != 0 || host.restarts {
 		m.admitAwaitedRuns(&b)

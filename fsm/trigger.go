@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -83,7 +84,7 @@ func (m *Machine) planEachRun(tenant state.TenantID, specs []*limpetv1.RunSpec, 
 
 // startPlannedRuns starts the planned runs. The result has the ID of each run, in the same order.
 func (m *Machine) startPlannedRuns(tenant state.TenantID, plans []runPlan) Result {
-	res := Result{Ignored: true}
+	res := Result{Ignored: true, IDs: slices.Grow([]string(nil), len(plans))}
 	for i := range plans {
 		p := &plans[i]
 		if p.existingRun == "" && p.childKey != "" {

@@ -24,8 +24,8 @@ type tables struct {
 	signingKeys     table.Map[string, *Key]
 	tenants         table.Map[TenantID, *Tenant]
 	workflows       table.Map[WorkflowID, *Workflow]
-	versions        table.Map[VersionID, *Version]
-	workers         table.Map[WorkerID, *Worker]
+	versions        table.CachedMap[VersionID, *Version]
+	workers         table.CachedMap[WorkerID, *Worker]
 	runs            table.CachedMap[RunID, *Run]
 	tasks           table.CachedMap[TaskRunID, *TaskRun]
 	pins            table.CachedMap[RunID, *Pin]
@@ -180,6 +180,8 @@ func (s *State) SetSettings(to settings.Settings) { tablesOf(s.View).settings = 
 func (s *State) EnableCache() {
 	tablesOf(s.View).runs.EnableCache(true)
 	tablesOf(s.View).tasks.EnableCache(true)
+	tablesOf(s.View).versions.EnableCache(true)
+	tablesOf(s.View).workers.EnableCache(true)
 	tablesOf(s.View).pins.EnableCache(true)
 	tablesOf(s.View).claims.EnableCache(true)
 	tablesOf(s.View).bindings.EnableCache(true)

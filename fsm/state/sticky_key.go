@@ -142,13 +142,30 @@ func (s KeyState) String() string { return [...]string{"", "cold", "warm", "away
 
 // KeyOptions returns the options in the worker's label for a space of sticky keys. An invalid label, which only an older
 // build can have accepted, has none.
-func (w *Worker) KeyOptions(space string) (o definition.KeyOptions) {
+func (w *Worker) KeyOptions(space string) definition.KeyOptions {
+	return new(KeyOptionsCache).Of(w, space)
+}
+
+// KeyOptionsCache stores the options of the label that was parsed last. Each run of a key needs them three times, and
+// most workers have the same label. The zero value is ready for use.
+type KeyOptionsCache struct {
+	text    string
+	options definition.KeyOptions
+}
+
+// Of returns the same as [Worker.KeyOptions].
+func (c *KeyOptionsCache) Of(w *Worker, space string) definition.KeyOptions {
+	text := ""
 	for i := range w.Labels {
 		if name, ok := strings.CutPrefix(w.Labels[i].Key, limpetv1.StickyKeyPrefix); ok && name == space {
-			o, _ = definition.ParseKeyOptions(w.Labels[i].Text)
+			text = w.Labels[i].Text
 		}
 	}
-	return o
+	if text != c.text {
+		c.text = text
+		c.options, _ = definition.ParseKeyOptions(text)
+	}
+	return c.options
 }
 
 // HasStateInMemory reports whether the worker has the option state=memory for any space of sticky keys.

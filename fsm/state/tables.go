@@ -30,8 +30,8 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	objectTableInfo(kindKey, func(t *tables) *table.Map[string, *Key] { return &t.signingKeys }, func(k *Key) string { return k.ID }),
 	objectTableInfo(kindTenant, func(t *tables) *table.Map[TenantID, *Tenant] { return &t.tenants }, func(x *Tenant) TenantID { return x.ID }),
 	objectTableInfo(kindWorkflow, func(t *tables) *table.Map[WorkflowID, *Workflow] { return &t.workflows }, func(w *Workflow) WorkflowID { return w.ID }),
-	objectTableInfo(kindVersion, func(t *tables) *table.Map[VersionID, *Version] { return &t.versions }, func(v *Version) VersionID { return v.ID }),
-	objectTableInfo(kindWorker, func(t *tables) *table.Map[WorkerID, *Worker] { return &t.workers }, func(w *Worker) WorkerID { return w.ID }),
+	cachedTableInfo(kindVersion, func(t *tables) *table.CachedMap[VersionID, *Version] { return &t.versions }, func(v *Version) VersionID { return v.ID }),
+	cachedTableInfo(kindWorker, func(t *tables) *table.CachedMap[WorkerID, *Worker] { return &t.workers }, func(w *Worker) WorkerID { return w.ID }),
 	cachedTableInfo(kindRun, func(t *tables) *table.CachedMap[RunID, *Run] { return &t.runs }, func(r *Run) RunID {
 		if len(r.Tasks) == 1 && string(r.Tasks[0]) == string(r.ID) {
 			r.Tasks[0] = TaskRunID(r.ID) // the two IDs are equal, so they can share memory

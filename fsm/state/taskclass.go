@@ -71,7 +71,7 @@ func (s *State) removeFromClass(t *TaskRun) {
 // replaceHead makes next the first task run of its class, instead of old.
 func (s *State) replaceHead(old, next classQueueKey) {
 	heads := &tablesOf(s.View).servedHeads
-	if _, served := heads.Get(old); !served {
+	if _, isUnserved := tablesOf(s.View).unservedHeads.Get(old); isUnserved { // this index is usually empty
 		heads = &tablesOf(s.View).unservedHeads
 	}
 	// Adding comes first, because an index that becomes empty frees its memory. Task runs of the same run are equal as
