@@ -41,6 +41,27 @@ type stateObserver struct {
 	lastSeq           state.Seq
 	lastEra           int64
 	invariantCursor   state.BreachCursor
+	invariantRound    invariantRound
+}
+
+// invariantRound lets the search for broken invariants rest after it has covered a state that doesn't change, for example
+// while all durable tasks sleep.
+type invariantRound struct {
+	stamp  state.Stamp // identifies the state
+	checks int         // number of checks of this state since the last one that found a breach
+}
+
+// takeCheck reports whether the state needs another check, and counts this check.
+func (r *invariantRound) takeCheck(stamp state.Stamp, counts state.Counts) bool {
+	if stamp != r.stamp {
+		*r = invariantRound{stamp: stamp}
+	}
+	// A round can begin anywhere, so the checks at the end of the list and at the end of the round may cover less.
+	if r.checks >= (counts.TaskRuns+counts.Workers)/invariantCheckBatch+2 {
+		return false
+	}
+	r.checks++
+	return true
 }
 
 // knownLease is the state of a worker's lease when the stateObserver last looked at it.
@@ -104,9 +125,13 @@ func (f *stateObserver) update(v state.View, wall time.Time, log hclog.Logger) {
 		f.countLeaseChanges(v, wall)
 		f.countDroppedEvents(v, wall, log)
 	}
+	if !f.invariantRound.takeCheck(v.Stamp(), v.Counts()) {
+		return
+	}
 	found, next := v.Breaches(f.invariantCursor, invariantCheckBatch)
 	f.invariantCursor = next
 	for _, b := range found {
+		f.invariantRound.checks = 0 // the alert lasts only while the counter grows
 		f.invariantBreaches.WithLabelValues(b.Invariant).Inc()
 		log.Error("the state breaks an invariant: this is a bug, please report it with the file from `limpet debug bundle`", "invariant", b.Invariant, "what", b.Text)
 	}
