@@ -100,14 +100,40 @@ func Sleep(ctx context.Context, o *Options, c Cluster, p SleepPlan) (*Result, er
 	return r, ctx.Err()
 }
 
-// measureIdleCPU adds the processor time of all nodes during Duration to the result, in percent of one core.
+// measureIdleCPU adds the processor time of all nodes during Duration to the result, in percent of one core. The figure
+// with the given name is for the median second, and a second figure is the mean.
+//
+// The mean alone would mislead: 30 s after its last work, each node collects its heap once to return memory to the system.
+// With many tasks, this one collection takes longer than all other work in the measurement.
 func (s *targetSession) measureIdleCPU(ctx context.Context, r *Result, name string) {
 	s.progress(0, "measuring the idle nodes")
-	from := measureUsage(s.Target.PIDs)
-	pause(ctx, s.Duration)
-	if to := measureUsage(s.Target.PIDs); from.nodesKnown && to.nodesKnown {
-		r.set(name, 100*(to.nodeSeconds-from.nodeSeconds)/to.at.Sub(from.at).Seconds())
+	intervals := max(1, int(s.Duration/time.Second))
+	samples := []processorUsage{measureUsage(s.Target.PIDs)}
+	for range intervals {
+		if !pause(ctx, s.Duration/time.Duration(intervals)) {
+			return
+		}
+		samples = append(samples, measureUsage(s.Target.PIDs))
 	}
+	if !slices.ContainsFunc(samples, func(u processorUsage) bool { return !u.nodesKnown }) {
+		usual, mean := nodesCPUPercent(samples)
+		r.set(name, usual)
+		r.set(name+"_mean", mean)
+	}
+}
+
+// nodesCPUPercent returns the processor time of the nodes in percent of one core: the median of the intervals between two
+// or more samples, and the mean of the whole time.
+func nodesCPUPercent(samples []processorUsage) (usual, mean float64) {
+	between := func(from, to processorUsage) float64 {
+		return 100 * (to.nodeSeconds - from.nodeSeconds) / to.at.Sub(from.at).Seconds()
+	}
+	shares := make([]float64, len(samples)-1)
+	for i := range shares {
+		shares[i] = between(samples[i], samples[i+1])
+	}
+	slices.Sort(shares)
+	return median(shares), between(samples[0], samples[len(shares)])
 }
 
 // awaitCount waits until count has reached n, and returns false if this has not happened by the deadline.
