@@ -38,8 +38,8 @@ func TestIndexOrders(t *testing.T) {
 	expectOrder(t, "versions with one sum", lessDefinition,
 		definitionKey{"a", 9, "z"}, definitionKey{"b", 1, "z"}, definitionKey{"b", 2, "a"}, definitionKey{"b", 2, "b"}, definitionKey{"c", 0, ""})
 	expectOrder(t, "claims at keys", lessClaimEntry,
-		claimIndexEntry{"a", waitingRole, queuePosition{9, 9, ""}, "z"}, claimIndexEntry{"b", holdingRole, queuePosition{9, 9, ""}, "z"}, claimIndexEntry{"b", admittedRole, queuePosition{-1, 9, ""}, "z"},
-		claimIndexEntry{"b", admittedRole, queuePosition{0, 1, ""}, "z"}, claimIndexEntry{"b", admittedRole, queuePosition{0, 2, ""}, "a"}, claimIndexEntry{"b", admittedRole, queuePosition{0, 2, ""}, "b"}, claimIndexEntry{"b", hardPinnedRole, queuePosition{}, ""}, claimIndexEntry{"c", noRole, queuePosition{}, ""})
+		claimIndexEntry{"a", waitingRole, 9, 9, "z"}, claimIndexEntry{"b", holdingRole, 9, 9, "z"}, claimIndexEntry{"b", admittedRole, -1, 9, "z"},
+		claimIndexEntry{"b", admittedRole, 0, 1, "z"}, claimIndexEntry{"b", admittedRole, 0, 2, "a"}, claimIndexEntry{"b", admittedRole, 0, 2, "b"}, claimIndexEntry{"b", hardPinnedRole, 0, 0, ""}, claimIndexEntry{"c", noRole, 0, 0, ""})
 	expectOrder(t, "events that start runs", lessEventTrigger,
 		eventTriggerKey{"a", true, "z", "z"}, eventTriggerKey{"b", false, "y", "z"}, eventTriggerKey{"b", false, "z", "a"}, eventTriggerKey{"b", false, "z", "b"},
 		eventTriggerKey{"b", true, "a", "z"}, eventTriggerKey{"b", true, "b", "a"}, eventTriggerKey{"c", false, "", ""})
