@@ -83,6 +83,9 @@ func (w *randomState) defineWorkflow(t *testing.T, tenant state.TenantID, sticky
 	if no := v.Read(d); no != nil {
 		t.Fatal(no)
 	}
+	for i := range v.Tasks { // only the task runs of a task with limits can have claims
+		v.Tasks[i].Limits = []definition.Limit{{Strategy: definition.GroupRoundRobin}}
+	}
 	w.SetVersion(v)
 	w.SetWorkflow(&state.Workflow{ID: v.Workflow, Tenant: tenant, Name: d.GetName(), Latest: v.ID})
 }

@@ -39,8 +39,10 @@ func TestWorkersThatNeedAttention(t *testing.T) {
 					tablesOf(s.View).parkedCounts.Set("b", n)
 				} else {
 					tablesOf(s.View).slotBorrowers.Set(slotBorrowerKey{worker: "b"})
+					tablesOf(s.View).lenders.Set(heldTaskKey{worker: "b"})
 				}
 				tablesOf(s.View).slotBorrowers.Set(slotBorrowerKey{worker: "c"}) // for another worker
+				tablesOf(s.View).lenders.Set(heldTaskKey{worker: "c"})
 				got.WriteString(map[bool]string{true: "+", false: "-"}[s.needsSchedulerAttention(w)])
 			}
 			if got.String() != want {
