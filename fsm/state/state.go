@@ -24,8 +24,8 @@ type tables struct {
 	signingKeys     table.Map[string, *Key]
 	tenants         table.Map[TenantID, *Tenant]
 	workflows       table.Map[WorkflowID, *Workflow]
-	versions        table.Map[VersionID, *Version]
-	workers         table.Map[WorkerID, *Worker]
+	versions        table.CachedMap[VersionID, *Version]
+	workers         table.CachedMap[WorkerID, *Worker]
 	runs            table.CachedMap[RunID, *Run]
 	tasks           table.CachedMap[TaskRunID, *TaskRun]
 	pins            table.CachedMap[RunID, *Pin]
@@ -89,6 +89,8 @@ type tables struct {
 	profilesByAction     table.Index[profileActionKey]
 	freeWorkers          table.Index[freeWorkerKey]
 	slotBorrowers        table.Index[slotBorrowerKey]
+	lenders              table.Index[heldTaskKey] // see lender.go
+	keyBorrowerCounts    table.Map[WorkerID, int] // number of entries in slotBorrowers whose runs use a sticky key
 	eventConditions      table.Index[eventConditionKey]
 	stepEvents           table.Index[stepEventKey] // events that durable tasks wait for
 	stepsOfChildren      table.Index[childStepKey] // steps of durable tasks that wait for the end of a run
@@ -178,6 +180,8 @@ func (s *State) SetSettings(to settings.Settings) { tablesOf(s.View).settings = 
 func (s *State) EnableCache() {
 	tablesOf(s.View).runs.EnableCache(true)
 	tablesOf(s.View).tasks.EnableCache(true)
+	tablesOf(s.View).versions.EnableCache(true)
+	tablesOf(s.View).workers.EnableCache(true)
 	tablesOf(s.View).pins.EnableCache(true)
 	tablesOf(s.View).claims.EnableCache(true)
 	tablesOf(s.View).bindings.EnableCache(true)
