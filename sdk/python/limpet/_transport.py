@@ -6,6 +6,7 @@ import hashlib
 import json
 import uuid
 from collections.abc import AsyncGenerator, Iterator
+from dataclasses import dataclass, field
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -30,11 +31,19 @@ from limpet._workflows import HOOK_ACTION_PREFIX
 _next_position: WeakKeyDictionary[Context, int] = WeakKeyDictionary()
 
 
+@dataclass
+class _Client:
+    """A client of the SDK, and its workflows by name. They are kept because each new one builds a pydantic schema."""
+
+    hatchet: Hatchet
+    workflows: dict[str, Workflow[dict[str, Any]]] = field(default_factory=dict)
+
+
 class ClusterTransport:
     def __init__(self, config: ClientConfig) -> None:
         self._config = config
         self._api = Api(config)
-        self._clients: dict[asyncio.AbstractEventLoop, Hatchet] = {}
+        self._clients: dict[asyncio.AbstractEventLoop, _Client] = {}
 
     async def call(self, request: Request) -> Any:
         if sdk_context.ctx_durable_context.get() is None:
@@ -56,7 +65,7 @@ class ClusterTransport:
 
     async def output(self, run_id: str) -> Any:
         with _translate_errors(run_id):
-            outputs = await self._client().runs.get_run_ref(run_id).aio_result()
+            outputs = await self._client().hatchet.runs.get_run_ref(run_id).aio_result()
         return next((output.get("output") for output in outputs.values()), None)  # the task can have any name
 
     async def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]:
@@ -68,16 +77,19 @@ class ClusterTransport:
                     yield Chunk("", restart=True)
 
     def _workflow(self, request: Request) -> Workflow[dict[str, Any]]:
-        return self._client().workflow(name=request.cls.workflow_name(request.method), input_validator=dict[str, Any])
+        client, name = self._client(), request.cls.workflow_name(request.method)
+        if name not in client.workflows:
+            client.workflows[name] = client.hatchet.workflow(name=name, input_validator=dict[str, Any])
+        return client.workflows[name]
 
-    def _client(self) -> Hatchet:
+    def _client(self) -> _Client:
         """Returns the client of the running event loop. In a second loop, a client would wait for results forever."""
         loop = asyncio.get_running_loop()
         if loop not in self._clients:
             for old in list(self._clients):
                 if old.is_closed():
                     self._clients.pop(old, None)
-            self._clients[loop] = Hatchet(self._config)
+            self._clients[loop] = _Client(Hatchet(self._config))
         return self._clients[loop]
 
 
