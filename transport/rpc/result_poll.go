@@ -42,9 +42,9 @@ const (
 // The zero value is ready to use. mu protects all fields, and no other lock is taken while it is held.
 type pollHolds struct {
 	mu sync.Mutex
-	// current and previous contain the ends of the holds for the runs of the last two periods. Dropping a whole map
+	// current and previous contain the triggers of the runs of the last two periods. Dropping a whole map
 	// removes the runs that nobody has polled, without a timer.
-	current, previous map[startedRun]time.Time
+	current, previous map[startedRun]recentTrigger
 	periodEnd         time.Time
 	recorded          int // number of runs that were added to current
 	samples           map[state.WorkflowID]speedSample
@@ -56,12 +56,18 @@ type startedRun struct {
 	token string
 }
 
-// speedSample predicts whether the runs of a workflow outlast a hold. It follows one polled run at a time, also if the
-// poll wasn't held, so it notices when the workflow is quick again.
-type speedSample struct {
-	run     state.RunID
+// recentTrigger is a call that has started one or more runs.
+type recentTrigger struct {
 	holdEnd time.Time
-	isSlow  bool // the previous sample has taken longer than pollHoldTime
+	// lastRun serves as the sample, because the first runs of a long batch are quick although its caller waits for all.
+	lastRun state.RunID
+}
+
+// speedSample predicts whether the runs of a workflow outlast a hold. It follows one trigger at a time, also if its
+// polls weren't held, so it notices when the workflow is quick again.
+type speedSample struct {
+	recentTrigger
+	isSlow bool // the previous sample has taken longer than pollHoldTime
 }
 
 // pythonToken returns the ID of the caller's token, if the caller uses a Python SDK, directly or through an agent. Unlike
@@ -92,11 +98,11 @@ func (p *pollHolds) recordTrigger(ctx context.Context, runs ...string) {
 	now := time.Now()
 	holdEnd := now.Add(pollHoldTime)
 	if !now.Before(p.periodEnd) {
-		p.previous, p.current = p.current, map[startedRun]time.Time{}
+		p.previous, p.current = p.current, map[startedRun]recentTrigger{}
 		p.periodEnd, p.recorded = holdEnd, 0
 	}
 	for _, id := range runs[:min(len(runs), maxStartedRuns-p.recorded)] {
-		p.current[startedRun{state.RunID(id), token}] = holdEnd
+		p.current[startedRun{state.RunID(id), token}] = recentTrigger{holdEnd, state.RunID(runs[len(runs)-1])}
 		p.recorded++
 	}
 }
@@ -111,17 +117,17 @@ func (p *pollHolds) recordPoll(ctx context.Context, view state.View, run *state.
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	key := startedRun{run.ID, token}
-	holdEnd, ok := p.current[key]
+	trigger, ok := p.current[key]
 	if !ok {
-		holdEnd = p.previous[key]
+		trigger = p.previous[key]
 	}
 	delete(p.current, key)
 	delete(p.previous, key)
-	left := time.Until(holdEnd)
+	left := time.Until(trigger.holdEnd)
 	if left <= 0 {
 		return 0
 	}
-	if isSlow := p.updateSampleLocked(view, run, holdEnd); isSlow || run.Status.Final() {
+	if isSlow := p.updateSampleLocked(view, run, trigger); isSlow || run.Status.Final() {
 		return 0
 	}
 	return left
@@ -132,11 +138,11 @@ func hasDurableTask(view state.View, run *state.Run) bool {
 	return ok && slices.ContainsFunc(version.Tasks, func(t definition.Task) bool { return t.Durable })
 }
 
-// updateSampleLocked reports whether the workflow of a run is slow. The run becomes the workflow's sample, unless the
+// updateSampleLocked reports whether the workflow of a run is slow. Its trigger becomes the workflow's sample, unless the
 // present sample can still end in time. A workflow counts as quick if it has no sample, or the sample has left memory.
-func (p *pollHolds) updateSampleLocked(view state.View, run *state.Run, holdEnd time.Time) (isSlow bool) {
+func (p *pollHolds) updateSampleLocked(view state.View, run *state.Run, trigger recentTrigger) (isSlow bool) {
 	sample, hasSample := p.samples[run.Workflow]
-	if sampled, ok := view.Run(sample.run); ok {
+	if sampled, ok := view.Run(sample.lastRun); ok {
 		switch {
 		case sampled.Status.Final():
 			isSlow = time.Duration(sampled.FinishedWall-sampled.CreatedWall) > pollHoldTime
@@ -149,7 +155,7 @@ func (p *pollHolds) updateSampleLocked(view state.View, run *state.Run, holdEnd 
 	if p.samples == nil || !hasSample && len(p.samples) >= maxSampledWorkflows {
 		p.samples = map[state.WorkflowID]speedSample{}
 	}
-	p.samples[run.Workflow] = speedSample{run: run.ID, holdEnd: holdEnd, isSlow: isSlow}
+	p.samples[run.Workflow] = speedSample{trigger, isSlow}
 	return isSlow
 }
 

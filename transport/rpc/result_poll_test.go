@@ -207,3 +207,17 @@ func TestPollsAreHeldAgainAfterQuickRun(t *testing.T) {
 		f.poll(t.Context(), f.trigger("w")).WantWaiting(t)
 	})
 }
+
+func TestBatchIsSlowAlthoughItsFirstRunIsQuick(t *testing.T) {
+	testkit.Within(t, pollHoldTime, func(t *testing.T) {
+		f := newPollFixture(t)
+		requests := slices.Repeat([]*compatv1.TriggerWorkflowRequest{triggerRequest("w", "{}")}, 2)
+		started, err := f.client.Workflows.BulkTriggerWorkflow(t.Context(), &compat.BulkTriggerWorkflowRequest{Workflows: requests})
+		f.must(started, err)
+		first := started.GetWorkflowRunIds()[0]
+		f.cancel(first)
+		f.wantHeldFor(0, state.RunID(first))
+		time.Sleep(pollHoldTime)
+		f.wantHeldFor(0, f.trigger("w"))
+	})
+}
