@@ -228,9 +228,15 @@ func TestAbandonedTriggerIsCancelledAtTheNode(t *testing.T) {
 func TestRunReturnsTheCauseOfItsContext(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) {
 		c := newEchoCluster(t, limpet.WithCallStream(true))
+		in := echoInput{Sleep: 20 * time.Millisecond}
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 		defer cancel()
-		if _, err := c.task.Run(ctx, echoInput{Sleep: 20 * time.Millisecond}); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := c.task.Run(ctx, in); !errors.Is(err, context.DeadlineExceeded) || status.Code(err) != codes.Unknown {
+			t.Errorf("got %v, want the timeout of the wait for a started run", err)
+		}
+		ctx, cancel = context.WithCancel(t.Context())
+		time.AfterFunc(10*time.Millisecond, cancel)
+		if _, err := c.task.Run(ctx, in); !errors.Is(err, context.Canceled) {
 			t.Errorf("got %v, want the error of the context", err)
 		}
 	})
@@ -263,6 +269,27 @@ func TestSeparateCallsWithoutAStream(t *testing.T) {
 			c.wantWireCalls("/no/Such", tries)
 		})
 	}
+}
+
+// silentStream loses all calls, like a stream through a load balancer to a frozen node.
+type silentStream struct{ grpc.ClientStream }
+
+func (silentStream) SendMsg(any) error { return nil }
+
+func TestRepeatedCallLeavesAStuckStream(t *testing.T) {
+	frozenNode := grpc.WithChainStreamInterceptor(func(
+		ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, next grpc.Streamer, opts ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		stream, err := next(ctx, desc, conn, method, opts...)
+		if method == streamMethod {
+			stream = silentStream{stream}
+		}
+		return stream, err
+	})
+	testkit.Within(t, 13*time.Second, func(t *testing.T) { // one try
+		c := newEchoCluster(t, limpet.WithCallStream(true), limpet.WithDialOptions(frozenNode))
+		c.echo(t.Context(), echoInput{Text: "a"})
+	})
 }
 
 func TestClientReturnsToTheLeader(t *testing.T) {

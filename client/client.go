@@ -87,7 +87,7 @@ func WithDialOptions(opts ...grpc.DialOption) Option {
 
 // WithCallStream sets whether small triggers and reports share one gRPC stream, which is faster than separate calls.
 // The default is true, except with [WithDialOptions], because stats handlers and credentials for single calls don't
-// apply to the calls in a stream. Interceptors do.
+// apply to the calls in a stream. Unary gRPC interceptors still see each call.
 func WithCallStream(enabled bool) Option { return func(c *config) { c.streamsCalls = &enabled } }
 
 // New returns a client. It does not connect yet. It returns an error if the token or the address is
@@ -181,8 +181,9 @@ func (c *config) warningLogger() *slog.Logger {
 
 func (c *config) dialOptions(streams *callstream.Streams) []grpc.DialOption {
 	const interval, timeout = 10 * time.Second, 5 * time.Second
-	// With a fixed window, gRPC doesn't answer each message with a ping to measure the connection.
-	const window = 4 << 20
+	// With a fixed window, gRPC doesn't answer each message with a ping to measure the connection. The size is the
+	// largest that gRPC would choose.
+	const window = 16 << 20
 	opts := append([]grpc.DialOption{
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
 		grpc.WithPerRPCCredentials(bearerToken(c.token)),

@@ -82,6 +82,12 @@
 // [Client.PushWith] sends the event, with the id of the run as its scope. The cluster then calls the function again from its
 // start, and Memo and WaitFor return what they have returned before. [NewDurableTask] has the rules for such functions.
 //
+// # Speed
+//
+// Small triggers and reports share one stream to the node; see [WithCallStream] and [WithPreferLeader]. The methods Run and
+// Call get the result of a short run together with its ID. If their context is cancelled in the first 250 ms, the run may
+// continue, and the error lacks its ID. Use RunNoWait or Start if you need the ID.
+//
 // # Other servers
 //
 // The package uses the protocol of the published Hatchet SDKs, and works with any server that

@@ -17,7 +17,7 @@ const (
 
 // WithPreferLeader makes the client move to the leader, if the leader is among its endpoints. That saves one hop for each
 // call. But the leader then does work that followers could do, and if it freezes, calls wait about two seconds. Open
-// streams, such as a worker's stream of tasks, stay at their node. The option needs [WithCallStream].
+// streams, such as a worker's stream of tasks, stay at their node. [New] returns an error if [WithCallStream] is false.
 func WithPreferLeader() Option { return func(c *config) { c.prefersLeader = true } }
 
 // seekLeader looks for the leader in the background, and makes it the current node. Calls continue meanwhile.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -211,7 +212,8 @@ func (w *workflow) start(ctx context.Context, in any, opts []RunOption) (*RunRef
 	var id string
 	var await callstream.AwaitResult
 	var callOptions []grpc.CallOption
-	if options.awaitsResult {
+	// A caller with a near deadline gets the ID of its run first, so that the error of a timeout can name the run.
+	if deadline, ok := ctx.Deadline(); options.awaitsResult && (!ok || time.Until(deadline) > time.Second) {
 		callOptions = append(callOptions, &await)
 	}
 	err = w.client.call(ctx, action, func(ctx context.Context, conn grpc.ClientConnInterface) error {

@@ -10,7 +10,7 @@ import (
 const startReportDelay = 2 * time.Millisecond
 
 // startReport is the delayed report of an attempt's start. If the attempt completes first, the worker drops the report,
-// because the node would drop it too. A nil startReport was sent without a delay.
+// because nodes ignore it after the completion. The methods sendNow and drop do nothing for nil.
 type startReport struct {
 	worker *Worker
 	action *compat.AssignedAction
@@ -18,7 +18,7 @@ type startReport struct {
 }
 
 // reportStart reports the start of an attempt in the background. The report is delayed only while the worker has a stream
-// for calls, which shows that the server needs no such report.
+// for calls, which shows that the server accepts a completion without it. reportStart returns nil if there is no delay.
 func (w *Worker) reportStart(a *compat.AssignedAction, mayDelay bool) *startReport {
 	r := &startReport{worker: w, action: a}
 	w.backgroundWork.Add(1)

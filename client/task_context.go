@@ -170,7 +170,7 @@ func (c *taskContext) Log(format string, args ...any) {
 }
 
 func (c *taskContext) Stream(chunk []byte) error {
-	c.start.sendNow() // subscribers expect the start of a task before its output
+	c.start.sendNow() // so that subscribers usually see the start of the task before its output
 	r := &compat.PutStreamEventRequest{
 		TaskRunExternalId: c.TaskRunID(), CreatedAt: timestamppb.Now(), Message: chunk, Metadata: "{}", EventIndex: new(c.streamChunkCount.Add(1) - 1),
 	}

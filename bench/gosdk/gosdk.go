@@ -1,4 +1,4 @@
-// Package gosdk makes the load of a benchmark with Limpet's Go SDK, in the way that a user's programs would.
+// Package gosdk makes the load of a benchmark with Limpet's Go SDK. Its clients use [limpet.WithPreferLeader].
 package gosdk
 
 import (

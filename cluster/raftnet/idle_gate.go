@@ -21,7 +21,7 @@ const maxIdleHold = time.Second
 //	maxIdleHold has passed             sent
 //
 // Heartbeats have their own goroutine and connection, so a failover takes as long as without the gate. A held message
-// has no entries and no news, so neither dropping nor delaying it can affect the log.
+// has no entries and no new commit index, so neither dropping nor delaying it can affect the log.
 //
 // A nil IdleGate holds nothing. The methods are safe for concurrent use.
 type IdleGate struct {

@@ -56,7 +56,7 @@ func (r *invariantRound) takeCheck(stamp state.Stamp, counts state.Counts) bool 
 	if stamp != r.stamp {
 		*r = invariantRound{stamp: stamp}
 	}
-	// A round can begin anywhere, so the checks at the end of the list and at the end of the round may cover less.
+	// Add two checks for the partial batches at the end of the list and at the end of the round.
 	if r.checks >= (counts.TaskRuns+counts.Workers)/invariantCheckBatch+2 {
 		return false
 	}

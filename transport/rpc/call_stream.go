@@ -41,8 +41,8 @@ const maxResultWait = 250 * time.Millisecond
 // # Invariants
 //
 //   - Each call gets one answer, also a cancelled call, unless the stream breaks. A failed call doesn't end the stream.
-//   - A call counts against the limits of the stream and of the connection until its answer is sent. So a client that
-//     doesn't read can't fill the memory.
+//   - A call counts against the limits of the stream and of the connection until its answer is taken for sending. So a
+//     client that doesn't read can't fill the memory.
 //   - If the node stops or is isolated, or the token becomes invalid, the stream refuses new calls. It ends after it has
 //     answered the open ones, because their callers must learn the outcome.
 //

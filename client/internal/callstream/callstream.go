@@ -62,8 +62,11 @@ func (s *Streams) IsOpen(conn *grpc.ClientConn) bool {
 func (s *Streams) Intercept(
 	ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
-	if call := encodeCall(ctx, method, request, opts); call != nil && ctx.Err() == nil {
-		st := s.streamOf(conn) //nolint:contextcheck // the stream outlives the call
+	call := encodeCall(ctx, method, request, opts)
+	if call == nil || ctx.Err() != nil {
+		return next(ctx, method, request, reply, conn, opts...)
+	}
+	if st, exists := s.streamOf(conn); exists { //nolint:contextcheck // the stream outlives the call
 		if answered := st.send(call); answered != nil {
 			answer, err := st.await(ctx, call.GetId(), answered)
 			if err != nil {
@@ -75,13 +78,13 @@ func (s *Streams) Intercept(
 	return next(ctx, method, request, reply, conn, opts...)
 }
 
-// streamOf returns the stream of a connection. If there is none, it begins to open one.
-func (s *Streams) streamOf(conn *grpc.ClientConn) *stream {
+// streamOf returns the stream of a connection. If there is none, it begins to open one, and exists is false.
+func (s *Streams) streamOf(conn *grpc.ClientConn) (st *stream, exists bool) {
 	found, exists := s.byConn.Load(conn)
 	if !exists {
 		found, exists = s.byConn.LoadOrStore(conn, newStream())
 	}
-	st, _ := found.(*stream)
+	st, _ = found.(*stream)
 	if !exists {
 		go func() {
 			delay := reopenDelay
@@ -91,7 +94,7 @@ func (s *Streams) streamOf(conn *grpc.ClientConn) *stream {
 			time.AfterFunc(delay, func() { s.byConn.Delete(conn) })
 		}()
 	}
-	return st
+	return st, exists
 }
 
 // encodeCall returns a call without its ID, or nil if a stream can't carry it.

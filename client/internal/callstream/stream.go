@@ -17,6 +17,10 @@ import (
 // previous check is closed. Proxies often end a silent stream after a minute.
 const idleInterval = 20 * time.Second
 
+// stuckAfter is how long a call may wait without any message from the node before its timeout ends the stream. A node
+// without a leader answers after 8 s.
+const stuckAfter = 10 * time.Second
+
 // stream is one call of Member.StreamCalls. It is used once: it opens, accepts calls, and ends.
 type stream struct {
 	unsent *outbox.Outbox[*limpetv1.StreamedCall]
@@ -28,7 +32,9 @@ type stream struct {
 	lastID    uint64
 	// hasProgress is true if an answer has arrived since the latest check, or if the stream was unused and got a call.
 	hasProgress bool
-	endError    error // set before the channels in openCalls are closed
+	lastMessage time.Time
+	cancel      context.CancelFunc // ends the gRPC stream; set before the stream opens
+	endError    error              // set before the channels in openCalls are closed
 }
 
 func newStream() *stream { return &stream{unsent: outbox.New[*limpetv1.StreamedCall]()} }
@@ -58,6 +64,7 @@ func (s *stream) send(call *limpetv1.StreamedCall) <-chan *limpetv1.StreamedAnsw
 
 // await waits for the answer to a call. If ctx ends first, it cancels the call at the node.
 func (s *stream) await(ctx context.Context, id uint64, answered <-chan *limpetv1.StreamedAnswer) (*limpetv1.StreamedAnswer, error) {
+	sentAt := time.Now()
 	select {
 	case answer, ok := <-answered:
 		if !ok {
@@ -66,7 +73,17 @@ func (s *stream) await(ctx context.Context, id uint64, answered <-chan *limpetv1
 		return answer, nil
 	case <-ctx.Done():
 		s.unsent.Put(&limpetv1.StreamedCall{Id: id, Kind: limpetv1.StreamedCall_CANCEL})
+		s.endIfSilentSince(sentAt)
 		return nil, status.FromContextError(ctx.Err()).Err()
+	}
+}
+
+// endIfSilentSince ends a stuck stream, so that repeated calls can reach another node behind a load balancer.
+func (s *stream) endIfSilentSince(sentAt time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(sentAt) >= stuckAfter && !s.lastMessage.After(sentAt) {
+		s.end("the node does not answer")
 	}
 }
 
@@ -74,15 +91,13 @@ func (s *stream) await(ctx context.Context, id uint64, answered <-chan *limpetv1
 func (s *stream) run(conn *grpc.ClientConn, onFollower func()) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+	s.cancel = cancel
 	wire, err := limpetv1.NewMemberClient(conn).StreamCalls(ctx)
 	if err != nil {
 		return err
 	}
 	go s.sendCalls(ctx, wire)
-	go func() {
-		defer cancel()
-		s.waitUntilIdle(ctx)
-	}()
+	go s.waitUntilIdle(ctx)
 	for {
 		response, err := wire.Recv()
 		if err != nil {
@@ -134,7 +149,7 @@ func (s *stream) deliver(answers []*limpetv1.StreamedAnswer) {
 	if s.openCalls == nil && s.endError == nil {
 		s.openCalls = map[uint64]chan *limpetv1.StreamedAnswer{}
 	}
-	s.hasProgress = true
+	s.hasProgress, s.lastMessage = true, time.Now()
 	for _, answer := range answers {
 		if answered, ok := s.openCalls[answer.GetId()]; ok {
 			delete(s.openCalls, answer.GetId())
@@ -154,4 +169,5 @@ func (s *stream) end(reason string) {
 		close(answered)
 	}
 	s.openCalls = nil
+	s.cancel()
 }
