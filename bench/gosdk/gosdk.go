@@ -85,7 +85,7 @@ func (l *load) startWorker(ctx context.Context, number int) error {
 		return err
 	}
 	slots := max(limpet.DefaultSlots, 2*l.options.Outstanding/l.options.Workers)
-	worker, err := limpet.NewWorker(client, fmt.Sprintf("%s-%d", l.workflow, number), limpet.WithWorkflows(t), limpet.WithSlots(int32(slots)))
+	worker, err := limpet.NewWorker(client, fmt.Sprintf("%s-%d", l.workflow, number), limpet.WithWorkflows(t), limpet.WithSlots(int32(slots))) //nolint:contextcheck // tasks get their own contexts
 	if err != nil {
 		return err
 	}

@@ -143,7 +143,7 @@ func (s *callStream) startCall(c *limpetv1.StreamedCall) error {
 			"a stream can have at most "+itoa(limpetv1.MaxStreamedCalls)+" calls without an answer", "make further calls separately")
 	}
 	// The context of the stream would end the call too early, and has the headers of the stream.
-	ctx, cancel := context.WithCancel(context.Background()) //nolint:gosec // removeCalls and cancelOpenCalls cancel it
+	ctx, cancel := context.WithCancel(context.Background())
 	s.openCalls[c.GetId()] = cancel
 	if !s.conn.Begin() {
 		return context.Canceled

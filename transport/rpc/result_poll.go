@@ -164,7 +164,7 @@ func (p *pollHolds) updateSampleLocked(view state.View, run *state.Run, trigger 
 func (s *Services) holdPoll(ctx context.Context, id state.RunID, limit time.Duration) error {
 	nodeEnd, err := s.cfg.Hub.EndSignal()
 	if err != nil {
-		return nil //nolint:nilerr // a node that accepts no streams still answers polls
+		return nil // a node that accepts no streams still answers polls
 	}
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)/2)
