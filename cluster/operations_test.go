@@ -235,10 +235,22 @@ func (c *operatedCluster) loseDisk() {
 	c.start("node-2")
 }
 
+// moveAll ends when each node has learned the new addresses of all others. The cluster serves calls earlier, as soon as the
+// leader knows them.
 func (c *operatedCluster) moveAll() {
 	for _, name := range c.names {
 		c.kill(name)
 		c.assignNewAddresses(name)
 	}
 	c.start(c.names...)
+	c.await(maxWait, func() error {
+		for name, n := range c.nodes {
+			for _, s := range n.group.Raft().GetConfiguration().Configuration().Servers {
+				if other := string(s.ID); other != name && n.nodes.PeerAddrOf(s) != c.peerAddr(other) {
+					return fmt.Errorf("%s still expects %s at %s", name, other, n.nodes.PeerAddrOf(s))
+				}
+			}
+		}
+		return nil
+	})
 }
