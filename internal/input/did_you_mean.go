@@ -19,7 +19,12 @@ func Closest(typed string, names []string) string {
 
 // withoutSeparators returns the name in lower case, without separators.
 func withoutSeparators(name string) string {
-	return strings.ToLower(strings.NewReplacer("-", "", "_", "", " ", "", ".", "").Replace(name))
+	return strings.Map(func(r rune) rune {
+		if r == '-' || r == '_' || r == ' ' || r == '.' {
+			return -1
+		}
+		return r
+	}, strings.ToLower(name))
 }
 
 // editDistance returns the Levenshtein distance: the number of bytes that must be added, removed or
