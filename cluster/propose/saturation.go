@@ -102,6 +102,8 @@ func (p *Proposer) Load() clusterapi.Load { return p.loadControl.currentLoad(tim
 //   - A saturation begins with maximum - (backlog - baseline), but at least 0. A leader that follows a saturated one
 //     begins with 0.
 //   - The budget grows by 1 for each run that ends. It also grows by 16 per second, which prevents a deadlock.
+//   - A durable task that is evicted needs no more work, perhaps for days. So it adds to the budget like a run that
+//     ends, and takes that back when it wakes.
 //   - While runs are refused and backlog > baseline + rate, the leader drains the backlog: a run that ends adds only
 //     0.5. If 8 samples in a row don't shrink the backlog by 1/8 of the runs that ended, the backlog becomes the
 //     baseline. Such a backlog waits for slow or missing workers, and must not block new runs.
@@ -118,13 +120,14 @@ type loadControl struct {
 	decision       decision
 	sample         loadSample            // the current sample
 	sampleStart    time.Time             // when the current sample began
+	evictedTasks   int                   // number of evicted durable tasks after the latest entry
 	lastDiskHealth clusterapi.DiskHealth // statistics at the end of the previous sample
 }
 
 // newLoadControl returns the load control of a new leader. counts contains the numbers of runs and task runs at the
 // beginning.
 func newLoadControl(cfg *Config, counts state.Counts, now time.Time) *loadControl {
-	c := &loadControl{cfg: cfg, sampleStart: now}
+	c := &loadControl{cfg: cfg, sampleStart: now, evictedTasks: counts.Evicted}
 	c.sample = loadSample{queuedTasks: counts.Queued, assignedTasks: counts.Held}
 	c.load, c.decision = initialLoad(cfg.Saturated)
 	if c.decision.saturated {
@@ -167,12 +170,13 @@ func (c *loadControl) recordEntry(ended int, oldestWait time.Duration, counts st
 	c.sample.queuedTasks, c.sample.assignedTasks = counts.Queued, counts.Held
 	c.sample.endedRuns += ended
 	if c.decision.saturated {
-		growth := float64(ended)
+		growth := float64(ended + counts.Evicted - c.evictedTasks)
 		if float64(counts.Queued) > c.decision.drainThreshold {
 			growth *= drainingBudgetShare
 		}
-		c.decision.budget = min(c.decision.budget+growth, c.decision.maxBudget)
+		c.decision.budget = min(max(c.decision.budget+growth, -c.decision.maxBudget), c.decision.maxBudget)
 	}
+	c.evictedTasks = counts.Evicted
 	c.finishSample(now)
 }
 

@@ -470,3 +470,24 @@ func TestSaturationIsReportedToTheNode(t *testing.T) {
 		t.Errorf("got saturation changes %v for a leader that starts saturated, want a third one", told)
 	}
 }
+
+func TestEvictedTasksMakeRoomUntilTheyWake(t *testing.T) {
+	now := time.Unix(1, 0)
+	l := &leaderModel{loadControl: newLoadControl(&Config{Saturated: true}, state.Counts{Evicted: 1000}, now), now: now}
+	for _, step := range []struct {
+		name                 string
+		evicted, ended, want int
+	}{
+		{"tasks that slept under the previous leader", 1000, 0, 0},
+		{"100 more tasks sleep", 1100, 0, 100},
+		{"they wake", 1000, 0, 0},
+		{"they sleep again", 1100, 0, 0},
+		{"they end together with 5 other runs", 1000, 105, 5},
+	} {
+		l.recordEntry(step.ended, 0, state.Counts{Evicted: step.evicted}, now)
+		l.accepted = 0
+		if l.requestRuns(500); l.accepted != step.want {
+			t.Errorf("%s: got %d accepted runs, want %d", step.name, l.accepted, step.want)
+		}
+	}
+}

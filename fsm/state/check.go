@@ -44,7 +44,7 @@ func (c *checker) addBreach(invariant, format string, args ...any) {
 
 func (c *checker) checkTaskRuns() {
 	s := c.v
-	waiting, parked, held, listening, borrowing, restless, grouped := 0, 0, 0, 0, 0, 0, 0
+	waiting, parked, held, listening, borrowing, restless, grouped, evicted := 0, 0, 0, 0, 0, 0, 0, 0
 	tablesOf(s).tasks.Scan(func(_ TaskRunID, t *TaskRun) bool {
 		if bad := t.Events().OrderError(); bad != "" {
 			c.addProblem("events of task run %s: %s", t.ID, bad)
@@ -67,6 +67,7 @@ func (c *checker) checkTaskRuns() {
 				c.addProblem("I7: task run %s is blocked and waits for nothing", t.ID)
 			}
 		case t.Status == Evicted:
+			evicted++
 			c.checkEvicted(t)
 		case t.Status == Queued && !t.IsAssignable():
 			if k, ok := s.parkedTaskKeyOf(t); ok && s.isAffectedByWorkerLoss(k, t) {
@@ -99,6 +100,9 @@ func (c *checker) checkTaskRuns() {
 	if waiting != tablesOf(s).waiting.Len() || parked != tablesOf(s).parked.Len() || held != tablesOf(s).heldTasks.Len() {
 		c.addProblem("indexes: waiting %d/%d, parked %d/%d, held %d/%d (true/indexed)",
 			waiting, tablesOf(s).waiting.Len(), parked, tablesOf(s).parked.Len(), held, tablesOf(s).heldTasks.Len())
+	}
+	if evicted != tablesOf(s).evictedTasks {
+		c.addProblem("indexes: evicted %d/%d (true/indexed)", evicted, tablesOf(s).evictedTasks)
 	}
 	if grouped != tablesOf(s).parkedGroups.Len() {
 		c.addProblem("indexes: grouped %d/%d (true/indexed)", grouped, tablesOf(s).parkedGroups.Len())

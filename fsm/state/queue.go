@@ -54,6 +54,8 @@ func (s *State) indexTask(t *TaskRun) {
 		s.indexEventConditions(t)
 	case t.Status == Queued:
 		s.enterQueue(t)
+	case t.Status == Evicted:
+		tablesOf(s.View).evictedTasks++
 	}
 }
 
@@ -141,6 +143,8 @@ func (s *State) unindexTask(t *TaskRun) {
 		s.unindexEventConditions(t)
 	case t.Status == Queued:
 		s.leaveQueue(t)
+	case t.Status == Evicted:
+		tablesOf(s.View).evictedTasks--
 	}
 }
 

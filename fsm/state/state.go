@@ -47,6 +47,7 @@ type tables struct {
 
 	durableLogs  table.Map[TaskRunID, *DurableLog]
 	durableSteps table.Map[string, *DurableStep]
+	evictedTasks int // number of durable tasks that wait without a worker
 
 	topics      table.Map[TopicID, *Topic]
 	producers   table.Map[string, *Producer]

@@ -212,7 +212,7 @@ func (v View) CountStartedWorkflows(t TenantID, key string) int {
 // Counts contains the numbers of objects in the state, for metrics. Queued counts the unpinned task runs that wait for
 // a worker, and Parked counts the task runs that wait for their pinned worker.
 type Counts struct {
-	Runs, LiveRuns, TaskRuns, Queued, Parked, Held, Workers, Workflows, Pins, Timers int
+	Runs, LiveRuns, TaskRuns, Queued, Parked, Held, Evicted, Workers, Workflows, Pins, Timers int
 	// Cases is the number of expressions that the leader must still evaluate. Definitions and Registrations are the
 	// total sizes of all workflow definitions and of all workers, in bytes.
 	Cases, Definitions, Registrations int
@@ -222,7 +222,7 @@ type Counts struct {
 func (v View) Counts() Counts {
 	return Counts{
 		Runs: tablesOf(v).runs.Len(), LiveRuns: tablesOf(v).runs.Len() - tablesOf(v).finishedRuns.Len(), TaskRuns: tablesOf(v).tasks.Len(),
-		Queued: tablesOf(v).waiting.Len(), Parked: tablesOf(v).parked.Len(), Held: tablesOf(v).heldTasks.Len(),
+		Queued: tablesOf(v).waiting.Len(), Parked: tablesOf(v).parked.Len(), Held: tablesOf(v).heldTasks.Len(), Evicted: tablesOf(v).evictedTasks,
 		Workers: tablesOf(v).workers.Len(), Workflows: tablesOf(v).workflows.Len(), Pins: tablesOf(v).pinnedRuns.Len(), Timers: tablesOf(v).timers.Len(),
 		Cases: tablesOf(v).cases.Len(), Definitions: tablesOf(v).definitionBytes, Registrations: tablesOf(v).workerBytes,
 	}
