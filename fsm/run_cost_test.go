@@ -79,6 +79,33 @@ func TestResultAndNextAssignmentOfKeyShareEntry(t *testing.T) {
 	}
 }
 
+func TestRunsKeepTheTimerOfTheirKey(t *testing.T) {
+	b := newChatCluster(t, true, true)
+	began := b.now
+	for _, step := range []struct {
+		at, wantTimer time.Duration
+		hasRun        bool
+	}{
+		{0, time.Hour, true},
+		{20 * time.Minute, time.Hour, true},
+		{time.Hour, 80 * time.Minute, false},
+	} {
+		b.now = began.Add(step.at)
+		b.lead()
+		if run := b.nextID(); step.hasRun {
+			b.lead(b.chatTrigger(run, 1))
+			b.lead(reportCommand("completed", run, 0, ""))
+		}
+		if timer, _ := b.m.Peek().NextTimer(); timer.Sub(began) != step.wantTimer || b.m.Peek().CountBindings() != 1 {
+			t.Fatalf("after %v: got %d keys and a timer at %v, want 1 and %v", step.at, b.m.Peek().CountBindings(), timer.Sub(began), step.wantTimer)
+		}
+	}
+	b.now = began.Add(80 * time.Minute)
+	if b.lead(); b.m.Peek().CountBindings() != 0 {
+		t.Error("the key is still bound an hour after its last run")
+	}
+}
+
 // BenchmarkRunOnLeader measures all work of the leader's state machine for a one-task run: its expressions, its commands,
 // the scheduler, the views, and the removal of the finished run. The runs belong to 10,000 warm chats.
 func BenchmarkRunOnLeader(b *testing.B) {

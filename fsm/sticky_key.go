@@ -219,7 +219,7 @@ func reopensForRuns(b *state.Binding, host keyHost) bool {
 
 // updateOpenBinding sets the phase and the timer of an open binding, which the caller owns.
 func (m *Machine) updateOpenBinding(b *state.Binding, w *state.Worker, options definition.KeyOptions) {
-	s := m.st
+	s, earlier := m.st, b.WakeAt
 	if s.KeyHasRuns(b.ID) {
 		b.Phase, b.IdleSince, b.WakeAt = state.BindingBusy, 0, 0
 	} else {
@@ -233,6 +233,10 @@ func (m *Machine) updateOpenBinding(b *state.Binding, w *state.Worker, options d
 		b.WakeAt = w.Lease.Since.Add(b.IdleTime(options))
 	case options.Age > 0 && (b.WakeAt == 0 || tooOldAt < b.WakeAt):
 		b.WakeAt = tooOldAt
+	}
+	// A timer that fires too early only sets the next one. That is cheaper than moving it twice for each run.
+	if earlier > s.Now() && (b.WakeAt == 0 || earlier < b.WakeAt) {
+		b.WakeAt = earlier
 	}
 }
 

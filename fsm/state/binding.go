@@ -29,7 +29,7 @@ type Binding struct {
 	// LastUse is the number of the command that ended this run.
 	Since, IdleSince Instant
 	LastUse          Seq
-	// WakeAt is the time of the only timer that the binding has, or 0.
+	// WakeAt is the time of the only timer that the binding has, or 0. It can be earlier than the next step is due.
 	WakeAt Instant
 	TTL    time.Duration // from the latest run that was assigned; see [KeyRule]
 	// FreeRun is the run that frees the state of the key, in the phase [BindingFreeing].
@@ -274,14 +274,22 @@ func (s *State) NextFence() int64 {
 //
 //go:noinline
 func (s *State) SetBinding(b *Binding) {
-	old, had := tablesOf(s.View).bindings.Set(b.ID, b)
-	if had {
-		s.unindexBinding(old)
-	} else {
+	t := tablesOf(s.View)
+	old, had := t.bindings.Set(b.ID, b)
+	if !had {
 		s.countBinding(b, 1)
 		s.recountStickyKey(b.ID, s.KeyHasRuns(b.ID))
+		s.indexBinding(b)
+		return
 	}
-	s.indexBinding(b)
+	b.space = old.space
+	if _, hasReplaced := t.bindingsOfWorkers.Set(b); !hasReplaced {
+		t.bindingsOfWorkers.Delete(old)
+	}
+	if b.WakeAt != old.WakeAt {
+		s.stopTimer(BindingTimer, old.WakeAt, string(b.ID))
+		s.setTimer(BindingTimer, b.WakeAt, string(b.ID))
+	}
 }
 
 // DeleteBinding deletes the binding of a key.
@@ -296,8 +304,9 @@ func (s *State) DeleteBinding(id KeyID) {
 }
 
 func (s *State) indexBinding(b *Binding) {
-	if b.space == "" {
-		b.space = b.ID.Space()
+	b.space = b.ID.Space()
+	if other := cmp.Or(s.OldestBinding(b.Worker, BindingIdle, b.space), s.OldestBinding(b.Worker, BindingBusy, b.space)); other != nil {
+		b.space = other.space // equal texts that share their memory are compared faster
 	}
 	tablesOf(s.View).bindingsOfWorkers.Set(b)
 	s.setTimer(BindingTimer, b.WakeAt, string(b.ID))
