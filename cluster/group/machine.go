@@ -68,7 +68,7 @@ func (a *Applied) Hash() uint64 {
 // the instant from which the speculation started. All other entries are executed: those from the disk, from another
 // leader, or from a leadership that has ended. Nobody sees a speculation before its entry is committed.
 //
-// An adopted speculation contains an immutable view, and leaves the field fsm outdated. mutableMachine forks a new
+// An adopted speculation contains an immutable view, and sets the field fsm to nil. mutableMachine forks a new
 // machine from the view only when one is needed. So code must read the state with view, stamp or mutableMachine. With
 // Config.CheckSpeculation, which tests set, the leader executes every entry and compares the two results.
 //
@@ -103,7 +103,7 @@ type Machine struct {
 
 	mu  sync.Mutex
 	fsm *fsm.Machine
-	// adoptedSpeculation is the adopted result of the newest entry, or nil. If it is set, fsm is outdated.
+	// adoptedSpeculation is the adopted result of the newest entry, or nil. If it is set, fsm is nil.
 	adoptedSpeculation *propose.Speculation
 	stopReason         error // the error because of which no more entries are applied; nil if there is none
 	// newerSnapshotError is an error if a newer build has written the latest snapshot. Then no snapshot is restored any

@@ -59,7 +59,7 @@ func (f *Machine) applyEntry(data []byte) (fsm.Outcome, error) {
 	speculation, canAdopt := f.speculations.takeResult(data)
 	canAdopt = canAdopt && speculation.From == f.stamp().Instant
 	if canAdopt && !f.cfg.CheckSpeculation {
-		f.adoptedSpeculation = &speculation
+		f.fsm, f.adoptedSpeculation = nil, &speculation // the outdated machine would keep a whole old state in memory
 		return speculation.Outcome, nil
 	}
 	entry, err := f.packer.Decode(data)

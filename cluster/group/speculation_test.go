@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"io"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/hashicorp/raft"
 
@@ -59,6 +61,7 @@ func TestLeaderAdoptsSpeculations(t *testing.T) {
 			l.machine.cfg.Answer = func(r []fsm.Result) { results += len(r) }
 			l.machine.cfg.Changed = func(e []fsm.Effect) { effects += len(e) }
 			head := l.machine.clone()
+			firstState := weak.Make(l.machine.mutableMachine())
 			p := propose.New(propose.Config{
 				Log: l, Head: head, Clock: propose.NewClock(head.Stamp().Instant, 0, time.Now, time.Now), MaxWaiting: 100,
 				Applied: l.machine.View, Speculated: l.machine.storeSpeculation,
@@ -81,6 +84,9 @@ func TestLeaderAdoptsSpeculations(t *testing.T) {
 			duties.Wait()
 			if f := &l.machine.speculations; len(f.queue) != 0 {
 				t.Errorf("got %d speculations at the end, want 0", len(f.queue))
+			}
+			if runtime.GC(); !check && firstState.Value() != nil {
+				t.Error("the leader keeps the state from before its entries in memory")
 			}
 			// This entry comes from another leader, so this node has not computed its result in advance.
 			l.Append(encodeEntry(t, l.machine.newestApplied().stamp.Instant+1, clustertest.RegisterWorker(5000)))
