@@ -11,6 +11,10 @@ import (
 // maxIdleHold limits how long a pipeline stays silent, so that the leader notices a broken connection.
 const maxIdleHold = time.Second
 
+// minIdleTime is how long after the follower's answer a message can be held. A transfer of the leadership asks for messages
+// until Raft has processed this answer, and waits until they are sent.
+const minIdleTime = 10 * time.Millisecond
+
 // IdleGate keeps the pipelines of an idle leader quiet. Besides its heartbeats, Raft repeats the commit index to each
 // follower after every CommitTimeout. A longer CommitTimeout would slow down followers that are catching up. So the gate
 // holds Raft's sender when it repeats a message that the follower has confirmed:
@@ -114,7 +118,13 @@ type idlePipeline struct {
 	follower raft.ServerID
 
 	lastSent      *raft.AppendEntriesRequest // only Raft's sender uses it
-	lastConfirmed atomic.Pointer[raft.AppendEntriesRequest]
+	lastConfirmed atomic.Pointer[confirmation]
+}
+
+// confirmation is a message that the follower has answered, with the time of the answer.
+type confirmation struct {
+	request *raft.AppendEntriesRequest
+	at      time.Time
 }
 
 // AppendEntries implements raft.AppendPipeline. For a dropped message it returns no future. Raft doesn't use this
@@ -129,6 +139,7 @@ func (p *idlePipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.
 
 // isRepetition reports whether a message has no entries, and the follower has confirmed that its whole log is committed.
 func (p *idlePipeline) isRepetition(req *raft.AppendEntriesRequest) bool {
-	last := p.lastSent
-	return len(req.Entries) == 0 && last != nil && last == p.lastConfirmed.Load() && last.LeaderCommitIndex == req.PrevLogEntry
+	last := p.lastConfirmed.Load()
+	return len(req.Entries) == 0 && last != nil && last.request == p.lastSent && p.lastSent.LeaderCommitIndex == req.PrevLogEntry &&
+		time.Since(last.at) >= minIdleTime
 }

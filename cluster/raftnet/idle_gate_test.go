@@ -13,6 +13,7 @@ import (
 // The follower has confirmed that entry 5 is committed. Then Raft sends another message.
 func TestIdleGateHoldsOnlyRepetitions(t *testing.T) {
 	const ms = time.Millisecond
+	const duringTransfer = "right after the answer"
 	repetition := raft.AppendEntriesRequest{Term: 7, PrevLogEntry: 5, PrevLogTerm: 7, LeaderCommitIndex: 5}
 	newCommit, newEntry := repetition, repetition
 	newCommit.PrevLogEntry, newCommit.LeaderCommitIndex = 6, 6
@@ -32,16 +33,16 @@ func TestIdleGateHoldsOnlyRepetitions(t *testing.T) {
 		"leadership has ended":  {5, repetition, func(p *testPair) { beat(p, "b", 6) }, 50 * ms, true},
 		"entry during the hold": {5, repetition, func(p *testPair) { p.cfg.Idle.EntryStored(6) }, 50 * ms, false},
 		"entry before the hold": {6, repetition, nil, 0, true},
+		duringTransfer:          {5, repetition, nil, 0, true},
 		"new commit":            {6, newCommit, nil, 0, true},
 		"new entry":             {5, newEntry, nil, 0, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testkit.Within(t, c.held, func(t *testing.T) {
+			testkit.Within(t, minIdleTime+c.held, func(t *testing.T) {
 				p, end := newTestPair(answerAsFollower)
 				defer end()
 				p.cfg.Idle = NewIdleGate(300 * ms)
 				p.cfg.Idle.EntryStored(c.stored)
-				beat(p, "b", 7)
 				pipe, err := p.AppendEntriesPipeline("b", "b:1")
 				if err != nil {
 					t.Fatal(err)
@@ -49,6 +50,10 @@ func TestIdleGateHoldsOnlyRepetitions(t *testing.T) {
 				defer func() { _ = pipe.Close() }()
 				_, _ = pipe.AppendEntries(new(repetition), &raft.AppendEntriesResponse{})
 				<-pipe.Consumer()
+				if name != duringTransfer {
+					time.Sleep(minIdleTime)
+				}
+				beat(p, "b", 7)
 				go func() {
 					for range c.held / (50 * ms) {
 						time.Sleep(50 * ms)

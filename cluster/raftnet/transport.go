@@ -241,7 +241,7 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 	idle := &idlePipeline{AppendPipeline: p, gate: t.cfg.Idle, follower: id}
 	return newPipeline(idle, prepare, func(f raft.AppendFuture) {
 		t.matches.record(id, f.Request(), f.Response())
-		idle.lastConfirmed.Store(f.Request())
+		idle.lastConfirmed.Store(&confirmation{f.Request(), time.Now()})
 	}), nil
 }
 
