@@ -103,7 +103,7 @@ func (p *Proposer) Load() clusterapi.Load { return p.loadControl.currentLoad(tim
 //     begins with 0.
 //   - The budget grows by 1 for each run that ends. It also grows by 16 per second, which prevents a deadlock.
 //   - A durable task that is evicted needs no more work, perhaps for days. So it adds to the budget like a run that
-//     ends, and takes that back when it wakes.
+//     ends, and takes that back if it wakes during this saturation.
 //   - While runs are refused and backlog > baseline + rate, the leader drains the backlog: a run that ends adds only
 //     0.5. If 8 samples in a row don't shrink the backlog by 1/8 of the runs that ended, the backlog becomes the
 //     baseline. Such a backlog waits for slow or missing workers, and must not block new runs.
@@ -121,6 +121,7 @@ type loadControl struct {
 	sample         loadSample            // the current sample
 	sampleStart    time.Time             // when the current sample began
 	evictedTasks   int                   // number of evicted durable tasks after the latest entry
+	evictionCredit int                   // growth of evictedTasks that this saturation has added to the budget
 	lastDiskHealth clusterapi.DiskHealth // statistics at the end of the previous sample
 }
 
@@ -170,7 +171,9 @@ func (c *loadControl) recordEntry(ended int, oldestWait time.Duration, counts st
 	c.sample.queuedTasks, c.sample.assignedTasks = counts.Queued, counts.Held
 	c.sample.endedRuns += ended
 	if c.decision.saturated {
-		growth := float64(ended + counts.Evicted - c.evictedTasks)
+		evicted := max(counts.Evicted-c.evictedTasks, -c.evictionCredit)
+		c.evictionCredit += evicted
+		growth := float64(ended + evicted)
 		if float64(counts.Queued) > c.decision.drainThreshold {
 			growth *= drainingBudgetShare
 		}
@@ -206,6 +209,7 @@ func (c *loadControl) finishSample(now time.Time) {
 	c.sampleStart = now
 	c.sample = loadSample{inFlight: sample.inFlight, queuedTasks: sample.queuedTasks, assignedTasks: sample.assignedTasks}
 	if c.decision.saturated != wasSaturated {
+		c.evictionCredit = 0
 		c.reportSaturation()
 	}
 }

@@ -483,6 +483,7 @@ func TestEvictedTasksMakeRoomUntilTheyWake(t *testing.T) {
 		{"they wake", 1000, 0, 0},
 		{"they sleep again", 1100, 0, 0},
 		{"they end together with 5 other runs", 1000, 105, 5},
+		{"the earlier tasks wake, and 5 runs end", 0, 5, 5},
 	} {
 		l.recordEntry(step.ended, 0, state.Counts{Evicted: step.evicted}, now)
 		l.accepted = 0
