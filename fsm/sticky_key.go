@@ -228,11 +228,12 @@ func (m *Machine) updateOpenBinding(b *state.Binding, w *state.Worker, options d
 		}
 		b.WakeAt = b.IdleSince.Add(b.IdleTime(options))
 	}
-	switch tooOldAt := b.Since.Add(options.Age); {
-	case keyHostOf(w).isLost:
-		b.WakeAt = w.Lease.Since.Add(b.IdleTime(options))
-	case options.Age > 0 && (b.WakeAt == 0 || tooOldAt < b.WakeAt):
+	if tooOldAt := b.Since.Add(options.Age); options.Age > 0 && (b.WakeAt == 0 || tooOldAt < b.WakeAt) {
 		b.WakeAt = tooOldAt
+	}
+	// A deadline in the future stays while the worker is lost, because its return doesn't settle idle keys.
+	if lostAt := w.Lease.Since.Add(b.IdleTime(options)); keyHostOf(w).isLost && (b.WakeAt <= s.Now() || lostAt < b.WakeAt) {
+		b.WakeAt = lostAt
 	}
 	// A timer that fires too early only sets the next one. That is cheaper than moving it twice for each run.
 	if earlier > s.Now() && (b.WakeAt == 0 || earlier < b.WakeAt) {

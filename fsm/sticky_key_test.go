@@ -373,6 +373,18 @@ func TestKeyOfLostWorker(t *testing.T) {
 			attach one
 			trigger r2 say sticky=c/1
 			? gets r2.a => one warm 1`},
+		{"is freed in time after the worker's return", anonymous + `
+			sleep 20s
+			trigger r2 say sticky=c/1
+			complete r2.a
+			sleep 35s
+			lose one
+			sleep 10s
+			attach one
+			sleep 14s
+			? key c/1 => one idle
+			sleep 1s
+			? key c/1 => one freeing idle`},
 		{"moves with its next run", anonymous + `
 			lose one
 			trigger r2 say sticky=c/1 on-lost=fail
