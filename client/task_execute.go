@@ -89,7 +89,7 @@ func (w *Worker) cancel(a *compat.AssignedAction) {
 }
 
 // execute executes an attempt, and reports its start and its end. Nodes accept the reports in any order, so the
-// end doesn't wait for the answer to the start. A short task reports only its end; see [startReport].
+// end doesn't wait for the answer to the start. A short task may report only its end; see [startReport].
 //
 // The parameter durable is nil if the task is not durable.
 func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt) {

@@ -40,7 +40,8 @@ const maxResultWait = 250 * time.Millisecond
 //
 // # Invariants
 //
-//   - Each call gets one answer, also a cancelled call, unless the stream breaks. A failed call doesn't end the stream.
+//   - Each call gets one answer, also a cancelled call, unless the stream breaks. A failed call doesn't end the stream,
+//     but a repeated ID or too many open calls do.
 //   - A call counts against the limits of the stream and of the connection until its answer is taken for sending. So a
 //     client that doesn't read can't fill the memory.
 //   - If the node stops or is isolated, or the token becomes invalid, the stream refuses new calls. It ends after it has

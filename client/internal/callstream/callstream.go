@@ -5,7 +5,7 @@
 //
 //   - A call never waits for a stream to open. It is made separately until the node has confirmed the stream. So older
 //     nodes, agents and other servers get only separate calls.
-//   - Large calls, calls with other headers, and calls beyond the stream's limit are made separately too.
+//   - Large calls, calls with other headers, and calls beyond the stream's limits are made separately too.
 //   - If a stream breaks, its calls fail with Unavailable, and the client repeats them with the same request ids.
 //   - An unused stream is closed, so that an idle client sends nothing and proxies needn't end the stream.
 package callstream
@@ -138,12 +138,8 @@ func decodeAnswer(answer *limpetv1.StreamedAnswer, reply any, opts []grpc.CallOp
 	if header, ok := findOption[grpc.HeaderCallOption](opts); ok && len(answer.GetWarnings()) > 0 {
 		*header.HeaderAddr = metadata.MD{limpetv1.HeaderWarning: answer.GetWarnings()}
 	}
-	if len(answer.GetStatus()) > 0 {
-		var failure spb.Status
-		if err := proto.Unmarshal(answer.GetStatus(), &failure); err != nil {
-			return err
-		}
-		return status.ErrorProto(&failure)
+	if err := errorOf(answer); err != nil {
+		return err
 	}
 	if await, ok := findOption[*AwaitResult](opts); ok && len(answer.GetResult()) > 0 {
 		await.Result = &compat.WorkflowRunEvent{}
@@ -153,6 +149,18 @@ func decodeAnswer(answer *limpetv1.StreamedAnswer, reply any, opts []grpc.CallOp
 	}
 	message, _ := reply.(proto.Message) // both methods have generated types
 	return proto.Unmarshal(answer.GetResponse(), message)
+}
+
+// errorOf returns the error in an answer, or nil.
+func errorOf(answer *limpetv1.StreamedAnswer) error {
+	if len(answer.GetStatus()) == 0 {
+		return nil
+	}
+	var failure spb.Status
+	if err := proto.Unmarshal(answer.GetStatus(), &failure); err != nil {
+		return err
+	}
+	return status.ErrorProto(&failure)
 }
 
 func findOption[T grpc.CallOption](opts []grpc.CallOption) (found T, ok bool) {

@@ -21,6 +21,10 @@ const idleInterval = 20 * time.Second
 // without a leader answers after 8 s.
 const stuckAfter = 10 * time.Second
 
+// maxUnsentBytes limits the requests that wait for the stream. A node lets one stream send only 64 KiB per round trip, so
+// further calls are faster if they are made separately.
+const maxUnsentBytes = 128 << 10
+
 // stream is one call of Member.StreamCalls. It is used once: it opens, accepts calls, and ends.
 type stream struct {
 	unsent *outbox.Outbox[*limpetv1.StreamedCall]
@@ -30,6 +34,11 @@ type stream struct {
 	// until the node has confirmed the stream, and after the end.
 	openCalls map[uint64]chan *limpetv1.StreamedAnswer
 	lastID    uint64
+	// unsentBytes is the size of the requests in unsent.
+	unsentBytes int
+	// isClosing is true after the node was unavailable for a call. The stream then only waits for its open calls, because
+	// separate calls can reach another node behind a load balancer.
+	isClosing bool
 	// hasProgress is true if an answer has arrived since the latest check, or if the stream was unused and got a call.
 	hasProgress bool
 	lastMessage time.Time
@@ -42,7 +51,7 @@ func newStream() *stream { return &stream{unsent: outbox.New[*limpetv1.StreamedC
 func (s *stream) isOpen() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.openCalls != nil
+	return s.openCalls != nil && !s.isClosing
 }
 
 // send gives a call its ID, queues it, and returns the channel for await. It returns nil if the stream is not open or
@@ -50,7 +59,7 @@ func (s *stream) isOpen() bool {
 func (s *stream) send(call *limpetv1.StreamedCall) <-chan *limpetv1.StreamedAnswer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.openCalls == nil || len(s.openCalls) == limpetv1.MaxStreamedCalls {
+	if s.openCalls == nil || s.isClosing || len(s.openCalls) == limpetv1.MaxStreamedCalls || s.unsentBytes >= maxUnsentBytes {
 		return nil
 	}
 	s.hasProgress = s.hasProgress || len(s.openCalls) == 0
@@ -58,6 +67,7 @@ func (s *stream) send(call *limpetv1.StreamedCall) <-chan *limpetv1.StreamedAnsw
 	call.Id = s.lastID
 	answered := make(chan *limpetv1.StreamedAnswer, 1)
 	s.openCalls[s.lastID] = answered
+	s.unsentBytes += len(call.GetRequest())
 	s.unsent.Put(call)
 	return answered
 }
@@ -119,11 +129,21 @@ func (s *stream) sendCalls(ctx context.Context, wire limpetv1.Member_StreamCalls
 		case <-ctx.Done():
 			return
 		case <-s.unsent.Ready():
-			if wire.Send(&limpetv1.StreamCallsRequest{Calls: s.unsent.Take()}) != nil {
+			if wire.Send(&limpetv1.StreamCallsRequest{Calls: s.takeUnsent()}) != nil {
 				return // Recv returns the error of the stream
 			}
 		}
 	}
+}
+
+func (s *stream) takeUnsent() []*limpetv1.StreamedCall {
+	calls := s.unsent.Take()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range calls {
+		s.unsentBytes -= len(c.GetRequest())
+	}
+	return calls
 }
 
 // waitUntilIdle ends the stream when it is unused or stuck. It returns then, or when ctx ends.
@@ -155,6 +175,10 @@ func (s *stream) deliver(answers []*limpetv1.StreamedAnswer) {
 			delete(s.openCalls, answer.GetId())
 			answered <- answer
 		}
+		s.isClosing = s.isClosing || status.Code(errorOf(answer)) == codes.Unavailable
+	}
+	if s.isClosing && len(s.openCalls) == 0 {
+		s.end("the node is unavailable")
 	}
 }
 
