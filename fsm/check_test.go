@@ -33,6 +33,7 @@ func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 	p.playLines("workflow chat NONE a", "worker keeper 1 chat", "trigger said chat sticky=c/1", "trigger next chat sticky=c/1")
 	p.playLines("trigger unfit soft parent=said.a") // its parent has a slot to lend, but on a worker without the action
 	p.fillLongQueue()
+	p.apply(&limpetv1.Command{RequestId: []byte("remembered"), Remember: true, Kind: putLogs().Kind})
 	p.registerWorkflowForEvent("started", "event")
 	p.apply(pushEvents(&limpetv1.Event{Id: p.nextID(), Key: "nobody listens"}))
 	p.apply(putLogs(), revokeToken(testTenant, p.nextID(), time.Hour), keepToken(p.nextID(), "kept", time.Hour), putSchedules(&limpetv1.ScheduleSpec{Id: p.nextID(), Workflow: "free", Cron: "@daily"}))

@@ -301,6 +301,7 @@ func damages() []damage {
 		{"pausedTasks", "paused task runs"},
 		{"bindingsOfWorkers", "bindings of workers"},
 		{"runsOfKeys", "runs with keys"},
+		{"storedResults", "stored results"},
 		{"topicsByAge", "published topics"},
 		{"stepEvents", "events of steps"},
 		{"unscopedEvents", "events without a scope"},

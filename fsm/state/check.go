@@ -22,6 +22,7 @@ func (v View) Check() []string {
 	c.checkRuns()
 	c.checkClaims()
 	c.checkBatches()
+	c.checkStoredResults()
 	c.checkTotalSizes()
 	return c.problems
 }
@@ -372,4 +373,18 @@ func (c *checker) checkRuns() {
 	if children != tablesOf(s).childRuns.Len() {
 		c.addProblem("indexes: runs with a parent %d/%d (true/indexed)", children, tablesOf(s).childRuns.Len())
 	}
+}
+
+// checkStoredResults checks that the same results are found by ID and by age.
+func (c *checker) checkStoredResults() {
+	s := tablesOf(c.v)
+	if s.storedResults.Len() != s.storedResultsByAge.Len() {
+		c.addProblem("indexes: stored results %d/%d (by ID/by age)", s.storedResults.Len(), s.storedResultsByAge.Len())
+	}
+	s.storedResultsByAge.Scan(func(_ Seq, r *StoredResult) bool {
+		if found, _ := c.v.StoredResult(r.ID); found != r {
+			c.addProblem("indexes: the result of request %x is not in \"storedResults\"", r.ID)
+		}
+		return true
+	})
 }

@@ -116,8 +116,8 @@ func (s *State) rebuild() {
 	tablesOf(s.View).payloadBytes += s.childKeyBytes()
 	s.rebuildBindings()
 	s.rebuildRuns()
-	tablesOf(s.View).storedResults.Scan(func(id string, r *StoredResult) bool {
-		tablesOf(s.View).storedResultsByAge.Load(r.Seq, id)
+	tablesOf(s.View).storedResults.Scan(func(entry storedResultEntry) bool {
+		tablesOf(s.View).storedResultsByAge.Load(entry.result.Seq, entry.result)
 		return true
 	})
 	tablesOf(s.View).versions.Scan(func(_ VersionID, v *Version) bool {

@@ -79,3 +79,12 @@ func TestParkCountTotal(t *testing.T) {
 		}
 	}
 }
+
+// Snapshots contain the stored results in the order of their IDs, whatever their length.
+func TestStoredResultsAreOrderedByID(t *testing.T) {
+	var entries []storedResultEntry
+	for _, id := range []string{"", "\x00", "a", "a\x00", "a\x00z", "aaaaaaaa", "aaaaaaaa\x00", "aaaaaaaaz", "aaaaaaab", "b", "\xff"} {
+		entries = append(entries, newStoredResultEntry(id, nil))
+	}
+	expectOrder(t, "stored results", lessStoredResult, entries...)
+}

@@ -30,7 +30,7 @@ type tables struct {
 	tasks           table.CachedMap[TaskRunID, *TaskRun]
 	pins            table.CachedMap[RunID, *Pin]
 	runsByDedupeKey table.Map[string, RunID]
-	storedResults   table.Map[string, *StoredResult]
+	storedResults   table.Index[storedResultEntry]
 	events          table.Map[string, *Event]
 	cases           table.Map[string, *Case]
 	logs            table.Map[string, *LogLine]
@@ -64,7 +64,7 @@ type tables struct {
 	workflowsBySpelling  table.Map[string, WorkflowID] // workflows that are only found by the exact spelling, because another name differs only in case
 	runOrder             table.Map[Seq, RunID]
 	childRuns            table.Index[childRunKey] // runs by their parent task run
-	storedResultsByAge   table.Map[Seq, string]   // request IDs, oldest first
+	storedResultsByAge   table.Map[Seq, *StoredResult]
 	finishedRuns         table.Index[timedObjectKey]
 	lostWorkers          table.Index[timedObjectKey] // lost workers, ordered by the time at which they are deleted
 	expiringRevocations  table.Index[timedObjectKey] // revocations, by the expiry of their tokens

@@ -1,6 +1,8 @@
 package state
 
 import (
+	"encoding/binary"
+
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
@@ -39,8 +41,32 @@ func (r *StoredResult) Fields(c *codec.Codec) {
 	codec.Strs(c, 50, &r.Taken)
 }
 
+// storedResultEntry orders stored results by their IDs. The IDs are random, so a search visits entries that aren't in the
+// processor's cache. prefix decides almost every comparison, without a read of the ID from another place in memory.
+type storedResultEntry struct {
+	prefix uint64 // the first 8 bytes of id, filled with zeros
+	id     string
+	result *StoredResult
+}
+
+func newStoredResultEntry(id string, r *StoredResult) storedResultEntry {
+	var prefix [8]byte
+	copy(prefix[:], id)
+	return storedResultEntry{binary.BigEndian.Uint64(prefix[:]), id, r}
+}
+
+func lessStoredResult(a, b storedResultEntry) bool {
+	if a.prefix != b.prefix {
+		return a.prefix < b.prefix
+	}
+	return a.id < b.id
+}
+
 // StoredResult returns the stored result of the call with an ID.
-func (v View) StoredResult(id string) (*StoredResult, bool) { return tablesOf(v).storedResults.Get(id) }
+func (v View) StoredResult(id string) (*StoredResult, bool) {
+	entry, ok := tablesOf(v).storedResults.Get(newStoredResultEntry(id, nil))
+	return entry.result, ok
+}
 
 // CountStoredResults returns the number of stored results.
 //
@@ -49,21 +75,18 @@ func (v View) CountStoredResults() int { return tablesOf(v).storedResultsByAge.L
 
 // OldestStoredResult returns the oldest stored result.
 func (v View) OldestStoredResult() (*StoredResult, bool) {
-	_, id, ok := tablesOf(v).storedResultsByAge.Min()
-	if !ok {
-		return nil, false
-	}
-	return tablesOf(v).storedResults.Get(id)
+	_, r, ok := tablesOf(v).storedResultsByAge.Min()
+	return r, ok
 }
 
-// SetStoredResult stores the result of a call.
+// SetStoredResult stores the result of a call. The state must have no result with the same ID.
 func (s *State) SetStoredResult(r *StoredResult) {
-	tablesOf(s.View).storedResults.Set(r.ID, r)
-	tablesOf(s.View).storedResultsByAge.Set(r.Seq, r.ID)
+	tablesOf(s.View).storedResults.Set(newStoredResultEntry(r.ID, r))
+	tablesOf(s.View).storedResultsByAge.Set(r.Seq, r)
 }
 
 // DeleteStoredResult deletes the result of a call.
 func (s *State) DeleteStoredResult(r *StoredResult) {
 	tablesOf(s.View).storedResultsByAge.Delete(r.Seq)
-	tablesOf(s.View).storedResults.Delete(r.ID)
+	tablesOf(s.View).storedResults.Delete(newStoredResultEntry(r.ID, nil))
 }

@@ -45,7 +45,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 		return t.ID
 	}),
 	cachedTableInfo(kindPin, func(t *tables) *table.CachedMap[RunID, *Pin] { return &t.pins }, func(p *Pin) RunID { return p.Run }),
-	objectTableInfo(kindRequest, func(t *tables) *table.Map[string, *StoredResult] { return &t.storedResults }, func(r *StoredResult) string { return r.ID }),
+	storedResultTableInfo(),
 	childTableInfo(),
 	objectTableInfo(kindEvent, func(t *tables) *table.Map[string, *Event] { return &t.events }, func(e *Event) string { return e.ID }),
 	objectTableInfo(kindCase, func(t *tables) *table.Map[string, *Case] { return &t.cases }, (*Case).key),
@@ -69,7 +69,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsByName }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsBySpelling }),
 	mapTableInfo(func(t *tables) *table.Map[Seq, RunID] { return &t.runOrder }),
-	mapTableInfo(func(t *tables) *table.Map[Seq, string] { return &t.storedResultsByAge }),
+	mapTableInfo(func(t *tables) *table.Map[Seq, *StoredResult] { return &t.storedResultsByAge }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkerID] { return &t.workersByIdentity }),
 	mapTableInfo(func(t *tables) *table.Map[WorkerID, parkedTaskCounts] { return &t.parkedCounts }),
 	mapTableInfo(func(t *tables) *table.Map[WorkerID, struct{}] { return &t.workersToVisit }),
@@ -186,6 +186,29 @@ func childTableInfo() tableInfo {
 			return err
 		}
 		t.runsByDedupeKey.Load(x.Key, x.Run)
+		return nil
+	}
+	return r
+}
+
+// storedResultTableInfo returns the tableInfo of the stored results of requests; see storedResultEntry.
+func storedResultTableInfo() tableInfo {
+	r := setTableInfo(func(t *tables) *table.Index[storedResultEntry] { return &t.storedResults }, lessStoredResult)
+	r.kind = kindRequest
+	r.scan = func(t *tables, visit recordVisitor) error {
+		var err error
+		t.storedResults.Scan(func(entry storedResultEntry) bool {
+			err = visit(kindRequest, entry.result)
+			return err == nil
+		})
+		return err
+	}
+	r.load = func(t *tables, c *codec.Codec, body []byte) error {
+		result := new(StoredResult)
+		if err := c.Decode(body, result); err != nil {
+			return err
+		}
+		t.storedResults.Set(newStoredResultEntry(result.ID, result))
 		return nil
 	}
 	return r
