@@ -2,6 +2,7 @@ package fsm_test
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -103,6 +104,30 @@ func TestRunsKeepTheTimerOfTheirKey(t *testing.T) {
 	b.now = began.Add(80 * time.Minute)
 	if b.lead(); b.m.Peek().CountBindings() != 0 {
 		t.Error("the key is still bound an hour after its last run")
+	}
+}
+
+func TestAssignmentsOfOneSpaceShareTheirNews(t *testing.T) {
+	b := newChatCluster(t, true, false)
+	first := b.nextID()
+	b.lead(b.chatTrigger(first, 1))
+	b.lead(reportCommand("completed", first, 0, ""))
+	b.lead(generate(5, func(i int) fsm.Command { return b.chatTrigger(b.nextID(), []int{1, 2, 1, 3, 4}[i]) })...)
+	got := map[state.KeyState]int{}
+	for _, n := range fsm.NewsOf(b.m) {
+		got[n.KeyState] = 1 + n.Repeats
+	}
+	if want := (map[state.KeyState]int{state.KeyWarm: 2, state.KeyCold: 3}); !maps.Equal(got, want) || len(fsm.NewsOf(b.m)) != len(want) {
+		t.Errorf("got the news %+v, want one for each of %v", fsm.NewsOf(b.m), want)
+	}
+}
+
+func TestKeysOfOtherSpacesAndTenantsAreToldApart(t *testing.T) {
+	id := state.NewKeyID("t", "chat", "a/b")
+	for other, want := range map[state.KeyID]bool{"t/chat/c": true, "t/chat/a/b": true, "t/chats/a/b": false, "t/cha/t": false, "u/chat/a/b": false} {
+		if id.HasSpaceOf(other) != want || other.HasSpaceOf(id) != want {
+			t.Errorf("%s and %s: want %t", id, other, want)
+		}
 	}
 }
 

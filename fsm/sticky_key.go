@@ -167,8 +167,9 @@ func (m *Machine) settleKey(id state.KeyID) {
 	options := m.keyOptions.Of(w, id.Space())
 	m.openOrClose(&b, options, host)
 	if b.End != 0 || host.restarts {
-		m.admitAwaitedRuns(&b)
-		m.holdReadyRuns(&b)
+		closed := new(b) // these rare steps would otherwise move b to the heap in each call
+		m.admitAwaitedRuns(closed)
+		m.holdReadyRuns(closed)
 	} else {
 		m.admitHeldRuns(id, &b)
 	}
@@ -267,7 +268,7 @@ func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBo
 			s.SetBinding(new(b))
 		}
 	}
-	m.addKeyNews(News{Kind: KeyTaskAssigned, Key: id, Worker: w.ID, KeyState: t.KeyState})
+	m.countKeyAssignment(id, t.KeyState)
 	return !isBound
 }
 

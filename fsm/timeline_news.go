@@ -22,7 +22,7 @@ const (
 	PinMoved
 	// PinReleased means that the run is no longer pinned to a worker. Its next assignment pins it again.
 	PinReleased
-	// KeyTaskAssigned means that a task run with a sticky key was assigned to the worker.
+	// KeyTaskAssigned means that task runs with sticky keys of one space were assigned. Key is the key of the first one.
 	KeyTaskAssigned
 	// KeyFreed means that a sticky key has left the worker.
 	KeyFreed
@@ -53,6 +53,8 @@ type News struct {
 	KeyState   state.KeyState
 	KeyEnd     state.KeyEnd
 	FreeFailed bool
+	// Repeats is the number of further task runs that news of the kind KeyTaskAssigned stands for.
+	Repeats int
 }
 
 func (m *Machine) addLeaseNews(kind NewsKind, w *state.Worker) {
@@ -85,4 +87,17 @@ func (m *Machine) addKeyNews(n News) {
 		}
 	}
 	m.news = append(m.news, n)
+}
+
+// countKeyAssignment adds news about the assignment of a task run with a sticky key. An entry can have hundreds of them,
+// so those with the same space and state share their news.
+func (m *Machine) countKeyAssignment(id state.KeyID, keyState state.KeyState) {
+	const searched = 4 // enough for the states of one space, in any order
+	for i := len(m.news) - 1; i >= max(0, len(m.news)-searched); i-- {
+		if n := &m.news[i]; n.Kind == KeyTaskAssigned && n.KeyState == keyState && n.Key.HasSpaceOf(id) {
+			n.Repeats++
+			return
+		}
+	}
+	m.addKeyNews(News{Kind: KeyTaskAssigned, Key: id, KeyState: keyState})
 }

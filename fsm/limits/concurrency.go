@@ -70,12 +70,13 @@ func (l *Limiter) isPinnedWorkerAway(c *limitstate.Claim) bool {
 // joinQueue lets a claim wait for its next places. If there is room and no other claim waits, it is admitted at once.
 func (l *Limiter) joinQueue(c limitstate.Claim) {
 	s := l.st
-	c.Stage, c.FullKey = limitstate.Waiting, int32(max(0, s.FirstFullKey(&c)))
+	full := s.FirstFullKey(&c)
+	c.Stage, c.FullKey = limitstate.Waiting, int32(max(0, full))
 	switch {
 	case isAtCancellingLimit(&c): // advance has already found that there is no free place, or that others come first
 	case l.isPinnedWorkerAway(&c):
 		c.Stage = limitstate.WorkerAway
-	case s.CanAdmit(&c) && !s.MustQueue(&c):
+	case full < 0 && !s.MustQueue(&c):
 		c.Stage = limitstate.Admitted
 	}
 	s.SetClaim(&c)

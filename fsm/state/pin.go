@@ -108,7 +108,8 @@ func (s *State) indexPin(p *Pin, lives bool) {
 // SetPin stores the pin of a run and moves its queued task runs to the matching queues. If p is nil, it deletes the
 // pin.
 func (s *State) SetPin(run RunID, p *Pin) {
-	if old, ok := tablesOf(s.View).pins.Get(run); ok && p != nil && old.Worker == p.Worker && old.Strategy == p.Strategy {
+	old, had := tablesOf(s.View).pins.Get(run)
+	if had && p != nil && old.Worker == p.Worker && old.Strategy == p.Strategy {
 		tablesOf(s.View).pins.Set(run, p) // the worker is the same, so the queues don't change
 		return
 	}
@@ -118,7 +119,7 @@ func (s *State) SetPin(run RunID, p *Pin) {
 			s.leaveQueue(t)
 		}
 	}
-	if old, ok := tablesOf(s.View).pins.Get(run); ok {
+	if had {
 		s.indexPin(old, false)
 	}
 	if p == nil {

@@ -44,6 +44,11 @@ func (id KeyID) Key() string {
 	return key
 }
 
+// HasSpaceOf reports whether two keys belong to the same tenant and the same space.
+func (id KeyID) HasSpaceOf(other KeyID) bool {
+	return strings.HasPrefix(string(other), string(id[:len(id)-len(id.Key())]))
+}
+
 // KeyRule says how the runs of a workflow get their sticky key, and how they use it.
 type KeyRule struct {
 	// Expression computes the key, which belongs to Space. Without an expression, only metadata gives a run a key.

@@ -115,7 +115,7 @@ func (m *Metrics) CountKeyNews(at state.Stamp, news []fsm.News) {
 			counter = c.ends[n.KeyEnd]
 		}
 		if counter != nil { // nil without a state or a reason
-			counter.Inc()
+			counter.Add(float64(1 + n.Repeats))
 		}
 		if n.FreeFailed {
 			c.freeFailures.Inc()

@@ -39,6 +39,7 @@ func TestStartsAndEndsOfKeysAreCountedOnce(t *testing.T) {
 		key := state.NewKeyID("t", "chat", "17")
 		news := []fsm.News{
 			keyStart("t", "chat", state.KeyCold), keyStart("t", "chat", state.KeyWarm), keyStart("u", "chat", state.KeyWarm), keyStart("t", "model", state.KeyAway),
+			{Kind: fsm.KeyTaskAssigned, Key: key, KeyState: state.KeyWarm, Repeats: 4},
 			{Kind: fsm.KeyFreed, Key: key, KeyEnd: state.KeyEvicted, FreeFailed: true},
 			{Kind: fsm.KeyFreed, Key: key, KeyEnd: state.KeyLost},
 			{Kind: fsm.PinMoved, Key: key},
@@ -48,7 +49,7 @@ func TestStartsAndEndsOfKeysAreCountedOnce(t *testing.T) {
 		synctest.Wait()
 		n.metrics.CountKeyNews(stampOfAge(time.Hour), news)
 		n.metrics.CountKeyNews(stampOfAge(0), news)
-		expectSeries(t, n.metrics, "limpet_sticky_key_starts_total", map[string]float64{"chat cold": 1, "chat warm": 2, "model away": 1})
+		expectSeries(t, n.metrics, "limpet_sticky_key_starts_total", map[string]float64{"chat cold": 1, "chat warm": 7, "model away": 1})
 		expectSeries(t, n.metrics, "limpet_sticky_key_ends_total", map[string]float64{"evicted chat": 1, "lost chat": 1})
 		expectSeries(t, n.metrics, "limpet_sticky_key_free_failures_total", map[string]float64{"chat": 1})
 		if got := testing.AllocsPerRun(10, func() { n.metrics.CountKeyNews(stampOfAge(0), news) }); got != 0 {
