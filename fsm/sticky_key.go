@@ -201,14 +201,19 @@ func (m *Machine) openOrClose(b *state.Binding, options definition.KeyOptions, h
 		}
 		b.End, b.FreeRun = 0, ""
 	}
+	isTooOld := options.Age > 0 && s.Now() >= b.Since.Add(options.Age)
+	isPastIdleTime := b.Phase == state.BindingIdle && s.Now() >= b.IdleSince.Add(b.IdleTime(options))
 	switch {
 	case b.End != 0:
 	case host.isLost: // the worker may return, and can then run the free run
 	case host.handsOver:
-		b.End = state.KeyDrained
-	case options.Age > 0 && s.Now() >= b.Since.Add(options.Age):
+		// An idle key whose timer has fired early waits for its turn; see nextDueKey.
+		if b.Phase != state.BindingIdle || isTooOld || isPastIdleTime || s.KeyHasRuns(b.ID) {
+			b.End = state.KeyDrained
+		}
+	case isTooOld:
 		b.End = state.KeyAged
-	case b.Phase == state.BindingIdle && s.Now() >= b.IdleSince.Add(b.IdleTime(options)) && !s.KeyHasRuns(b.ID):
+	case isPastIdleTime && !s.KeyHasRuns(b.ID):
 		b.End = state.KeyIdle
 	}
 }

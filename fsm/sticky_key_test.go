@@ -217,6 +217,21 @@ func TestKeyIsFreedBeforeItStartsElsewhere(t *testing.T) {
 			resume one
 			free c/3
 			? key c/2 => one idle`},
+		{"but not before its turn in a drain that is called off", `
+			worker one 1 say forget keys.c=idle=1m,free=forget
+			trigger r1 say sticky=c/2
+			complete r1.a
+			sleep 50s
+			trigger r2 say sticky=c/1
+			complete r2.a
+			trigger r3 say sticky=c/2
+			complete r3.a
+			drain one
+			? key c/1 => one freeing drained
+			sleep 15s
+			resume one
+			free c/1
+			? key c/2 => one idle`},
 		{"in a drain until idle", warm + `
 			drain-keys one UNTIL_IDLE
 			drain one 1h
