@@ -103,7 +103,7 @@ func (p *Proposer) Load() clusterapi.Load { return p.loadControl.currentLoad(tim
 //     begins with 0.
 //   - The budget grows by 1 for each run that ends. It also grows by 16 per second, which prevents a deadlock.
 //   - A durable task that is evicted needs no more work, perhaps for days. So it adds to the budget like a run that
-//     ends, and takes that back if it wakes during this saturation.
+//     ends. Tasks that wake take this room back, but no more than evictions have added in this saturation.
 //   - While runs are refused and backlog > baseline + rate, the leader drains the backlog: a run that ends adds only
 //     0.5. If 8 samples in a row don't shrink the backlog by 1/8 of the runs that ended, the backlog becomes the
 //     baseline. Such a backlog waits for slow or missing workers, and must not block new runs.
@@ -121,7 +121,7 @@ type loadControl struct {
 	sample         loadSample            // the current sample
 	sampleStart    time.Time             // when the current sample began
 	evictedTasks   int                   // number of evicted durable tasks after the latest entry
-	evictionCredit int                   // growth of evictedTasks that this saturation has added to the budget
+	evictionCredit float64               // what evicted tasks have added to the budget in this saturation
 	lastDiskHealth clusterapi.DiskHealth // statistics at the end of the previous sample
 }
 
@@ -171,16 +171,24 @@ func (c *loadControl) recordEntry(ended int, oldestWait time.Duration, counts st
 	c.sample.queuedTasks, c.sample.assignedTasks = counts.Queued, counts.Held
 	c.sample.endedRuns += ended
 	if c.decision.saturated {
-		evicted := max(counts.Evicted-c.evictedTasks, -c.evictionCredit)
-		c.evictionCredit += evicted
-		growth := float64(ended + evicted)
-		if float64(counts.Queued) > c.decision.drainThreshold {
-			growth *= drainingBudgetShare
-		}
-		c.decision.budget = min(max(c.decision.budget+growth, -c.decision.maxBudget), c.decision.maxBudget)
+		c.growBudget(ended, counts)
 	}
 	c.evictedTasks = counts.Evicted
 	c.finishSample(now)
+}
+
+// growBudget adds the runs that have ended with an entry, and the change in the number of evicted tasks, to the budget.
+// The caller must hold mu.
+func (c *loadControl) growBudget(ended int, counts state.Counts) {
+	d, share := &c.decision, 1.0
+	if float64(counts.Queued) > d.drainThreshold {
+		share = drainingBudgetShare
+	}
+	budget := d.budget + share*float64(ended)
+	room := max(0, d.maxBudget-budget)
+	credit := min(max(share*float64(counts.Evicted-c.evictedTasks), -c.evictionCredit), room)
+	c.evictionCredit += credit
+	d.budget = min(max(budget+credit, -d.maxBudget), d.maxBudget)
 }
 
 // recordCommit adds a committed entry to the sample. reports is the number of workers' reports in the entry. totalTime

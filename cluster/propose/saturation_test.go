@@ -492,3 +492,20 @@ func TestEvictedTasksMakeRoomUntilTheyWake(t *testing.T) {
 		}
 	}
 }
+
+func TestWakingTasksTakeBackNoMoreThanTheyHaveAdded(t *testing.T) {
+	for name, c := range map[string]struct{ evicted, queued int }{
+		"the budget was full":            {evicted: 3 * minBudgetLimit},
+		"the leader drained its backlog": {evicted: 1000, queued: 200},
+	} {
+		now := time.Unix(1, 0)
+		l := &leaderModel{loadControl: newLoadControl(&Config{Saturated: true}, state.Counts{}, now), now: now}
+		l.decision.drainThreshold = 100
+		l.recordEntry(0, 0, state.Counts{Evicted: c.evicted, Queued: c.queued}, now)
+		l.recordEntry(0, 0, state.Counts{}, now)
+		l.recordEntry(5, 0, state.Counts{}, now)
+		if l.requestRuns(500); l.accepted != 5 {
+			t.Errorf("%s: got %d accepted runs after 5 have ended, want 5", name, l.accepted)
+		}
+	}
+}
