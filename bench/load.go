@@ -20,10 +20,12 @@ type measurementWindow struct {
 	usageAtBegin processorUsage
 	usageAtEnd   processorUsage
 	nodePIDs     []int
+	minutes      minuteSeries
 }
 
 func (w *measurementWindow) begin() {
 	w.usageAtBegin = measureUsage(w.nodePIDs)
+	w.minutes.begin()
 	w.isOpen.Store(true)
 }
 
@@ -36,6 +38,7 @@ func (w *measurementWindow) end() {
 // record counts a run that has ended. The parameter took is the time from its trigger to its result.
 func (w *measurementWindow) record(ok bool, took time.Duration) {
 	w.runLatencies.Record(took)
+	w.minutes.record(took)
 	w.runs.Add(1)
 	if !ok {
 		w.failed.Add(1)
@@ -50,6 +53,9 @@ func (w *measurementWindow) figures() Figures {
 	f.setLatency(&w.runLatencies)
 	f.setCPU(w.usageAtBegin, w.usageAtEnd)
 	f.NodesRSS = residentBytes(w.nodePIDs)
+	if len(w.minutes.points) > 1 {
+		f.Minutes = w.minutes.points
+	}
 	return f
 }
 
@@ -137,12 +143,14 @@ func (l *closedLoop) timeMeasurement(ctx context.Context) {
 	}
 	l.window.begin()
 	for start := time.Now(); !l.stopped.Load() && ctx.Err() == nil; {
-		share := float64(time.Since(start)) / float64(l.duration)
+		elapsed := time.Since(start) // read first, so that the last whole minute is finished before the end
+		l.window.minutes.finishMinuteIfDue(l.window.nodePIDs)
+		share := float64(elapsed) / float64(l.duration)
 		if l.runs > 0 {
 			share = float64(l.window.runs.Load()) / float64(l.runs)
 		}
 		l.options.progress(share, l.label)
-		if l.runs == 0 && time.Since(start) >= l.duration {
+		if l.runs == 0 && elapsed >= l.duration {
 			l.window.end()
 			return
 		}

@@ -31,6 +31,9 @@ type Figures struct {
 	// ClientShare is the share of the machine's processor time that this client used, in percent.
 	ClientShare float64 `json:"client_cpu_percent"`
 	NodesRSS    []int64 `json:"nodes_rss_bytes,omitempty"`
+	// Minutes has a point for each whole minute of a measurement with a fixed number of runs in flight. It is empty if
+	// there are fewer than two.
+	Minutes []Point `json:"minutes,omitempty"`
 	// Extra contains figures that only some workloads have.
 	Extra map[string]float64 `json:"extra,omitempty"`
 }
@@ -59,7 +62,7 @@ type Phase struct {
 	Ratios map[string]Ratio `json:"ratios,omitempty"`
 }
 
-// Point is one point of a time series. It describes a second of the measurement, or the effects of one kill of a node.
+// Point is one point of a time series. It describes a second or a minute of the measurement, or the effects of one kill of a node.
 type Point struct {
 	Second  float64 `json:"second"`
 	Load    string  `json:"load,omitempty"`
@@ -163,9 +166,16 @@ func (f *Figures) print(b *strings.Builder, indent string) {
 		fmt.Fprintf(b, ", nodes %.3f", f.NodesCPU)
 	}
 	b.WriteByte('\n')
+	const mib = 1 << 20
 	if total := sum(f.NodesRSS); total > 0 {
-		const mib = 1 << 20
 		fmt.Fprintf(b, "%smemory of the nodes: %d MiB\n", indent, total/mib)
+	}
+	for i, p := range f.Minutes {
+		fmt.Fprintf(b, "%sminute %d: %.0f runs/s, p99 %.2f ms", indent, i+1, p.Runs, p.P99)
+		if p.RSS > 0 {
+			fmt.Fprintf(b, ", %d MiB", p.RSS/mib)
+		}
+		b.WriteByte('\n')
 	}
 	for _, code := range slices.Sorted(maps.Keys(f.Errors)) {
 		fmt.Fprintf(b, "%s%d calls ended with %s\n", indent, f.Errors[code], code)
