@@ -120,7 +120,13 @@ func (l *closedLoop) run(ctx context.Context) (Figures, error) {
 			}
 		})
 	}
-	l.timeMeasurement(ctx)
+	// With a fixed number of runs, the measurement must end with the last caller, and not at the next report of the progress.
+	untilLastCaller, cancel := context.WithCancel(ctx)
+	go func() {
+		group.Wait()
+		cancel()
+	}()
+	l.timeMeasurement(untilLastCaller)
 	group.Wait()
 	l.window.end()
 	close(errs)

@@ -10,10 +10,10 @@ import (
 )
 
 // measureSlowingTarget measures one caller whose runs take 100 ms in the first minute, and 500 ms afterwards.
-func measureSlowingTarget(t *testing.T, duration time.Duration) Figures {
+func measureSlowingTarget(t *testing.T, o *Options) Figures {
 	t.Helper()
 	began := time.Now()
-	o := &Options{Outstanding: 1, Duration: duration}
+	o.Outstanding = 1
 	f, err := o.newClosedLoop("test", 1, func(int) batchStarter {
 		return func(_ context.Context, ends resultChan) error {
 			if time.Since(began) >= time.Minute {
@@ -32,7 +32,7 @@ func measureSlowingTarget(t *testing.T, duration time.Duration) Figures {
 
 func TestLongMeasurementShowsEachMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := measureSlowingTarget(t, 2*time.Minute)
+		f := measureSlowingTarget(t, &Options{Duration: 2 * time.Minute})
 		if len(f.Minutes) != 2 {
 			t.Fatalf("got the minutes %+v, want two", f.Minutes)
 		}
@@ -50,8 +50,18 @@ func TestLongMeasurementShowsEachMinute(t *testing.T) {
 
 func TestShortMeasurementHasNoMinutes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		if f := measureSlowingTarget(t, 119*time.Second); len(f.Minutes) > 0 {
+		if f := measureSlowingTarget(t, &Options{Duration: 119 * time.Second}); len(f.Minutes) > 0 {
 			t.Errorf("got the minutes %+v, want none", f.Minutes)
+		}
+	})
+}
+
+func TestMeasurementOfSomeRunsEndsWithTheLastOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// The warm-up ends in the middle of a run, which doesn't count. Two more runs follow.
+		f := measureSlowingTarget(t, &Options{Runs: 2, Duration: time.Minute, Warmup: 50 * time.Millisecond})
+		if f.Runs != 2 || f.Seconds != 0.25 {
+			t.Errorf("got %d runs in %v s, want 2 in 0.25 s", f.Runs, f.Seconds)
 		}
 	})
 }
