@@ -39,7 +39,7 @@ func Throughput(ctx context.Context, o *Options) (r *Result, err error) {
 func (o *Options) newThroughputResult(loadName string, load any) *Result {
 	params := map[string]any{loadName: load, "sticky": o.Sticky}
 	if o.Keys > 0 {
-		params["keys"] = o.Keys
+		params["keys"], params["client"] = o.Keys, "hatchet"
 	}
 	if o.StartSDK != nil {
 		params["client"] = "go"

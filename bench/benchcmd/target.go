@@ -121,7 +121,10 @@ func openStub(ctx context.Context, dir string) (*target, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find this program: %w", err)
 	}
-	cmd := exec.CommandContext(ctx, program, "bench", "stub", "--log-dir", dir)
+	cmd := exec.CommandContext(ctx, program, "bench", "stub")
+	if dir != "" {
+		cmd.Args = append(cmd.Args, "--log-dir", dir)
+	}
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	const patience = 5 * time.Second
 	cmd.WaitDelay = patience

@@ -76,7 +76,7 @@ func (c *command) addWorkloads(root *cobra.Command) {
 func throughputWorkload(cmd *cobra.Command) workload {
 	f := cmd.Flags()
 	loads := f.IntSlice("loads", nil, "measure once with each of these numbers of runs in flight, instead of --outstanding")
-	keys := f.Int("keys", 0, "number of sticky keys; each run gets a random one")
+	keys := f.Int("keys", 0, "give each run a random one of this many sticky keys; --sticky is then hard by default")
 	client := f.String("client", "", "go for Limpet's Go SDK, or hatchet for the calls of the published SDKs (default: go with --keys, otherwise hatchet)")
 	setLoad := closedLoopFlags(cmd, 64, "none")
 	setOptions := func(o *bench.Options) {
@@ -87,6 +87,8 @@ func throughputWorkload(cmd *cobra.Command) workload {
 	}
 	return workload{setOptions, simpleWorkload(func(ctx context.Context, o *bench.Options) (*bench.Result, error) {
 		switch {
+		case o.Target.Name == stubTarget && (*client == "go" || o.Keys > 0):
+			return nil, &bench.OptionError{Option: "target", Got: stubTarget, Want: "a real cluster with --keys or --client go"}
 		case *client == "go" || *client == "" && o.Keys > 0:
 			o.StartSDK = gosdk.Start
 		case *client != "" && *client != "hatchet":

@@ -38,7 +38,7 @@ type load struct {
 // Start registers a workflow with an empty task, and starts its workers. It implements [bench.Options.StartSDK].
 func Start(ctx context.Context, o *bench.Options, workflow string) (_ bench.SDK, err error) {
 	if o.Target.Gzip || o.Target.Plain {
-		return nil, &bench.OptionError{Option: "client", Got: "go", Want: "hatchet with --gzip and --plain-client"}
+		return nil, &bench.OptionError{Option: "client", Got: "go", Want: "hatchet with --gzip or --plain-client; with --keys, the default is go"}
 	}
 	ctx, stop := context.WithCancel(ctx)
 	l := &load{options: o, workflow: workflow, stop: stop}

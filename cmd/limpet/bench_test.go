@@ -38,7 +38,7 @@ func TestBenchWithSelfCluster(t *testing.T) {
 	for flags, params := range map[string]string{
 		"":                          "<nil> <nil> none",
 		"--keys 5":                  "5 go hard",
-		"--keys 5 --client hatchet": "5 <nil> hard",
+		"--keys 5 --client hatchet": "5 hatchet hard",
 	} {
 		r := benchSelfCluster(t, strings.Fields(flags))
 		if got := fmt.Sprintf("%v %v %v", r.Params["keys"], r.Params["client"], r.Params["sticky"]); got != params {
@@ -94,6 +94,8 @@ func TestBenchReportsInvalidFlags(t *testing.T) {
 		{"throughput --keys -1 --target a:1", `--keys is "-1"`},
 		{"throughput --keys 5 --sticky none --target a:1", `--sticky is "none"`},
 		{"throughput --client rust --target a:1 --token x", `--client is "rust"`},
+		{"throughput --keys 5 --target stub", `--target is "stub"`},
+		{"throughput --client go --target stub", `--target is "stub"`},
 		{"throughput --keys 5 --gzip --target a:1 --token x", `--client is "go"`},
 		{"ceiling --command 0", `--command is "0"`},
 		{"throughput --target a:1 --token x -o xml", `--output is "xml"`},
