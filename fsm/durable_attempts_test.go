@@ -80,6 +80,13 @@ func TestRefusedSteps(t *testing.T) {
 			memo r.a m
 			spawn r.a k=late
 			? steps r.a => 1/1 memo open, 1/2 run k open; at 2`},
+		{"a branch that is now ahead has the index of a step that is still to be repeated", durableFlow + "spawn r.a first=child" + refused + `
+			workflow late NONE l
+			fail r.a
+			spawn r.a k=late
+			spawn r.a again=child
+			? same first again => true
+			? steps r.a => 1/1 run ... open, 1/2 run k open; at 2`},
 		{"the task tries again by itself", durableFlow + refused + `
 			workflow late NONE l
 			spawn r.a m=late

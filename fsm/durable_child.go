@@ -82,6 +82,7 @@ func (m *Machine) matchChildren(t *state.TaskRun, l *state.DurableLog, c *limpet
 		if old == nil {
 			if isParallel {
 				x.ChildIndex = spec.GetChildIndex()
+				l.Reordered = l.Reordered || refusal == nil && matcher.hasIndexOfFreeStep(spec)
 			}
 			if isParallel && c.LastResult != nil {
 				x.NextOrder = min(x.NextOrder, max(0, c.GetLastResult())+1)
@@ -105,6 +106,21 @@ func (m *Machine) hasOtherIndex(old *state.DurableStep, spec *limpetv1.RunSpec) 
 	}
 	// Steps from below level 7 have no index, but the dedupe key of their run has.
 	return spec.GetChildKey() == "" && !slices.Contains(m.st.ChildRunsWithKey(old.Task, "#"+itoa(spec.GetChildIndex())), old.Child)
+}
+
+// hasIndexOfFreeStep reports whether a new child run has the index of a stored step that the attempt has yet to repeat.
+// This happens if a parallel branch takes a withdrawn step again, and is now ahead of another branch.
+func (f *stepMatcher) hasIndexOfFreeStep(spec *limpetv1.RunSpec) bool {
+	runs := f.m.st.ChildRunsWithKey(f.task.ID, "#"+itoa(spec.GetChildIndex()))
+	if len(runs) == 0 || spec.GetChildKey() != "" {
+		return false
+	}
+	for x := range f.m.st.DurableSteps(f.task.ID) {
+		if slices.Contains(runs, x.Child) && f.log.Contains(x) && f.isFree(x) {
+			return true
+		}
+	}
+	return false
 }
 
 // planChildren checks the new child runs of a command. If there is only no room for them, it returns the plans too.
