@@ -137,7 +137,8 @@ func (m *Machine) setSchedules(c *limpetv1.SetSchedules) (Result, *Refusal) {
 			return Result{}, refuse(CodeInvalid, "enabled", string(x.ID), cause.NotACron)
 		case change.Enabled != nil && change.GetEnabled() == x.Disabled:
 			// Forget when the schedule is due next, so that it starts no runs for times during the pause.
-			n.Disabled, n.Exhausted, n.Due, n.First = !change.GetEnabled(), false, 0, 0
+			n.Disabled, n.Exhausted, n.Due = !change.GetEnabled(), false, 0
+			m.endTickSequence(&n, 0)
 		case change.GetDue() == 0:
 		case x.Cron != "":
 			return Result{}, refuse(CodeInvalid, "trigger_at", string(x.ID), cause.CronHasNoTime)
@@ -220,12 +221,12 @@ func (m *Machine) fireSchedule(c *limpetv1.FireSchedule) (Result, *Refusal) {
 		res.IDs = append(res.IDs, string(run))
 	}
 	switch {
-	case tick > x.Last && (x.First == 0 || c.GetMissed() > 0):
-		n.First, n.Last = tick, tick
+	case tick > x.Last && (x.First == 0 || x.HasGap || c.GetMissed() > 0):
+		n.First, n.Last, n.HasGap = tick, tick, false
 	case tick > x.Last:
 		n.Last = tick
 	case c.GetMissed() > 0:
-		n.First = c.GetNext() // ticks were missed, so a new sequence of ticks that have started runs begins with the next tick
+		m.endTickSequence(&n, c.GetNext())
 	}
 	switch {
 	case x.Cron == "":
@@ -236,6 +237,16 @@ func (m *Machine) fireSchedule(c *limpetv1.FireSchedule) (Result, *Refusal) {
 	s.SetSchedule(&n)
 	s.DeleteOldFired(x.Tenant, maxFiredSchedules)
 	return res, nil
+}
+
+// endTickSequence notes in x, which the caller owns, that some ticks have started no run. next is the tick at which the
+// schedule continues, or 0 if that is not known yet.
+func (m *Machine) endTickSequence(x *state.Schedule, next int64) {
+	if m.st.Has(feature.TickGaps) {
+		x.HasGap = true
+	} else {
+		x.First = next
+	}
 }
 
 // startScheduledRun starts a run of the latest version of the workflow, because a schedule is due. If no run starts, it

@@ -507,3 +507,29 @@ func TestTicksWithoutRunCanFireAgain(t *testing.T) {
 		}
 	}
 }
+
+// The ticks 100 and 101 have started runs while the clock was ahead. All earlier ticks must still start theirs.
+func TestCronContinuesAfterGapAndClockThatWasSetBack(t *testing.T) {
+	for name, gap := range map[string]func(b *testCluster, id string){
+		"paused": func(b *testCluster, id string) {
+			b.apply(enableCronCommand(id, false), enableCronCommand(id, true), fireSchedule(id, 0, 0, 10e9))
+		},
+		"missed": func(b *testCluster, id string) {
+			skip := fireSchedule(id, 5e9, 0, 10e9)
+			skip.GetFireSchedule().Missed = 5
+			b.apply(fireSchedule(id, 102e9, 0, 5e9), skip)
+		},
+	} {
+		b := newTestCluster(t)
+		b.registerWorkflow("w", 0, []taskSpec{{name: "a"}})
+		id := b.nextID()
+		b.apply(putSchedules(&limpetv1.ScheduleSpec{Id: id, Workflow: "w", Cron: "* * * * * *"}), fireSchedule(id, 0, 0, 100e9))
+		b.apply(fireSchedule(id, 100e9, 100e9, 101e9), fireSchedule(id, 101e9, 101e9, 102e9))
+		gap(b, id)
+		b.apply(fireSchedule(id, 10e9, 10e9, 11e9), fireSchedule(id, 11e9, 11e9, 12e9))
+		x, _ := b.m.Peek().Schedule(state.ScheduleID(id))
+		if n := b.m.Peek().Counts().Runs; n != 4 || !x.HasRun(100e9) || !x.HasRun(101e9) {
+			t.Errorf("%s: got %d runs and the schedule %+v, want 4 runs and no second run for 100 and 101", name, n, x)
+		}
+	}
+}

@@ -185,6 +185,9 @@ var (
 	// FewerQueueChecks checks all queues of a rate limit or a batch group only after a change that can affect them. This
 	// can change the order in which one command admits task runs.
 	FewerQueueChecks = Feature{7, "fewer checks of the queues of rate limits and batches"}
+	// TickGaps keeps the ticks that have started runs when a cron is paused or misses ticks. Otherwise, a cron whose clock
+	// was ahead before starts no runs until the real time has caught up.
+	TickGaps = Feature{7, "ticks of a cron after a pause and a clock that was set back"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -33,6 +33,9 @@ type Schedule struct {
 	// was processed without a gap. If the leader's clock is set back, these ticks become due again, but start no
 	// further runs.
 	First, Last int64
+	// HasGap is true if a pause or missed ticks have ended this sequence, so that the next tick after Last begins a new one.
+	// Below level 7, such a gap changes First instead.
+	HasGap bool
 	// Missed counts how often the schedule was due but started no run, because the cluster could not process it in
 	// time.
 	Missed int64
@@ -78,6 +81,7 @@ func (x *Schedule) Fields(c *codec.Codec) {
 	codec.Num(c, 20, &x.Fired)
 	codec.Num(c, 21, &x.First)
 	codec.Flag(c, 22, &x.Exhausted)
+	codec.Flag(c, 23, &x.HasGap)
 }
 
 // Cost returns the approximate size of the schedule in bytes.
