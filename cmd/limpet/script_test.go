@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -186,8 +187,19 @@ func runScripts(t *testing.T, addr, token string, scripts testscript.Params) {
 		}
 		return run(context.Background(), args, stdio{strings.NewReader(""), ts.Stdout(), ts.Stderr()})
 	}
+	// The scripts run in parallel and share their workers. key.txt drains one of them, so it runs alone.
+	var workers sync.RWMutex
 	testscript.Run(t, testscript.Params{
 		Dir: scripts.Dir, Files: scripts.Files,
+		Setup: func(env *testscript.Env) error {
+			turn := workers.RLocker()
+			if filepath.Base(env.WorkDir) == "script-key" {
+				turn = &workers
+			}
+			turn.Lock()
+			env.Defer(turn.Unlock)
+			return nil
+		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			// The line "limpet ARG..." in a script runs this command. The command must succeed.
 			"limpet": func(ts *testscript.TestScript, _ bool, args []string) {
