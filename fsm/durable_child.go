@@ -111,8 +111,11 @@ func (m *Machine) hasOtherIndex(old *state.DurableStep, spec *limpetv1.RunSpec) 
 // hasIndexOfFreeStep reports whether a new child run has the index of a stored step that the attempt has yet to repeat.
 // This happens if a parallel branch takes a withdrawn step again, and is now ahead of another branch.
 func (f *stepMatcher) hasIndexOfFreeStep(spec *limpetv1.RunSpec) bool {
+	if spec.GetChildKey() != "" {
+		return false
+	}
 	runs := f.m.st.ChildRunsWithKey(f.task.ID, "#"+itoa(spec.GetChildIndex()))
-	if len(runs) == 0 || spec.GetChildKey() != "" {
+	if len(runs) == 0 {
 		return false
 	}
 	for x := range f.m.st.DurableSteps(f.task.ID) {
