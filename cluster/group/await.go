@@ -2,6 +2,7 @@ package group
 
 import (
 	"context"
+	"reflect"
 
 	"github.com/hashicorp/raft"
 
@@ -10,15 +11,30 @@ import (
 )
 
 // Await waits until future has a result or ctx ends. Raft may never complete a future that it accepted just before its
-// shutdown.
+// shutdown. After ctx has ended, the future has no usable result.
 func Await(ctx context.Context, future raft.Future) error {
+	abandoned := make(chan struct{})
+	setShutdownChannel(future, abandoned)
 	answer := make(chan error, 1)
 	go func() { answer <- future.Error() }()
 	select {
 	case err := <-answer:
 		return err
 	case <-ctx.Done():
+		close(abandoned)
 		return context.Cause(ctx)
+	}
+}
+
+// setShutdownChannel makes future.Error return when stop is closed, so that no goroutine waits for it forever. Raft's
+// futures have an exported field for this purpose, but Raft sets it only in a few, and their types aren't exported.
+func setShutdownChannel(future raft.Future, stop chan struct{}) {
+	v := reflect.Indirect(reflect.ValueOf(future))
+	if v.Kind() != reflect.Struct {
+		return
+	}
+	if field := v.FieldByName("ShutdownCh"); field.CanSet() && field.IsNil() {
+		field.Set(reflect.ValueOf(stop))
 	}
 }
 
