@@ -52,11 +52,13 @@ executed. It is 0 if the program ended because the agent received SIGTERM or SIG
 			signals := make(chan os.Signal, 2)
 			signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 			defer signal.Stop(signals)
-			cfg.Signals = signals
+			agentCtx, stopFilter := context.WithCancel(context.WithoutCancel(cmd.Context()))
+			defer stopFilter()
+			cfg.Signals = withoutCopies(agentCtx, signals)
 			if err := findServiceManager().send(serviceReady); err != nil {
 				cfg.Logger.Warn("could not tell the service manager that the agent is ready", "error", err)
 			}
-			code, err := agent.Run(context.WithoutCancel(cmd.Context()), cfg)
+			code, err := agent.Run(agentCtx, cfg)
 			unstarted, notStarted := errors.AsType[*agent.StartError](err)
 			switch {
 			case notStarted:

@@ -370,7 +370,7 @@ func (p *program) stop() error {
 	p.log.Info("stopping; a second signal stops at once")
 	p.notifyManager(serviceStopping)
 	second := make(chan os.Signal, 1)
-	signal.Notify(second, os.Interrupt, syscall.SIGTERM)
+	time.AfterFunc(signalCopyTime, func() { signal.Notify(second, os.Interrupt, syscall.SIGTERM) })
 	const patience = 10 * time.Second
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()

@@ -17,7 +17,8 @@ try {
 // The program shows this name in the commands that it suggests.
 const child = spawn(program, process.argv.slice(2), { stdio: 'inherit', argv0: 'npx limpet' });
 
-// A terminal sends SIGINT to the program too, and a second SIGINT would stop a node at once.
+// A signal to the process group reaches the program twice, and the program ignores the copy. But on Windows,
+// child.kill ends the program at once, so don't forward the Ctrl-C that a terminal has sent to it too.
 const terminal = [0, 1, 2].some((fd) => require('node:tty').isatty(fd));
 process.on('SIGINT', () => terminal || child.kill('SIGINT'));
 for (const signal of ['SIGTERM', 'SIGHUP']) {
