@@ -119,14 +119,12 @@ func BenchmarkMillionIdleKeys(b *testing.B) {
 		runtime.ReadMemStats(&stats)
 		return float64(stats.HeapAlloc)
 	}
-	before := heap()
 	for from := 0; from < keys; from += step {
 		p.runKeys(generate(step, func(i int) string { return fmt.Sprintf("conversation-%07d", from+i) })...)
 		for p.now = p.now.Add(time.Minute); p.m.Peek().CountFinished() > 1; {
 			p.apply()
 		}
 	}
-	each := (heap() - before) / keys
 	var snapshot bytes.Buffer
 	for b.Loop() {
 		snapshot.Reset()
@@ -134,12 +132,15 @@ func BenchmarkMillionIdleKeys(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	b.ReportMetric(each, "heap-B/key")
 	b.ReportMetric(float64(snapshot.Len())/keys, "snapshot-B/key")
+	// The test cluster keeps all log entries and finished runs, so measure the memory of a restored state.
+	before := heap()
 	start := time.Now()
 	restored, err := fsm.ReadSnapshot(&snapshot)
 	if err != nil || restored.Peek().CountBindings() != keys {
 		b.Fatalf("the restored state lacks keys: %v", err)
 	}
 	b.ReportMetric(time.Since(start).Seconds(), "s/restore")
+	b.ReportMetric((heap()-before)/keys, "heap-B/key")
+	runtime.KeepAlive([]any{p, &snapshot, restored})
 }
