@@ -10,11 +10,13 @@ COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -tags grpcnotrace -ldflags "-s -w" -o /out/limpet ./cmd/limpet \
+	&& install -D -m 0644 LICENSE /out/doc/LICENSE && go run ./internal/notices -o /out/doc/THIRD-PARTY-NOTICES \
 	&& install -d -m 0700 /out/state && install -d -m 1777 /out/tmp
 
 FROM scratch
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /out/limpet /usr/local/bin/limpet
+COPY --from=build /out/doc /usr/share/doc/limpet
 COPY --from=build /out/tmp /tmp
 COPY --from=build --chown=65532:65532 /out/state /var/lib/limpet
 USER 65532:65532

@@ -3,6 +3,7 @@ package check
 import (
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -11,13 +12,17 @@ import (
 	"helm.sh/helm/v3/pkg/chart/loader"
 	"helm.sh/helm/v3/pkg/chartutil"
 	"helm.sh/helm/v3/pkg/engine"
+	"helm.sh/helm/v3/pkg/lint"
+	"helm.sh/helm/v3/pkg/lint/support"
 	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	policyv1 "k8s.io/api/policy/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/util/intstr"
+	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/dynamic/fake"
 	"k8s.io/client-go/kubernetes/scheme"
@@ -164,6 +169,32 @@ networkPolicy: false`},
 			agree(t, all)
 			checkSettings(t, get[*corev1.ConfigMap](t, all, "ConfigMap/limpet").Data["limpet.yaml"])
 		})
+	}
+}
+
+// Packages between releases have a version with "+", which Kubernetes doesn't allow in labels.
+func TestChartPassesHelmLint(t *testing.T) {
+	c := load(t)
+	c.Metadata.Version, c.Metadata.AppVersion = "0.1.0-dev+4a778e28abcd.dirty", "0.1.0-dev-4a778e28abcd.dirty"
+	dir := t.TempDir()
+	if err := chartutil.SaveDir(c, dir); err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range lint.All(filepath.Join(dir, "limpet"), nil, "work", true).Messages {
+		if m.Severity > support.InfoSev {
+			t.Error(m)
+		}
+	}
+	all, _, err := kubernetes{version: "v1.34.0"}.render(t, c, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, object := range all {
+		for key, value := range object.(metav1.Object).GetLabels() {
+			if problems := validation.IsValidLabelValue(value); len(problems) > 0 {
+				t.Errorf("%s has the label %s=%s: %s", name, key, value, problems)
+			}
+		}
 	}
 }
 

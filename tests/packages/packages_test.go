@@ -41,7 +41,8 @@ type builtPackages struct {
 	dir, version string
 }
 
-func buildPackages(t *testing.T) builtPackages {
+// buildPackages runs scripts/packages with the arguments.
+func buildPackages(t *testing.T, args ...string) builtPackages {
 	t.Helper()
 	for _, tool := range []string{"nfpm", "hatchling"} {
 		if found, _ := filepath.Glob(filepath.Join(root, ".tools", tool+"@*")); found == nil {
@@ -57,7 +58,7 @@ func buildPackages(t *testing.T) builtPackages {
 		t.Fatal(err)
 	}
 	b := builtPackages{dir: filepath.Join(t.TempDir(), "dist")}
-	cmd := exec.CommandContext(t.Context(), filepath.Join(root, "scripts/packages"))
+	cmd := exec.CommandContext(t.Context(), filepath.Join(root, "scripts/packages"), args...)
 	cmd.Env = append(os.Environ(), "LIMPET_BIN="+limpet, "PROGRAM="+stub, "DIST="+b.dir)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("scripts/packages: %v\n%s", err, out)
@@ -146,14 +147,18 @@ func TestPackages(t *testing.T) {
 			"limpet-VERSION-darwin-amd64.tar.gz": "limpet LICENSE README.md man/limpet-run-list.1",
 			"limpet-VERSION-darwin-arm64.tar.gz": "limpet LICENSE README.md man/limpet-run-list.1",
 			"limpet-VERSION-windows-amd64.zip":   "limpet.exe LICENSE README.md",
-			"limpet-chart-VERSION.tgz":           "limpet/Chart.yaml limpet/values.yaml",
+			"limpet-chart-VERSION.tgz":           "Chart.yaml values.yaml LICENSE",
 		} {
 			raw := b.read(t, pattern)
 			read := untar
 			if strings.HasSuffix(pattern, ".zip") {
 				read = unzip
 			}
-			content := read(t, raw)
+			content := packagedFiles{}
+			for name, f := range read(t, raw) {
+				_, name, _ = strings.Cut(name, "/") // testOtherTools checks the top directory
+				content[name] = f
+			}
 			for name := range strings.FieldsSeq(want) {
 				if _, ok := content[name]; !ok {
 					t.Errorf("%s lacks %s", pattern, name)
@@ -162,7 +167,7 @@ func TestPackages(t *testing.T) {
 			if f := content["limpet"]; strings.HasPrefix(want, "limpet ") && (f.mode.Perm() != 0o755 || f.text != stubProgram) {
 				t.Errorf("%s: limpet has mode %s and the content %q", pattern, f.mode, f.text)
 			}
-			if chart, ok := content["limpet/Chart.yaml"]; ok && !strings.Contains(chart.text, "\nversion: "+b.version+"\n") {
+			if chart, ok := content["Chart.yaml"]; ok && !strings.Contains(chart.text, "\nversion: "+b.version+"\n") {
 				t.Errorf("the chart lacks the version %s: %s", b.version, chart.text)
 			}
 		}
@@ -223,6 +228,7 @@ func TestPackages(t *testing.T) {
 		}
 	})
 
+	t.Run("other tools", func(t *testing.T) { testOtherTools(t, b) })
 	t.Run("pip", func(t *testing.T) { testPip(t, b) })
 	t.Run("npm", func(t *testing.T) { testNPM(t, b) })
 	t.Run("npm install", func(t *testing.T) { testNPMInstallation(t, b) })

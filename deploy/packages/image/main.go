@@ -1,7 +1,7 @@
 // Command image writes the container image of Limpet as an OCI layout, without a container engine. The image has the
 // same content and settings as the image that deploy/Dockerfile describes.
 //
-//	go run . -version 0.1.0 -time 1767225600 -to dist/image linux/amd64=bin/limpet linux/arm64=bin/limpet-arm64
+//	go run . -version 0.1.0 -time 1767225600 -license LICENSE -to dist/image linux/amd64=bin/limpet linux/arm64=bin/limpet-arm64
 package main
 
 import (
@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -32,15 +33,17 @@ func main() {
 	to := flag.String("to", "", "`directory` for the OCI layout; an existing layout is replaced")
 	version := flag.String("version", "", "version of Limpet; it is also the tag of the image, with - for +")
 	seconds := flag.Int64("time", 0, "time of the commit in `seconds` since 1970; the same time gives the same image")
+	license := flag.String("license", "LICENSE", "`file` with the licence of Limpet")
 	flag.Parse()
-	if err := run(*to, *version, time.Unix(*seconds, 0).UTC(), flag.Args()); err != nil {
+	if err := run(*to, *version, *license, time.Unix(*seconds, 0).UTC(), flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "image:", err)
 		os.Exit(1)
 	}
 }
 
-// run writes an image with one manifest for each program. A program is given as PLATFORM=FILE.
-func run(to, version string, created time.Time, programs []string) error {
+// run writes an image with one manifest for each program. A program is given as PLATFORM=FILE, and the file
+// THIRD-PARTY-NOTICES must be beside it.
+func run(to, version, license string, created time.Time, programs []string) error {
 	if to == "" || version == "" || len(programs) == 0 {
 		return errors.New("usage: image -to DIR -version VERSION [-time SECONDS] PLATFORM=FILE ...")
 	}
@@ -51,7 +54,7 @@ func run(to, version string, created time.Time, programs []string) error {
 		if err != nil || file == "" {
 			return fmt.Errorf("program %q: must be PLATFORM=FILE, as in linux/amd64=bin/limpet", program)
 		}
-		image, err := build(file, version, platform, created)
+		image, err := build(file, version, license, platform, created)
 		if err != nil {
 			return fmt.Errorf("image for %s: %w", name, err)
 		}
@@ -67,16 +70,21 @@ func run(to, version string, created time.Time, programs []string) error {
 	return path.AppendIndex(all, layout.WithAnnotations(map[string]string{"org.opencontainers.image.ref.name": strings.ReplaceAll(version, "+", "-")}))
 }
 
-func build(program, version string, platform *v1.Platform, created time.Time) (v1.Image, error) {
-	raw, err := os.ReadFile(program)
-	if err != nil {
-		return nil, err
+func build(program, version, license string, platform *v1.Platform, created time.Time) (v1.Image, error) {
+	binary := &file{name: "usr/local/bin/limpet", mode: 0o755}
+	ownLicense := &file{name: "usr/share/doc/limpet/LICENSE", mode: 0o644}
+	notices := &file{name: "usr/share/doc/limpet/THIRD-PARTY-NOTICES", mode: 0o644}
+	for f, source := range map[*file]string{binary: program, ownLicense: license, notices: filepath.Join(filepath.Dir(program), "THIRD-PARTY-NOTICES")} {
+		var err error
+		if f.data, err = os.ReadFile(source); err != nil {
+			return nil, err
+		}
 	}
 	image := mutate.MediaType(empty.Image, types.OCIManifestSchema1)
 	image = mutate.ConfigMediaType(image, types.OCIConfigJSON)
 	for _, files := range [][]*file{
 		{{name: "etc/ssl/certs/ca-certificates.crt", mode: 0o644, data: authorities()}, {name: "tmp/", mode: 0o1777}, {name: "var/lib/limpet/", mode: 0o700, owner: user}},
-		{{name: "usr/local/bin/limpet", mode: 0o755, data: raw}},
+		{binary, ownLicense, notices},
 	} {
 		text, err := archive(files, created)
 		if err != nil {
@@ -116,9 +124,9 @@ func build(program, version string, platform *v1.Platform, created time.Time) (v
 
 // authorities returns the certificate authorities that Mozilla trusts, as PEM.
 func authorities() []byte {
-	var all bytes.Buffer
+	all := bytes.NewBufferString("# From the root store of Mozilla NSS, under the Mozilla Public License 2.0: https://mozilla.org/MPL/2.0/\n")
 	for root := range bundle.Roots() {
-		_ = pem.Encode(&all, &pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate}) // a buffer accepts everything
+		_ = pem.Encode(all, &pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate}) // a buffer accepts everything
 	}
 	return all.Bytes()
 }
@@ -163,5 +171,8 @@ func archive(files []*file, modified time.Time) ([]byte, error) {
 			return nil, err
 		}
 	}
-	return text.Bytes(), w.Close()
+	if err := w.Close(); err != nil { // Close writes the end of the archive
+		return nil, err
+	}
+	return text.Bytes(), nil
 }

@@ -4,12 +4,14 @@ arch: ${ARCH}
 version: ${VERSION}
 version_schema: semver
 section: net
-maintainer: The Limpet authors
+maintainer: The Limpet authors <limpet-dev@users.noreply.github.com>
 homepage: https://github.com/limpet-dev/limpet
 license: MIT
 description: |
-  Runs workflows on long-lived workers.
-  Limpet keeps all steps of a workflow run on the worker that holds their state.
+  coordinator that sends work to the worker with its state
+  Limpet runs workflows on long-lived workers. It keeps all tasks of a run, or
+  of a conversation, on the worker that holds their state, also if a node fails.
+changelog: changelog.yaml
 recommends: [ca-certificates]
 rpm:
   buildhost: localhost # otherwise, packages of two machines differ
@@ -21,8 +23,13 @@ contents:
   - {src: "man/*.gz", dst: /usr/share/man/man1/, file_info: {mode: 0644}}
   - {src: bash-completion, dst: /usr/share/bash-completion/completions/limpet, file_info: {mode: 0644}}
   - {src: LICENSE, dst: /usr/share/doc/limpet/copyright, file_info: {mode: 0644}}
-  - {dst: /etc/limpet, type: dir, file_info: {mode: 0750}}
+  - {src: THIRD-PARTY-NOTICES, dst: /usr/share/doc/limpet/THIRD-PARTY-NOTICES, file_info: {mode: 0644}}
+  - {src: CHANGELOG.md.gz, dst: /usr/share/doc/limpet/changelog.gz, file_info: {mode: 0644}}
+  - {src: lintian-overrides, dst: /usr/share/lintian/overrides/limpet, file_info: {mode: 0644}, packager: deb}
+  # Agents read ca.crt here. Their user must not be in the group limpet, which can read the cluster key.
+  - {dst: /etc/limpet, type: dir, file_info: {mode: 0755}}
 scripts:
+  preinstall: preinstall.sh
   postinstall: postinstall.sh
   preremove: preremove.sh
   postremove: postremove.sh

@@ -9,5 +9,4 @@ else
 		id "$user" >/dev/null 2>&1 || useradd --system --user-group --no-create-home --home-dir "/var/lib/$user" --shell /usr/sbin/nologin "$user"
 	done
 fi
-chgrp limpet /etc/limpet
 if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi

@@ -1,5 +1,5 @@
 // Writes the npm packages: one with the program for each platform, and the package "limpet", which has the library
-// and depends on them.
+// and depends on them. The file THIRD-PARTY-NOTICES must be beside each program.
 //
 //   node build.mjs VERSION OUT linux/amd64=bin/limpet windows/amd64=bin/limpet.exe ...
 import { execFileSync } from 'node:child_process';
@@ -50,7 +50,7 @@ for (const program of programs) {
   optionalDependencies[name] = version;
   pack(
     { name, description: `The program limpet for ${platform}. Install the package "limpet" instead.`, os: [os], cpu: [cpu], preferUnplugged: true },
-    { [basename(file)]: file, LICENSE: license },
+    { [basename(file)]: file, LICENSE: license, 'THIRD-PARTY-NOTICES': join(dirname(file), 'THIRD-PARTY-NOTICES') },
   );
 }
 

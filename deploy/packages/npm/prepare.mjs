@@ -7,10 +7,17 @@ buildLibrary(root);
 // These are the flags of `make build`. With them, both builds share Go's cache.
 const program = process.platform === 'win32' ? 'bin/limpet.exe' : 'bin/limpet';
 const flags = ['-trimpath', '-tags=grpcnotrace', '-ldflags', '-s -w', '-o', program];
-const go = spawnSync('go', ['build', ...flags, './cmd/limpet'], { cwd: root, env: { ...process.env, CGO_ENABLED: '0' }, stdio: 'inherit' });
-if (go.error?.code === 'ENOENT') {
-  console.error('limpet: Go is not installed, so this package gets the library, but not the program');
-} else if (go.status !== 0) {
-  console.error(`limpet: could not build the program: ${go.error?.message ?? 'go build has failed'}`);
-  process.exit(1);
+for (const args of [
+  ['build', ...flags, './cmd/limpet'],
+  ['run', './internal/notices', '-o', 'bin/THIRD-PARTY-NOTICES'],
+]) {
+  const go = spawnSync('go', args, { cwd: root, env: { ...process.env, CGO_ENABLED: '0' }, stdio: 'inherit' });
+  if (go.error?.code === 'ENOENT') {
+    console.error('limpet: Go is not installed, so this package gets the library, but not the program');
+    break;
+  }
+  if (go.status !== 0) {
+    console.error(`limpet: could not build the program: ${go.error?.message ?? `go ${args[0]} has failed`}`);
+    process.exit(1);
+  }
 }

@@ -32,6 +32,8 @@ class ProgramHook(BuildHookInterface):  # type: ignore[misc]
         if program == "none":
             return
         build_data["pure_python"] = False
+        notices = os.environ.get("LIMPET_NOTICES") or self._write_notices()
+        build_data["force_include"][notices] = "limpet/THIRD-PARTY-NOTICES"
         build_data["shared_scripts"] = {program: "limpet.exe" if program.endswith(".exe") else "limpet"}
         if platform := os.environ.get("LIMPET_PLATFORM_TAG"):
             build_data["tag"] = f"py3-none-{platform}"
@@ -47,8 +49,7 @@ class ProgramHook(BuildHookInterface):  # type: ignore[misc]
         if go is None:
             self.app.display_warning("Go is not installed, so the package contains the library without the program")
             return "none"
-        self._directory = tempfile.mkdtemp()
-        program = os.path.join(self._directory, "limpet.exe" if os.name == "nt" else "limpet")
+        program = self._temporary_path("limpet.exe" if os.name == "nt" else "limpet")
         # The flags are the same as in the Makefile, so that both share Go's build cache.
         command = [go, "build", "-trimpath", "-tags=grpcnotrace", "-ldflags=-s -w", "-o", program]
         if not _git_can_read_sources():
@@ -56,6 +57,19 @@ class ProgramHook(BuildHookInterface):  # type: ignore[misc]
         if subprocess.call([*command, "./cmd/limpet"], cwd=ROOT, env={**os.environ, "CGO_ENABLED": "0"}) != 0:
             raise RuntimeError("Go can't build the program limpet; set LIMPET_PROGRAM=none to install only the library")
         return program
+
+    def _write_notices(self) -> str:
+        go = shutil.which("go")
+        if go is None:
+            raise RuntimeError("LIMPET_PROGRAM needs Go, or a file with the licences of its libraries in LIMPET_NOTICES")
+        notices = self._temporary_path("THIRD-PARTY-NOTICES")
+        command = [go, "run", "-trimpath", "./internal/notices", "-o", notices]
+        subprocess.check_call(command, cwd=ROOT, env={**os.environ, "CGO_ENABLED": "0"})
+        return notices
+
+    def _temporary_path(self, name: str) -> str:
+        self._directory = self._directory or tempfile.mkdtemp()
+        return os.path.join(self._directory, name)
 
 
 def _git_can_read_sources() -> bool:
