@@ -344,7 +344,7 @@ func TestIdentityOfUnconnectedWorkerIsProtected(t *testing.T) {
 // reported its exit with a certain text could never connect again.
 func TestExitReasonCannotFenceWorker(t *testing.T) {
 	for _, reason := range []string{
-		`a worker with the same identity started without the state: its generation is "g2", and was "g1"`, "the worker unsubscribed", "it has drained", "node node-1 is dead", "",
+		"the worker has restarted, and its state is gone", "the worker unsubscribed", "it has drained", "node node-1 is dead", "",
 	} {
 		t.Run(reason, func(t *testing.T) {
 			b := newTestCluster(t)

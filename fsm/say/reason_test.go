@@ -156,7 +156,7 @@ func TestTextsFromUsersAreKept(t *testing.T) {
 		{say.End(cause.NotNeeded, "", nil), ""},
 		{say.Lease((&state.Lease{}).Because()), ""},
 		{say.Lease((&state.Lease{Cause: cause.Drained}).Because()), "it has drained"},
-		{say.Lease((&state.Lease{Cause: cause.StateGone, Args: []string{"a", "b"}}).Because()), `a worker with the same identity started without the state: its generation is "b", and was "a"`},
+		{say.Lease((&state.Lease{Cause: cause.StateGone, Args: []string{"a", "b"}}).Because()), "the worker has restarted, and its state is gone"},
 		{say.Lease((&state.Lease{Cause: cause.NodeGone, Reason: "as an older version said it"}).Because()), "as an older version said it"},
 		{say.Lease((&state.Lease{Cause: cause.NodeGone, Why: &dead}).Because()), "node n1 is dead"},
 		{say.AuditReason("for the upgrade", nil), "for the upgrade"},

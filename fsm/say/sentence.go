@@ -180,7 +180,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.ShuttingDown:                           {text: "its program is shutting down, and has not reported the end of all its tasks"},
 	cause.TasksAbandoned:                         {text: "it began to shut down, and fell silent before it had reported the end of all its tasks"},
 	cause.MainProcessDied:                        {text: "its main process was probably killed: the Python SDK disconnected without the pause that begins a shutdown"},
-	cause.Code(cause.StateGone.String()):         {text: "a worker with the same identity started without the state: its generation is {2q}, and was {1q}"},
+	cause.Code(cause.StateGone.String()):         {text: "the worker has restarted, and its state is gone"},
 	cause.Code(cause.Drained.String()):           {text: "it has drained"},
 	cause.Code(cause.DrainDeadline.String()):     {text: "the deadline of its drain has passed"},
 
