@@ -15,6 +15,7 @@ PROTOC_GEN_GO := v1.36.12
 PROTOC_GEN_GO_GRPC := v1.6.2
 NFPM := v2.46.3
 HATCHLING := 1.33.0
+TWINE := 6.2.0
 RUFF := 0.17.8
 MYPY := 2.5.0
 UV := 0.13.15
@@ -98,17 +99,17 @@ test-all: ## run make test, and then make long-test
 
 # The SDK suites come first, because they install the SDKs that the examples of the pages need.
 .PHONY: long-test
-long-test: build deps $(TYPESCRIPT_TOOLS) $(TOOLS)/nfpm@$(NFPM) $(TOOLS)/hatchling@$(HATCHLING) ## run what make test leaves out: long SDK suites and simulations, the commands of all pages, packages, the race detector, an upgrade
+long-test: build deps package-tools ## run what make test leaves out: long SDK suites and simulations, the commands of all pages, packages, the race detector, an upgrade
 	@$(PARTS)
 	part sdk-test ARGS=--long
 	part go-test ARGS=--long
 	part example-test
 	part deploy-test
 	part race-test
-	if git cat-file -e "$(UPGRADE_FROM)^{commit}" 2>/dev/null; then
+	if git cat-file -e "$(call commit-of,$(UPGRADE_FROM))^{commit}" 2>/dev/null; then
 		part upgrade
 	else
-		echo "make upgrade is left out, because this clone lacks the commit $(UPGRADE_FROM) of the latest release"
+		echo "make upgrade is left out, because this clone lacks the commit of release $(UPGRADE_FROM)"
 	fi
 	results
 
@@ -128,7 +129,7 @@ search: sim-test ## run long searches: more scenarios and random cases, and the 
 		go test -vet=off -timeout 40m $$package -rapid.checks=400 -rapid.seed=0
 	done
 
-# .cache/sim-missed lists the branches that no scenario executed. docs/fault-lab.md gives the reasons.
+# .cache/sim-missed lists the branches that no scenario executed. contributing/fault-tests.md gives the reasons.
 SIM_JUDGES := ./fsm/...,./scheduler,./cluster/...,./transport/session
 
 SIM_BOUND ?= 4m
@@ -258,12 +259,15 @@ drill: build ## save a cluster under load, destroy it with all its disks, and re
 	bin/limpet lab run --scenario restore --dir $(CACHE)/drill $(ARGS)
 
 # The latest release whose nodes don't support the newest level of the rules.
-UPGRADE_FROM ?= 711d40b3
+UPGRADE_FROM ?= 0.0.3
+
+# $(call commit-of,RELEASE) is the commit of a release in the table of docs/upgrade.md. Other names stay unchanged.
+commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/upgrade.md),$(1))
 
 .PHONY: upgrade
-upgrade: build ## upgrade a cluster of an older build node by node under load, with one node going back; UPGRADE_FROM=COMMIT for another build
+upgrade: build ## upgrade a cluster of an older build node by node under load, with one node going back; UPGRADE_FROM=0.0.2 for another release or commit
 	rm -rf $(CACHE)/older && mkdir -p $(CACHE)/older
-	git archive $(UPGRADE_FROM) | tar -x -C $(CACHE)/older
+	git archive $(call commit-of,$(UPGRADE_FROM)) | tar -x -C $(CACHE)/older
 	(cd $(CACHE)/older && go build -trimpath -ldflags "-s -w" -o ../limpet-older ./cmd/limpet)
 	rm -rf $(CACHE)/older
 	bin/limpet lab run --scenario upgrade --bin $(CACHE)/limpet-older --newer $(CURDIR)/bin/limpet --dir $(CACHE)/upgrade $(ARGS)
@@ -282,6 +286,25 @@ deploy-test: ## check the files in deploy with the libraries of the programs tha
 packages: $(TYPESCRIPT_TOOLS) $(TOOLS)/nfpm@$(NFPM) $(TOOLS)/hatchling@$(HATCHLING) ## build archives, wheels, npm packages, Debian and RPM packages, a container image and the Helm chart into dist/; PLATFORMS=linux/amd64 for one platform
 	@scripts/packages
 
+.PHONY: wheel
+wheel: $(TOOLS)/hatchling@$(HATCHLING) ## build only the Python package for this machine into dist/python
+	@scripts/packages wheel
+
+.PHONY: npm
+npm: ## build only the npm packages for this machine into dist/npm
+	@command -v npm >/dev/null || $(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm"
+	scripts/packages npm
+
+# The programs with which tests/packages checks the packages.
+.PHONY: package-tools
+package-tools: $(TYPESCRIPT_TOOLS) $(TOOLS)/nfpm@$(NFPM) $(TOOLS)/hatchling@$(HATCHLING) $(TOOLS)/twine@$(TWINE)
+	@$(MAKE) --no-print-directory deps DEBIAN="lintian=lintian rpm=rpm unzip=unzip"
+
+.PHONY: package-trial
+package-trial: package-tools ## install each package and a git URL outside the checkout, and run a sticky workflow with it (root; about 5 min)
+	@$(MAKE) --no-print-directory deps DEBIAN="umoci=umoci ip=iproute2"
+	scripts/package-trial.sh $(ARGS)
+
 .PHONY: bench
 bench: build ## measure three nodes and the limit of this machine into bench/results (about 10 min; BENCH_FULL=1 for large sizes, about 30 min)
 	./scripts/bench.sh
@@ -290,12 +313,12 @@ PAIRS ?= 5
 LOADS ?= 1,16,64,256
 
 .PHONY: speed
-speed: ## compare runs per second and processor time with a release: RELEASE=236f2ee; PAIRS=9 SECONDS=10 LOADS=64,256 for other measurements
+speed: ## compare runs per second and processor time with a release: RELEASE=0.0.1; PAIRS=9 SECONDS=10 LOADS=64,256 for other measurements
 	@if [ -z "$(RELEASE)" ]; then
-		echo "no release to compare with: name its commit or tag, as in make speed RELEASE=236f2ee" >&2
+		echo "no release to compare with: name its version, commit or tag, as in make speed RELEASE=0.0.1" >&2
 		exit 1
 	fi
-	commit=$$(git rev-parse --verify --short=12 "$(RELEASE)^{commit}")
+	commit=$$(git rev-parse --verify --short=12 "$(call commit-of,$(RELEASE))^{commit}")
 	old=$(CACHE)/limpet-$$commit new=$(CACHE)/limpet-worktree
 	mkdir -p $(CACHE)
 	if [ ! -x "$$old" ]; then
@@ -450,6 +473,9 @@ endef
 
 $(TOOLS)/hatchling@%:
 	$(call install-python,hatchling)
+
+$(TOOLS)/twine@%:
+	$(call install-python,twine)
 
 $(TOOLS)/ruff@%:
 	$(call install-python,ruff)

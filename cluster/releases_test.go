@@ -33,7 +33,7 @@ type savedCluster struct {
 		}
 	}
 	Logs map[string][]string
-	// The other fields are empty for releases before 711d40b3.
+	// The other fields are empty for releases before 0.0.3.
 	Workflows  map[string]savedWorkflow
 	Webhooks   []string
 	RateLimits map[string]int64 `json:"rate_limits"`
@@ -50,7 +50,7 @@ type savedWorkflow struct {
 // snapshot. The third node was killed earlier, so the nodes replay the log from different points. The cluster in the
 // archive with two releases in its name was upgraded once, so its nodes have different states.
 func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
-	for _, release := range []string{"236f2ee", "3a6ab9f3", "236f2ee-then-3a6ab9f3", "711d40b3"} {
+	for _, release := range []string{"0.0.1", "0.0.2", "0.0.1-then-0.0.2", "0.0.3"} {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				time.Sleep(time.Until(time.Date(2026, 12, 26, 12, 0, 0, 0, time.UTC))) // soon after the archives were made, so that no run has expired
@@ -149,7 +149,7 @@ func checkRestoreAndRestart(t *testing.T, b *testCluster, want savedCluster) {
 }
 
 // compareRuns checks that a node has all runs and log lines of the earlier release. The first upgrade of a cluster by
-// release 3a6ab9f3 lost results. For such a cluster, isComplete is false, and compareRuns checks only that the runs
+// release 0.0.2 lost results. For such a cluster, isComplete is false, and compareRuns checks only that the runs
 // exist.
 func compareRuns(t *testing.T, n *Node, want savedCluster, isComplete bool) {
 	t.Helper()

@@ -1,8 +1,6 @@
 package fsm_test
 
 import (
-	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -53,43 +51,29 @@ func affinityFeatures() []affinityFeature {
 // starts.
 var homeWorkerStates = []string{"live", "full", "draining", "lost"}
 
-// affinityTable runs each feature with each strategy and each state of the worker, with and without a worker in the
-// trigger. It returns a section for docFile. The test fails if a feature changes which worker runs the next task.
-func affinityTable(t *testing.T) string {
-	t.Helper()
-	var rows, names []string
-	cells := 0
-	for _, sticky := range []limpetv1.Strategy{0, 1, 2} {
+// TestFeaturesKeepThePin checks where the second task of a run executes, for each state of the first task's worker. No
+// feature may change the result.
+func TestFeaturesKeepThePin(t *testing.T) {
+	const anywhere, here, waits, moves = "runs on any worker", "runs on this worker", "waits for this worker", "runs on another worker; the pin moves there"
+	for sticky, want := range []map[string]string{
+		{"live": anywhere, "full": anywhere, "draining": anywhere, "lost": anywhere},
+		limpetv1.Strategy_STRATEGY_SOFT: {"live": here, "full": "runs on another worker after 0.5 seconds; the pin stays", "draining": moves, "lost": moves},
+		limpetv1.Strategy_STRATEGY_HARD: {"live": here, "full": waits, "draining": here, "lost": waits},
+	} {
+		strategy := limpetv1.Strategy(sticky)
 		for _, fate := range homeWorkerStates {
-			meaning := ""
 			for _, u := range affinityFeatures() {
 				for _, named := range []bool{false, true} {
 					if named && (u.startRun != nil || sticky == 0) { // a trigger may name a worker only if the workflow has a sticky strategy
 						continue
 					}
-					got := u.describeSecondTaskWorker(t, sticky, fate, named)
-					if cells++; meaning == "" {
-						meaning = got
-					}
-					if got != meaning {
-						t.Errorf("%s, worker %s, with %s, worker in the trigger: %t: the next task %s; without features it %s", sticky, fate, u.name, named, got, meaning)
+					if got := u.describeSecondTaskWorker(t, strategy, fate, named); got != want[fate] {
+						t.Errorf("%s, worker %s, with %s, worker in the trigger: %t: the next task %s, want: %s", strategy, fate, u.name, named, got, want[fate])
 					}
 				}
 			}
-			rows = append(rows, fmt.Sprintf("| %s | %s | %s |\n", strategyName(sticky), fate, meaning))
 		}
 	}
-	for _, u := range affinityFeatures()[1:] {
-		names = append(names, u.name)
-	}
-	return fmt.Sprintf(`
-## Other features
-
-The table is the same for workflows with and without these features: %[2]s. The test runs %[1]d combinations. In some of them, the request that started the run also chose the worker.
-
-| Strategy | Worker of the first task | Next task |
-|---|---|---|
-%[3]s`, cells, strings.Join(names, ", "), strings.Join(rows, ""))
 }
 
 // describeSecondTaskWorker runs the first task of a run on the worker "home", brings that worker into the state

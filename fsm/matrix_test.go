@@ -25,66 +25,34 @@ type featureCombination struct {
 	priority int32
 }
 
-// docFile is the page with the expected results. The test writes it if the flag -rewrite is set.
-const docFile = "../docs/matrix.md"
-
 // TestFeatureCombinations runs every combination of strategy, labels, children, retries, sleeps, timeouts and
-// priorities, and compares the results with the table in docFile. All combinations of a row must have the same result.
+// priorities, and compares the results with the table in docs/rules.md. All combinations of a cell must have the same
+// result.
 func TestFeatureCombinations(t *testing.T) {
-	var rows []string
-	cells := 0
+	var table strings.Builder
 	for _, sticky := range []limpetv1.Strategy{0, 1, 2} {
 		for _, label := range []string{"none", "preferred", "required"} {
+			fmt.Fprintf(&table, "| %s | %s |", strategyName(sticky), label)
 			for _, child := range []bool{false, true} {
 				meaning := ""
 				for bits := range 16 {
 					c := featureCombination{sticky, label, child, bits&1 != 0, bits&2 != 0, bits&4 != 0, 1 + int32(bits&8)/4}
 					got := c.describeWorkersOfRun(t)
-					cells++
 					if meaning == "" {
 						meaning = got
 					}
 					if got != meaning {
-						t.Errorf("%+v: %s; other combinations of the row: %s; want the same result in the whole row", c, got, meaning)
+						t.Errorf("%+v: %s; other combinations of the cell: %s; want the same result for all", c, got, meaning)
 					}
 				}
-				where := "next task"
-				if child {
-					where = "child run on its parent's worker"
-				}
-				name := strategyName(sticky)
-				rows = append(rows, fmt.Sprintf("| %s | %s | %s | %s |\n", name, label, where, meaning))
+				fmt.Fprintf(&table, " %s |", meaning)
 			}
+			table.WriteString("\n")
 		}
 	}
-	text := matrixPage(cells, strings.Join(rows, "")) + affinityTable(t)
-	if *rewriteScenarioAnswers {
-		if err := os.WriteFile(docFile, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+	if page, err := os.ReadFile("../docs/rules.md"); !strings.Contains(string(page), table.String()) {
+		t.Errorf("docs/rules.md lacks these rows (%v):\n%s", err, &table)
 	}
-	have, err := os.ReadFile(docFile)
-	if err != nil || string(have) != text {
-		t.Errorf("%s differs from the results (%v); run the test with -rewrite, and check the changes", docFile, err)
-	}
-}
-
-func matrixPage(cells int, rows string) string {
-	return fmt.Sprintf(`# Labels, children and pins
-
-This page shows where a task runs when a workflow combines several features. A test runs all combinations and writes the tables.
-
-## Worker labels and child runs
-
-There are two idle workers, `+"`plain`"+` and `+"`labelled`"+`. The first task of the run executes on `+"`plain`"+`. The column *Label* says whether the next task asks for a label that only `+"`labelled`"+` has.
-
-A required label comes before the pin. If no worker has all labels that a HARD run requires, the run doesn't start.
-
-| Strategy | Label | Task | Result |
-|---|---|---|---|
-%[2]s
-The test runs %[1]d combinations: each row with and without retries, a sleep, an execution timeout and a high priority. None of them changes the result.
-`, cells, rows)
 }
 
 func strategyName(s limpetv1.Strategy) string {

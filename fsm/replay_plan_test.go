@@ -415,7 +415,7 @@ func TestCommandsOfOneRequest(t *testing.T) {
 	p.playText("? audit => ops run replay r and 2 more -> status=failed")
 }
 
-// Nodes of release 711d40b3 apply the same command, and ignore the second ID.
+// Nodes of release 0.0.3 apply the same command, and ignore the second ID.
 func TestReplayIgnoresARepeatedID(t *testing.T) {
 	p := &scenarioPlayer{testCluster: newTestClusterAt(t, 6)}
 	p.playText("workflow w NONE a f:onfailure\nworker one 9 w\ntrigger r w\nfail r.a\nfail r.f\nreplay r.f r.f\n? replayed => r.f")

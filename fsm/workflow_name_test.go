@@ -367,7 +367,7 @@ func TestLatestOfEqualVersionsIsKept(t *testing.T) {
 	}
 }
 
-// In release 236f2ee, two programs could register workflows whose names differ only in case. After an upgrade, both
+// In release 0.0.1, two programs could register workflows whose names differ only in case. After an upgrade, both
 // must continue to work, also with new tasks.
 func TestOldNamesDifferingInCaseKeepWorking(t *testing.T) {
 	b := newTestClusterAt(t, state.FirstLevel)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the model docs/model/limpet.pml with Spin: that the rules keep the
+# Checks the model contributing/model/limpet.pml with Spin: that the rules keep the
 # invariants, that important states can be reached, and that each deliberately
 # broken rule violates its invariant. The exit status is 1 if a check fails.
 #
@@ -8,7 +8,7 @@
 #   scripts/model.sh show NAME   prints the steps to the violation by a broken rule
 set -euo pipefail
 cd "$(dirname "$0")/.."
-model=$PWD/docs/model/limpet.pml
+model=$PWD/contributing/model/limpet.pml
 work=${CACHE:-$PWD/.cache}/model
 cc=${CC:-gcc}
 
@@ -114,7 +114,7 @@ if [ "${1:-}" = show ]; then
 	breaks "$name" "$invariant" $choices
 	cd "$work/BUG_$name.I$invariant"
 	# shellcheck disable=SC2086
-	spin -T -k limpet.pml.trail "-DBUG_$name" "-DONLY=$invariant" $choices "$model" | grep '^[a-zA-Z]' | grep -v '^spin: text' | sed "s#$PWD/##;s#$model#docs/model/limpet.pml#"
+	spin -T -k limpet.pml.trail "-DBUG_$name" "-DONLY=$invariant" $choices "$model" | grep '^[a-zA-Z]' | grep -v '^spin: text' | sed "s#$PWD/##;s#$model#contributing/model/limpet.pml#"
 	exit $status
 fi
 

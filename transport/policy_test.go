@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 )
 
-var rewriteRolesTable = flag.Bool("rewrite", false, "write the table of who may make which call into docs/roles.md")
+var rewriteRolesTable = flag.Bool("rewrite", false, "write the table of who may make which call into docs/reference/permissions.md")
 
 // allMethods returns the gRPC methods of all services of a node: those that this repository defines, and gRPC's health
 // service.
@@ -53,9 +53,9 @@ func TestEveryMethodHasPolicyRow(t *testing.T) {
 	}
 }
 
-// People who choose a role for a program read docs/roles.md, not the source. So the document must match the policy.
+// People who choose a role for a program read the manual, not the source. So the manual must match the policy.
 func TestRolesDocumentMatchesPolicy(t *testing.T) {
-	const file, head = "../docs/roles.md", "| gRPC method or HTTP route | role |\n|---|---|\n"
+	const file, head = "../docs/reference/permissions.md", "| gRPC method or HTTP route | role |\n|---|---|\n"
 	raw, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -82,9 +82,10 @@ func TestRolesDocumentMatchesPolicy(t *testing.T) {
 		}
 		t.Errorf("the table in %s differs from the policy; update it with `go test ./transport -run RolesDocument -rewrite`, and check the difference", file)
 	}
+	roles, err := os.ReadFile("../docs/roles.md")
 	for _, role := range auth.Roles() {
-		if !strings.Contains(string(raw), fmt.Sprintf("\n| `%s` |", role)) {
-			t.Errorf("%s doesn't describe the role %s", file, role)
+		if !strings.Contains(string(roles), fmt.Sprintf("\n| `%s` |", role)) {
+			t.Errorf("docs/roles.md doesn't describe the role %s (%v)", role, err)
 		}
 	}
 }

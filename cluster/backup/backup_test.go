@@ -57,7 +57,7 @@ func readBackup(path string) (*state.State, error) {
 // The release saved this backup from a cluster with paused, pinned and durable runs. Its nodes reported the
 // expected hash.
 func TestBackupOfEarlierReleaseIsRead(t *testing.T) {
-	s, err := readBackup("testdata/711d40b3.backup")
+	s, err := readBackup("testdata/0.0.3.backup")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -197,7 +197,7 @@ func lockFiles(t *testing.T, paths []string) (unlock func()) {
 
 // The test files are named after the commits that wrote them. They contain the runs 1 to 40.
 func TestFilesOfEarlierReleasesAreRead(t *testing.T) {
-	for _, release := range []string{"236f2ee", "3a6ab9f3", "711d40b3"} {
+	for _, release := range []string{"0.0.1", "0.0.2", "0.0.3"} {
 		t.Run(release, func(t *testing.T) {
 			testkit.Within(t, 4*time.Second, func(t *testing.T) {
 				packed, err := os.Open(filepath.Join("testdata", release+".history.gz"))

@@ -187,7 +187,7 @@ func failedToConnect(err error) bool {
 
 // callLocalNode repeats a call at the node on this machine, because no node has answered at the addresses in the token.
 // These addresses are for SDKs, and may be unreachable from the node itself or its container. Commands of release
-// 236f2ee did not use them, so a command must not fail because of them. If the node at local does not answer either, or
+// 0.0.1 did not use them, so a command must not fail because of them. If the node at local does not answer either, or
 // rejects the token because it belongs to another cluster, callLocalNode returns unreached, the error of the first
 // attempt.
 func callLocalNode(ctx context.Context, local string, secure func() *tls.Config, unreached error, call func(context.Context, grpc.ClientConnInterface) error) error {

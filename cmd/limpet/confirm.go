@@ -37,7 +37,7 @@ func (c *client) requireConfirmation(cmd *cobra.Command, what string) *cobra.Com
 }
 
 // confirmOnTerminal makes a command ask for confirmation, but only on a terminal. It is for commands that scripts
-// written for release 236f2ee run without --yes.
+// written for release 0.0.1 run without --yes.
 func (c *client) confirmOnTerminal(cmd *cobra.Command, what string) *cobra.Command {
 	cmd = c.requireConfirmation(cmd, what)
 	cmd.Flags().Lookup("yes").Usage = "do not ask for confirmation; without a terminal the command never asks"

@@ -147,7 +147,7 @@ func TestDestructiveCommandsNeedYesWithoutTerminal(t *testing.T) {
 	}
 }
 
-// Scripts written for release 236f2ee run these commands without --yes, so they must ask only on a terminal.
+// Scripts written for release 0.0.1 run these commands without --yes, so they must ask only on a terminal.
 func TestOldCommandsAskOnlyOnTerminal(t *testing.T) {
 	hideClusters(t)
 	at := (&fakeNode{text: "x"}).start(t)

@@ -33,7 +33,7 @@ func newDev(io stdio) *cobra.Command {
 	d := &devCommand{io: io, demoOptions: demo.Defaults()}
 	cmd := &cobra.Command{
 		Use: "dev", Short: "Run a development cluster on this machine", Args: cobra.NoArgs,
-		Long: "Run a development cluster on this machine. Each node is a process of its own that listens on 127.0.0.1, so that you can\ntest the failure of a node with \"limpet lab kill\".\n\nnode-1 uses the ports from --base-port on for gRPC, other nodes, gossip and HTTP. The ports of each further node are ten higher.\nAny running node answers at two more ports: HTTP at --base-port + 4, which tokens contain, and gRPC at --base-port + 5, for SDKs that\naccept only one address.\n\nWith --demo --check, the command kills the leader and a worker, waits for the sample runs, and reports the result. The exit code\nis 1 if data was lost.",
+		Long: "Run a development cluster on this machine. Each node is a process of its own that listens on 127.0.0.1, so that you can\ntest the failure of a node with \"limpet lab kill\".\n\nnode-1 uses the ports from --base-port on for gRPC, other nodes, gossip and HTTP. The ports of each further node are ten higher.\nWith several nodes, any running node answers at two more ports: HTTP at --base-port + 4, which tokens contain, and gRPC at\n--base-port + 5, for SDKs that accept only one address.\n\nWith --demo --check, the command kills the leader and a worker, waits for the sample runs, and reports the result. The exit code\nis 1 if data was lost.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			d.keepDataDir = cmd.Flags().Changed("data-dir")
 			return addDevExitCode(d.run(cmd.Context(), cmd.Flags().Changed("base-port")))

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -80,13 +82,19 @@ func referencePage(t *testing.T) string {
 	root := newRoot(stdio{strings.NewReader(""), &strings.Builder{}, &strings.Builder{}})
 	root.InitDefaultCompletionCmd()
 	var b strings.Builder
-	b.WriteString(referenceHead + helpToMarkdown(connectionHelp) + "\n" + flagTable(root, root.PersistentFlags()))
+	b.WriteString(referenceHead + helpToMarkdown(connectionHelp) + "\n" + flagTable(flagRows(root, root.PersistentFlags())))
+	var commands []*cobra.Command
 	for _, g := range root.Groups() {
 		for _, cmd := range root.Commands() {
 			if cmd.GroupID == g.ID && cmd.Name() != "help" && cmd.Name() != "completion" {
-				describeCommand(&b, cmd)
+				commands = appendWithSubcommands(commands, cmd)
 			}
 		}
+	}
+	shared := sharedFlags(commands)
+	b.WriteString("\n## Shared flags\n\nSeveral commands have these flags. Each of them names its shared flags.\n" + flagTable(shared))
+	for _, cmd := range commands {
+		describeCommand(&b, cmd, shared)
 	}
 	b.WriteString("\n## JSON fields\n\nWith `--output json`, the `list` commands print a list of these objects, and the `get` commands print one. Fields that end in `_ms` are times in\nmilliseconds since 1970. Fields that end in `_seconds` are durations.\n")
 	messages := readMessages(t)
@@ -107,11 +115,45 @@ func referencePage(t *testing.T) string {
 	return b.String()
 }
 
-// describeCommand writes the documentation of a command and its subcommands.
-func describeCommand(b *strings.Builder, cmd *cobra.Command) {
+func appendWithSubcommands(list []*cobra.Command, cmd *cobra.Command) []*cobra.Command {
 	if cmd.Hidden {
-		return
+		return list
 	}
+	list = append(list, cmd)
+	for _, sub := range cmd.Commands() {
+		list = appendWithSubcommands(list, sub)
+	}
+	return list
+}
+
+// flagRow is a flag with its row in a table.
+type flagRow struct{ name, text string }
+
+// hasSettingsAsFlags reports whether the flags of a command are in docs/reference/settings.md.
+func hasSettingsAsFlags(cmd *cobra.Command) bool {
+	return cmd.CommandPath() == "limpet server" || cmd.CommandPath() == "limpet config validate"
+}
+
+// sharedFlags returns the flags that three or more commands describe alike. If a name has several meanings, it returns
+// only the most common one.
+func sharedFlags(commands []*cobra.Command) []flagRow {
+	uses := map[flagRow]int{}
+	for _, cmd := range commands {
+		if !hasSettingsAsFlags(cmd) {
+			for _, row := range flagRows(cmd, nonGlobalFlags(cmd)) {
+				uses[row]++
+			}
+		}
+	}
+	maps.DeleteFunc(uses, func(_ flagRow, n int) bool { return n < 3 })
+	rows := slices.SortedFunc(maps.Keys(uses), func(a, b flagRow) int {
+		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(uses[b], uses[a]), cmp.Compare(a.text, b.text))
+	})
+	return slices.CompactFunc(rows, func(a, b flagRow) bool { return a.name == b.name })
+}
+
+// describeCommand writes the documentation of a command. It only names the flags in shared.
+func describeCommand(b *strings.Builder, cmd *cobra.Command, shared []flagRow) {
 	long := cmd.Long
 	if long == "" {
 		long = cmd.Short + "."
@@ -123,19 +165,26 @@ func describeCommand(b *strings.Builder, cmd *cobra.Command) {
 	if cmd.Example != "" {
 		fmt.Fprintf(b, "\n```sh\n%s\n```\n", strings.ReplaceAll(strings.TrimPrefix(cmd.Example, "  "), "\n  ", "\n"))
 	}
-	switch cmd.CommandPath() {
-	case "limpet server", "limpet config validate":
+	if hasSettingsAsFlags(cmd) {
 		b.WriteString("\nThe flags are `--config FILE` and the [settings of a node](settings.md).\n")
-	default:
-		b.WriteString(flagTable(cmd, nonGlobalFlags(cmd)))
+		return
 	}
-	for _, x := range cmd.Commands() {
-		describeCommand(b, x)
+	var own []flagRow
+	var names []string
+	for _, row := range flagRows(cmd, nonGlobalFlags(cmd)) {
+		if slices.Contains(shared, row) {
+			names = append(names, "`--"+row.name+"`")
+		} else {
+			own = append(own, row)
+		}
+	}
+	b.WriteString(flagTable(own))
+	if len(names) > 0 {
+		b.WriteString("\n[Shared flags](#shared-flags): " + strings.Join(names, ", ") + "\n")
 	}
 }
 
-func flagTable(cmd *cobra.Command, flags *pflag.FlagSet) string {
-	var b strings.Builder
+func flagRows(cmd *cobra.Command, flags *pflag.FlagSet) (rows []flagRow) {
 	flags.VisitAll(func(f *pflag.Flag) {
 		if f.Hidden || f.Name == "help" {
 			return
@@ -157,10 +206,18 @@ func flagTable(cmd *cobra.Command, flags *pflag.FlagSet) string {
 		if f.Shorthand != "" {
 			text = "-" + f.Shorthand + ", " + text
 		}
-		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", text, value, strings.ReplaceAll(usage, "|", `\|`))
+		rows = append(rows, flagRow{f.Name, fmt.Sprintf("| `%s` | %s | %s |\n", text, value, strings.ReplaceAll(usage, "|", `\|`))})
 	})
-	if b.Len() == 0 {
+	return rows
+}
+
+func flagTable(rows []flagRow) string {
+	if len(rows) == 0 {
 		return ""
+	}
+	var b strings.Builder
+	for _, row := range rows {
+		b.WriteString(row.text)
 	}
 	return "\n| flag | default | description |\n|---|---|---|\n" + b.String()
 }

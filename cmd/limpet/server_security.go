@@ -55,7 +55,7 @@ func (s *settings) checkExposed() error {
 }
 
 // rejectClientFlags returns an error if a node is started with a flag for client commands, such as --tls-ca. Release
-// 236f2ee ignored --addr, --token and --timeout, so rejectClientFlags only adds a warning for these.
+// 0.0.1 ignored --addr, --token and --timeout, so rejectClientFlags only adds a warning for these.
 func (s *settings) rejectClientFlags(cmd *cobra.Command) (err error) {
 	cmd.InheritedFlags().VisitAll(func(f *pflag.Flag) {
 		if !f.Changed || f.Name == "output" || err != nil {

@@ -45,7 +45,7 @@ func TestANodeRefusesTheSettingsOfClients(t *testing.T) {
 	}
 }
 
-// Release 236f2ee ignored the client flags --addr, --token and --timeout. Nodes whose systemd unit sets them must still
+// Release 0.0.1 ignored the client flags --addr, --token and --timeout. Nodes whose systemd unit sets them must still
 // start.
 func TestNodeIgnoresOldClientFlags(t *testing.T) {
 	hideClusters(t)

@@ -16,7 +16,7 @@ import (
 // passedChecksFile is the name of a file in the data directory. It lists the checks of settings that the node has
 // passed.
 //
-// Release 236f2ee did not check all settings that are checked now, but its nodes must start after an upgrade. So
+// Release 0.0.1 did not check all settings that are checked now, but its nodes must start after an upgrade. So
 // [settings.enforceUnlessUpgraded] only warns if an existing node fails one of the new checks. Once a node has passed a
 // check, a failure is an error again.
 const passedChecksFile = "passed-checks"
@@ -27,7 +27,7 @@ const (
 	clusterKeyCheckName = "cluster-key" // other machines reach --peer and --gossip only with a cluster key
 )
 
-// enforceUnlessUpgraded returns err, which is the result of a check that release 236f2ee did not have. If the node was
+// enforceUnlessUpgraded returns err, which is the result of a check that release 0.0.1 did not have. If the node was
 // already part of a cluster and has never passed this check, enforceUnlessUpgraded returns nil instead, and the node
 // starts with a warning.
 func (s *settings) enforceUnlessUpgraded(check string, err error) error {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// Release 236f2ee accepted some settings that are now invalid. After an upgrade, nodes must still start with these
+// Release 0.0.1 accepted some settings that are now invalid. After an upgrade, nodes must still start with these
 // settings.
 func TestUpgradedNodeStartsWithOldSettings(t *testing.T) {
 	for _, c := range []struct {

@@ -85,7 +85,7 @@ type settings struct {
 	configuredDataDir string   // data-dir as configured; DataDir can be a subdirectory of it, see [logstore.Home]
 	warnings          []string // problems with which the node starts nevertheless
 	mistakes          int      // number of the warnings for which `limpet config validate` fails
-	passedChecks      []string // checks that these settings pass and that release 236f2ee did not have; see enforceUnlessUpgraded
+	passedChecks      []string // checks that these settings pass and that release 0.0.1 did not have; see enforceUnlessUpgraded
 }
 
 func defaultSettings() *settings {

@@ -22,7 +22,7 @@ import (
 // loadSettingsFile passes each setting in file to set, with its line in the file. It skips settings that a flag or an
 // environment variable has set. The parameter known contains the names of all settings.
 //
-// Release 236f2ee accepted some content that is probably a mistake. loadSettingsFile does not reject this content,
+// Release 0.0.1 accepted some content that is probably a mistake. loadSettingsFile does not reject this content,
 // because an upgrade must not keep a node from starting. It calls warn, and uses the value that the release used.
 func loadSettingsFile(f *pflag.FlagSet, known map[string]bool, file string, set func(name, value, origin string), warn func(text string)) error {
 	raw, err := textfile.Bytes(file)

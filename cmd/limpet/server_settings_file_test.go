@@ -67,7 +67,7 @@ func TestSettingsFileFormats(t *testing.T) {
 	}
 }
 
-// Release 236f2ee accepted these files, so nodes must still start with them after an upgrade.
+// Release 0.0.1 accepted these files, so nodes must still start with them after an upgrade.
 func TestSettingsFilesOfEarlierReleasesAreRead(t *testing.T) {
 	checkWording := recordedWording(t)
 	const two = "MDEyMzQ1Njc4OWFiY2RlZg==\nZmVkY2JhOTg3NjU0MzIxMA=="

@@ -81,7 +81,7 @@ func newUpgradeStatus(level int, servers []levels.Server) upgradeStatus {
 	}
 	back := "until then, you can downgrade every node to its old version"
 	if level <= state.FirstLevel {
-		back += ", unless that is release 236f2ee"
+		back += ", unless that is release 0.0.1"
 	}
 	switch {
 	case len(old) > 0:

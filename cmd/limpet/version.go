@@ -11,7 +11,7 @@ import (
 )
 
 // release is the version of this source tree. Packages, the Helm chart and the image get their version from here.
-// Between releases, it is the next version with "-dev". docs/release.md describes when it changes.
+// Between releases, it is the next version with "-dev". contributing/release.md describes when it changes.
 const release = "0.1.0-dev"
 
 // version returns the version of this program, which other nodes, logs and metrics show. A build of a commit that is

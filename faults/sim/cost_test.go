@@ -73,7 +73,7 @@ func TestARunAllocatesNoMoreThanRecorded(t *testing.T) {
 		more := 100 * (now.Allocations/before.Allocations - 1)
 		t.Logf("%d in flight: %.0f allocations per run (%+.1f %%), %.0f bytes (recorded: %.0f)", now.InFlight, now.Allocations, more, now.Bytes, before.Bytes)
 		if more > 100*maxCostGrowth {
-			t.Errorf("with %d in flight, a run makes %.0f allocations: %.1f %% more than the %.0f in %s. docs/performance.md says how to find them. "+
+			t.Errorf("with %d in flight, a run makes %.0f allocations: %.1f %% more than the %.0f in %s. contributing/speed.md says how to find them. "+
 				"If the change is worth them, record them: go test ./faults/sim -run %s -rewrite-costs",
 				now.InFlight, now.Allocations, more, before.Allocations, costsFile, t.Name())
 		}

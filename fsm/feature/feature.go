@@ -36,10 +36,10 @@ func BackupOf(level int) Feature { return Feature{level, "a backup of level " + 
 var (
 	// Level 2 is the level of every cluster whose level was never raised, so its rules need no rows. A HARD run is
 	// pinned only to a worker that can run all of it, names that differ only in case are refused, and a workflow that
-	// returns to an earlier definition gets the version of this definition again. Release 236f2ee supports no later
+	// returns to an earlier definition gets the version of this definition again. Release 0.0.1 supports no later
 	// level.
 
-	// Level 5. Release 3a6ab9f3 supports no later level.
+	// Level 5. Release 0.0.2 supports no later level.
 
 	// Levels is the command that raises the level.
 	Levels = Feature{5, "levels of the rules"}
@@ -84,8 +84,8 @@ var (
 	// Restore replaces the state of a running cluster with a backup. The cluster then begins a new era.
 	Restore = Feature{5, "restoring a backup"}
 
-	// Level 6. Release 711d40b3 supports no later level. The leader raises the level only when all nodes have the same
-	// state, so differences that release 3a6ab9f3 left between the nodes of an upgraded cluster end here.
+	// Level 6. Release 0.0.3 supports no later level. The leader raises the level only when all nodes have the same
+	// state, so differences that release 0.0.2 left between the nodes of an upgraded cluster end here.
 
 	// SnapshotFormat2 makes nodes write snapshots in format 2, which older releases can't read.
 	SnapshotFormat2 = Feature{6, "snapshots of format 2"}

@@ -1,4 +1,4 @@
-// Package format1 replays log entries of format 1 by the rules of the release that wrote them, 236f2ee.
+// Package format1 replays log entries of format 1 by the rules of the release that wrote them, 0.0.1.
 //
 // A cluster that was last used with that release has such entries on disk, and its callers already have the results.
 // The rules of later releases could produce other results, so this package keeps the old ones. It is frozen: its

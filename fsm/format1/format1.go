@@ -20,7 +20,7 @@ func unwrapMachine(m *Machine) *machine {
 //go:noinline
 func NewMachine() *Machine { return &Machine{newMachine(newState())} }
 
-// ReadSnapshot builds a machine from a snapshot that release 236f2ee could have written. It returns an error for a
+// ReadSnapshot builds a machine from a snapshot that release 0.0.1 could have written. It returns an error for a
 // snapshot with records or fields that the release did not have.
 //
 //go:noinline

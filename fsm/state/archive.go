@@ -23,7 +23,7 @@ type Archived struct {
 	Steps       []*DurableStep
 	// Children contains the keys of the runs that the tasks have spawned.
 	Children []*ChildKey
-	// LacksChildren is true if a release up to 711d40b3 has written the record of a failed or cancelled run, without Children.
+	// LacksChildren is true if a release up to 0.0.3 has written the record of a failed or cancelled run, without Children.
 	LacksChildren bool
 }
 

@@ -101,7 +101,7 @@ func (v View) LimitOf(x *Case) (l *definition.Limit, c *limitstate.Claim, at int
 }
 
 // ChooseLimitKey returns the value of a limit's expression for a run: text or earlier. text is the value in the current
-// format. earlier is the value in the format of release 3a6ab9f3, which wrote numbers from 1,000,000 on with an
+// format. earlier is the value in the format of release 0.0.2, which wrote numbers from 1,000,000 on with an
 // exponent, or empty if both are equal. The result is earlier while some nodes may run that release, and while other
 // runs have or want a place under this value.
 func (v View) ChooseLimitKey(t TenantID, w WorkflowID, l *definition.Limit, text, earlier string) string {

@@ -382,7 +382,7 @@ func withArticle(name string) string {
 type cachedJSON struct {
 	raw   []byte
 	value any
-	// changesEarlierKey is true if the text contains a number that release 3a6ab9f3 wrote differently in the result of an
+	// changesEarlierKey is true if the text contains a number that release 0.0.2 wrote differently in the result of an
 	// expression with the scope [Keys] or [Webhooks].
 	changesEarlierKey bool
 }

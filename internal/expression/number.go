@@ -27,7 +27,7 @@ const (
 	// maxWholeDigits limits how many digits a number with an exponent, such as 1e30, may have as a whole number. Larger
 	// ones are doubles.
 	maxWholeDigits = 40
-	// minExponentNumber is the smallest whole number that release 3a6ab9f3 wrote with an exponent in a
+	// minExponentNumber is the smallest whole number that release 0.0.2 wrote with an exponent in a
 	// key, such as 1e+06.
 	minExponentNumber = 1_000_000
 )
@@ -73,7 +73,7 @@ func (x largeInteger) ConvertToType(to ref.Type) ref.Val {
 }
 
 // toCELNumbers replaces the numbers in a decoded JSON value by CEL values. The result differs is true if
-// release 3a6ab9f3 wrote one of them differently in a key.
+// release 0.0.2 wrote one of them differently in a key.
 func toCELNumbers(v any) (out any, differs bool, err error) {
 	switch x := v.(type) {
 	case json.Number:
@@ -150,7 +150,7 @@ func wholeDigits(text string) (string, bool) {
 	return mantissa[:len(mantissa)-len(unsigned)] + strings.TrimLeft(digits[:point], "0"), true
 }
 
-// toDoubles returns a copy of a value in which whole numbers are doubles, as in release 3a6ab9f3.
+// toDoubles returns a copy of a value in which whole numbers are doubles, as in release 0.0.2.
 // Numbers that would lose digits as a double stay exact.
 func toDoubles(v any) any {
 	switch x := v.(type) {
@@ -211,7 +211,7 @@ func isNumber(a *ast.AST, x ast.Expr) bool {
 	return false
 }
 
-// findOperatorsOnJSON returns the ids of operators between two values from JSON. In release 3a6ab9f3 all
+// findOperatorsOnJSON returns the ids of operators between two values from JSON. In release 0.0.2 all
 // these values were doubles, and existing expressions rely on that: `input.done / input.all` has a
 // fraction, results can need more than 64 bits, and `type(input.n) == double` is true for every
 // number.
@@ -324,7 +324,7 @@ func equalNumbers(a, b ref.Val, fromJSON bool) ref.Val {
 	return same
 }
 
-// EarlierKey returns the key that release 3a6ab9f3 computed for an event, because the state can still contain such
+// EarlierKey returns the key that release 0.0.2 computed for an event, because the state can still contain such
 // keys. That release wrote 1234567 as 1.234567e+06. EarlierKey returns "" if the key is the same as the present one, or
 // if that release rounded a number in it. It must be called directly after [Evaluator.Evaluate], with the same text and
 // event, and with the key from its result.

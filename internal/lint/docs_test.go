@@ -25,6 +25,25 @@ func TestLinksInDocumentsWork(t *testing.T) {
 	}
 }
 
+// People don't read a long manual. The reference in docs/reference doesn't count.
+func TestManualIsShort(t *testing.T) {
+	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
+	if err != nil || len(pages) == 0 {
+		t.Fatal(pages, err)
+	}
+	words := 0
+	for _, page := range pages {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		words += len(strings.Fields(string(text)))
+	}
+	if words > 45_000 {
+		t.Errorf("the manual has %d words, want at most 45,000: look for facts that stand on several pages", words)
+	}
+}
+
 func TestMakeTargetsInREADMEExist(t *testing.T) {
 	readme, err := os.ReadFile(filepath.Join(root, "README.md"))
 	if os.IsNotExist(err) {

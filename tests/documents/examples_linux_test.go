@@ -3,6 +3,7 @@ package documents
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -68,8 +69,8 @@ func TestExamples(t *testing.T) {
 	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
 	for _, e := range examples {
 		for _, l := range languages {
-			if l.name == "go" && e.excerpts["go"] == "" || l.name != "go" && isOnlyInGo(e.excerpts) {
-				continue // the page has no program in this language
+			if !slices.Contains(e.languages, l.name) {
+				continue
 			}
 			t.Run(e.program+"/"+l.name, func(t *testing.T) {
 				var afterwards, wantAfterwards []string

@@ -7,23 +7,20 @@ import (
 	"testing"
 )
 
-// examples lists the pages that teach how to write workflows. Each page shows a program in examples/python and the same
-// program in examples/typescript, with its output. A page with excerpts shows only the Python program in full, and then
-// parts of the listed files. A page with excerpts only in Go has no other program.
+// examples lists the pages that teach with a program in examples, and show its output. Most programs exist in several
+// languages, and a page links to those that it doesn't show.
 var examples = []struct {
 	page, program string
-	excerpts      map[string]string // files by language
+	languages     []string
+	whole         []string // files that the page shows in full
+	excerpts      string   // file of which the page shows parts, or ""
 }{
-	{"docs/workflow.md", "order", nil},
-	{"docs/worker-state.md", "browser", map[string]string{
-		"python": "examples/python/chat.py", "typescript": "examples/typescript/src/browser.ts", "go": "examples/go-client/browser/main.go",
-	}},
-	{"docs/classes-go.md", "cart", map[string]string{"go": "examples/go-client/cart/main.go"}},
-	{"docs/free-state.md", "model", nil},
-	{"docs/ai-agent.md", "agent", nil},
+	{"docs/workflow.md", "order", []string{"python", "typescript"}, []string{"examples/python/order.py", "examples/typescript/src/order.ts"}, ""},
+	{"docs/worker-state.md", "browser", []string{"python", "typescript", "go"}, []string{"examples/python/browser.py"}, "examples/python/chat.py"},
+	{"docs/classes-go.md", "cart", []string{"go"}, nil, "examples/go-client/cart/main.go"},
+	{"docs/free-state.md", "model", []string{"python", "typescript"}, []string{"examples/python/model.py"}, ""},
+	{"docs/ai-agent.md", "agent", []string{"python", "typescript"}, []string{"examples/python/agent.py"}, ""},
 }
-
-func isOnlyInGo(excerpts map[string]string) bool { return len(excerpts) == 1 && excerpts["go"] != "" }
 
 // programBlock matches the blocks of a document that contain a program or its output.
 var programBlock = regexp.MustCompile("(?ms)^```(python|typescript|go|text)\n(.*?)^```")
@@ -47,19 +44,18 @@ func TestPagesShowTheExamples(t *testing.T) {
 		t.Error("docs/testing.md has another test than examples/go-client/cart/main_test.go: copy the file into the page")
 	}
 	for _, e := range examples {
-		if isOnlyInGo(e.excerpts) {
-			if got := programBlocks(readPage(t, e.page), "go"); !slices.Equal(got, []string{readPage(t, e.excerpts["go"])}) {
-				t.Errorf("%s has another program than %s: copy the file into the page", e.page, e.excerpts["go"])
+		page := readPage(t, e.page)
+		blocks := slices.Concat(programBlocks(page, "python"), programBlocks(page, "typescript"), programBlocks(page, "go"))
+		for _, file := range e.whole {
+			i := slices.Index(blocks, readPage(t, file))
+			if i < 0 {
+				t.Fatalf("%s doesn't show %s: copy the file into the page", e.page, file)
 			}
-			continue
+			blocks = slices.Delete(blocks, i, i+1)
 		}
-		if e.excerpts != nil {
-			checkExcerpts(t, e.page, "examples/python/"+e.program+".py", e.excerpts)
-			continue
-		}
-		for language, file := range map[string]string{"python": "examples/python/" + e.program + ".py", "typescript": "examples/typescript/src/" + e.program + ".ts"} {
-			if got := programBlocks(readPage(t, e.page), language); !slices.Equal(got, []string{readPage(t, file)}) {
-				t.Errorf("%s has another %s program than %s: copy the file into the page\n%s", e.page, language, file, strings.Join(got, "\n"))
+		for _, block := range blocks {
+			if e.excerpts == "" || !strings.Contains(readPage(t, e.excerpts), block) {
+				t.Errorf("%s has code that is not in its examples:\n%s", e.page, block)
 			}
 		}
 	}
@@ -78,22 +74,6 @@ func TestPagesShowTheTypeScriptClass(t *testing.T) {
 		}
 		if !slices.Equal(programBlocks(readPage(t, page), "typescript"), want) {
 			t.Errorf("%s has other programs than %v in %s: copy the files into the page", page, files, folder)
-		}
-	}
-}
-
-// checkExcerpts checks that a page shows the whole Python program, and that its other code is from the files.
-func checkExcerpts(t *testing.T, page, program string, files map[string]string) {
-	t.Helper()
-	text, whole := readPage(t, page), readPage(t, program)
-	if !slices.Contains(programBlocks(text, "python"), whole) {
-		t.Errorf("%s doesn't show %s: copy the file into the page", page, program)
-	}
-	for language, file := range files {
-		for _, block := range programBlocks(text, language) {
-			if block != whole && !strings.Contains(readPage(t, file), block) {
-				t.Errorf("%s has code that is not in %s:\n%s", page, file, block)
-			}
 		}
 	}
 }

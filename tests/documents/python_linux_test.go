@@ -22,6 +22,8 @@ type pythonProgram struct {
 	continuation int
 	// chatPage is a page whose first Python block is saved as chat.py, or "".
 	chatPage string
+	// usesChat is true if the program is a caller, which needs chat.py as the worker.
+	usesChat bool
 	// use is a shell script that runs when the program's worker is live. If the program has no worker, the script runs
 	// when the program has ended. The page's calls of the class Chat with curl are in curl.sh.
 	use string
@@ -31,8 +33,9 @@ type pythonProgram struct {
 
 // pythonPrograms lists the Python blocks that TestExamples doesn't run. The slowest come first.
 var pythonPrograms = []pythonProgram{
-	{page: "docs/testing.md", continuation: 1, chatPage: "docs/classes.md", want: "2 passed", use: `
-		python -m pytest -p pytest_limpet program.py continuation.py`},
+	{page: "docs/test-workflows.md", chatPage: "docs/classes.md", usesChat: true, want: "2 passed", use: `
+		cp $REPOSITORY/examples/python/order.py .
+		python -m pytest -p pytest_limpet program.py`},
 	{page: "docs/quickstart.md", use: `limpet run trigger translate --wait`, want: "a loaded model"},
 	{page: "docs/durable-tasks.md", want: "Limpet 1.0 is here", use: `
 		run=$(limpet run trigger publish)
@@ -53,9 +56,8 @@ var pythonPrograms = []pythonProgram{
 		bash curl.sh | grep '"output":1'
 		python continuation.py`},
 	{page: "README.md", use: `bash curl.sh`, want: `"output":["hello"]`},
-	{page: "README.md", block: 1, use: `limpet run trigger chat --wait`, want: "a loaded model"},
-	{page: "docs/workers.md", want: "a loaded model", use: `
-		python -c 'from program import chat; print(chat.run(additional_metadata={"limpet.worker": "gpu-1"}))'`},
+	{page: "docs/testing.md", chatPage: "docs/classes.md", use: `python -m pytest program.py`, want: "1 passed"},
+	{page: "docs/web-backend.md", chatPage: "docs/classes.md", usesChat: true, use: `python $REPOSITORY/tests/documents/testdata/call_backend.py`, want: `{"lines": 2}`},
 	{page: "docs/batch.md", use: `limpet run trigger embed --input '{"model": "small", "words": "four"}' --wait`, want: "length"},
 	{page: "docs/concurrency.md", use: `limpet run trigger answer --input '{"user_id": "a", "text": "why"}' --wait`, want: "You asked: why"},
 	{page: "docs/events.md", want: "minimum", use: `
@@ -87,7 +89,7 @@ result() { # RUN: waits for the end of a run, and prints its outputs and errors
 
 // TestEveryPythonBlockIsTested finds Python blocks that neither TestPythonPrograms nor TestExamples runs.
 func TestEveryPythonBlockIsTested(t *testing.T) {
-	hasExample := map[string]bool{"docs/comparison.md": true} // tests/examples checks its programs
+	hasExample := map[string]bool{"examples/chat/alternatives.md": true} // tests/examples checks its programs
 	for _, e := range examples {
 		hasExample[e.page] = true // TestPagesShowTheExamples compares all blocks of the page with the files
 	}
@@ -121,7 +123,7 @@ func TestPythonPrograms(t *testing.T) {
 	if err := os.Symlink(program, filepath.Join(bin, "limpet")); err != nil {
 		t.Fatal(err)
 	}
-	env := append(environmentWithoutSettings(), "PATH="+bin+":"+venv+":"+os.Getenv("PATH"), "STRIPE_SECRET=s3cret",
+	env := append(environmentWithoutSettings(), "PATH="+bin+":"+venv+":"+os.Getenv("PATH"), "STRIPE_SECRET=s3cret", "REPOSITORY="+filepath.Join(venv, "../../.."),
 		"PYTHONPATH="+filepath.Join(venv, "../../../sdk/python")+":"+filepath.Join(venv, "../../pytest"))
 
 	// The programs mostly wait, so more of them run at a time than t.Parallel would allow.
@@ -163,8 +165,12 @@ func (p pythonProgram) run(dir scriptDir) {
 	}
 	dir.start("cluster", syscall.SIGINT, `exec limpet dev --nodes 1 --base-port `+strconv.Itoa(port))
 	dir.await(`[ -s .limpet-dev/env ] && limpet cluster status`)
-	if strings.Contains(blocks[p.block], ".worker(") {
-		dir.start("worker", syscall.SIGKILL, pythonShell+`python program.py worker-1 || true; touch exited`)
+	worker := "program.py"
+	if p.usesChat {
+		worker = "chat.py"
+	}
+	if strings.Contains(files[worker], ".worker(") {
+		dir.start("worker", syscall.SIGKILL, pythonShell+`python `+worker+` worker-1 || true; touch exited`)
 		dir.await(`[ -e exited ] || [ -n "$(limpet worker list --lease live --no-headers)" ]`)
 		dir.run(`[ ! -e exited ]`)
 	} else {

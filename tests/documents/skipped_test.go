@@ -15,7 +15,7 @@ var skippedCommands = []struct {
 	reason  string
 }{
 	{regexp.MustCompile(`^make build$`), "TestCommands builds the program before the first page"},
-	{regexp.MustCompile(`^make packages|^(pip|npm) install |^git tag |^tar -xzOf dist/`), "tests/packages checks the packages"},
+	{regexp.MustCompile(`^(pip|npm) install `), "tests/packages checks the packages"},
 	{regexp.MustCompile(`^make (test|long-test|sim-test|soak|model)\b|^go test `), "these are test suites"},
 	{regexp.MustCompile(`\bnpm (ci|start|run worker)\b|^python3 -m venv|^\. \.venv/|\.venv/bin/python |^python |^npx tsx |^node --import tsx |^gem install|^ruby |^go (-C examples/go )?run `), "TestExamples and scripts/sdk-test.sh run the examples"},
 	{regexp.MustCompile(`^limpet (run trigger (agent|chat)|workflow set answer)\b`), "TestExamples and TestPythonPrograms"},
@@ -29,8 +29,8 @@ var skippedCommands = []struct {
 	{regexp.MustCompile(`\blimpet lab run `), "make lab"},
 	{regexp.MustCompile(`\blimpet bench `), "make bench"},
 	{regexp.MustCompile(`^sudo (-u limpet )?limpet (recover|snapshot restore) |s3://`), "make drill, and the tests of cluster/backup"},
-	{regexp.MustCompile(`^(apt|kubectl|helm|useradd|systemctl|chown|cp deploy/systemd/)`), "it changes the machine; make deploy-test checks the files"},
-	{regexp.MustCompile(`^limpet server |^export LIMPET_ADDR=10|--token-file /var/lib/limpet/`), "TestThreeMachines"},
+	{regexp.MustCompile(`^(kubectl|helm|systemctl|chown) `), "it changes the machine; make deploy-test checks the files"},
+	{regexp.MustCompile(`^export LIMPET_ADDR=10|--token-file /var/lib/limpet/`), "TestThreeMachines"},
 }
 
 // isSkipped reports whether an entry of skippedCommands matches a command.

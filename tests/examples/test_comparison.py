@@ -1,10 +1,10 @@
-"""Checks the line counts and the program for Limpet in docs/comparison.md."""
+"""Checks the line counts and the program for Limpet in examples/chat/alternatives.md."""
 
 import re
 
 from testbed import CHAT, ROOT, Testbed
 
-PAGE = (ROOT / "docs/comparison.md").read_text()
+PAGE = (ROOT / "examples/chat/alternatives.md").read_text()
 PROGRAMS = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 
 MODEL = """

@@ -100,7 +100,7 @@ type runPosition struct {
 	end state.RunEnd // zero for a run in memory
 }
 
-// endSeparator stands between the time and the ID in the text of a position. Releases up to 711d40b3 use a dot, and another
+// endSeparator stands between the time and the ID in the text of a position. Releases up to 0.0.3 use a dot, and another
 // clock.
 const endSeparator = "~"
 

@@ -87,7 +87,7 @@ type callRule struct {
 }
 
 // policy has a row for each gRPC method and each HTTP route. It is the only table that determines which permissions a
-// call needs. Tests compare it with the served calls and with docs/roles.md.
+// call needs. Tests compare it with the served calls and with docs/reference/permissions.md.
 var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is never changed
 	// Calls of workers. Their streams of tasks only forward assignments, so they are cheap. Reports are Sized, but a busy
 	// node doesn't refuse them. The two subscriptions at the end are for programs that wait for runs, so they need the

@@ -24,6 +24,7 @@ type book struct {
 	pages    map[string]renderedPage
 	contents []linkGroup
 	sections []section
+	movedTo  map[string]string // new addresses of pages that have moved, by their old names
 }
 
 // renderedPage is a page of the handbook as HTML.
@@ -46,7 +47,7 @@ var indexEntryPattern = regexp.MustCompile(`^(?:\*|\|) \[([^\]]+)\]\(([^)#]+)\.m
 // readBook renders the Markdown files. It skips files that can't be read. This never happens, because the files are
 // part of the program and a test reads all of them.
 func readBook(files fs.FS) *book {
-	b := &book{pages: map[string]renderedPage{}}
+	b := &book{pages: map[string]renderedPage{}, movedTo: map[string]string{}}
 	_ = fs.WalkDir(files, ".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() || path.Ext(name) != ".md" {
 			return nil //nolint:nilerr // skip this file and continue with the others
@@ -62,7 +63,16 @@ func readBook(files fs.FS) *book {
 	return b
 }
 
+// movedPattern matches a page that only keeps old links working. Its group is the link to the new place.
+var movedPattern = regexp.MustCompile(`\A# .*\n\nThis page has moved to \[.*\]\((.*)\)\.\n\z`)
+
 func (b *book) add(name string, source []byte) {
+	if m := movedPattern.FindSubmatch(source); m != nil {
+		if to, ok := (linkRewriter{path.Dir(name)}).resolve(string(m[1])); ok {
+			b.movedTo[name] = to
+			return
+		}
+	}
 	md := goldmark.New(
 		goldmark.WithExtensions(extension.GFM),
 		goldmark.WithParserOptions(parser.WithASTTransformers(util.Prioritized(linkRewriter{path.Dir(name)}, 100))),

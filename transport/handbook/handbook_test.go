@@ -62,7 +62,7 @@ func TestLinksLeadToAllPages(t *testing.T) {
 		}
 	}
 	err := fs.WalkDir(docs.Pages, ".", func(name string, d fs.DirEntry, err error) error {
-		if name == "index.md" {
+		if text, _ := fs.ReadFile(docs.Pages, name); name == "index.md" || strings.Contains(string(text), "\nThis page has moved to ") {
 			return err
 		}
 		if _, seen := bodies[handbook.Prefix+strings.TrimSuffix(name, ".md")]; !seen && path.Ext(name) == ".md" {
@@ -72,6 +72,26 @@ func TestLinksLeadToAllPages(t *testing.T) {
 	})
 	if err != nil {
 		t.Error(err)
+	}
+}
+
+// Released programs have served these pages, so people have links to them.
+func TestOldLinksLeadToTheNewPlace(t *testing.T) {
+	h := handbook.New(docs.Pages)
+	for old, want := range map[string]string{
+		"three-machines": "install", "matrix.md": "rules#labels-and-child-runs", "internals": "architecture",
+		"dashboard-login": "dashboard", "input-validation": "node-limits", "load-balancers": "proxy",
+	} {
+		w := httptest.NewRecorder()
+		h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, handbook.Prefix+old, http.NoBody))
+		if got := w.Header().Get("Location"); w.Code != http.StatusMovedPermanently || got != handbook.Prefix+want {
+			t.Errorf("%s: HTTP %d to %q, want a redirect to %s", old, w.Code, got, want)
+		}
+	}
+	for _, old := range []string{"release", "model/README"} {
+		if code, body := get(t, h, handbook.Prefix+old); code != http.StatusOK || !strings.Contains(body, "contributing/"+old+".md") {
+			t.Errorf("%s: HTTP %d, want the name of its file in the repository:\n%s", old, code, body)
+		}
 	}
 }
 

@@ -249,9 +249,9 @@ func TestMetricNamesHaveUnitSuffix(t *testing.T) {
 	}
 }
 
-// The tables in docs/metrics.md must contain all metrics with their labels, and no others.
+// The tables in docs/reference/metrics.md must contain all metrics with their labels, and no others.
 func TestDocsListEveryMetric(t *testing.T) {
-	text, err := os.ReadFile("../../docs/metrics.md")
+	text, err := os.ReadFile("../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -272,12 +272,12 @@ func TestDocsListEveryMetric(t *testing.T) {
 	own, _ := gather(t, m)
 	for name, f := range own {
 		if labels, found := documented[name]; !found || labels != strings.Join(f.labels, ",") {
-			t.Errorf("docs/metrics.md has no row for `%s{%s}`", name, strings.Join(f.labels, ","))
+			t.Errorf("docs/reference/metrics.md has no row for `%s{%s}`", name, strings.Join(f.labels, ","))
 		}
 	}
 	for name := range documented {
 		if own[name] == nil {
-			t.Errorf("docs/metrics.md has a row for %s, but there is no such metric", name)
+			t.Errorf("docs/reference/metrics.md has a row for %s, but there is no such metric", name)
 		}
 	}
 }

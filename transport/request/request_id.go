@@ -85,12 +85,12 @@ func CallerWithIncarnation(ctx context.Context, incarnation string) state.Caller
 	return c
 }
 
-// CallerForWorker is like [Caller], for a call about the worker w or one of its task runs. The Go client of release 236f2ee
+// CallerForWorker is like [Caller], for a call about the worker w or one of its task runs. The Go client of release 0.0.1
 // sends its incarnation only when it registers, listens, sends heartbeats or leaves. If another call has no
 // incarnation, but has the token that registered the worker, CallerForWorker fills in the worker's incarnation.
 func CallerForWorker(ctx context.Context, w *state.Worker) state.Caller {
 	c := Caller(ctx)
-	// An incarnation that equals the worker's id is none: release 236f2ee stored the id if a worker had registered without
+	// An incarnation that equals the worker's id is none: release 0.0.1 stored the id if a worker had registered without
 	// an incarnation.
 	if c.Incarnation == "" && w.Incarnation != string(w.ID) && c.Token != "" && (c.Token == w.Token || w.Token == "") {
 		c.Incarnation = w.Incarnation

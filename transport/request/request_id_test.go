@@ -9,7 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
-// An incarnation identifies one start of a worker's process. Published SDKs send none, so release 236f2ee stored the
+// An incarnation identifies one start of a worker's process. Published SDKs send none, so release 0.0.1 stored the
 // worker's id in its place. The Go client of that release sends its incarnation only with some calls.
 func TestCallsWithoutAnIncarnationNeedTheTokenOfTheWorker(t *testing.T) {
 	for _, c := range []struct {
@@ -19,7 +19,7 @@ func TestCallsWithoutAnIncarnationNeedTheTokenOfTheWorker(t *testing.T) {
 		{"a Go worker", "t1", "p1", true},
 		{"a Go worker with another token", "t2", "p1", false},
 		{"a worker of a published SDK", "t1", "", true},
-		{"a worker that release 236f2ee registered", "", "w", true},
+		{"a worker that release 0.0.1 registered", "", "w", true},
 		{"a worker of a published SDK with another token", "t2", "", false},
 	} {
 		ctx := auth.WithClaims(t.Context(), &auth.Claims{TokenID: "t1"})

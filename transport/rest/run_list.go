@@ -340,7 +340,7 @@ func (q *query) readRunFilter(tenant state.TenantID) *runfilter.Filter {
 		Workflows: q.list("workflow_ids"), Metadata: q.list("additional_metadata"),
 	}, runFilterFieldNames{"since", "until", "statuses", "workflow_ids", "additional_metadata"})
 	q.addError(err)
-	// Release 236f2ee ignored this parameter, so an unknown operator must not fail the request.
+	// Release 0.0.1 ignored this parameter, so an unknown operator must not fail the request.
 	operator := q.text("additional_metadata_operator")
 	f.Search.AnyOf = operator == "" || strings.EqualFold(operator, "OR")
 	if !f.Search.AnyOf && !strings.EqualFold(operator, "AND") {

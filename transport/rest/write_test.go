@@ -94,7 +94,7 @@ func TestCancelRunsByFilter(t *testing.T) {
 	})
 }
 
-// Release 236f2ee accepted filters without a start time. A later build refused them, and scripts failed.
+// Release 0.0.1 accepted filters without a start time. A later build refused them, and scripts failed.
 func TestFilterWithoutSince(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		for _, call := range []string{"tasks/cancel", "tasks/replay"} {

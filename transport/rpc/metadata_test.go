@@ -93,7 +93,7 @@ func TestReservedMetadataKeysAreRemoved(t *testing.T) {
 				if got := f.stream.Next(t).GetAdditionalMetadata(); got != `{"a":"b"}` {
 					t.Errorf("the task got metadata %s", got)
 				}
-				// Release 236f2ee accepted unknown keys that begin with "limpet.".
+				// Release 0.0.1 accepted unknown keys that begin with "limpet.".
 				if err := trigger(`{"limpet.team":"a"}`); err != nil {
 					t.Fatal(err)
 				}

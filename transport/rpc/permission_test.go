@@ -53,7 +53,7 @@ type workerCall struct {
 	// none.
 	needsIncarnation bool
 	// tokenSuffices is true if any process with the worker's token can make the call, because the Go client of release
-	// 236f2ee makes it without an incarnation.
+	// 0.0.1 makes it without an incarnation.
 	tokenSuffices bool
 }
 

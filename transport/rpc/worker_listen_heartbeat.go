@@ -20,7 +20,7 @@ import (
 
 // protocolVersion is the engine version that SDKs see, and not Limpet's version. SDKs choose their features by it, and
 // workers of the Python SDK 2 don't start below a minimum. The value is high, so that new SDKs can raise their minimum.
-// docs/sdk-compatibility.md lists the versions that SDKs check.
+// SDKs check for 0.78.23 (slot types), 0.80.0 (durable tasks), 0.88.1 (batches) and 0.111.0 (time of a retry).
 const protocolVersion = "v0.200.0"
 
 // GetVersion returns the version of the SDK protocol. SDKs use it to decide which calls they can make.

@@ -4611,7 +4611,7 @@ func (x *ReplayRunRequest) GetTask() string {
 type ReplayRunResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	TaskRuns []string               `protobuf:"bytes,1,rep,name=task_runs,json=taskRuns,proto3" json:"task_runs,omitempty"`
-	// Always empty. Releases up to 711d40b3 start a new run for a run in the history, and return its ID.
+	// Always empty. Releases up to 0.0.3 start a new run for a run in the history, and return its ID.
 	NewRun        string `protobuf:"bytes,2,opt,name=new_run,json=newRun,proto3" json:"new_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

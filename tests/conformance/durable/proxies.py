@@ -1,4 +1,4 @@
-"""Starts HAProxy or nginx in front of a cluster, with the configuration from docs/load-balancers.md."""
+"""Starts HAProxy or nginx in front of a cluster, with the configuration from docs/proxy.md."""
 
 import os
 import re
@@ -11,7 +11,7 @@ from processes import end, start, until
 
 from cluster import NODES, Cluster
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "load-balancers.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "proxy.md"
 PROXIES = ("haproxy", "haproxy-http", "nginx")
 IDLE_TIMEOUT = 20  # seconds; replaces the timeouts of one hour
 
@@ -25,7 +25,9 @@ def configuration(kind: str, cluster: Cluster, address: str) -> str:
         text = text.replace(f"10.0.0.{node}:8888", cluster.http(node).removeprefix("http://"))
         text = text.replace(f"10.0.0.{node}:7077", cluster.address(node))
     text = text.replace("bind :7077", f"bind {address}").replace("listen 7077", f"listen {address}")
-    if re.search(r"10\.0\.0\.|\b7077\b", text):
+    http = f"127.0.0.1:{cluster.base_port + 41}"
+    text = text.replace("bind :8888", f"bind {http}").replace("listen 8888", f"listen {http}")
+    if re.search(r"10\.0\.0\.|\b(7077|8888)\b", text):
         raise ValueError(f"{PAGE.name} has an address that the test doesn't replace:\n{text}")
     return re.sub(r"\b1h\b", f"{IDLE_TIMEOUT}s", text)
 

@@ -801,7 +801,7 @@ export interface ReplayRunRequest {
 
 export interface ReplayRunResponse {
   taskRuns: string[];
-  /** Always empty. Releases up to 711d40b3 start a new run for a run in the history, and return its ID. */
+  /** Always empty. Releases up to 0.0.3 start a new run for a run in the history, and return its ID. */
   newRun: string;
 }
 
