@@ -78,9 +78,9 @@ func testOtherTools(t *testing.T, b builtPackages) {
 
 // TestOnePackageNeedsNoOtherTools builds the wheel and the npm packages, each without the tools of the other packages.
 func TestOnePackageNeedsNoOtherTools(t *testing.T) {
-	for kind, c := range map[string]struct{ forbidden, want string }{
-		"wheel": {"node npm tar", "python/limpet-*.whl"},
-		"npm":   {"python3 tar", "npm/limpet-[0-9]*.tgz npm/limpet-dev-*.tgz"},
+	for kind, c := range map[string]struct{ forbidden, hidden, want string }{
+		"wheel": {"node npm tar", "NFPM", "python/limpet-*.whl"},
+		"npm":   {"python3 tar", "NFPM HATCHLING", "npm/limpet-[0-9]*.tgz npm/limpet-dev-*.tgz"},
 	} {
 		t.Run(kind, func(t *testing.T) {
 			tools := t.TempDir()
@@ -90,6 +90,9 @@ func TestOnePackageNeedsNoOtherTools(t *testing.T) {
 				}
 			}
 			t.Setenv("PATH", tools+string(os.PathListSeparator)+os.Getenv("PATH"))
+			for tool := range strings.FieldsSeq(c.hidden) {
+				t.Setenv(tool+"_BIN", filepath.Join(tools, "missing"))
+			}
 			b := buildPackages(t, kind)
 			for pattern := range strings.FieldsSeq(c.want) {
 				b.read(t, pattern)
@@ -101,8 +104,8 @@ func TestOnePackageNeedsNoOtherTools(t *testing.T) {
 	}
 }
 
-// TestUpgradeOpensOnlyCertificates runs the script of the Linux packages on the directory of an earlier package.
-func TestUpgradeOpensOnlyCertificates(t *testing.T) {
+// TestUpgradeOpensOnlyTheAuthority runs the script of the Linux packages on the directory of an earlier package.
+func TestUpgradeOpensOnlyTheAuthority(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
@@ -113,15 +116,16 @@ func TestUpgradeOpensOnlyCertificates(t *testing.T) {
 	// The group daemon exists on every system, and stands in for the group limpet.
 	local := strings.NewReplacer("/etc/limpet", "etc", " limpet", " daemon").Replace(string(script))
 	got := runIn(t, t.TempDir(), "sh", "-ec", `
-		install -d -m 750 -g daemon etc
-		for file in cluster.key "my settings.yaml" worker-a.env; do install -m 644 /dev/null "etc/$file"; done
+		install -d -m 710 -g daemon etc
+		for file in cluster.key "my settings.yaml" node-1.crt worker-a.env; do install -m 644 /dev/null "etc/$file"; done
 		install -m 640 -g daemon /dev/null etc/ca.crt
 		sh -c "$0"
 		LC_ALL=C; stat -c '%n %a %G' etc etc/*`, local)
-	const want = `etc 755 root
+	const want = `etc 755 daemon
 etc/ca.crt 644 daemon
 etc/cluster.key 640 daemon
 etc/my settings.yaml 640 daemon
+etc/node-1.crt 640 daemon
 etc/worker-a.env 640 root
 `
 	if got != want {
