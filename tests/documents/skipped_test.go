@@ -29,7 +29,7 @@ var skippedCommands = []struct {
 	{regexp.MustCompile(`\blimpet lab run `), "make lab"},
 	{regexp.MustCompile(`\blimpet bench `), "make bench"},
 	{regexp.MustCompile(`^sudo (-u limpet )?limpet (recover|snapshot restore) |s3://`), "make drill, and the tests of cluster/backup"},
-	{regexp.MustCompile(`^(kubectl|helm|systemctl|chown) `), "it changes the machine; make deploy-test checks the files"},
+	{regexp.MustCompile(`^(apt|kubectl|helm|systemctl|chown) `), "it changes the machine; make deploy-test checks the files"},
 	{regexp.MustCompile(`^export LIMPET_ADDR=10|--token-file /var/lib/limpet/`), "TestThreeMachines"},
 }
 
