@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -12,6 +13,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/fsm/cause"
 )
 
 func newExplain(c *client) *cobra.Command {
@@ -141,7 +143,9 @@ func (c *client) showWorkerVerdicts(e *limpetv1.Explanation) {
 	if len(e.GetWorkers()) > 0 {
 		c.printLine("")
 	}
-	for i, w := range e.GetWorkers() {
+	// Nothing about the other workers helps a run that is pinned, so they get one line together.
+	listed := slices.DeleteFunc(slices.Clone(e.GetWorkers()), isPinnedElsewhere)
+	for i, w := range listed {
 		var against []string
 		for _, o := range w.GetReasons() {
 			against = append(against, o.GetText())
@@ -152,9 +156,30 @@ func (c *client) showWorkerVerdicts(e *limpetv1.Explanation) {
 		}
 		c.printFact(nameOnFirstLine(i, "workers"), "%s", text)
 	}
+	elsewhere := int64(len(e.GetWorkers()) - len(listed))
+	var rest []string
 	for _, n := range e.GetMoreWorkers() {
-		c.printFact("", "and %d more: %s", n.GetCount(), cmp.Or(n.GetCode(), "eligible"))
+		if n.GetCode() == cause.PinnedElsewhere.Name() {
+			elsewhere += n.GetCount()
+			continue
+		}
+		rest = append(rest, fmt.Sprintf("and %d more: %s", n.GetCount(), cmp.Or(n.GetCode(), "eligible")))
 	}
+	if elsewhere > 0 {
+		rest = slices.Insert(rest, 0, fmt.Sprintf("%d that the run is not pinned to", elsewhere))
+	}
+	for i, line := range rest {
+		c.printFact(nameOnFirstLine(len(listed)+i, "workers"), "%s", line)
+	}
+}
+
+func isPinnedElsewhere(w *limpetv1.WorkerVerdict) bool {
+	for _, objection := range w.GetReasons() {
+		if objection.GetCode() == cause.PinnedElsewhere.Name() {
+			return true
+		}
+	}
+	return false
 }
 
 // nameOnFirstLine returns name for the first item of a list, and "" for all others.
