@@ -223,7 +223,8 @@ async def test_hand_over_with_client_certificates_while_a_node_is_down() -> None
     with DevCluster(nodes=3, tls="mtls") as cluster, cluster.worker(app, env=worker_token(cluster)) as worker:
         for key in ["tls-1", "tls-2"]:
             await Notes.key(key).add(key)
-        os.kill(int(Path(cluster.data_dir, "node-1.pid").read_text()), signal.SIGKILL)
+        node = int(Path(cluster.data_dir, "node-1.pid").read_text())
+        assert json.loads(cluster.run("lab", "kill", "node-1", "-o", "json"))["pid"] == node
         assert worker.stop() == 0
         assert [stored("tls-1"), stored("tls-2")] == [["tls-1"], ["tls-2"]]
         assert events("tls-1") == ["load", "save", "close"]

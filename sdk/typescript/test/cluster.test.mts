@@ -80,6 +80,10 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
   });
   after(() => cluster.stop());
 
+  test('commands of the lab find this cluster', async () => {
+    assert.match(await cluster.run('lab', 'status'), /node-3/);
+  });
+
   test('a worker that was lost closes its leftovers before it loads more keys', async (t) => {
     const { tallies, startWorker } = setUpTally(t);
     const frozen = await startWorker({ MAX_KEYS: '1' });

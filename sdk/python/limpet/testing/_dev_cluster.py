@@ -28,6 +28,8 @@ from limpet._errors import ClusterError
 _WAIT_SECONDS = 120
 _PORTS_PER_NODE = 10
 _HTTP_PORT_OFFSET = 3
+# These commands of `limpet lab` find a cluster by its directory, and not by its address.
+_LAB_ACTIONS = ("kill", "kill-worker", "restart", "freeze", "thaw", "status")
 
 
 class _Process:
@@ -177,6 +179,8 @@ class DevCluster:
 
     def run(self, *arguments: str) -> str:
         """Runs a command of the program against this cluster, such as `run("key", "list")`, and returns its output."""
+        if len(arguments) > 1 and arguments[0] == "lab" and arguments[1] in _LAB_ACTIONS:
+            arguments = (*arguments[:2], f"--data-dir={self.data_dir}", *arguments[2:])
         env = {**_unrelated_env(), **self.env}
         done = subprocess.run([self.program, *arguments], env=env, capture_output=True, text=True, check=False)
         if done.returncode != 0:

@@ -28,6 +28,9 @@ const clusterRules: Record<keyof DevClusterOptions, Rule> = {
 const portsPerNode = 10;
 const httpPortOffset = 3;
 
+// These commands of `limpet lab` find a cluster by its directory, and not by its address.
+const labActions = ['kill', 'kill-worker', 'restart', 'freeze', 'thaw', 'status'];
+
 /** DevCluster is a real cluster for tests. A test must stop it. */
 export class DevCluster {
   /** The HTTP address. */
@@ -37,7 +40,7 @@ export class DevCluster {
   readonly env: Readonly<Record<string, string>>;
   /** A client that is connected to this cluster. */
   readonly hatchet: HatchetClient;
-  /** The data directory, for commands such as `lab kill leader --data-dir DIR`. It is deleted at the end. */
+  /** The data directory. It is deleted at the end. */
   readonly dataDir: string;
   readonly #workers: Worker[] = [];
   readonly #undoConnections: (() => void)[] = [];
@@ -96,6 +99,7 @@ export class DevCluster {
 
   /** Runs a command of `limpet`, such as run('key', 'list'), and returns its output. */
   async run(...args: string[]): Promise<string> {
+    if (args[0] === 'lab' && labActions.includes(args[1] ?? '')) args.splice(2, 0, `--data-dir=${this.dataDir}`);
     const env = { ...this.env, LIMPET_ADDR: this.env.HATCHET_CLIENT_HOST_PORT, LIMPET_TOKEN: this.token };
     return (await promisify(execFile)(this.nodes.program, args, { env })).stdout;
   }
