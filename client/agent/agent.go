@@ -198,7 +198,7 @@ func (a *Agent) superviseProgram(ctx context.Context, p *process) (stopped bool)
 		defer a.warnOfKeptKeys(ctx)
 		a.drain(context.WithoutCancel(ctx), p)
 	case s := <-a.cfg.Signals:
-		a.log.Info("stopping; a second signal stops at once", "signal", fmt.Sprint(s))
+		a.log.Info("stopping; a second signal ends the wait for tasks", "signal", fmt.Sprint(s))
 		defer a.warnOfKeptKeys(ctx)
 		a.drain(ctx, p)
 		if s, ok := s.(syscall.Signal); ok {

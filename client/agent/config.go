@@ -71,8 +71,8 @@ type Config struct {
 	Logger                      *slog.Logger
 	Stdin                       io.Reader
 	Stdout, Stderr              io.Writer
-	// Signals stops the agent. After the first value, the agent drains the workers and stops the program. After the
-	// second value, it kills the program at once. Signals can be nil.
+	// Signals stops the agent. After the first value, the agent drains the workers and stops the program. A further
+	// value ends the drain, or kills the program if the drain is over. Signals can be nil.
 	Signals <-chan os.Signal
 }
 

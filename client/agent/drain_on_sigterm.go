@@ -53,7 +53,7 @@ func (a *Agent) drain(ctx context.Context, p *process) {
 		select {
 		case <-p.ended:
 		case <-a.cfg.Signals:
-			a.log.Warn("received a second signal, stopping at once")
+			a.log.Warn("received a second signal, stopping the program now")
 		case <-ctx.Done():
 			return
 		}

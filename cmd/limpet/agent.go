@@ -29,7 +29,7 @@ The program connects to the agent, which sets HATCHET_CLIENT_HOST_PORT and relat
 connection of the program open while nodes restart. A restarted program is the same worker for the cluster, so its HARD runs
 continue there. If the program exits, the cluster knows at once.
 
-On SIGTERM, the program finishes its tasks for at most --drain-timeout, and is then stopped. A second SIGTERM stops it at once.
+On SIGTERM, the program finishes its tasks for at most --drain-timeout, and is then stopped. A second SIGTERM ends this wait.
 
 The agent needs a token with the role worker, from --token-file or LIMPET_TOKEN (see limpet token create). It passes the token to
 the program in the environment. If the program reads from the terminal, it also receives Ctrl-C.
