@@ -274,7 +274,7 @@ func (d *Cluster) Event(ctx context.Context, t state.TenantID, field, id string)
 		return x, ok && x.Tenant == t
 	})
 	if err == nil && !ok {
-		err = &fsm.Refusal{Code: fsm.CodeNotFound, Field: field, Got: id, Want: "no such event", Hint: "check the ID; only the newest 1,000 events are stored"}
+		err = &fsm.Refusal{Code: fsm.CodeNotFound, Field: field, Got: id, Want: "no such event", Hint: "check the ID; only the newest events are stored"}
 	}
 	return view, x, err
 }
