@@ -1580,7 +1580,7 @@ components:
     lastEventID:
       name: Last-Event-ID
       in: header
-      description: Continues a stream after the event with this ID, at any node. A request with this header starts no run.
+      description: Continues a stream after the event with this ID, at any node. A request with this header starts no run, and its path must match the run.
       schema: {type: string}
     since:
       name: since

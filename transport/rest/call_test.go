@@ -489,6 +489,26 @@ func TestStreamHasEachChunkOnceAndMarksAttempts(t *testing.T) {
 	})
 }
 
+// A backend chooses the path for its user, and passes Last-Event-ID on. So the header must not open other runs.
+func TestStreamContinuesOnlyAtItsOwnPath(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newCallCluster(t)
+		const workflowPath = "/api/v1/call/w"
+		for _, own := range []string{sayPath, workflowPath} {
+			events := b.open(http.MethodPost, own)
+			events.want("run")
+			header := "Last-Event-ID: " + events.lastID
+			for _, path := range []string{sayPath, workflowPath, "/api/v1/call/Chat/18/say", "/api/v1/call/Chat/17/forget", "/api/v1/call/Cart/17/say", "/api/v1/call/steps"} {
+				if path == own {
+					b.open(http.MethodPost, path, header).want("run")
+				} else {
+					wantError(t, b.post(path, "", wantEvents, header), invalid("Last-Event-ID"))
+				}
+			}
+		}
+	})
+}
+
 // Many clients send the whole body before they read the answer.
 func TestStreamContinuesAfterARepeatedLargeBody(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {

@@ -74,13 +74,32 @@ func (s *server) waitFor(r *http.Request, tenant state.TenantID, start func() (s
 		_, err = s.readOptionalBody(r, maxPayloadSize)
 	}
 	if err == nil {
-		_, _, err = s.calls.Run(r.Context(), tenant, "run", c.run)
+		err = c.checkRun(r, tenant)
 	}
 	if err != nil {
 		c.leavePlace()
 		return nil, err
 	}
 	return c, nil
+}
+
+// checkRun returns an error if the run doesn't exist. A run from Last-Event-ID must also match the path: a backend
+// chooses the key in the path for its user, but passes the header on, and must not get the output of another key.
+func (c *waitingCall) checkRun(r *http.Request, tenant state.TenantID) error {
+	view, run, err := c.calls.Run(r.Context(), tenant, "run", c.run)
+	id := r.Header.Get(lastEventHeader)
+	if err != nil || id == "" || r.Method != http.MethodPost {
+		return err
+	}
+	workflow, hasSameKey := r.PathValue("workflow"), true
+	if workflow == "" {
+		workflow = r.PathValue("class") + "." + r.PathValue("method")
+		hasSameKey = run.UsesKey() && run.Sticky.ID.Key() == r.PathValue("key")
+	}
+	if !hasSameKey || !c.Backend.View().IsSameWorkflow(tenant, workflow, view.MustVersion(run.Version).Name) {
+		return input.Invalid(lastEventHeader, id, "belongs to a run of another workflow, method or key than the one in the path", "")
+	}
+	return nil
 }
 
 // reservePlace returns an error if the caller wants to wait, but can't do so at this node. If all places are taken, a
