@@ -499,6 +499,6 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.TenantShareOfDefinitions: {"the workflows of the tenant use {1} bytes, and the remaining room is kept free for other tenants", "delete workflows that are not needed with `limpet workflow delete`; old versions are removed when their runs have been removed"},
 	cause.NoRoomForTokens:          {"the tenant already has {1 token}, which is the maximum", "revoke tokens that are not needed (`limpet token list` shows them), and give the tokens of programs a shorter --ttl"},
 	cause.TenantShareOfBytes:       {"the unfinished runs of the tenant use {1} bytes, and the remaining room is kept free for other tenants", retryLaterHint + "; `limpet tenant set {2q} --live-bytes N` reserves room for this tenant"},
-	cause.NoRoomForEndless:         {"{1 token was|tokens were} already revoked by ID alone, which is the maximum", "send the token itself: `limpet token revoke - < FILE`"},
+	cause.NoRoomForEndless:         {"{1 token was|tokens were} already revoked by ID alone, which is the maximum", "send the token itself: `limpet token revoke - --yes < FILE`"},
 	cause.NoRoomForRevocations:     {"{1 token is|tokens are} already revoked, which is the maximum", "a token that was revoked by its text, not by its ID, is removed from the list one day after it has expired"},
 }
