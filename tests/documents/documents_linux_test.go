@@ -118,7 +118,8 @@ func (c *checkout) runBlock(t *testing.T, page string, block []command) {
 			text = r.old.ReplaceAllString(text, r.new)
 		}
 		fmt.Fprintf(&script, "{ %s\n} > $OUT/%d 2>&1 < /dev/null; echo $? > $OUT/%d.exit\n", text, i, i)
-		if strings.HasPrefix(strings.TrimPrefix(text, "bin/"), "limpet ") { // some commands ask for confirmation on a terminal, and need --yes here
+		// Some commands ask for confirmation on a terminal, and need --yes here. With a file as stdin, users need it too.
+		if strings.HasPrefix(strings.TrimPrefix(text, "bin/"), "limpet ") && !strings.Contains(text, " < ") {
 			fmt.Fprintf(&script, "if grep -q -e '--yes' $OUT/%d && [ $(cat $OUT/%d.exit) != 0 ]; then { %s --yes\n} > $OUT/%d 2>&1; echo $? > $OUT/%d.exit; fi\n", i, i, text, i, i)
 		}
 		if movesPin {
