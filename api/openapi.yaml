@@ -1178,7 +1178,7 @@ paths:
       operationId: listEvents
       tags: [events]
       summary: Lists the events that are kept, newest first, with what came of each.
-      description: The newest 1,000 events of all tenants are kept.
+      description: Only the newest events are kept.
       parameters:
         - {name: limit, in: query, description: How many rows to give., schema: {type: integer, minimum: 1, maximum: 10000, default: 50}}
         - {$ref: "#/components/parameters/offset"}

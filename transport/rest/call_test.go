@@ -493,12 +493,15 @@ func TestStreamHasEachChunkOnceAndMarksAttempts(t *testing.T) {
 func TestStreamContinuesOnlyAtItsOwnPath(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newCallCluster(t)
-		const workflowPath = "/api/v1/call/w"
-		for _, own := range []string{sayPath, workflowPath} {
+		forget := methodWorkflow()
+		forget.Name, forget.Tasks[0].Action = "chat.forget", "chat.forget:call"
+		b.client.PutWorkflow(t, forget)
+		paths := []string{sayPath, "/api/v1/call/Chat/17%2F1/say", "/api/v1/call/Chat/17/forget", "/api/v1/call/w", "/api/v1/call/steps"}
+		for _, own := range paths {
 			events := b.open(http.MethodPost, own)
 			events.want("run")
 			header := "Last-Event-ID: " + events.lastID
-			for _, path := range []string{sayPath, workflowPath, "/api/v1/call/Chat/18/say", "/api/v1/call/Chat/17/forget", "/api/v1/call/Cart/17/say", "/api/v1/call/steps"} {
+			for _, path := range paths {
 				if path == own {
 					b.open(http.MethodPost, path, header).want("run")
 				} else {
@@ -506,6 +509,22 @@ func TestStreamContinuesOnlyAtItsOwnPath(t *testing.T) {
 				}
 			}
 		}
+	})
+}
+
+func TestStreamOfDeletedWorkflowContinuesOnlyAtTheAddressOfItsRun(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newCallCluster(t)
+		events := b.open(http.MethodPost, "/api/v1/call/w")
+		events.want("run")
+		run := events.lastID
+		task := b.nextTask()
+		b.worker.Completed(t, task, `{}`)
+		b.cluster.Advance(time.Hour)
+		b.token = b.node.Token(t, auth.RoleAdmin)
+		b.read(http.MethodDelete, "/api/v1/workflows/"+b.workflowID("w"), "", new(struct{}))
+		wantError(t, b.post("/api/v1/call/w", "", wantEvents, "Last-Event-ID: "+run), invalid("Last-Event-ID"))
+		b.open(http.MethodGet, "/api/v1/calls/"+run, "Last-Event-ID: "+run).want("run", `result COMPLETED {"`+task.GetTaskRunExternalId()+`":{}}`, "end")
 	})
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 	"github.com/limpet-dev/limpet/transport/session"
 )
 
@@ -96,8 +97,9 @@ func (c *waitingCall) checkRun(r *http.Request, tenant state.TenantID) error {
 		workflow = r.PathValue("class") + "." + r.PathValue("method")
 		hasSameKey = run.UsesKey() && run.Sticky.ID.Key() == r.PathValue("key")
 	}
-	if !hasSameKey || !c.Backend.View().IsSameWorkflow(tenant, workflow, view.MustVersion(run.Version).Name) {
-		return input.Invalid(lastEventHeader, id, "belongs to a run of another workflow, method or key than the one in the path", "")
+	if !hasSameKey || !c.Backend.View().IsSameWorkflow(tenant, workflow, runfilter.WorkflowName(view, run.Workflow, run.Version)) {
+		return input.Invalid(lastEventHeader, id, "belongs to a run of a deleted workflow, or of another workflow, method or key than the one in the path",
+			"to read this run, use GET "+callsPath+"RUN")
 	}
 	return nil
 }
