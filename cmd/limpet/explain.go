@@ -143,7 +143,7 @@ func (c *client) showWorkerVerdicts(e *limpetv1.Explanation) {
 	if len(e.GetWorkers()) > 0 {
 		c.printLine("")
 	}
-	// Nothing about the other workers helps a run that is pinned, so they get one line together.
+	// If a task must wait for its pinned worker, the state of other workers doesn't matter.
 	listed := slices.DeleteFunc(slices.Clone(e.GetWorkers()), isPinnedElsewhere)
 	for i, w := range listed {
 		var against []string
@@ -156,20 +156,12 @@ func (c *client) showWorkerVerdicts(e *limpetv1.Explanation) {
 		}
 		c.printFact(nameOnFirstLine(i, "workers"), "%s", text)
 	}
-	elsewhere := int64(len(e.GetWorkers()) - len(listed))
-	var rest []string
+	if len(listed) < len(e.GetWorkers()) {
+		c.printFact(nameOnFirstLine(len(listed), "workers"), "other workers can't take the task, because its run is pinned")
+		return
+	}
 	for _, n := range e.GetMoreWorkers() {
-		if n.GetCode() == cause.PinnedElsewhere.Name() {
-			elsewhere += n.GetCount()
-			continue
-		}
-		rest = append(rest, fmt.Sprintf("and %d more: %s", n.GetCount(), cmp.Or(n.GetCode(), "eligible")))
-	}
-	if elsewhere > 0 {
-		rest = slices.Insert(rest, 0, fmt.Sprintf("%d that the run is not pinned to", elsewhere))
-	}
-	for i, line := range rest {
-		c.printFact(nameOnFirstLine(len(listed)+i, "workers"), "%s", line)
+		c.printFact("", "and %d more: %s", n.GetCount(), cmp.Or(n.GetCode(), "eligible"))
 	}
 }
 
