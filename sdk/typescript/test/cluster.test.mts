@@ -81,7 +81,8 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
   after(() => cluster.stop());
 
   test('commands of the lab find this cluster', async () => {
-    assert.match(await cluster.run('lab', 'status'), /node-3/);
+    const pid = readFileSync(join(cluster.dataDir, 'node-3.pid'), 'utf8').trim();
+    assert.match(await cluster.run('lab', 'status'), new RegExp(`node-3 .*\\b${pid}\\b`));
   });
 
   test('a worker that was lost closes its leftovers before it loads more keys', async (t) => {
