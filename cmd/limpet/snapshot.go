@@ -224,8 +224,8 @@ func newRestore(c *client) *cobra.Command {
 
 If the cluster already has runs or workers, the command needs --yes, and everything that is not in the backup is deleted.
 
-Tasks that were running when the backup was saved start again, on the same worker if their run is pinned. The tokens in the backup
-become valid, and so do later tokens of its cluster. Tokens of another cluster become invalid.` + bucketHelp,
+Tasks that were running when the backup was saved start again, on the same worker if their run is pinned. Tokens of the backup's
+cluster become valid, also those created after the backup. All other tokens become invalid.` + bucketHelp,
 		Args:        cobra.ExactArgs(1),
 		Annotations: map[string]string{"replace": "--yes", "other_cluster": "--other-cluster", "sha256": "FILE"},
 		RunE:        func(cmd *cobra.Command, args []string) error { return c.restoreSnapshot(cmd.Context(), args[0], req) },
