@@ -15,12 +15,17 @@ if TYPE_CHECKING:
     from limpet.testing import DevCluster
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--limpet-nodes", type=int, choices=(1, 3, 5), default=1, help="number of nodes of limpet_cluster")
+
+
 @pytest.fixture(scope="session")
-def limpet_cluster() -> Iterator[DevCluster]:
-    """A real cluster with one node, which all tests share. It sets the SDK's environment variables."""
+def limpet_cluster(pytestconfig: pytest.Config) -> Iterator[DevCluster]:
+    """A real cluster, which all tests share. It sets the SDK's environment variables."""
     from limpet.testing import DevCluster
 
-    with DevCluster() as cluster, pytest.MonkeyPatch.context() as patch:
+    nodes = pytestconfig.getoption("limpet_nodes")
+    with DevCluster(nodes=nodes) as cluster, pytest.MonkeyPatch.context() as patch:
         for name, value in cluster.env.items():
             patch.setenv(name, value)
         yield cluster

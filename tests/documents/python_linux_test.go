@@ -33,9 +33,12 @@ type pythonProgram struct {
 
 // pythonPrograms lists the Python blocks that TestExamples doesn't run. The slowest come first.
 var pythonPrograms = []pythonProgram{
-	{page: "docs/test-workflows.md", chatPage: "docs/classes.md", usesChat: true, want: "2 passed", use: `
+	{page: "docs/test-workflows.md", chatPage: "docs/classes.md", usesChat: true, want: "3 passed", use: `
 		cp $REPOSITORY/examples/python/order.py .
-		python -m pytest -p pytest_limpet program.py`},
+		echo 'def test_leader(limpet_cluster):
+			limpet_cluster.run("lab", "kill", "leader")
+			test_an_order_survives_a_failed_payment(limpet_cluster)' >> program.py
+		python -m pytest -p pytest_limpet --limpet-nodes 3 program.py`},
 	{page: "docs/quickstart.md", use: `limpet run trigger translate --wait`, want: "a loaded model"},
 	{page: "docs/durable-tasks.md", want: "Limpet 1.0 is here", use: `
 		run=$(limpet run trigger publish)
