@@ -29,8 +29,8 @@ install_package() {
 		fi
 		limpet=(/usr/bin/limpet)
 		(umask 077 && "${limpet[@]}" keygen >/etc/limpet/cluster.key && "${limpet[@]}" tls init node-1=127.0.0.1)
-		install -m 644 tls/ca.crt /etc/limpet
-		chown root:limpet /etc/limpet/*.key && chmod 640 /etc/limpet/*.key
+		cp tls/ca.crt /etc/limpet
+		chown root:limpet /etc/limpet/*.key && chmod 640 /etc/limpet/*.key && chmod 644 /etc/limpet/*.crt
 		runuser -u limpet -- test -r /etc/limpet/cluster.key
 		runuser -u limpet-worker -- test -r /etc/limpet/ca.crt -a ! -r /etc/limpet/cluster.key
 		;;

@@ -21,7 +21,7 @@ const (
 <a class="skip" href="#page">To the page</a>
 <header>
 <a class="home" href="/docs/">Limpet</a>
-<form action="/docs/" role="search"><input type="search" name="q" value="%s" placeholder="Search the handbook" aria-label="Search the handbook" maxlength="200"></form>
+<form action="/docs/" role="search"><input type="search" name="q" value="%s" placeholder="Search the manual" aria-label="Search the manual" maxlength="200"></form>
 <a href="/">Dashboard</a>
 </header>
 <div class="sheet">
@@ -33,7 +33,7 @@ const (
 </html>
 `
 	nothingFoundText = "<p>No page contains all of these words. Try fewer words, or only the beginning of a word.</p>\n"
-	noSuchPageText   = "<p>The handbook of this version has no such page. <a href=\"/docs/\">All pages</a></p>\n"
+	noSuchPageText   = "<p>The manual of this version has no such page. <a href=\"/docs/\">All pages</a></p>\n"
 )
 
 // pageView is the content of one page.
