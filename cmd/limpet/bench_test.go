@@ -16,7 +16,7 @@ import (
 // TestMain lets the test binary run as `limpet`, because `limpet bench` and `limpet dev` start their own binary as
 // nodes and workers.
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && (os.Args[1] == "server" || os.Args[1] == "bench" || os.Args[1] == "dev" || os.Args[1] == "snapshot") {
+	if len(os.Args) > 1 && (os.Args[1] == "server" || os.Args[1] == "bench" || os.Args[1] == "dev" || os.Args[1] == "snapshot" || os.Args[1] == "agent") {
 		main()
 	}
 	home, err := os.MkdirTemp("", "limpet-test")

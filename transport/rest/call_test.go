@@ -505,7 +505,7 @@ func TestStreamContinuesOnlyAtItsOwnPath(t *testing.T) {
 				if path == own {
 					b.open(http.MethodPost, path, header).want("run")
 				} else {
-					wantError(t, b.post(path, "", wantEvents, header), invalid("Last-Event-ID"))
+					wantError(t, b.post(path+"?wait=0s", "", wantEvents, header), invalid("Last-Event-ID"))
 				}
 			}
 		}
