@@ -166,12 +166,7 @@ func (c *client) showWorkerVerdicts(e *limpetv1.Explanation) {
 }
 
 func isPinnedElsewhere(w *limpetv1.WorkerVerdict) bool {
-	for _, objection := range w.GetReasons() {
-		if objection.GetCode() == cause.PinnedElsewhere.Name() {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(w.GetReasons(), func(o *limpetv1.Objection) bool { return o.GetCode() == cause.PinnedElsewhere.Name() })
 }
 
 // nameOnFirstLine returns name for the first item of a list, and "" for all others.

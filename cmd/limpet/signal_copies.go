@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// signalCopyTime is how long after a signal a further one counts as its copy, and not as a request to stop at once.
-// Launchers such as npx forward signals, so a signal to the process group reaches this program several times.
+// signalCopyTime is how long the program ignores further signals after it has received one. Launchers such as npx forward
+// signals, so a signal to the process group arrives several times. These copies must not count as a second signal.
 const signalCopyTime = 500 * time.Millisecond
 
 // withoutCopies returns a channel with the signals from in, except for their copies. It works until ctx ends.

@@ -63,7 +63,7 @@ func readBook(files fs.FS) *book {
 	return b
 }
 
-// movedPattern matches a page that only keeps old links working. Its group is the link to the new place.
+// movedPattern matches a page that only keeps old links working. It captures the link to the new page.
 var movedPattern = regexp.MustCompile(`\A# .*\n\nThis page has moved to \[.*\]\((.*)\)\.\n\z`)
 
 func (b *book) add(name string, source []byte) {

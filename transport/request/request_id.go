@@ -90,8 +90,7 @@ func CallerWithIncarnation(ctx context.Context, incarnation string) state.Caller
 // incarnation, but has the token that registered the worker, CallerForWorker fills in the worker's incarnation.
 func CallerForWorker(ctx context.Context, w *state.Worker) state.Caller {
 	c := Caller(ctx)
-	// An incarnation that equals the worker's id is none: release 0.0.1 stored the id if a worker had registered without
-	// an incarnation.
+	// If a worker registered without an incarnation, release 0.0.1 stored the worker's ID in its place. Don't use that value.
 	if c.Incarnation == "" && w.Incarnation != string(w.ID) && c.Token != "" && (c.Token == w.Token || w.Token == "") {
 		c.Incarnation = w.Incarnation
 	}

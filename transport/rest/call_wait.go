@@ -84,8 +84,8 @@ func (s *server) waitFor(r *http.Request, tenant state.TenantID, start func() (s
 	return c, nil
 }
 
-// checkRun returns an error if the run doesn't exist. A run from Last-Event-ID must also match the path: a backend
-// chooses the key in the path for its user, but passes the header on, and must not get the output of another key.
+// checkRun returns an error if the run doesn't exist, or if Last-Event-ID names a run that doesn't match the path of a POST.
+// Backends choose the path for their user, but pass this header on. Without the check, a user could read other keys.
 func (c *waitingCall) checkRun(r *http.Request, tenant state.TenantID) error {
 	view, run, err := c.calls.Run(r.Context(), tenant, "run", c.run)
 	id := r.Header.Get(lastEventHeader)
@@ -98,7 +98,7 @@ func (c *waitingCall) checkRun(r *http.Request, tenant state.TenantID) error {
 		hasSameKey = run.UsesKey() && run.Sticky.ID.Key() == r.PathValue("key")
 	}
 	if !hasSameKey || !c.Backend.View().IsSameWorkflow(tenant, workflow, runfilter.WorkflowName(view, run.Workflow, run.Version)) {
-		return input.Invalid(lastEventHeader, id, "belongs to a run of a deleted workflow, or of another workflow, method or key than the one in the path",
+		return input.Invalid(lastEventHeader, id, "must belong to the workflow, method and key in the path, and this workflow must still exist",
 			"to read this run, use GET "+callsPath+"RUN")
 	}
 	return nil

@@ -1,7 +1,6 @@
 #!/bin/sh
-# Earlier packages let only the group limpet into /etc/limpet, so agents couldn't read ca.crt. This script opens a closed
-# directory for all users. Its secrets may have relied on the directory, so first it closes its files, also
-# certificates, which can contain their keys.
+# Agents must read /etc/limpet/ca.crt. If only the group limpet can enter the directory, this script opens it for all
+# users. First it closes the files in it, because they may be secret. Even a certificate can contain its key.
 set -e
 if getent group limpet >/dev/null && [ -n "$(find /etc/limpet/ -maxdepth 0 ! -perm -o=x 2>/dev/null)" ]; then
 	find /etc/limpet/ -mindepth 1 -maxdepth 1 ! -type l -perm /o=rwx | while IFS= read -r file; do

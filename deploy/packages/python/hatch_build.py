@@ -61,7 +61,7 @@ class ProgramHook(BuildHookInterface):  # type: ignore[misc]
     def _write_notices(self) -> str:
         go = shutil.which("go")
         if go is None:
-            raise RuntimeError("LIMPET_PROGRAM needs Go, or LIMPET_NOTICES: a file with the licences of its libraries")
+            raise RuntimeError("Go is needed to collect the licences; install it, or name their file in LIMPET_NOTICES")
         notices = self._temporary_path("THIRD-PARTY-NOTICES")
         command = [go, "run", "-trimpath", "./internal/notices", "-o", notices]
         subprocess.check_call(command, cwd=ROOT, env={**os.environ, "CGO_ENABLED": "0"})
