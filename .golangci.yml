@@ -1,4 +1,4 @@
-# Which packages may import what, and where the clock may be read, is checked by Go tests in internal/lint.
+# Which packages may import what, and where the clock may be read, is checked by Go tests in internal/testtools/lint.
 version: "2"
 
 run:

@@ -175,7 +175,7 @@ MUTATE ?= ./scheduler ./fsm/...
 
 .PHONY: mutate
 mutate: ## change the code in small ways, one at a time, and list the changes that no test notices; MUTATE=./fsm/state ARGS="-by fsm" for other packages, ARGS="-diff main" for changed lines, ARGS="-sim 400 -sample 60" to test with the simulator
-	@go run ./internal/mutate $(ARGS) $(MUTATE)
+	@go run ./internal/testtools/mutate $(ARGS) $(MUTATE)
 
 .PHONY: lab
 lab: ## run all scenarios of the fault lab that check invariants (root; about 15 min)

@@ -9,7 +9,7 @@ import (
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // tokenWithAddress returns a token that contains the address of its cluster.

@@ -12,7 +12,7 @@ import (
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // withSleepingTask returns a worker option with the durable task "x", which sleeps twice.

@@ -12,7 +12,7 @@ import (
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // answerWithInputAsRunID answers a call that starts runs. The id of each run is its input.

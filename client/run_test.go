@@ -20,7 +20,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // nextTrigger returns the next request that starts a run, and its request id.

@@ -12,7 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/api/compat/v1"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func returnNothing(limpet.Context, testInput) (testOutput, error) { return testOutput{}, nil }

@@ -17,7 +17,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // Nodes accept a call of a task only if it names the attempt, and the incarnation, which identifies

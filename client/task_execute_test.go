@@ -18,7 +18,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 const (

@@ -19,7 +19,7 @@ import (
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

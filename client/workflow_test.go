@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // If an option of a workflow was lost or sent in the wrong field, nobody would notice until the

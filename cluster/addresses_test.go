@@ -11,7 +11,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/member"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // assignNewAddresses sets new addresses of a node for its next start.

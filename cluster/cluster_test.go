@@ -18,7 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/peer"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestThreeNodesFormCluster(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
-	"github.com/limpet-dev/limpet/internal/nettest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/nettest"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // Nodes repeat lost messages, and Raft sends the commit index every 25 ms anyway. So a forgotten notification causes no

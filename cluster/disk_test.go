@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/logstore/disktest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // newClusterWithDisks starts a cluster whose disks can simulate faults. It also returns the disks by node name, and a

@@ -18,7 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // changeLeader transfers the leadership, and returns when the new leader has started its duties.

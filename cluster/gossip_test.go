@@ -11,8 +11,8 @@ import (
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/workergossip"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
-	"github.com/limpet-dev/limpet/internal/gossipnet/gossiptest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/gossiptest"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestGossipAcceptsNodeWhoseClockWasSetBack(t *testing.T) {

@@ -14,9 +14,9 @@ import (
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/nettest"
 	"github.com/limpet-dev/limpet/internal/runindex"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/nettest"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // historyCluster is a cluster of three nodes with a short log. Its runs fail for lack of a worker, and soon leave the state.

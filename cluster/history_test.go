@@ -18,7 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func newArchivedRun(n int) *state.Archived {

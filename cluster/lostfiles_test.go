@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestNodeWithDeletedFileRepairsItself(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // openLoneNode starts a node that expects a cluster of expect nodes.

@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/recovery"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // openStoppedNode opens the data directory of a stopped node.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/member"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestRunningNodeIsRemovedOnlyWithForce(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // newStartRunsCommand returns a command that starts the given number of runs. Its content is otherwise invalid.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // Operators need Node.Standing when no other node answers. So it must work without the other nodes.

@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/peer"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // blockedReader returns no data until end is closed. It simulates a sender that stops in the middle of a snapshot.

@@ -19,8 +19,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/nettest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/nettest"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 const (

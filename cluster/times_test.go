@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/clustertest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // The clock of the leader is an hour ahead. Node.Wall must return the leader's time, because it is compared with times

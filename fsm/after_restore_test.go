@@ -17,7 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/golden"
+	"github.com/limpet-dev/limpet/internal/testtools/golden"
 )
 
 // stateFeature is a feature of Limpet with data in the replicated state. The data changes later, because of commands or

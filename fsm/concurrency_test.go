@@ -16,7 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func concurrencyLimit(strategy definition.LimitStrategy, maxRuns int32, expression string) *limpetv1.Concurrency {

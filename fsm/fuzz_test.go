@@ -10,7 +10,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/golden"
+	"github.com/limpet-dev/limpet/internal/testtools/golden"
 )
 
 // recordedStates applies a recorded log, and returns up to limit of the states on the way. next contains the log entry

@@ -9,7 +9,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/golden"
+	"github.com/limpet-dev/limpet/internal/testtools/golden"
 )
 
 var logDir = flag.String("logs", "testdata/golden", "replay the recorded logs in this folder")

@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 var modelRounds = flag.Int("model-rounds", 1, "rounds of the naive model; each plays as many random scripts as -rapid.checks says")

@@ -9,7 +9,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // restoreView writes a snapshot of v and reads it again. The result has the same content, but shares no memory with v.

@@ -16,7 +16,7 @@ import (
 // This file contains all transitions of task runs, runs and pins. The other files decide whether a transition happens.
 // This file carries it out, together with its follow-ups: slots, limits, drains, cleanup runs and other task runs. Only
 // this file changes a status, writes a pin, takes or releases slots, and tells the limiter about these changes. A test in
-// internal/lint checks that.
+// internal/testtools/lint checks that.
 //
 // Package limits explains places and keys. News are the entries of the nodes' timelines. To mark a task run for on_lost
 // is to note that it waits for a lost worker; see markForOnLostPolicy.

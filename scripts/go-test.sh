@@ -27,7 +27,7 @@ slowest='/(fsm|faults/sim|cluster|cmd/limpet|tests/documents)$'
 
 # The race detector makes tests up to ten times slower. It can find nothing in these packages, because they start no
 # goroutines, or because their tests start nodes as separate processes.
-without_race='/(fsm|scheduler|tests|cmd|faults/bugs|faults/lab|internal/lint|internal/mutate|internal/cronexpr)(/|$)'
+without_race='/(fsm|scheduler|tests|cmd|faults/bugs|faults/lab|internal/testtools/lint|internal/testtools/mutate|internal/cronexpr)(/|$)'
 
 flags=(-json -vet=off -timeout 30m)
 if [ -n "${CI:-}" ]; then flags+=(-shuffle=on); fi # without -shuffle, go test doesn't repeat the tests of unchanged packages

@@ -17,7 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // programCall is a call of the program. It ends when ctx is done.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // All users of a machine can connect to the proxy, so it must reject calls without the program's token. Otherwise,

@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/forward/throttle"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // saturatedRoute is the route to a leader that refuses all commands.

@@ -9,7 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // electionTime is the longest time that a single server needs to elect itself.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/runindex"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // newTestRun returns the n-th run to end. Runs 0 and 1 end at the same time, runs 2 and 3 too, and so on.

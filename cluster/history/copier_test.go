@@ -21,7 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // clusterNow is the cluster time of all states in these tests.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // newRunEndingAt returns the n-th run to end, with the given time of its end.

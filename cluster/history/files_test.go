@@ -21,7 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/history"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/runindex"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // writeThreeFiles writes the runs 1 to 9 to three files and returns their paths. It must be called in virtual time.

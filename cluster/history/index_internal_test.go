@@ -14,7 +14,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/runindex"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // runsEachSecond returns completed runs with the numbers from from to to-1. The n-th run ends after n seconds.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/runindex"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // modelEpoch is the wall-clock time at the cluster time 0. It is the start of virtual time.

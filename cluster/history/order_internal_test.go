@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // The store must list runs in the order in which they ended, even while some of them are being written, and after a

@@ -19,7 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/configcheck"
 	"github.com/limpet-dev/limpet/internal/boltfile"
 	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func newConfig(dir, node string) Config {

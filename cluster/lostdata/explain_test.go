@@ -7,7 +7,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestNodeFormsNoClusterWhileARunningOneMayCountOnIt(t *testing.T) {

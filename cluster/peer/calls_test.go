@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestCallsUseOneConnectionPerNode(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // Without a limit, a frame from another node could make this node allocate any amount of memory.

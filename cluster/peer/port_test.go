@@ -20,8 +20,8 @@ import (
 	"go.uber.org/goleak"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/nettest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/nettest"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

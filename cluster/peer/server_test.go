@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // echoHandler ignores reports of heartbeats (PeerVouchers), and answers all other frames with an empty frame.

@@ -11,7 +11,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // A lane must return commands in order. It reuses its memory, but must not keep references to removed commands there.

@@ -8,7 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/forward/throttle"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // leaderModel simulates the load of a leader that makes a log entry every 50 ms.

@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // The longer log may belong to a node that was disconnected, and lack entries that the others have confirmed since

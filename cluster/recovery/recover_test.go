@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // An operator may have configured the node to keep its history for years, and `limpet recover` doesn't know that.

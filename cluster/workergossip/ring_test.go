@@ -15,7 +15,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
-	"github.com/limpet-dev/limpet/internal/gossipnet/gossiptest"
+	"github.com/limpet-dev/limpet/internal/testtools/gossiptest"
 )
 
 var testKey = []byte("0123456789abcdef0123456789abcdef")

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/bench"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // TestMain lets the test binary run as `limpet`, because `limpet bench` and `limpet dev` start their own binary as

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/recovery"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // damageFuncs contains ways to damage a file.

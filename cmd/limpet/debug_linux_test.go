@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // unpackBundle returns the files of a bundle by their names without the directory. It also decompresses the profiles.

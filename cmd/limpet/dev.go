@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/demo"
 	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/devcluster/demo"
 	"github.com/limpet-dev/limpet/internal/files"
 )
 

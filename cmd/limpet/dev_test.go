@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/transport/auth"
 )

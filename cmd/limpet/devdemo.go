@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/limpet-dev/limpet/internal/devcluster/demo"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/demo"
 )
 
 // newDemoWorker returns the hidden command that the worker processes of the demo run.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
 	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/cluster/backup/buckettest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // createImageRoot creates the file system of the container image: this program, the certificates, and a data directory. There

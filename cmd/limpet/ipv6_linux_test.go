@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestFirstAddressCanBeIPv6(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // A node must refuse inputs before they fill its memory. Otherwise, the system would kill the node, and would kill it

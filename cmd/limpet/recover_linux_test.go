@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // The test recovers a cluster in both ways: from a backup, and from a remaining node.

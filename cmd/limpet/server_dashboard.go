@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/demo"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/devcluster/demo"
 	"github.com/limpet-dev/limpet/internal/textfile"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"

@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/limpet-dev/limpet/internal/badinput"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/badinput"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // A node must not ignore a part of the settings file without a warning.

@@ -27,7 +27,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // testNode is a node that runs as a separate process. Tests can prepare its directory and flags so that it can't start.

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestAgentLetsItsProgramFinishAfterACopyOfTheSignal(t *testing.T) {

@@ -24,7 +24,7 @@ import (
 
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 var pictureFile = flag.String("picture", "", "file for a picture of the trace that the test gets: docs/img/trace.svg is one")

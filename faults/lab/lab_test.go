@@ -14,7 +14,7 @@ import (
 
 	"github.com/limpet-dev/limpet/faults/lab"
 	"github.com/limpet-dev/limpet/internal/files"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // allScenariosVariable is the name of an environment variable. If its value is "all", the tests run all scenarios that

@@ -17,7 +17,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/badinput"
+	"github.com/limpet-dev/limpet/internal/testtools/badinput"
 )
 
 // The scenarios in this file also start programs with the published SDKs for TypeScript and Python. Run these scenarios

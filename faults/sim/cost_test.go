@@ -21,8 +21,8 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/cluster"
-	"github.com/limpet-dev/limpet/internal/nettest"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/nettest"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 var rewriteCosts = flag.Bool("rewrite-costs", false, "write the measured allocations per run into "+costsFile)

@@ -10,7 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/faults/sim"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/golden"
+	"github.com/limpet-dev/limpet/internal/testtools/golden"
 )
 
 var (

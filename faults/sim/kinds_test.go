@@ -7,7 +7,7 @@ import (
 
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/faults/sim"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 const (

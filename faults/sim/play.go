@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/nettest"
+	"github.com/limpet-dev/limpet/internal/testtools/nettest"
 )
 
 // runStep executes a step of the script, and returns when the call or the fault has ended.

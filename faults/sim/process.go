@@ -19,7 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/nettest"
+	"github.com/limpet-dev/limpet/internal/testtools/nettest"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/session"

@@ -24,7 +24,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/faults/history"
-	"github.com/limpet-dev/limpet/internal/nettest"
+	"github.com/limpet-dev/limpet/internal/testtools/nettest"
 )
 
 // sdk simulates the client of a published SDK in one process. It makes real gRPC calls over the simulated network. It

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/limpet-dev/limpet/internal/nettest"
+	"github.com/limpet-dev/limpet/internal/testtools/nettest"
 )
 
 // A process that fails to start must close its endpoint. Otherwise, the endpoint would accept connections that no

@@ -12,7 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/faults/history"
-	"github.com/limpet-dev/limpet/internal/nettest"
+	"github.com/limpet-dev/limpet/internal/testtools/nettest"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )

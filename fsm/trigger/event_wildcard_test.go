@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/limpet-dev/limpet/fsm/trigger"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestMatch(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/limpet-dev/limpet/internal/cronexpr"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func parseTime(t *testing.T, text string) time.Time {

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // runOnEndingThread calls f on a thread that ends afterwards, and waits until the thread has ended.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // Old releases stored the cluster key in dev.json. This release must find it there, and move it to the file

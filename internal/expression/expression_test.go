@@ -8,9 +8,9 @@ import (
 	"cel.dev/cel-go/cel"
 	"pgregory.net/rapid"
 
-	"github.com/limpet-dev/limpet/internal/badinput"
 	"github.com/limpet-dev/limpet/internal/expression"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/badinput"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func newEvaluator(tb testing.TB) *expression.Evaluator {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/limpet-dev/limpet/internal/gossipnet/gossiptest"
+	"github.com/limpet-dev/limpet/internal/testtools/gossiptest"
 )
 
 // No message from someone with the gossip key may stop a member.

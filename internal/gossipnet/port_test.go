@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/limpet-dev/limpet/internal/gossipnet"
-	"github.com/limpet-dev/limpet/internal/gossipnet/gossiptest"
+	"github.com/limpet-dev/limpet/internal/testtools/gossiptest"
 )
 
 // testHost is a machine in a simulated network. Several memberlists share its gossip port.

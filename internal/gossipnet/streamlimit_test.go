@@ -7,8 +7,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/limpet-dev/limpet/internal/gossipnet/gossiptest"
 	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/testtools/gossiptest"
 )
 
 // connWithAddr is a connection with a remote address that the test chooses.

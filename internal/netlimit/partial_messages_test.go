@@ -9,7 +9,7 @@ import (
 	"golang.org/x/net/http2"
 	"pgregory.net/rapid"
 
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // frameBuffer collects the HTTP/2 frames that one side of a connection sends.

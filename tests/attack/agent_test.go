@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // All users of a machine can connect to the local port of an agent. Idle connections must not use up the file

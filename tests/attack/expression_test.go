@@ -13,7 +13,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // workflowWith60Conditions returns a workflow whose task waits for an event. The task has 60 conditions for this event, with the same

@@ -16,7 +16,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/gossipnet"
-	"github.com/limpet-dev/limpet/internal/gossipnet/gossiptest"
+	"github.com/limpet-dev/limpet/internal/testtools/gossiptest"
 )
 
 // nodesLabel is the label of the gossip between nodes. It is not a secret, because it is sent in plain text.

@@ -24,7 +24,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/limpet-dev/limpet/api/compat"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // maxMemoryGrowth limits in MiB how much the memory usage of a node may grow while clients without a token use as many

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // TestFrozenWorkerCannotOverwriteTheRow runs the program of docs/worker-state.md that fences a SQL row. A worker is frozen

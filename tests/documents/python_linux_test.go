@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // pythonProgram describes how to test a Python block of a page.

@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/apierror"

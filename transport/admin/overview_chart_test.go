@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/runindex"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )

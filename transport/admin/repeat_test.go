@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/transporttest"

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/encoding/gzip"
 
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // uncompressed is a compressor that leaves messages as they are.

@@ -9,7 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/netlimit"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 

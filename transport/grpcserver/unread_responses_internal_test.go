@@ -13,7 +13,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/internal/fairshare"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // fakeConn is a connection that is closed when its channel is closed.

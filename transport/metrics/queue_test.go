@@ -17,8 +17,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/golden"
 	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/testtools/golden"
 )
 
 // replayLogs replays recorded logs, which contain all kinds of workers, runs and failures. After every few entries, it

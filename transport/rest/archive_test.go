@@ -9,7 +9,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // archiveRuns moves the finished runs from the state to the history.

@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/api/compat"
-	"github.com/limpet-dev/limpet/internal/badinput"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/badinput"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )

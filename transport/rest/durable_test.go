@@ -12,7 +12,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 type sdkEventV0 struct {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/transporttest"

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // TestTaskStatistics compares the answers of all calls that count tasks. A workflow can run one task run for each user

@@ -10,7 +10,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/api/compat"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // In an earlier build, the event type depended on the error text. A task whose own error looked like the error of a

@@ -12,7 +12,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 

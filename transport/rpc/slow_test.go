@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // A worker and a subscriber don't read their streams, and get more than the connections can buffer. Other clients of

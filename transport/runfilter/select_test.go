@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )

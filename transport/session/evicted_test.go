@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // Streams can be open for months, and most evicted tasks never return to them.

@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/limpet-dev/limpet/fsm/state/codec"
-	"github.com/limpet-dev/limpet/internal/testkit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // sampleObject has a field of each type.

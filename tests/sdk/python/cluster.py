@@ -22,7 +22,7 @@ _reservations: list[socket.socket] = []
 def reserve_ports() -> int:
     """Returns the first of 30 free ports on the loopback address. Each of the three nodes needs ten.
 
-    All tests reserve ports in the same way (internal/testkit/ports.go): they listen on the last port of a block of 50.
+    All tests reserve ports in the same way (internal/testtools/testkit/ports.go): they listen on the last port of a block of 50.
     This process does so until it exits.
     """
     for base in random.sample(range(10_000, 20_000, 50), 50):

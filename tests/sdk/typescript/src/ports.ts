@@ -16,7 +16,7 @@ async function isFree(port: number): Promise<boolean> {
 /**
  * Returns the first of 30 free ports on the loopback address. Each of the three nodes needs ten.
  *
- * All tests reserve ports in the same way (internal/testkit/ports.go): they listen on the last port of a block of 50.
+ * All tests reserve ports in the same way (internal/testtools/testkit/ports.go): they listen on the last port of a block of 50.
  * This process does so until it exits.
  */
 export async function reservePorts(): Promise<number> {

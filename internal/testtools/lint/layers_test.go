@@ -20,6 +20,10 @@ type layer struct {
 	testOnlyDirs []string
 }
 
+// testTools is the directory of the tools that only tests need. Every test can import them. Other code can do so only if
+// its row names this directory or a package in it; a row that allows "internal" is not enough.
+const testTools = "internal/testtools"
+
 const (
 	raftLib       = "github.com/hashicorp/raft"
 	memberlistLib = "github.com/hashicorp/memberlist"
@@ -31,7 +35,7 @@ var layers = []layer{
 	{dir: "api", deniedLibs: []string{raftLib, memberlistLib}},
 	// Scenario tests apply the decisions of the scheduler to the state machine, like the leader
 	// does.
-	{dir: "fsm", allowedDirs: []string{"api", "internal/choice", "internal/invariant", "internal/naming", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "internal/golden", "internal/triggerexpr"}},
+	{dir: "fsm", allowedDirs: []string{"api", "internal/choice", "internal/invariant", "internal/naming", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "internal/triggerexpr"}},
 	// The scheduler also explains its decisions with types of the API.
 	{dir: "scheduler", allowedDirs: []string{"api", "fsm", "internal/expression", "internal/invariant"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster", allowedDirs: []string{"api", "fsm", "cluster", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
@@ -55,9 +59,10 @@ var layers = []layer{
 	{dir: "docs"},
 	{dir: "examples", allowedDirs: []string{"api", "client"}, deniedLibs: []string{raftLib}},
 	{dir: "internal", allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
-	// This package runs the program limpet and uses its API. Its workers use the Go SDK.
-	{dir: "internal/devcluster", allowedDirs: []string{"api", "client", "internal/files", "internal/textfile", "internal/tlsfiles", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib}},
+	// This package runs the program limpet and uses its API.
+	{dir: "internal/devcluster", allowedDirs: []string{"api", "internal/files", "internal/textfile", "internal/tlsfiles", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "internal/invariant"},
+	{dir: testTools, allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
 	// The packages cluster and transport both import internal/clusterapi, which uses the types of the state.
 	{dir: "internal/clusterapi", allowedDirs: []string{"fsm", "internal/runindex"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	{dir: "internal/runindex", allowedDirs: []string{"fsm", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
@@ -65,9 +70,8 @@ var layers = []layer{
 	{dir: "internal/triggerexpr", allowedDirs: []string{"api", "fsm", "internal/cpubudget", "internal/expression", "internal/keymeta"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	// This package checks sticky keys with the rules of the state machine.
 	{dir: "internal/keymeta", allowedDirs: []string{"api", "fsm", "internal/input"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	// These tests use only the ports of the program and the Go SDK, with the same invalid values as
-	// the tests of the APIs.
-	{dir: "tests", allowedDirs: []string{"api", "client", "internal/badinput"}, deniedLibs: []string{raftLib, memberlistLib}},
+	// These tests use only the ports of the program and the Go SDK.
+	{dir: "tests", allowedDirs: []string{"api", "client"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// These tests send forged gossip messages.
 	{dir: "tests/attack", allowedDirs: []string{"api", "client", "internal/gossipnet", "internal/tlsfiles"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// This program runs the measured scenarios of the fault lab.
@@ -78,9 +82,12 @@ var layers = []layer{
 	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "bench/gosdk", "internal/chart", "internal/choice", "internal/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
 	{dir: "bench/gosdk", allowedDirs: []string{"bench", "client"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "bench/ceiling", allowedDirs: []string{"api"}, deniedLibs: []string{memberlistLib}, testOnlyDirs: []string{"bench"}},
-	{dir: "cmd", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "bench", "faults/lab"}, deniedLibs: []string{raftLib, metricsLib}},
-	{dir: "faults", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "cmd"}},
-	{dir: "faults/lab", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "faults"}},
+	{dir: "cmd", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "bench", "faults/lab", "cmd"}, deniedLibs: []string{raftLib, metricsLib}},
+	// The demo uses a development cluster like any program of a user.
+	{dir: "cmd/limpet/internal/demo", allowedDirs: []string{"api", "client", "internal/devcluster", "internal/files"}, deniedLibs: []string{raftLib, memberlistLib}},
+	{dir: "faults", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", testTools, "cmd"}},
+	// The lab is part of the program. It sends the same invalid values as the tests of the APIs.
+	{dir: "faults/lab", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", testTools + "/badinput", "faults"}},
 }
 
 // testLibs contains libraries that must not be part of the program, not even indirectly.
@@ -132,8 +139,12 @@ func TestLayersRuleFindsMistakes(t *testing.T) {
 		{"package testing in the program", pkg{ImportPath: m + "cluster", Imports: []string{"testing"}}, "testing belongs into tests"},
 		{"test library in the program", pkg{ImportPath: m + "fsm", Imports: []string{"pgregory.net/rapid"}}, "pgregory.net/rapid belongs into tests"},
 		{"test library in a test", pkg{ImportPath: m + "fsm", TestImports: []string{"pgregory.net/rapid", "testing"}}, ""},
-		{"test helper in a test", pkg{ImportPath: m + "fsm", TestImports: []string{m + "internal/testkit"}}, ""},
-		{"test helper in the program", pkg{ImportPath: m + "fsm", Imports: []string{m + "internal/testkit"}}, "may not import"},
+		{"test helper in a test", pkg{ImportPath: m + "fsm", TestImports: []string{m + "internal/testtools/testkit"}}, ""},
+		{"test helper in the program", pkg{ImportPath: m + "fsm", Imports: []string{m + "internal/testtools/testkit"}}, "may not import"},
+		{"test tool in a layer that may import internal", pkg{ImportPath: m + "cluster", Imports: []string{m + testTools + "/nettest"}}, "cluster may not import " + testTools},
+		{"test tool in internal", pkg{ImportPath: m + "internal/files", Imports: []string{m + testTools + "/golden"}}, "internal/files may not import " + testTools},
+		{"test tool in the test helpers of a layer", pkg{ImportPath: m + "transport/transporttest", Imports: []string{m + testTools + "/testkit"}}, ""},
+		{"internal imports client", pkg{ImportPath: m + "internal/devcluster", Imports: []string{m + "client"}}, "internal/devcluster may not import client"},
 		{"indirect import of a test library", pkg{ImportPath: m + "cmd/limpet", Name: "main", Deps: []string{"go.uber.org/goleak"}}, "reaches the binary"},
 		{"unknown directory", pkg{ImportPath: m + "misc"}, "has no row"},
 	} {
@@ -160,7 +171,7 @@ func checkLayers(list []pkg) (out []string) {
 		for _, imp := range slices.Compact(all) {
 			inside, ours := strings.CutPrefix(imp, module+"/")
 			outer := slices.Contains(p.XTestImports, imp) && !slices.Contains(p.Imports, imp) && slices.Contains(row.testOnlyDirs, inside)
-			helper := !slices.Contains(p.Imports, imp) && strings.HasPrefix(inside, "internal/") && hasTestHelpers(inside)
+			helper := isWithin(inside, testTools) && (!slices.Contains(p.Imports, imp) || hasTestHelpers(p.rel()))
 			if ours && !outer && !helper && !row.mayImport(inside) {
 				report("%s may not import %s", p.rel(), inside)
 			}
@@ -201,13 +212,14 @@ func (l layer) mayImport(inside string) bool {
 	if row, _ := layerOf(inside); row.dir == l.dir {
 		return true
 	}
-	return slices.ContainsFunc(l.allowedDirs, func(dir string) bool { return isWithin(inside, dir) })
+	return slices.ContainsFunc(l.allowedDirs, func(dir string) bool {
+		return isWithin(inside, dir) && isWithin(inside, testTools) == isWithin(dir, testTools)
+	})
 }
 
-// hasTestHelpers reports whether a package only helps tests, so that it may import test libraries, and all tests may
-// import it.
+// hasTestHelpers reports whether a package only helps tests, so that it may import test libraries and test tools.
 func hasTestHelpers(path string) bool {
-	return strings.HasSuffix(path, "test") || path == "internal/testkit"
+	return strings.HasSuffix(path, "test") || isWithin(path, testTools)
 }
 
 // isWithin reports whether a path is dir or below it.

@@ -15,7 +15,7 @@ import (
 // allowedFile lists the changes that no test can notice. A line has the format:
 //
 //	file | function | change | source | reason
-const allowedFile = "internal/mutate/mutants.allow"
+const allowedFile = "internal/testtools/mutate/mutants.allow"
 
 // allowance is a line of allowedFile: a change of the code that no test has to notice.
 type allowance struct{ file, fn, what, text, reason string }

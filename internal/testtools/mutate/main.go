@@ -1,9 +1,9 @@
 // The command mutate changes the code in small ways, one change at a time, and lists the changes
 // that no test notices.
 //
-//	go run ./internal/mutate ./scheduler          all changes of a package, with its own tests
-//	go run ./internal/mutate -diff main ./...     changes on lines that differ from main
-//	go run ./internal/mutate -sim 400 -sample 60  60 random changes, with the simulator
+//	go run ./internal/testtools/mutate ./scheduler          all changes of a package, with its own tests
+//	go run ./internal/testtools/mutate -diff main ./...     changes on lines that differ from main
+//	go run ./internal/testtools/mutate -sim 400 -sample 60  60 random changes, with the simulator
 //
 // All changes are compiled into one test binary. An environment variable selects the change that is
 // active. So a change needs no compilation, only the tests that reach it. A thousand changes take

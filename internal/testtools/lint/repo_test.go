@@ -24,7 +24,7 @@ import (
 const module = "github.com/limpet-dev/limpet"
 
 // root is the directory of the repository, relative to the directory of this package.
-const root = "../.."
+const root = "../../.."
 
 // finding is a violation of a rule.
 type finding struct {

@@ -6,7 +6,7 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/limpet-dev/limpet/internal/golden"
+	"github.com/limpet-dev/limpet/internal/testtools/golden"
 )
 
 func TestReadReturnsTheWrittenLog(t *testing.T) {
