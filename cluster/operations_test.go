@@ -39,11 +39,21 @@ var operations = []operation{
 // An operation may leave something behind that only the next one stumbles over: a flag that isn't reset, a lock that
 // isn't released, or an id, term or index that the next operation takes for granted.
 //
-// With -short, each operation follows only itself, except that a restore and a recovery also follow each other.
+// Here each operation follows itself, and a restore and a recovery follow each other. The test for releases has the rest.
 func TestOperationsFollowEachOther(t *testing.T) {
+	runPairsOfOperations(t, func(i, j int) bool { return i == j || max(i, j) <= 1 })
+}
+
+func TestOperationsFollowEachOther_Release(t *testing.T) {
+	runPairsOfOperations(t, func(i, j int) bool { return i != j && max(i, j) > 1 })
+}
+
+// runPairsOfOperations tests the selected pairs. The arguments of isSelected are indexes of operations.
+func runPairsOfOperations(t *testing.T, isSelected func(i, j int) bool) {
+	t.Helper()
 	for i, first := range operations {
 		for j, second := range operations {
-			if testing.Short() && i != j && max(i, j) > 1 {
+			if !isSelected(i, j) {
 				continue
 			}
 			t.Run(first.name+" then "+second.name, func(t *testing.T) {

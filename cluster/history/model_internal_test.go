@@ -277,12 +277,13 @@ func (m *model) checkDigests(when string, all []state.RunEnd) {
 
 // Rows, summaries, digests and Get must be right after any sequence of changes. With the seed 0, the store has no
 // directory.
-func TestIndexMatchesTheRecords(t *testing.T) {
-	seeds := uint64(8)
-	if testing.Short() {
-		seeds = 3
-	}
-	for seed := range seeds {
+func TestIndexMatchesTheRecords(t *testing.T) { compareIndexWithRecords(t, 0, 1, 2) }
+
+func TestIndexMatchesTheRecords_Release(t *testing.T) { compareIndexWithRecords(t, 3, 4, 5, 6, 7) }
+
+func compareIndexWithRecords(t *testing.T, seeds ...uint64) {
+	t.Helper()
+	for _, seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
 				m := &model{t: t, rng: rand.New(rand.NewPCG(seed, 2)), records: map[state.RunEnd]*state.Archived{}}

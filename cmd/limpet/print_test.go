@@ -141,26 +141,29 @@ func firstControlCharacter(text string) string {
 	return ""
 }
 
-// textsToEscape returns the bad texts that a response of a node can contain. With -short, it joins all but the long ones
-// to a single text.
+// textsToEscape returns the bad texts that a response of a node can contain.
 func textsToEscape() []badinput.Text {
-	texts := slices.DeleteFunc(badinput.Texts(), func(x badinput.Text) bool { return !utf8.ValidString(x.Value) })
-	if !testing.Short() {
-		return texts
-	}
-	joined := badinput.Text{Name: "all short texts together"}
-	for _, x := range texts {
-		if len(x.Value) < 100 {
-			joined.Value += x.Value
-		}
-	}
-	return []badinput.Text{joined}
+	return slices.DeleteFunc(badinput.Texts(), func(x badinput.Text) bool { return !utf8.ValidString(x.Value) })
 }
 
 // If commands printed control characters, the name of a worker could clear the screen of a user who lists the workers,
 // and a line break in the name would break the table.
 func TestOutputEscapesControlCharacters(t *testing.T) {
 	testkit.SkipSlow(t)
+	joined := badinput.Text{Name: "all short texts together"}
+	for _, x := range textsToEscape() {
+		if len(x.Value) < 100 {
+			joined.Value += x.Value
+		}
+	}
+	checkEscaping(t, joined)
+}
+
+func TestOutputEscapesControlCharacters_Release(t *testing.T) { checkEscaping(t, textsToEscape()...) }
+
+// checkEscaping lets a node answer each command with each text, as a result and as an error.
+func checkEscaping(t *testing.T, texts ...badinput.Text) {
+	t.Helper()
 	n := &fakeNode{}
 	addr := n.start(t)
 	const token = "eyJhbGciOiJFUzI1NiJ9.e30.eA" // its payload is empty
@@ -176,7 +179,7 @@ func TestOutputEscapesControlCharacters(t *testing.T) {
 		if plain == "" {
 			t.Errorf("%v prints nothing: %s", args, errs)
 		}
-		for _, bad := range textsToEscape() {
+		for _, bad := range texts {
 			n.text = bad.Value
 			for _, as := range []string{"table", "json"} {
 				n.code = codes.OK

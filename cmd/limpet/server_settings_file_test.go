@@ -106,17 +106,28 @@ func TestSettingsFilesOfEarlierReleasesAreRead(t *testing.T) {
 // library contain the line later in their text.
 var settingsErrorPosition = regexp.MustCompile(`limpet\.yaml(:[0-9]+: |: yaml: )`)
 
-// A bad value must either be accepted, or rejected with an error that names the line.
+// A bad value must either be accepted, or rejected with an error that names the line. Settings of the same type share
+// their parser, so this test tries the first setting of each type, and the next test all others.
 func TestSettingsFileWithBadInput(t *testing.T) {
 	testkit.SkipSlow(t)
-	flags, testedTypes := pflag.NewFlagSet("", pflag.ContinueOnError), map[string]bool{}
+	loadBadSettings(t, func(isFirstOfType bool) bool { return isFirstOfType })
+}
+
+func TestSettingsFileWithBadInput_Release(t *testing.T) {
+	loadBadSettings(t, func(isFirstOfType bool) bool { return !isFirstOfType })
+}
+
+func loadBadSettings(t *testing.T, isSelected func(isFirstOfType bool) bool) {
+	t.Helper()
+	flags, seenTypes := pflag.NewFlagSet("", pflag.ContinueOnError), map[string]bool{}
 	defaultSettings().bind(flags)
 	values := append(badinput.Texts(), badinput.JSON()...)
 	flags.VisitAll(func(f *pflag.Flag) {
-		if testing.Short() && testedTypes[f.Value.Type()] {
-			return // settings of the same type share their parser
+		isFirstOfType := !seenTypes[f.Value.Type()]
+		seenTypes[f.Value.Type()] = true
+		if !isSelected(isFirstOfType) {
+			return
 		}
-		testedTypes[f.Value.Type()] = true
 		for _, v := range values {
 			if _, err := loadSettings(t, nil, f.Name+": "+v.Value+"\n", nil); err != nil && !settingsErrorPosition.MatchString(err.Error()) {
 				t.Errorf("%s is %s: %v", f.Name, v.Name, err)

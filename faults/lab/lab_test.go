@@ -31,12 +31,9 @@ func buildLimpet(t *testing.T) string {
 	return program
 }
 
-// TestScenarios runs the short scenarios that check invariants, or all of them, see allScenariosVariable. `make
+// TestScenarios_Long runs the short scenarios that check invariants, or all of them, see allScenariosVariable. `make
 // liveness` runs the scenarios that measure delays. If a scenario fails, its directory is kept.
-func TestScenarios(t *testing.T) {
-	if testing.Short() {
-		t.Skip("this test needs half a minute or more")
-	}
+func TestScenarios_Long(t *testing.T) {
 	all := os.Getenv(allScenariosVariable) == "all"
 	if why := lab.Namespaces(); why != nil {
 		t.Skipf("the scenarios need namespaces: %v", why)
@@ -75,10 +72,7 @@ func TestScenarios(t *testing.T) {
 }
 
 // Without network namespaces, the lab can't inject all types of faults. It must list the missing types.
-func TestLoopback(t *testing.T) {
-	if testing.Short() {
-		t.Skip("this test needs half a minute or more")
-	}
+func TestLoopback_Long(t *testing.T) {
 	dir := t.TempDir()
 	out, err := exec.CommandContext(t.Context(), buildLimpet(t), "lab", "run", "--random", "--seed", "3", "--duration", "8s", "--workers", "6", "--clients", "2",
 		"--loopback", "--dir", dir).CombinedOutput()

@@ -15,7 +15,6 @@ import (
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // settleTime is long enough for several elections, and for nodes to store the progress of others.
@@ -182,8 +181,17 @@ func permutations(list []string) (out [][]string) {
 }
 
 // A node is behind (b), has lost its disk (e), or has all confirmed commands (c). The nodes return one by one, and clients
-// try to write at each step. With -short or -race, the test plays all orders of three nodes, and a sample for five nodes.
+// try to write at each step. This test plays all orders of three nodes, and a tenth of the orders of five nodes.
 func TestNoConfirmedCommandIsLostInAnyOrderOfRestarts(t *testing.T) {
+	playOrdersOfRestarts(t, func(nodes, order int) bool { return nodes == 3 || order%10 == 1 })
+}
+
+func TestNoConfirmedCommandIsLostInAnyOrderOfRestarts_Release(t *testing.T) {
+	playOrdersOfRestarts(t, func(nodes, order int) bool { return nodes == 5 && order%10 != 1 })
+}
+
+func playOrdersOfRestarts(t *testing.T, isSelected func(nodes, order int) bool) {
+	t.Helper()
 	for _, roles := range []string{"ceb", "ecb", "ccebb", "eecbb"} {
 		var names []string
 		byRole := map[byte][]string{}
@@ -202,7 +210,7 @@ func TestNoConfirmedCommandIsLostInAnyOrderOfRestarts(t *testing.T) {
 				continue
 			}
 			seen[kind] = true
-			if (testing.Short() || testkit.RaceEnabled) && len(roles) > 3 && len(seen)%10 != 1 { // three of the 30 orders of five nodes
+			if !isSelected(len(roles), len(seen)) {
 				continue
 			}
 			t.Run(roles+"/"+kind, func(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 )
 
 var (
-	seeds             = flag.Int("seeds", 0, "number of scenarios; 0 for 100, or fewer with -short or -race")
+	seeds             = flag.Int("seeds", 0, "number of scenarios; 0 for 24, or 10 with -race")
 	firstSeed         = flag.Uint64("from", 1, "the first seed")
 	seedsPerNamedPlan = flag.Int("times", 1, "number of seeds for each named scenario")
 	playsPerSeed      = flag.Int("repeat", 1, "number of times to play each scenario; the same seed can have different results")
@@ -31,6 +31,9 @@ var (
 	shrink            = flag.Int("shrink", 0, "maximum number of scenarios to play to find a shorter script for a failure")
 	showNodeLogs      = flag.Bool("nodes", false, "show the logs of the nodes")
 )
+
+// quickSeeds is the number of random scenarios in `make test`.
+const quickSeeds = 24
 
 // playScenario runs a scenario in its own synctest bubble.
 func playScenario(t *testing.T, p *sim.Plan) (out *sim.Outcome) {
@@ -43,17 +46,24 @@ func playScenario(t *testing.T, p *sim.Plan) (out *sim.Outcome) {
 	return out
 }
 
-func TestScenarios(t *testing.T) {
+func TestScenarios(t *testing.T) { playSeeds(t, *firstSeed, seedCount()) }
+
+// TestMoreScenarios_Long continues after the seeds of TestScenarios, up to the 100th.
+func TestMoreScenarios_Long(t *testing.T) { playSeeds(t, *firstSeed+quickSeeds, 100-quickSeeds) }
+
+// playSeeds plays the random scenarios of count seeds, beginning with first.
+func playSeeds(t *testing.T, first, count uint64) {
+	t.Helper()
 	var next, played, virtual atomic.Int64
 	began := time.Now()
-	next.Store(int64(*firstSeed) - 1)
+	next.Store(int64(first) - 1)
 	seen := eventCounts{}
 	var lanes sync.WaitGroup
 	for range *parallelScenarios {
 		lanes.Go(func() {
 			for (*startTimeLimit == 0 || time.Since(began) < *startTimeLimit) && (!*stopAfterFailure || !t.Failed()) {
 				seed := uint64(next.Add(1))
-				if seed >= *firstSeed+seedCount() {
+				if seed >= first+count {
 					return
 				}
 				t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -73,7 +83,7 @@ func TestScenarios(t *testing.T) {
 		})
 	}
 	done := make(chan struct{})
-	go printProgress(t, done, &played, &virtual)
+	go printProgress(t, first, done, &played, &virtual)
 	lanes.Wait()
 	close(done)
 	took := time.Since(began)
@@ -82,7 +92,7 @@ func TestScenarios(t *testing.T) {
 		checkAllKinds(t, seen.commands)
 	}
 	t.Logf("%d scenarios from seed %d, %.1f virtual hours in %v: %.1f a second",
-		played.Load(), *firstSeed, time.Duration(virtual.Load()).Hours(), took.Round(time.Second), float64(played.Load())/took.Seconds())
+		played.Load(), first, time.Duration(virtual.Load()).Hours(), took.Round(time.Second), float64(played.Load())/took.Seconds())
 }
 
 // The faults of named scenarios are fixed. The seeds determine only the random calls.
@@ -121,7 +131,7 @@ func TestPauseOfWorkerEndsWithTheFaults(t *testing.T) {
 }
 
 // printProgress prints every 30 seconds how many scenarios have been run.
-func printProgress(t *testing.T, done <-chan struct{}, played, virtual *atomic.Int64) {
+func printProgress(t *testing.T, first uint64, done <-chan struct{}, played, virtual *atomic.Int64) {
 	t.Helper()
 	tick := time.NewTicker(30 * time.Second)
 	defer tick.Stop()
@@ -131,7 +141,7 @@ func printProgress(t *testing.T, done <-chan struct{}, played, virtual *atomic.I
 			return
 		case <-tick.C:
 			fmt.Printf("%d scenarios from seed %d, %.1f virtual hours, failed: %v\n",
-				played.Load(), *firstSeed, time.Duration(virtual.Load()).Hours(), t.Failed())
+				played.Load(), first, time.Duration(virtual.Load()).Hours(), t.Failed())
 		}
 	}
 }
@@ -238,8 +248,6 @@ func seedCount() uint64 {
 		return uint64(*seeds)
 	case testkit.RaceEnabled:
 		return 10
-	case testing.Short():
-		return 24
 	}
-	return 100
+	return quickSeeds
 }

@@ -320,14 +320,6 @@ func withToken(ctx context.Context, token string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
 }
 
-// floodTime returns how long a test sends requests without a pause: full, or one second with -short.
-func floodTime(full time.Duration) time.Duration {
-	if testing.Short() {
-		return time.Second
-	}
-	return full
-}
-
 func nodeName(node int) string { return "node-" + strconv.Itoa(node+1) }
 
 func readLine(file string) string {

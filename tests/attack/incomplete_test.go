@@ -36,7 +36,12 @@ func (s missingBodyEnd) Read([]byte) (int, error) {
 
 // A node must limit the memory for incomplete messages. Clients with a token can leave out the last byte of large
 // messages, or the end of the stream.
-func TestIncompleteMessagesDoNotFillMemory(t *testing.T) {
+func TestIncompleteMessagesDoNotFillMemory(t *testing.T) { floodWithIncompleteMessages(t, time.Second) }
+
+func TestIncompleteMessagesDoNotFillMemory_Release(t *testing.T) { floodWithIncompleteMessages(t, 6*time.Second) }
+
+func floodWithIncompleteMessages(t *testing.T, lasts time.Duration) {
+	t.Helper()
 	const conns, calls, size, grows = 4, 40, 15 << 20, 768 // grows is the maximum growth of the memory in MiB; without the limit, it would grow by 2400
 	for _, x := range []struct {
 		name, path string
@@ -44,7 +49,7 @@ func TestIncompleteMessagesDoNotFillMemory(t *testing.T) {
 	}{{"the last byte is missing", "/EventsService/Push", 1}, {"the end is missing", "/Dispatcher/SubscribeToWorkflowEvents", 0}} {
 		t.Run(x.name, func(t *testing.T) {
 			c := startSingleNode(t, "GOGC=50 GOMEMLIMIT=1GiB") // with this memory limit, incomplete messages may use 128 MiB
-			ctx, cancel := context.WithTimeout(t.Context(), floodTime(6*time.Second))
+			ctx, cancel := context.WithTimeout(t.Context(), lasts)
 			defer cancel()
 			text := protowire.AppendTag(nil, 1, protowire.BytesType)
 			text = protowire.AppendVarint(text, size)

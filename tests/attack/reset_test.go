@@ -55,9 +55,13 @@ func callRepeatedly(addr, path, token string, reset bool, end time.Time, calls *
 
 // A node must not read more calls from a connection while the previous ones wait for a processor or a lock. Otherwise,
 // 50 connections could fill 1 GiB of memory within seconds.
-func TestResetCallsDoNotFillMemory(t *testing.T) {
+func TestResetCallsDoNotFillMemory(t *testing.T) { floodWithResetCalls(t, time.Second) }
+
+func TestResetCallsDoNotFillMemory_Release(t *testing.T) { floodWithResetCalls(t, 4*time.Second) }
+
+func floodWithResetCalls(t *testing.T, lasts time.Duration) {
+	t.Helper()
 	const conns = 50
-	lasts := floodTime(4 * time.Second)
 	// GOGC=50 collects garbage often, so that the memory usage shows how much the node stores. With this GOMEMLIMIT,
 	// the node accepts 16,384 calls at a time.
 	c := startSingleNode(t, "GOGC=50 GOMEMLIMIT=1GiB")

@@ -229,9 +229,13 @@ func TestNodeWithFewDescriptorsStaysAvailable(t *testing.T) {
 
 // Connections that always have another request ready must not use all processor time. Otherwise, the leader's
 // heartbeats would be late, and the cluster would lose its leader.
-func TestRequestsWithoutTokenDoNotUseAllProcessorTime(t *testing.T) {
+func TestRequestsWithoutTokenDoNotUseAllProcessorTime(t *testing.T) { floodWithoutToken(t, time.Second) }
+
+func TestRequestsWithoutTokenDoNotUseAllProcessorTime_Release(t *testing.T) { floodWithoutToken(t, 3*time.Second) }
+
+func floodWithoutToken(t *testing.T, lasts time.Duration) {
+	t.Helper()
 	const conns, most = 200, 2 * 1000 // most is the maximum number of answers per second
-	lasts := floodTime(3 * time.Second)
 	c := sharedCluster(t)
 	for _, request := range []string{"GET /metrics", "GET /livez", "GET /nothing", "OPTIONS *"} {
 		t.Run(request, func(t *testing.T) {

@@ -227,7 +227,13 @@ func (a *http2Client) encodeHeaders(token string) []byte {
 	return a.block.Bytes()
 }
 
-func TestFrameFloodsDoNotBlockOthers(t *testing.T) { //nolint:tparallel // each case measures the memory of the same node
+func TestFrameFloodsDoNotBlockOthers(t *testing.T) { floodWithFrames(t, time.Second) }
+
+func TestFrameFloodsDoNotBlockOthers_Release(t *testing.T) { floodWithFrames(t, 2*time.Second) }
+
+// The cases of floodWithFrames run one after the other, because each measures the memory of the same node.
+func floodWithFrames(t *testing.T, lasts time.Duration) {
+	t.Helper()
 	t.Parallel()
 	const most = 32 << 20 // maximum number of bytes that a node may read before it closes the connection
 	c := securedCluster(t)
@@ -260,7 +266,7 @@ func TestFrameFloodsDoNotBlockOthers(t *testing.T) { //nolint:tparallel // each 
 				before = c.memory(t, 0)
 				a := c.newHTTP2Client(t)
 				var err error
-				for i, end := uint32(0), time.Now().Add(floodTime(2*time.Second)); err == nil && a.sent < most && time.Now().Before(end); i++ {
+				for i, end := uint32(0), time.Now().Add(lasts); err == nil && a.sent < most && time.Now().Before(end); i++ {
 					err = flood.send(a, i)
 				}
 				c.mustAcceptWrites(t)

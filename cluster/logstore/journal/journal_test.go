@@ -328,12 +328,13 @@ func (m *expectedLog) randomChange(tb testing.TB, w *simulatedMachine, s *Store,
 
 // After a crash, the log must contain all acknowledged entries, and no deleted ones. Each unacknowledged write must
 // have taken effect completely or not at all.
-func TestCrashKeepsAcknowledgedWrites(t *testing.T) {
-	seeds := uint64(300)
-	if testing.Short() {
-		seeds = 100
-	}
-	for seed := range seeds {
+func TestCrashKeepsAcknowledgedWrites(t *testing.T) { crashWithSeeds(t, 0, 100) }
+
+func TestCrashKeepsAcknowledgedWrites_Release(t *testing.T) { crashWithSeeds(t, 100, 300) }
+
+func crashWithSeeds(t *testing.T, first, end uint64) {
+	t.Helper()
+	for seed := first; seed < end; seed++ {
 		w, m, term := newSimulatedMachine(seed), &expectedLog{logs: map[uint64]string{}}, uint64(1)
 		for life := range 6 {
 			s, err := w.open()
