@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { createHmac } from 'node:crypto';
 import { after, before, beforeEach, test } from 'node:test';
-import { chromium } from 'playwright-core';
+import { launchChromium } from './chromium.mjs';
 import { startCluster, until } from './cluster.mjs';
 
 const patience = 60_000; // milliseconds for one step in the browser
@@ -43,7 +43,7 @@ before(async () => {
     const lost = (await onWorker()).filter((r) => r.waits_for === 'PIN_WORKER_LOST');
     return lost.length >= 4 && lost;
   });
-  browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium', args: ['--no-sandbox'] });
+  browser = await launchChromium();
   context = await browser.newContext({ viewport: { width: 1440, height: 900 }, reducedMotion: 'reduce' });
   context.setDefaultTimeout(patience);
 });

@@ -4,7 +4,7 @@ import { mkdir, readFile } from 'node:fs/promises';
 import { createRequire } from 'node:module';
 import { after, before, test } from 'node:test';
 import assert from 'node:assert/strict';
-import { chromium } from 'playwright-core';
+import { launchChromium, shown } from './chromium.mjs';
 import { durableRun, failedRun, hostile, keyedRun, lostKey, lostRun, oddKey, shownRun, workers } from './sample.mjs';
 import { serve } from './server.mjs';
 
@@ -27,7 +27,7 @@ let node;
 before(async () => {
   await mkdir(out, { recursive: true });
   node = await serve();
-  browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium', args: ['--no-sandbox', '--force-color-profile=srgb'] });
+  browser = await launchChromium();
 });
 
 after(async () => {
@@ -60,9 +60,6 @@ const torn = () => {
   }
   return found.slice(0, 5);
 };
-
-/** Waits until the screen has loaded its data. */
-const shown = (page) => page.waitForFunction(() => document.querySelector('main h1') && !document.querySelector('main .loading'));
 
 /** Saves pictures of the screen in both widths and themes, and returns its problems. */
 async function inspect(page, name) {

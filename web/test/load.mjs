@@ -6,10 +6,10 @@
 // The script prints the time until each screen appears, the data rate of the event stream, and the memory that the browser tab uses.
 // It fails if one of them exceeds its limit.
 import { writeFile } from 'node:fs/promises';
-import { chromium } from 'playwright-core';
+import { launchChromium, shown } from './chromium.mjs';
 import { sleep, startCluster, until } from './cluster.mjs';
 
-const { SECONDS = 180, WORKERS = 10_000, RUNS = 100_000, CHROMIUM = '/usr/bin/chromium', PICTURES, REPORT } = process.env;
+const { SECONDS = 180, WORKERS = 10_000, RUNS = 100_000, PICTURES, REPORT } = process.env;
 const limits = { paintMs: 2000, bytesPerSecond: 100_000, growthBytes: 10_000_000 };
 const screens = ['', 'runs', 'workers', 'pins', 'queue', 'events'];
 
@@ -30,19 +30,18 @@ try {
   console.log(`${WORKERS} workers, ${full.live_runs} live runs, ${full.leader} leads`);
 
   const follower = cluster.nodes.find((n) => n.name !== full.leader);
-  browser = await chromium.launch({ executablePath: CHROMIUM, args: ['--no-sandbox'] });
+  browser = await launchChromium();
   const context = await browser.newContext({ viewport: { width: 1440, height: 900 }, reducedMotion: 'reduce' });
   await cluster.logIn(context, follower);
 
   const patience = 300_000; // milliseconds; long enough to measure slow screens too
-  const shown = (page) => page.waitForFunction(() => document.querySelector('main h1') && !document.querySelector('main .loading'), null, { timeout: patience, polling: 100 });
   const paints = {};
   for (const screen of screens) {
     const page = await context.newPage();
     const watched = await context.newCDPSession(page);
     await watched.send('Performance.enable', { timeDomain: 'threadTicks' });
     await page.goto(`${follower.http}/ui/#/${screen}`, { timeout: patience });
-    await shown(page);
+    await shown(page, { timeout: patience, polling: 100 });
     paints[screen || 'overview'] = await page.evaluate(async () => {
       const all = performance.now();
       const first = performance.getEntriesByName('first-contentful-paint')[0]?.startTime ?? all;
@@ -70,7 +69,7 @@ try {
     return (await devtools.send('Runtime.getHeapUsage')).usedSize;
   };
   await page.goto(`${follower.http}/ui/`, { timeout: patience });
-  await shown(page);
+  await shown(page, { timeout: patience, polling: 100 });
   const rounds = [];
   const round = 5000 * screens.length;
   let killed = '';
@@ -96,7 +95,7 @@ try {
     rounds.push(r);
     console.log(`round ${rounds.length}: ${(r.bytesPerSecond / 1000).toFixed(1)} kB/s of events, the tab uses ${(r.keptBytes / 1e6).toFixed(1)} MB`);
   }
-  await shown(page);
+  await shown(page, { timeout: patience, polling: 100 });
 
   const most = Math.max(...rounds.map((r) => r.bytesPerSecond));
   const growth = rounds.at(-1).keptBytes - rounds[0].keptBytes;

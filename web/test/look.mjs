@@ -5,12 +5,12 @@
 // Each screenshot is saved as FOLDER/NAME.png. PATH is the address of a screen, such as #/runs. In #/runs/first, "first" stands for the
 // first running run in the list.
 import { readFile, mkdir } from 'node:fs/promises';
-import { chromium } from 'playwright-core';
+import { launchChromium, shown } from './chromium.mjs';
 
 const [url, tokenFile, out, ...screens] = process.argv.slice(2);
 const token = (await readFile(tokenFile, 'utf8')).trim();
 await mkdir(out, { recursive: true });
-const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium', args: ['--no-sandbox', '--force-color-profile=srgb'] });
+const browser = await launchChromium();
 const page = await browser.newPage({ viewport: { width: Number(process.env.WIDTH ?? 1440), height: Number(process.env.HEIGHT ?? 900) }, colorScheme: process.env.THEME ?? 'light', reducedMotion: 'reduce' });
 page.on('console', (m) => m.type() === 'error' && console.log('console:', m.text()));
 page.on('pageerror', (e) => console.log('page:', String(e)));
@@ -27,7 +27,7 @@ for (const s of screens) {
     to = to.replace('/first', `/${(await page.locator('tbody .main a').first().getAttribute('href')).split('/').pop()}`);
   }
   await page.evaluate((p) => { location.hash = p; }, to);
-  await page.waitForFunction(() => document.querySelector('main h1') && !document.querySelector('main .loading'), null, { timeout: 15_000 }).catch(() => console.log(name, 'is still loading'));
+  await shown(page, { timeout: 15_000 }).catch(() => console.log(name, 'is still loading'));
   await page.waitForTimeout(Number(process.env.WAIT ?? 1500));
   await page.screenshot({ path: `${out}/${name}.png` });
 }
