@@ -2,16 +2,24 @@
 # Runs Go tests. No test gets a second try.
 #
 #	scripts/go-test.sh                   all tests
-#	scripts/go-test.sh --short           the tests of `make test`
-#	scripts/go-test.sh --long            the packages that --short leaves out or shortens
+#	scripts/go-test.sh --short           the tests of `make test`: all that the next two options leave out
+#	scripts/go-test.sh --long            the tests whose names end with _Long, and the commands of all pages
+#	scripts/go-test.sh --release         the tests whose names end with _Release, and the packages
 #	scripts/go-test.sh --race            the short tests of the packages that start goroutines, with the race detector
 #	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; an option above can come first
 #
-# gotestsum prints the failed tests. The numbers of passed, failed and skipped tests are written to .cache/counts,
-# and the commands that repeat the failed tests to .cache/failed.
+# These options can follow one of the first four:
+#
+#	--only GROUP     only one group of packages: virtual-time, real-time or alone
+#	--sample SEED    only an eighth of the tests; the text SEED determines which
+#	--module DIR     the tests of another Go module
+#
+# gotestsum prints the failed tests. The numbers of passed, failed and skipped tests are written to .cache/counts, the
+# skipped tests to .cache/skipped, and the commands that repeat the failed tests to .cache/failed.
 # `make lint` runs vet.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+root=$PWD
 
 # The tests of these packages start processes or use real time. They run after the other tests, which fill all cores.
 real_time='/(cmd/limpet|tests/.*|faults/lab|client/agent|client/internal/member|bench/ceiling|internal/(devcluster|gossipnet|tlsfiles))$'
@@ -19,78 +27,104 @@ real_time='/(cmd/limpet|tests/.*|faults/lab|client/agent|client/internal/member|
 # These packages use real time too, but their floods of calls or their builds fill all cores. They run alone.
 alone='/tests/(attack|packages)$'
 
-# These packages run the commands of all pages, and build the published packages. They need more tools.
-only_long='/tests/(documents|packages)$'
+# All tests of these packages belong to --long or to --release, whatever their names.
+long_package='/tests/documents$'
+release_package='/tests/packages$'
 
 # These packages take longest. They start first, so that no core is idle at the end.
 slowest='/(fsm|faults/sim|cluster|cmd/limpet|tests/documents)$'
 
 # The race detector makes tests up to ten times slower. It can find nothing in these packages, because they start no
 # goroutines, or because their tests start nodes as separate processes.
-without_race='/(fsm|scheduler|tests|cmd|faults/bugs|faults/lab|internal/testtools/lint|internal/testtools/mutate|internal/cronexpr)(/|$)'
+without_race='/(fsm|scheduler|tests|cmd|faults/bugs|faults/lab|internal/testtools/(lint|mutate)|internal/cronexpr)(/|$)'
 
 flags=(-json -vet=off -timeout 30m)
 if [ -n "${CI:-}" ]; then flags+=(-shuffle=on); fi # without -shuffle, go test doesn't repeat the tests of unchanged packages
 
 export CGO_ENABLED=0
-name=go
-case ${1:-} in
---short) name=go-short flags+=(-short) && shift ;;
---long) name=go-long && shift ;;
-# With several threads, the race detector of Go 1.26 can crash in virtual time (golang/go#78156). It also finds races
-# with one thread, because it looks for missing synchronization, and not for accesses at the same moment.
---race) name=go-race flags+=(-race -short -cpu 1) CGO_ENABLED=1 && shift ;;
-esac
 export GORACE="atexit_sleep_ms=0 ${GORACE:-}" # by default, the race detector waits a second at the end of each package
 
-# Prints the packages that the option selects, one in each line.
-selected_packages() {
-	local all
-	all=$(go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
-	case $name in
-	go) echo "$all" ;;
-	go-short) grep -vE "$only_long" <<<"$all" ;;
-	go-race) grep -vE "$without_race" <<<"$all" ;;
-	go-long)
-		grep -E "$only_long" <<<"$all"
-		go list -f '{{.ImportPath}} {{.Dir}}' ./... | grep -vE "${only_long%$} " | while read -r package dir; do
-			if grep -qsF 'testing.Short()' "$dir"/*_test.go; then echo "$package"; fi
-		done
-		;;
+suite=all only= sample_seed= module=
+while [[ ${1:-} == --* ]]; do
+	case $1 in
+	--short | --long | --release | --race) suite=${1#--} ;;
+	--only) only=$2 && shift ;;
+	--sample) sample_seed=$2 && shift ;;
+	--module) module=$2 && shift ;;
+	*) echo "unknown option $1: must be --short, --long, --release, --race, --only, --sample or --module" >&2 && exit 2 ;;
 	esac
+	shift
+done
+
+case $suite in
+short) flags+=(-skip '_(Long|Release)$') ;;
+# With several threads, the race detector of Go 1.26 can crash in virtual time (golang/go#78156). It also finds races
+# with one thread, because it looks for missing synchronization, and not for accesses at the same moment.
+race) flags+=(-skip '_(Long|Release)$' -race -cpu 1) CGO_ENABLED=1 ;;
+esac
+
+# Prints a line "PACKAGE TEST" for each test of the suite.
+list_tests() {
+	local package dir
+	go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}} {{.Dir}}{{end}}' ./... | while read -r package dir; do
+		sed -nE "s#^func ((Test|Fuzz|Example)[A-Za-z0-9_]*)\(.*#$package \1#p" "$dir"/*_test.go
+	done | awk -v suite="$suite" -v long="$long_package" -v release="$release_package" -v without_race="$without_race" '
+		{ home = "short" }
+		$1 ~ long || $2 ~ /_Long$/ { home = "long" }
+		$1 ~ release || $2 ~ /_Release$/ { home = "release" }
+		$2 == "TestMain" { next }
+		suite == "all" || suite == home || suite == "race" && home == "short" && $1 !~ without_race'
 }
 
-# run_tests PART ARGUMENT...: runs go test, and writes the counts and the failed tests to files for this part.
+# run_tests PART ARGUMENT...: runs go test, and writes the counts and the skipped and failed tests to files for this part.
 run_tests() {
-	local events=.cache/$name-$1.json target=go-test
-	if [ "$name" = go-race ]; then target=race-test; fi
+	local part=go-$suite-$1 target=go-test
+	local events=$root/.cache/$part.json counts=$root/.cache/counts/$part
+	if [ "$suite" = race ]; then target=race-test; fi
 	echo "running the Go tests ($1); each package is listed when it has finished"
-	.tools/bin/gotestsum --format pkgname-and-test-fails --format-hide-empty-pkg --hide-summary=skipped --jsonfile-timing-events "$events" \
-		--post-run-command "bash -c 'echo \$((TESTS_TOTAL - TESTS_FAILED - TESTS_SKIPPED)) \$((TESTS_FAILED + TESTS_ERRORS)) \$TESTS_SKIPPED >.cache/counts/$name-$1'" \
+	"$root/.tools/bin/gotestsum" --format pkgname-and-test-fails --format-hide-empty-pkg --hide-summary=skipped --jsonfile "$events" \
+		--post-run-command "bash -c 'echo \$((TESTS_TOTAL - TESTS_FAILED - TESTS_SKIPPED)) \$((TESTS_FAILED + TESTS_ERRORS)) \$TESTS_SKIPPED >\"$counts\"'" \
 		-- "${flags[@]}" "${@:2}" || status=1
-	sed -nE 's|.*"Action":"fail","Package":"'"$(go list -m)"'([^"]*)","Test":"([^"/]+)".*|failed: make '$target' ARGS="-run \2 .\1"|p' "$events" >".cache/failed/$name-$1"
+	awk -v module="$(go list -m)" -v target="$target" -v options="${module:+--module $module }" \
+		-v failed="$root/.cache/failed/$part" -v skipped="$root/.cache/skipped/$part" -f "$root/scripts/go-events.awk" "$events"
+	if [ "$(cat "$counts")" != "0 0 0" ]; then has_run=yes; fi
 }
 
-mkdir -p .cache/counts .cache/failed
-status=0
-if [ $# -gt 0 ]; then
-	run_tests selected "$@"
-	if [ "$(cat ".cache/counts/$name-selected")" = "0 0 0" ]; then
-		echo "no test matches \"$*\"; -run takes a part of a test's name" >&2
-		exit 1
+# run_group GROUP FLAG...: runs the tests in the lines of stdin, unless --only names another group.
+run_group() {
+	local tests packages selection=()
+	tests=$(cat)
+	if [ -z "$tests" ] || [ "${only:-$1}" != "$1" ]; then return 0; fi
+	packages=$(cut -d ' ' -f 1 <<<"$tests" | uniq)
+	packages=$(grep -E "$slowest" <<<"$packages" || true; grep -vE "$slowest" <<<"$packages" || true)
+	if [ "$suite" = long ] || [ "$suite" = release ] || [ -n "$sample_seed" ]; then
+		selection=(-run "^($(cut -d ' ' -f 2 <<<"$tests" | paste -s -d '|' -))\$")
 	fi
-	exit "$status"
-fi
+	# shellcheck disable=SC2086 # a list of packages
+	run_tests "$@" ${selection[@]+"${selection[@]}"} $packages </dev/null
+}
 
-packages=$(selected_packages)
-packages=$(grep -E "$slowest" <<<"$packages" || true; grep -vE "$slowest" <<<"$packages")
-# Tests also wait for the disk or for other processes, so test one more package at a time than there are cores.
-at_a_time=$(($(getconf _NPROCESSORS_ONLN) + 1))
-mapfile -t first < <(grep -vE "$real_time" <<<"$packages")
-mapfile -t second < <(grep -E "$real_time" <<<"$packages" | grep -vE "$alone")
-mapfile -t third < <(grep -E "$alone" <<<"$packages")
-[ "${#first[@]}" -eq 0 ] || run_tests virtual-time -p "$at_a_time" "${first[@]}"
-# Go can't see everything that the other tests depend on, so it must not reuse their results.
-[ "${#second[@]}" -eq 0 ] || run_tests real-time -p "$at_a_time" -count=1 "${second[@]}"
-[ "${#third[@]}" -eq 0 ] || run_tests alone -p 1 -count=1 "${third[@]}"
+mkdir -p .cache/counts .cache/failed .cache/skipped
+status=0 has_run=
+if [ -n "$module" ]; then
+	cd "$module"
+	run_tests "${module//\//-}" -count=1 "${@:-./...}" # Go can't see that these tests depend on the program
+elif [ $# -gt 0 ]; then
+	run_tests selected "$@"
+else
+	tests=$(list_tests)
+	if [ -n "$sample_seed" ]; then
+		tests=$(awk -v first="$(cksum <<<"$sample_seed" | cut -d ' ' -f 1)" '(NR + first) % 8 == 0' <<<"$tests")
+	fi
+	# Tests also wait for the disk or for other processes, so test one more package at a time than there are cores.
+	at_a_time=$(($(getconf _NPROCESSORS_ONLN) + 1))
+	run_group virtual-time -p "$at_a_time" < <(awk -v real="$real_time" '$1 !~ real' <<<"$tests")
+	# Go can't see everything that the other tests depend on, so it must not reuse their results.
+	run_group real-time -p "$at_a_time" -count=1 < <(awk -v real="$real_time" -v alone="$alone" '$1 ~ real && $1 !~ alone' <<<"$tests")
+	run_group alone -p 1 -count=1 < <(awk -v alone="$alone" '$1 ~ alone' <<<"$tests")
+fi
+if [ -z "$has_run" ]; then
+	echo "no test matches ${*:-the options}; -run takes a part of a test's name" >&2
+	exit 1
+fi
 exit "$status"

@@ -9,6 +9,10 @@ from testbed import Testbed
 from cluster import Cluster
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "model: the test needs PyTorch and the language model")
+
+
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     install_exit_handlers()

@@ -39,6 +39,7 @@ def send(page: Page, text: str) -> None:
     page.get_by_role("button", name="Send").click()
 
 
+@pytest.mark.model
 def test_the_cache_does_not_change_the_answers_of_the_model(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(model, "ANSWER_TOKENS", 4)
 
@@ -74,6 +75,7 @@ def test_a_lower_fence_can_neither_load_nor_save(tmp_path: Path, monkeypatch: py
     assert store.load("k", 2) == ([{"content": "first"}], "call")
 
 
+@pytest.mark.model
 def test_chat_with_the_model(bed: Testbed, page: Page) -> None:
     bed.start_workers(["model"], CHAT / "chat.py", CHAT_ANSWER_TOKENS="5")
     first = bed.call("chat/ada/say", {"text": "My name is Ada."})

@@ -103,7 +103,7 @@ func testNPMInstallation(t *testing.T, b builtPackages) {
 // CommonJS. A script stands in for Go, so that the test needn't build the program.
 func TestNPMInstallationFromGit(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(root, "sdk/typescript/node_modules")); err != nil {
-		t.Skip("the tools of sdk/typescript are not installed; `make long-test` installs them")
+		t.Skip("the tools of sdk/typescript are not installed; `make release-test` installs them")
 	}
 	repository, tools := t.TempDir(), t.TempDir()
 	runIn(t, root, "sh", "-c", `git ls-files --cached --others --exclude-standard package.json .gitignore sdk/typescript deploy/packages/npm |

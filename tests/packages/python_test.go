@@ -16,7 +16,7 @@ def test_cluster(limpet_cluster):
 `
 
 // testPip installs the Python package from a wheel and from a git URL. Nothing is downloaded: the SDKs and the build
-// backend come from the environments that `make long-test` installs.
+// backend come from the environments that `make release-test` installs.
 func testPip(t *testing.T, b builtPackages) {
 	t.Helper()
 	checkout, err := filepath.Abs(root)

@@ -64,7 +64,7 @@ func testOtherTools(t *testing.T, b builtPackages) {
 			t.Parallel()
 			for tool := range strings.FieldsSeq(c.tools) {
 				if _, err := exec.LookPath(tool); err != nil {
-					t.Skipf("%s is not installed; `make long-test` installs it", tool)
+					t.Skipf("%s is not installed; `make release-test` installs it", tool)
 				}
 			}
 			cmd := exec.CommandContext(t.Context(), "bash", "-euo", "pipefail", "-xc", toolsPrelude+c.script)

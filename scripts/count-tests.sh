@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# Adds up the results of the test suites, and prints "N passed, N failed, N skipped". It fails if a test has failed, or
+# if a test was skipped that scripts/expected-skips.txt doesn't allow. Such a test counts as failed.
+#
+#	scripts/count-tests.sh [DIRECTORY]
+#
+# Each suite writes its three numbers to a file in DIRECTORY/counts, and a line for each skipped test to a file with the
+# same name in DIRECTORY/skipped. The default is .cache.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+results=${1:-.cache}
+expected=scripts/expected-skips.txt
+
+passed=0 failed=0 skipped=0
+for file in "$results"/counts/*; do
+	[ -e "$file" ] || continue
+	suite=${file##*/}
+	read -r p f s <"$file"
+	names=$(cat "$results/skipped/$suite" 2>/dev/null || true)
+	patterns=$(grep -vE '^(#|$)' "$expected")
+	allowed=$(grep -cE "$patterns" <<<"$names" || true)
+	if [ "$s" -gt "$allowed" ]; then
+		echo "$suite has skipped $((s - allowed)) tests that $expected doesn't allow"
+		grep -vE "$patterns" <<<"$names" | sed -n 's/^./  &/p' || true
+		f=$((f + s - allowed)) s=$allowed
+	fi
+	passed=$((passed + p)) failed=$((failed + f)) skipped=$((skipped + s))
+done
+
+echo "$passed passed, $failed failed, $skipped skipped"
+[ "$failed" -eq 0 ] && [ "$passed" -gt 0 ]
