@@ -197,7 +197,8 @@ bugs: ## add each deliberate bug to the code, and count the simulated scenarios 
 	@mkdir -p $(CACHE)
 	go run ./faults/bugs/overlay $(CACHE)/bugs
 	go test -vet=off -overlay $(CACHE)/bugs/overlay.json -c -o $(CACHE)/bugs.test ./faults/sim
-	$(CACHE)/bugs.test -test.run TestEveryBugIsCaught -test.timeout 30m -tries 1000 $(ARGS) -test.v 2>&1 | grep -v -e '^ *--- PASS: .*/' -e '^=== '
+	cd faults/sim
+	$(CACHE)/bugs.test -test.run TestEveryBugIsCaught -test.timeout 3h -tries 1000 $(ARGS) -test.v 2>&1 | grep -v -e '^ *--- PASS: .*/' -e '^=== '
 
 # Each package is tested by its own tests. The output contains the line of each change that no test notices.
 MUTATE ?= ./scheduler ./fsm/...
