@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -159,6 +160,12 @@ class TestOneWorker:
         assert await ordinary.aio_run({"key": "tasks"}) == {"lines": ["from the lifespan"]}
         assert await durable.aio_run({"key": "tasks", "line": "2"}) == {"lines": ["from the lifespan", "2"]}
         assert "input is 3" in (await durable.aio_run({"key": "tasks", "line": 3}))["error"]
+
+
+def test_ports_stay_reserved(limpet_cluster: DevCluster) -> None:
+    port = int(limpet_cluster.url.rpartition(":")[2])
+    with pytest.raises(OSError, match="in use"):
+        socket.create_server(("127.0.0.1", port - port % 50 + 49))
 
 
 async def test_class_that_no_worker_has_registered(limpet_cluster: DevCluster) -> None:

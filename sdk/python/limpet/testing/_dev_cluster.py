@@ -27,6 +27,7 @@ from limpet._errors import ClusterError
 
 _WAIT_SECONDS = 120
 _PORTS_PER_NODE = 10
+_PORTS_PER_BLOCK = 50  # enough for five nodes, which don't use the last port
 _HTTP_PORT_OFFSET = 3
 # These commands of `limpet lab` find a cluster by its directory, and not by its address.
 _LAB_ACTIONS = ("kill", "kill-worker", "restart", "freeze", "thaw", "status")
@@ -108,7 +109,7 @@ class DevCluster:
         with contextlib.ExitStack() as cleanup:
             self._directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="limpet-")))
             self.data_dir = self._directory / "data"
-            base = _free_ports(self._nodes * _PORTS_PER_NODE)
+            base = cleanup.enter_context(_reserve_ports())
             flags = [f"--nodes={self._nodes}", f"--base-port={base}", f"--data-dir={self.data_dir}"]
             flags += [f"--tls={self._tls}"] if self._tls else []
             # With its own directory for settings, the cluster doesn't use the key of the user's development clusters.
@@ -236,16 +237,26 @@ def _unrelated_env() -> dict[str, str]:
     }
 
 
-def _free_ports(count: int) -> int:
-    """Returns the first of count free ports, below the range that outgoing connections use."""
-    for _ in range(100):
-        base = random.SystemRandom().randrange(10_000, 20_000, 50)
-        with contextlib.suppress(OSError):
-            for port in range(base, base + count):
-                with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", port))
-            return base
-    raise ClusterError(f"found no {count} free ports in a row between 10000 and 20000")
+@contextlib.contextmanager
+def _reserve_ports() -> Iterator[int]:
+    """Yields the first port of a free block, below the range that outgoing connections use.
+
+    A listener on the last port reserves the block, so that tests in other processes skip it, also while its nodes are
+    down. The test tools for Go and TypeScript reserve their blocks in the same way.
+    """
+    blocks = range(10_000, 20_000, _PORTS_PER_BLOCK)
+    for base in random.SystemRandom().sample(blocks, len(blocks)):
+        last = base + _PORTS_PER_BLOCK - 1
+        with contextlib.ExitStack() as reservation:
+            try:
+                reservation.enter_context(socket.create_server(("127.0.0.1", last)))
+                for port in range(base, last):
+                    socket.create_server(("127.0.0.1", port)).close()
+            except OSError:
+                continue
+            yield base
+            return
+    raise ClusterError(f"found no {_PORTS_PER_BLOCK} free ports in a row between 10000 and 20000")
 
 
 def _locate(app: App) -> list[str]:
