@@ -222,7 +222,7 @@ lab-bugs: ## run the fault lab with each deliberate bug until a checker finds it
 	$(CACHE)/lab.test -test.run TestEveryBugIsCaught -test.timeout 3h -judge $(CACHE)/limpet -buggy $(CACHE)/limpet-bugs $(ARGS) -test.v
 
 .PHONY: sdk-test
-sdk-test: ## test a real cluster with the published SDKs; ARGS="python/calm" for a part
+sdk-test: ## test a real cluster with the published SDKs; ARGS=--short, --long or --release for a group, ARGS="python/calm" for a part
 	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
 	scripts/sdk-test.sh $(ARGS)
 
@@ -266,11 +266,7 @@ durable-programs: ## run 500 generated durable programs with TypeScript and both
 
 .PHONY: conformance
 conformance: build deps ## test sticky runs and durable tasks with each SDK, also while nodes are killed; TLS=tls or TLS=mtls to connect over TLS
-	@export LIMPET_DEV_TLS=$(TLS) LIMPET_BIN=$(CURDIR)/bin/limpet
-	status=0
-	scripts/sdk-test.sh python || status=1 # with both versions of the SDK
-	scripts/conformance.sh || status=1
-	exit $$status
+	@LIMPET_DEV_TLS=$(TLS) LIMPET_BIN=$(CURDIR)/bin/limpet scripts/conformance.sh $(ARGS)
 
 .PHONY: proxy-test
 proxy-test: build ## test durable tasks behind HAProxy and nginx while nodes restart (about 15 min)
@@ -280,8 +276,9 @@ proxy-test: build ## test durable tasks behind HAProxy and nginx while nodes res
 .PHONY: liveness
 liveness: build ## run all scenarios of the fault lab that measure delays (about 1 h); ARGS="--only kill --times 5" for a part
 	@$(MAKE) --no-print-directory deps DEBIAN="$(DEBIAN) ip=iproute2"
-	scripts/sdk-test.sh --set-up >/dev/null # installs the SDKs, and builds the program
-	$(CACHE)/liveness-harness $(ARGS)
+	scripts/sdk-test.sh --set-up >/dev/null # installs the SDKs
+	go build -o $(CACHE)/bin/liveness ./tests/liveness
+	$(CACHE)/bin/liveness $(ARGS)
 
 .PHONY: retry-trial
 retry-trial: build ## list, group and retry 10,000 failed runs among a million, beside a load and with a killed leader (about 12 min); ARGS=-help for its flags

@@ -34,7 +34,7 @@ fi
 
 if [ -z "$answers" ]; then
 	answers=$work/features/answers.json
-	"$python" tests/sdk/features/main.py --binary "${LIMPET_BIN:-bin/limpet}" --dir "$work" || status=1
+	LIMPET_BIN=${LIMPET_BIN:-bin/limpet} "$python" tests/sdk/features/main.py --dir "$work" || status=1
 fi
 go run ./tests/sdk/check -answers "$answers" "$work"/sdks/*.json || status=1
 exit "$status"

@@ -5,7 +5,6 @@ At the end, the database must have each message once, in the order of its conver
 
 import argparse
 import json
-import os
 import shutil
 import signal
 import sqlite3
@@ -17,7 +16,6 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
 from processes import install_exit_handlers, signal_group, until
@@ -255,7 +253,7 @@ def main() -> int:
     install_exit_handlers()
     shutil.rmtree(LOGS, ignore_errors=True)
     began = time.monotonic()
-    bed = Testbed(Cluster(Path(os.environ["LIMPET_BIN"]), LOGS), LOGS)
+    bed = Testbed(Cluster(LOGS), LOGS)
     trial = Trial(bed, options.users, options.messages, ["echo"] * options.echo + [options.bug] * bool(options.bug))
     try:
         problems = trial.run()

@@ -1,33 +1,25 @@
-#!/usr/bin/env python3
-"""Tests durable tasks with one SDK. Usage: driver.py SDK calm|kills|haproxy|haproxy-http|nginx COMMAND...
+"""Tests durable tasks with two workers of one SDK: one connects directly, and one runs under `limpet agent`.
 
-The command starts a worker of the SDK. One such worker connects directly, and one runs under `limpet agent`. With
-`--skip REASON` as the command, all rows are n/a. LIMPET_BIN is the program to test. The last three modes have
-promises of their own, and put this load balancer between the workers and the nodes.
+The modes haproxy, haproxy-http and nginx have promises of their own, and put this load balancer between the workers and
+the nodes.
 
 The worker reads DURABLE_SETTINGS (see Worker in durable_testbed.py). The input of each run is a program: a tag and a list of steps. The
 worker appends a record to a file when the function starts (step 0), after each step, and in each child run (step -1).
 """
 
-import os
 import signal
-import sys
 import time
-from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-TOP = Path(__file__).resolve().parents[3]
-sys.path += [str(TOP / "tests" / "conformance" / "python"), str(TOP / "tests" / "sdk" / "python")]
-
-import trials
-from durable_testbed import Run, Testbed, Worker
+from durable import trials
+from durable.durable_testbed import Run, Testbed, Worker
+from durable.proxies import IDLE_TIMEOUT, PROXIES
 from killer import NodeKiller
-from processes import install_exit_handlers
-from proxies import IDLE_TIMEOUT, PROXIES
+from results import Results
 
 # The steps that an SDK doesn't have.
 MISSING_STEPS = {"go": {"approval"}, "ruby": {"approval", "memo", "child", "children"}}
@@ -72,28 +64,20 @@ class Restart:
 
 
 class Driver:
-    def __init__(self, testbed: Testbed, has_kills: bool) -> None:
-        self.testbed, self.has_kills = testbed, has_kills
+    def __init__(self, testbed: Testbed, results: Results) -> None:
+        self.testbed, self.results = testbed, results
         self.pool = ThreadPoolExecutor(500)
-        self.faults: dict[str, list[str]] = defaultdict(list)  # one for each trial, empty if the promise was kept
         self.kills = 0
-        self.figures: dict[str, list[str]] = defaultdict(list)
 
     @contextmanager
     def killing_nodes(self, how: signal.Signals = signal.SIGKILL) -> Iterator[NodeKiller | None]:
         """Kills the leader, and then the next node every ten seconds. Does nothing in the mode calm."""
-        if not self.has_kills:
+        if not self.results.has_kills:
             yield None
             return
-        killer = NodeKiller(self.testbed.cluster, in_turn=True, how=how)
-        killer.begin()
-        try:
+        with NodeKiller(self.testbed.cluster, in_turn=True, how=how) as killer:
             yield killer
-        finally:
-            killer.stop()
-            self.kills += killer.kills
-        if killer.fault:
-            raise RuntimeError(killer.fault)
+        self.kills += killer.kills
 
     def start(self, promise: str, trial: Callable[..., None], worker: Worker, *args: object) -> Future[None]:
         def judge() -> None:
@@ -102,8 +86,8 @@ class Driver:
                 trial(worker, *args)
             except Exception as err:
                 fault = f"worker {worker.name}: {err!r}"
-                print(promise, fault, file=sys.stderr)
-            self.faults[promise].append(fault)
+                print(promise, fault)
+            self.results.check(promise, not fault, fault)
 
         return self.pool.submit(judge)
 
@@ -134,12 +118,10 @@ class Driver:
         wait([self.start(f"proxy-{phase}-{run.worker.name}", trials.finish_proxied, run.worker, run, phase != "idle") for run in runs])
         for worker in {run.worker for run in runs}:
             own = [run for run in runs if run.worker is worker]
-            self.figures[f"proxy-{phase}-{worker.name}"] = [
-                f"{sum(map(trials.used_retries, own))} retries",
-                f"longest pause {max(map(trials.longest_pause, own)):.0f} s",
-            ]
+            figures = f"{sum(map(trials.used_retries, own))} retries; longest pause {max(map(trials.longest_pause, own)):.0f} s"
+            self.results.note(f"proxy-{phase}-{worker.name}", figures)
 
-    def play_behind_proxy(self, left_out: set[str]) -> None:
+    def play_behind_proxy(self) -> None:
         """Leaves the workers idle for longer than the timeout of the load balancer. Then it restarts each node twice."""
         workers = (self.testbed.direct, self.testbed.agent)
         for run in [Run(worker, "proxied", 0) for worker in workers]:  # SDKs open the stream of steps for their first task
@@ -150,7 +132,7 @@ class Driver:
             runs: list[Run] = []
             with self.killing_nodes(how) as killer:
                 while killer and killer.kills < 3 and not killer.fault:
-                    runs += [trials.start_proxied(worker) for worker in workers if f"proxy-{phase}-{worker.name}" not in left_out]
+                    runs += [trials.start_proxied(worker) for worker in workers if self.results.can_test(f"proxy-{phase}-{worker.name}")]
                     time.sleep(0.7)
             self.finish_proxied(phase, runs)
 
@@ -162,44 +144,29 @@ class Driver:
         self.test_restarts(Restart(COLD, agent, lambda: agent.kill_and_start(lose_state=True), RESTART_TRIALS, "cold"))
 
 
-def print_row(sdk: str, mode: str, promise: str, verdict: str, note: str) -> None:
-    print("ROW", sdk, mode, promise, verdict, " ".join(note.split())[:400], sep="\t")
+def promises(mode: str) -> list[str]:
+    return [promise for promise in (PROXY_PROMISES if mode in PROXIES else PROMISES) if promise != HIDDEN or mode != "calm"]
 
 
-def main() -> int:
-    sdk, mode, *command = sys.argv[1:]
-    if command[0] == "--skip":
-        for promise in PROMISES:
-            print_row(sdk, mode, promise, "n/a", command[1])
-        return 0
-    binary = Path(os.environ.get("LIMPET_BIN", TOP / "bin" / "limpet"))
-    install_exit_handlers()
-    proxy = mode if mode in PROXIES else ""
-    left_out, why_left_out = UNKEEPABLE.get((sdk.removesuffix("-1"), mode), (set(), ""))
-    testbed = Testbed(binary, TOP / ".cache" / "conformance" / f"durable-{sdk}" / mode, command, MISSING_STEPS.get(sdk, set()), proxy=proxy)
-    driver = Driver(testbed, mode != "calm")
-    if driver.has_kills:  # SDKs don't wait until the value of a memo is stored, so it can be lost with their node
-        testbed.direct.missing_steps = testbed.direct.missing_steps | {"memo"}
+def play(command: list[str], directory: Path, results: Results) -> None:
+    """Tests the promises of the results' mode. The command starts a worker of their SDK."""
+    proxy, missing_steps = results.mode if results.mode in PROXIES else "", MISSING_STEPS.get(results.sdk, set())
+    left_out, why = UNKEEPABLE.get((results.sdk.removesuffix("-1"), results.mode), (set(), ""))
+    for promise in left_out:
+        results.skip(promise, why)
+    for promise, (_, needed) in TRIALS.items():
+        if needed in missing_steps:
+            results.skip(promise, "the SDK has no such step")
+    testbed = Testbed(directory, command, missing_steps, proxy=proxy)
+    driver = Driver(testbed, results)
+    if results.has_kills:  # SDKs don't wait until the value of a memo is stored, so it can be lost with their node
+        testbed.direct.missing_steps = missing_steps | {"memo"}
     try:
         testbed.start_workers()
         if proxy:
-            driver.play_behind_proxy(left_out)
+            driver.play_behind_proxy()
         else:
             driver.play()
     finally:
         testbed.close()
-        for promise in PROXY_PROMISES if proxy else PROMISES:
-            outcomes = driver.faults[promise]
-            faults = list(filter(None, outcomes))
-            if outcomes:
-                note = [f"{len(outcomes) - len(faults)} of {len(outcomes)} kept", f"{driver.kills} nodes killed", *driver.figures[promise], *faults[:1]]
-                print_row(sdk, mode, promise, "broken" if faults else "kept", "; ".join(note))
-            elif promise in left_out:
-                print_row(sdk, mode, promise, "n/a", why_left_out)
-            elif promise in TRIALS and TRIALS[promise][1] in testbed.agent.missing_steps:
-                print_row(sdk, mode, promise, "n/a", "the SDK has no such step")
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    results.remarks.append(f"{driver.kills} nodes killed")

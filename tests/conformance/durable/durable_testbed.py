@@ -1,20 +1,18 @@
 """The cluster, its two workers and their runs. The runs are controlled through the HTTP API."""
 
-import base64
 import json
 import shutil
 import signal
 import subprocess
 import threading
-import urllib.request
 import uuid
 from collections import defaultdict
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from durable.proxies import Proxy
 from processes import end, signal_if_there, start, until
-from proxies import Proxy
 
 from cluster import NODES, Cluster
 
@@ -40,20 +38,17 @@ def child_processes(parent: int) -> list[int]:
 class Testbed:
     def __init__(
         self,
-        binary: Path,
         directory: Path,
         command: list[str],
         missing_steps: set[str],
         workflows: Mapping[str, Record] = WORKFLOWS,
         proxy: str = "",
     ) -> None:
-        """If proxy names a load balancer, the workers reach the nodes only through it."""
+        """If proxy names a load balancer, the workers reach the nodes only through it, and without TLS."""
         shutil.rmtree(directory, ignore_errors=True)
-        self.binary, self.directory, self.workflows = binary, directory, workflows
-        self.cluster = Cluster(binary, directory / "cluster")
-        self.token = self.cluster.file_env()["HATCHET_CLIENT_TOKEN"]
-        self.tenant = json.loads(base64.urlsafe_b64decode(self.token.split(".")[1] + "=="))["sub"]
-        self._urls, self._tls = [self.cluster.http(node) for node in NODES], self.cluster.tls()
+        self.directory, self.workflows = directory, workflows
+        self.cluster = Cluster(directory, "" if proxy else None)
+        self.call = self.cluster.call
         self.proxy = Proxy(proxy, self.cluster, directory) if proxy else None
         self.direct, self.agent = (Worker(self, name, command, missing_steps) for name in ("direct", "agent"))
 
@@ -61,20 +56,6 @@ class Testbed:
         self.direct.start()
         self.agent.start()
         until("both workers to register", 90, lambda: {"direct", "agent"} <= self.cluster.live_workers(), 0.5)
-
-    def call(self, path: str, body: Any = None) -> Any:
-        """Sends a POST request, or GET if there is no body. The request ID prevents that a repeated request applies twice."""
-        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json", "Limpet-Request-Id": str(uuid.uuid4())}
-        data = None if body is None else json.dumps(body).encode()
-        urls = list(self._urls)
-
-        def send() -> Any:
-            urls.append(urls.pop(0))
-            request = urllib.request.Request(f"{urls[-1]}/api/v1/{path.format(tenant=self.tenant)}", data, headers)
-            with urllib.request.urlopen(request, timeout=15, context=self._tls) as answer:
-                return json.load(answer)
-
-        return until(path, 30, send)
 
     def push(self, key: str, value: str, scope: str | None = None) -> None:
         self.call("tenants/{tenant}/events", {"key": key, "data": {"value": value}, "scope": scope})
@@ -105,8 +86,8 @@ class Worker:
         if testbed.proxy:
             addresses = self._env["HATCHET_CLIENT_HOST_PORT"] = testbed.proxy.address
         if name == "agent":
-            self._env |= {"LIMPET_TOKEN": testbed.token, "LIMPET_ADDR": addresses}
-            self._command = [str(testbed.binary), "agent", "--identity", name, "--data-dir", str(self._state), "--", *command]
+            self._env |= {"LIMPET_TOKEN": testbed.cluster.token, "LIMPET_ADDR": addresses}
+            self._command = [testbed.cluster.program, "agent", "--identity", name, "--data-dir", str(self._state), "--", *command]
 
     def start(self) -> None:
         self._process = start(self.testbed.directory / f"{self.name}.log", self._env, *self._command)

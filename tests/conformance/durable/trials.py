@@ -4,7 +4,7 @@ import time
 import uuid
 from itertools import pairwise
 
-from durable_testbed import WORKFLOWS, Run, Worker
+from durable.durable_testbed import WORKFLOWS, Run, Worker
 
 
 def sleep(worker: Worker) -> None:

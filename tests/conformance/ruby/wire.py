@@ -1,13 +1,12 @@
 """Makes the calls of the Ruby SDK without the SDK, for machines where the gem can't be installed.
 
 This tests that the server answers these calls as the documentation promises, not that the
-SDK works. Usage: wire.py MODE REASON. The address and the token come from the environment.
+SDK works. The address and the token come from the environment.
 Prints the rows of the SDK `ruby-wire`.
 """
 
 import json
 import os
-import sys
 import threading
 import time
 from collections import defaultdict
@@ -142,7 +141,6 @@ class Worker:
 
 
 def main() -> None:
-    mode, reason = sys.argv[1:]
     workers = [Worker(f"ruby-wire-{n}") for n in (1, 2)]
     time.sleep(1)
     wire = Wire()
@@ -150,8 +148,8 @@ def main() -> None:
     hard = [wire.result(wire.trigger("RubyWireHard")) for _ in range(RUNS)]
 
     def row(promise: str, kept: bool, seen: str) -> None:
-        note = f"{seen}; the calls as recorded, not the SDK ({reason})"
-        print("ROW", "ruby-wire", mode, promise, "kept" if kept else "broken", note, sep="\t")
+        note = f"{seen}; the calls as recorded, not the SDK"
+        print("ROW", "ruby-wire", "calm", promise, "kept" if kept else "broken", note, sep="\t")
 
     def places(outputs: dict[str, dict]) -> set[str]:
         return {o["worker"] for o in outputs.values()}

@@ -1,7 +1,7 @@
 """Tests every public method of the Python SDK's feature clients against a cluster of three nodes.
 
 It finds the methods by reflection, and fails if one of them has no check. It writes the logs of the processes, and the
-answers for `make sdk-check`, to the directory.
+answers for `make sdk-check`, to the directory. LIMPET_BIN is the program to test.
 """
 
 import argparse
@@ -16,7 +16,7 @@ from importlib.metadata import version
 from pathlib import Path
 
 TOP = Path(__file__).resolve().parents[3]
-sys.path.append(str(TOP / "tests" / "sdk" / "python"))
+sys.path += [str(TOP / "tests" / "sdk" / "python"), str(TOP / "sdk" / "python")]
 
 import check_definitions  # noqa: E402, F401 (registers its checks)
 import check_runs  # noqa: E402
@@ -71,7 +71,6 @@ def run_all(cluster: Cluster, loop: asyncio.Runner, recorder: Recorder) -> tuple
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binary", type=Path, default=TOP / "bin" / "limpet")
     parser.add_argument("--dir", type=Path, default=TOP / ".cache" / "sdk")
     args = parser.parse_args()
     directory = args.dir / "features"
@@ -79,7 +78,7 @@ def main() -> int:
     warnings.filterwarnings("ignore", category=DeprecationWarning)  # deprecated methods must work too
     install_exit_handlers()
 
-    cluster, recorder = Cluster(args.binary, directory), Recorder()
+    cluster, recorder = Cluster(directory), Recorder()
     os.environ.update(cluster.env(1), HATCHET_CLIENT_TENACITY_MAX_ATTEMPTS="1")  # no call gets a second try
     worker = start(directory / "worker.log", cluster.env(2), sys.executable, str(Path(__file__).with_name("worker.py")))
     try:

@@ -2,13 +2,12 @@
 
 Each SDK has its own cluster with two workers: one connects directly, and one runs under `limpet agent`. Programs start
 at a steady rate, and the faults end soon after the last start. The remaining runs hang if none of them makes progress
-for a minute after that. LIMPET_BIN is the program to test.
+for a minute after that. `scripts/sdk-test.sh --programs` starts this script.
 """
 
 import argparse
 import contextlib
 import json
-import os
 import random
 import subprocess
 import sys
@@ -20,23 +19,18 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-HERE = Path(__file__).resolve().parent
-TOP = HERE.parents[2]
-sys.path += [str(TOP / "tests" / path) for path in ("conformance/durable", "conformance/python", "sdk/python")]
-
-from durable_testbed import Testbed, Worker
+from durable.durable_testbed import Testbed, Worker
 from generator import WORK_BUDGETS, generate
 from killer import NodeKiller
+from limpet import ClusterError
 from oracle import Entry, judge, select
 from processes import install_exit_handlers, until
 from program import Node, Program
+from sdks import CACHE, PYTHON, PYTHON_1, TYPESCRIPT
 
 COMMANDS = {
-    **{
-        sdk: ["env", f"PYTHONPATH={HERE.parent / 'python'}", str(TOP / ".cache" / venv / "bin" / "python"), str(HERE / "worker.py")]
-        for sdk, venv in (("python", "venv"), ("python-1", "venv-1"))
-    },
-    "typescript": ["env", "-C", str(HERE.parent / "typescript"), "node", "--import", "tsx", "src/programworker.ts"],
+    **{sdk.name: [sdk.python, str(Path(__file__).resolve().with_name("worker.py"))] for sdk in (PYTHON, PYTHON_1)},
+    "typescript": TYPESCRIPT.command("program_worker"),
 }
 STARTED = "worker"  # the tag of the line that a worker writes to the journal when it has loaded its SDK
 STARTS_PER_SECOND = 2.5
@@ -161,7 +155,7 @@ class Trial:
     def ask_cluster(self, args: list[str]) -> str:
         try:
             answer = self.testbed.cluster.ask_text(*args)
-        except (RuntimeError, subprocess.TimeoutExpired) as err:
+        except ClusterError as err:
             answer = str(err)
         return f"$ limpet {' '.join(args)}\n{answer.rstrip()}"
 
@@ -197,7 +191,7 @@ def restart_repeatedly(worker: Worker, dice: random.Random, stopped: threading.E
 def test_sdk(sdk: str, programs: list[Program], directory: Path) -> bool:
     """Runs the programs in a new cluster, and prints the faults and a summary. Reports whether all runs were right."""
     began = time.monotonic()
-    testbed = Testbed(Path(os.environ.get("LIMPET_BIN", TOP / "bin" / "limpet")), directory / sdk, COMMANDS[sdk], set(), WORKFLOWS)
+    testbed = Testbed(directory / sdk, COMMANDS[sdk], set(), WORKFLOWS)
     trials = [Trial(testbed, program, f"seed{program.seed}-run{number}") for number, program in enumerate(programs)]
     killer, progress, stopped = NodeKiller(testbed.cluster, in_turn=True), Progress(), threading.Event()
     pool = ThreadPoolExecutor(len(trials) + 2)
@@ -241,7 +235,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1, help="seed of the first program")
     parser.add_argument("--count", type=int, default=500, help="number of programs for each SDK")
     parser.add_argument("--times", type=int, default=1, help="runs of each program, which meet the faults at different steps")
-    parser.add_argument("--dir", type=Path, default=TOP / ".cache" / "sdk" / "programs", help="directory for logs and journals")
+    parser.add_argument("--dir", type=Path, default=CACHE / "sdk" / "programs", help="directory for logs and journals")
     args = parser.parse_args()
     if args.count < 1 or args.times < 1:
         parser.error("--count and --times must be at least 1")

@@ -86,7 +86,3 @@ class GeneratorTest(unittest.TestCase):
         for name, (root, want) in cases.items():
             with self.subTest(name):
                 self.assertEqual(is_legal(Program(0, "agent", 1, root)), want)
-
-
-if __name__ == "__main__":
-    unittest.main()

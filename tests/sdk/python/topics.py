@@ -1,8 +1,9 @@
 """Tests that 100 readers of topics get each message once and in order while the leader is killed. Needs the SDK 2.
 
-    topics.py BINARY DIRECTORY [MESSAGES]
+    topics.py DIRECTORY [MESSAGES]
 
-With MESSAGES, it then publishes that many messages of 100 bytes, and prints the memory of the nodes.
+LIMPET_BIN is the program to test, and PYTHONPATH must contain sdk/python. With MESSAGES, it then publishes that
+many messages of 100 bytes, and prints the memory of the nodes.
 """
 
 import asyncio
@@ -91,7 +92,7 @@ async def measure_memory(cluster, messages):
         statuses = [Path(f"/proc/{cluster.pid(node)}/status").read_text() for node in NODES]
         return [int(re.search(r"VmRSS:\s*(\d+)", status)[1]) // 1024 for status in statuses]
 
-    cluster.converged("three nodes", 30)
+    cluster.expect_equal_states()
     streams, before, began = connect(cluster, cluster.leader()), resident(), time.monotonic()
     for first in range(0, messages, 5000):
         numbers = range(first, min(first + 5000, messages))
@@ -100,8 +101,8 @@ async def measure_memory(cluster, messages):
     print(cluster.ask_text("tenant", "list", "-o", "wide"), cluster.ask_text("topic", "list"), sep="\n")
 
 
-def main(binary, directory, messages="0"):
-    cluster = Cluster(Path(binary), Path(directory))
+def main(directory, messages="0"):
+    cluster = Cluster(Path(directory))
     try:
         asyncio.run(read_under_kill(cluster))
         if int(messages):

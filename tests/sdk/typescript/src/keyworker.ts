@@ -1,4 +1,4 @@
-// Usage: node --import tsx src/keyworker.ts NAME STORE. A chat worker for tests/conformance/keys/driver.py. It keeps the
+// Usage: node --import tsx src/keyworker.ts NAME STORE. A chat worker for tests/conformance/keys.py. It keeps the
 // messages of each chat in its memory, and saves them in the directory STORE only when the key is freed.
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

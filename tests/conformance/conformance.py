@@ -1,0 +1,86 @@
+"""The steps of scripts/conformance.sh, which describes the arguments."""
+
+import sys
+from collections.abc import Callable, Iterable
+from functools import partial
+from pathlib import Path
+
+import keys
+import rounds
+import ruby_sdk
+from durable import driver as durable
+from durable.proxies import PROXIES
+from results import Results, Row
+from runner import Report, Step, counts_file, run_steps, select
+from sdks import CACHE, GO, PYTHON, PYTHON_1, TYPESCRIPT, Sdk
+from table import print_table, write_tsv
+
+Play = Callable[[Path, Results], None]
+
+
+def step(name: str, sdk: str, mode: str, promises: Iterable[str], play: Play) -> Step:
+    """Returns a step that has a row for each promise. It fails unless each row is kept or an expected skip."""
+
+    def run(directory: Path, report: Report) -> None:
+        results = Results(sdk, mode, promises)
+        try:
+            play(directory, results)
+        finally:
+            report.rows = results.rows()
+            kept = sum(row.verdict == "kept" for row in report.rows)
+            report.figures.append(f"{kept} of {len(report.rows)} promises kept")
+            if skips := sum(row.is_expected_skip for row in report.rows):
+                report.figures.append(f"{skips} n/a as expected")
+            report.faults += [f"{row.promise}: {row.verdict}: {row.note}" for row in report.rows if row.has_failed]
+
+    return Step(name, run)
+
+
+def sticky_step(name: str, sdk: Sdk, mode: str) -> Step:
+    return step(name, sdk.name, mode, rounds.promises(sdk), partial(rounds.play, sdk))
+
+
+def keys_step(name: str, sdk: Sdk, mode: str) -> Step:
+    return step(name, sdk.name, mode, keys.PROMISES, partial(keys.play, sdk))
+
+
+def durable_step(sdk: Sdk, mode: str) -> Step:
+    def play(directory: Path, results: Results) -> None:
+        durable.play(sdk.command("durable_worker"), directory, results)
+
+    return step(f"durable-{sdk.name}/{mode}", sdk.name, mode, durable.promises(mode), play)
+
+
+def all_steps(proxies: Iterable[str]) -> list[Step]:
+    """Returns the steps, the longest first."""
+    full = (PYTHON, PYTHON_1, TYPESCRIPT)
+    steps = [durable_step(sdk, proxy) for proxy in proxies for sdk in full]
+    for mode in ("kills", "calm"):
+        steps += [durable_step(sdk, mode) for sdk in (*full, GO)]
+        steps += [sticky_step(f"{sdk.name}/{mode}", sdk, mode) for sdk in (*full, GO)]
+        steps.append(step(f"durable-ruby/{mode}", "ruby", mode, durable.promises(mode), ruby_sdk.play_durable))
+        steps.append(step(f"ruby/{mode}", "ruby", mode, ruby_sdk.PROMISES, ruby_sdk.play))
+        steps += [keys_step(f"keys-{sdk.name}/{mode}", sdk, mode) for sdk in full]
+    return [*steps, step("ruby-wire/calm", "ruby-wire", "calm", ruby_sdk.WIRE_PROMISES, ruby_sdk.play_wire)]
+
+
+def main(parts: list[str]) -> int:
+    proxies = [proxy for proxy in PROXIES if any(proxy.removesuffix("-http") in part for part in parts)]
+    steps, counts = select(all_steps(proxies), parts), counts_file("conformance")
+    reports, rows = run_steps(steps, CACHE / "conformance"), []
+    for name in (step.name for step in steps):
+        report = reports[name]
+        sdk, mode = name.removeprefix("durable-").removeprefix("keys-").split("/")
+        note = " ".join(f"{name}: {report.error}".split()) if report.error else name
+        rows += [*report.rows, Row(sdk, mode, "driver", "broken" if report.error else "kept", note)]
+    print()
+    print_table(rows)
+    write_tsv(rows, CACHE / "conformance.tsv")
+    failed, skipped = sum(row.has_failed for row in rows), sum(row.is_expected_skip for row in rows)
+    print(f"\nconformance: {len(rows) - failed - skipped} kept, {failed} failed, {skipped} n/a as expected")
+    counts.write_text(f"{len(rows) - failed - skipped} {failed} {skipped}\n")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

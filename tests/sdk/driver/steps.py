@@ -1,0 +1,105 @@
+"""The steps of scripts/sdk-test.sh, which describes the arguments."""
+
+import sys
+from functools import partial
+
+import commands
+import conformance
+import pins
+import storms
+from runner import Step, counts_file, run_steps, select
+from sdks import CACHE, GO, PYTHON, PYTHON_1, TYPESCRIPT
+
+# The steps of --short and --long, the longest first. All other steps belong to --release.
+SHORT = ["python/leader-kill", "typescript/leader-kill", "failover/python-1", "failover/typescript"]
+LONG = [
+    "programs/python",
+    "conformance/typescript",
+    "conformance/python",
+    "library/python",
+    "features/contracts",
+    "typescript/restart-all",
+    "library/python-hand-over",
+    "keys/python",
+    "mtls/python",
+    "check/typescript",
+    "check/examples",
+    "check/python",
+    "check/programs",
+]
+
+# The scenarios of the fault lab, and how often they repeat their faults.
+LIVENESS = {
+    "kill": 2,
+    "identity": 2,
+    "rolling": 2,
+    "mixed": 2,
+    "worker-and-leader": 1,
+    "elections": 1,
+    "outage": 1,
+    "strangers": 1,
+}
+
+
+def all_steps() -> list[Step]:
+    # The fault lab doesn't reserve its ports.
+    steps = [Step(f"liveness/{name}", partial(commands.liveness, name, n), "lab") for name, n in LIVENESS.items()]
+    sdks = (PYTHON, PYTHON_1, TYPESCRIPT)
+    scenarios = {
+        "programs/{}": (commands.generated_programs, sdks),
+        "{}/follower-kill": (storms.follower_kill, sdks),
+        "{}/leader-kill": (storms.leader_kill, sdks),
+        "{}/restart-all": (storms.restart_all, [TYPESCRIPT]),
+        "{}/calm": (storms.calm, sdks),
+        "{}/burst": (storms.burst, [TYPESCRIPT]),
+        "{}/hard-timeout": (pins.hard_timeout, sdks),
+        "{}/children": (pins.children, sdks),
+        "failover/{}": (partial(commands.example, victim="leader"), sdks),
+        "examples/{}": (commands.example, [GO, PYTHON, TYPESCRIPT]),
+        "tls/{}": (partial(commands.example, tls="tls"), [GO, PYTHON, TYPESCRIPT]),
+        "mtls/{}": (partial(commands.example, tls="mtls", victim="first"), [GO, PYTHON, TYPESCRIPT]),
+        "batches/{}": (commands.batches, [PYTHON, PYTHON_1]),
+    }
+    steps += [Step(name.format(sdk.name), partial(play, sdk)) for name, (play, own) in scenarios.items() for sdk in own]
+    steps += [conformance.sticky_step(f"conformance/{sdk.name}", sdk, "calm") for sdk in (PYTHON, TYPESCRIPT)]
+    steps += [conformance.keys_step(f"keys/{sdk.name}", sdk, "calm") for sdk in sdks]
+    return [
+        *steps,
+        Step("features/contracts", commands.contracts),
+        Step("features/topics", commands.topics),
+        Step("library/python", partial(commands.pytest, ["sdk/python/tests", "-k", "not hand_over"])),
+        Step("library/python-hand-over", partial(commands.pytest, ["sdk/python/tests", "-k", "hand_over"])),
+        Step("check/examples", partial(commands.check_types, "examples/typescript")),
+        Step("check/typescript", partial(commands.check_types, "tests/sdk/typescript")),
+        Step("check/python", partial(commands.pytest, ["tests/sdk/driver", "tests/conformance"])),
+        Step("check/programs", partial(commands.pytest, ["tests/sdk/programs"])),
+    ]
+
+
+def main(arguments: list[str]) -> int:
+    by_name = {step.name: step for step in all_steps()}
+    groups = {"--short": SHORT, "--long": LONG, "--release": [name for name in by_name if name not in SHORT + LONG]}
+    if len(arguments) == 1 and arguments[0] in groups:
+        suite, steps = f"sdk{arguments[0][1:]}", [by_name[name] for name in groups[arguments[0]]]
+    elif any(argument.startswith("-") for argument in arguments):
+        print("use one of --short, --long, --release, --set-up and --programs, or parts of names", file=sys.stderr)
+        return 2
+    else:
+        suite, steps = "sdk", select(list(by_name.values()), arguments)
+
+    counts, reports = counts_file(suite), run_steps(steps, CACHE / "sdk")
+    passed = failed = 0
+    for step in steps:
+        report = reports[step.name]
+        good, bad = report.counts or (0, 0)
+        passed += good if report.counts else not report.faults
+        failed += bad or bool(report.faults)
+    print(f"\nSDK suites: {passed} passed, {failed} failed, 0 skipped")
+    if failed:
+        print("failed steps:", *(name for name, report in reports.items() if report.faults))
+    counts.write_text(f"{passed} {failed} 0\n")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
