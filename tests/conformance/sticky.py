@@ -56,7 +56,8 @@ def has_all_attempts(attempts: list[int]) -> bool:
 
 class Sticky(Judge):
     def round(self, runs: int, fan_outs: int) -> None:
-        each(self._dag, ["soft", "hard"] * runs)
+        # If the workflows alternated, so could the workers, and each workflow would stay on one of them.
+        each(self._dag, ["soft"] * runs + ["hard"] * runs)
         at_once(
             lambda: each(self._retry, ["flaky-soft", "flaky-hard"] * runs),
             *(partial(self._snippet, snippet, runs) for snippet in self.sdk.snippets),

@@ -112,7 +112,7 @@ class WorkerFaults(Judge):
 
     def _kill(self, runs: int) -> None:
         """SOFT runs must continue on another worker. HARD runs must wait until they fail with a reason."""
-        with self._victim(["move", "strand"] * runs) as victim:
+        with self._victim(["move"] * runs + ["strand"] * runs) as victim:
             self.bed.kill_worker(victim.name)
             dead = time.time()
         checks = {"move": partial(self._check_moved, victim, dead), "strand": partial(self._check_stranded, victim)}
