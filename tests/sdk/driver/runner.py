@@ -52,8 +52,8 @@ class Step:
     name: str
     # Gets an empty directory for its logs, and fills in the report. An exception counts as a fault.
     play: Callable[[Path, Report], None]
-    # Steps with the same lane don't run at the same time.
-    lane: str = ""
+    # No other step runs at the same time.
+    is_alone: bool = False
 
 
 def select(steps: Sequence[Step], parts: Sequence[str]) -> list[Step]:
@@ -73,10 +73,10 @@ def run_steps(steps: Sequence[Step], logs: Path) -> dict[str, Report]:
         signal.signal(what, lambda *_: _interrupt(SystemExit(130)))
     try:
         while waiting or running:
-            lanes = {step.lane for step, _ in running.values() if step.lane}
-            step = next((step for step in waiting if step.lane not in lanes), None)
-            if step and len(running) < STEPS_AT_ONCE:
-                waiting.remove(step)
+            wanted = [*(step for step, _ in running.values()), *waiting[:1]]
+            has_room = len(wanted) <= (1 if any(step.is_alone for step in wanted) else STEPS_AT_ONCE)
+            if waiting and has_room:
+                step = waiting.pop(0)
                 running[_fork(step, logs)] = step, time.monotonic()
                 continue
             pid, status, usage = os.wait4(-1, 0)

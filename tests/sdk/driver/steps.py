@@ -42,8 +42,6 @@ LIVENESS = {
 
 
 def all_steps() -> list[Step]:
-    # The fault lab doesn't reserve its ports.
-    steps = [Step(f"liveness/{name}", partial(commands.liveness, name, n), "lab") for name, n in LIVENESS.items()]
     sdks = (PYTHON, PYTHON_1, TYPESCRIPT)
     scenarios = {
         "programs/{}": (commands.generated_programs, sdks),
@@ -60,7 +58,7 @@ def all_steps() -> list[Step]:
         "mtls/{}": (partial(commands.example, tls="mtls", victim="first"), [GO, PYTHON, TYPESCRIPT]),
         "batches/{}": (commands.batches, [PYTHON, PYTHON_1]),
     }
-    steps += [Step(name.format(sdk.name), partial(play, sdk)) for name, (play, own) in scenarios.items() for sdk in own]
+    steps = [Step(name.format(sdk.name), partial(play, sdk)) for name, (play, own) in scenarios.items() for sdk in own]
     steps += [conformance.sticky_step(f"conformance/{sdk.name}", sdk, "calm") for sdk in (PYTHON, TYPESCRIPT)]
     steps += [conformance.keys_step(f"keys/{sdk.name}", sdk, "calm") for sdk in sdks]
     return [
@@ -73,6 +71,8 @@ def all_steps() -> list[Step]:
         Step("check/typescript", partial(commands.check_types, "tests/sdk/typescript")),
         Step("check/python", partial(commands.pytest, ["tests/sdk/driver", "tests/conformance"])),
         Step("check/programs", partial(commands.pytest, ["tests/sdk/programs"])),
+        # The fault lab doesn't reserve its ports, and on a full machine its nodes lose one election after the other.
+        *(Step(f"liveness/{name}", partial(commands.liveness, name, n), is_alone=True) for name, n in LIVENESS.items()),
     ]
 
 
