@@ -18,7 +18,6 @@ LONG = [
     "conformance/python",
     "library/python",
     "features/contracts",
-    "typescript/restart-all",
     "library/python-hand-over",
     "keys/python",
     "mtls/python",
