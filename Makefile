@@ -133,8 +133,10 @@ release-test: build deps package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run th
 .PHONY: test-all
 test-all: ## run make test, make long-test and make release-test
 	@$(PARTS)
+	rm -rf $(CACHE)/counts $(CACHE)/skipped
 	part test
 	part long-test
+	part count-tests
 	part release-test
 	results
 
@@ -222,9 +224,9 @@ lab-bugs: ## run the fault lab with each deliberate bug until a checker finds it
 	$(CACHE)/lab.test -test.run TestEveryBugIsCaught -test.timeout 3h -judge $(CACHE)/limpet -buggy $(CACHE)/limpet-bugs $(ARGS) -test.v
 
 .PHONY: sdk-test
-sdk-test: ## test a real cluster with the published SDKs; ARGS=--short, --long or --release for a group, ARGS="python/calm" for a part
+sdk-test: ## test a real cluster with the published SDKs; ARGS=--short, --long or --release for a group, ARGS="python/calm" for a part, TLS=tls or TLS=mtls to connect over TLS
 	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
-	scripts/sdk-test.sh $(ARGS)
+	$(TLS:%=LIMPET_DEV_TLS=%) scripts/sdk-test.sh $(ARGS)
 
 # Installs the SDK, the compiler and the linter of the TypeScript library, in the versions of its lock file.
 $(TYPESCRIPT_TOOLS): sdk/typescript/package-lock.json
@@ -296,7 +298,7 @@ commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { g
 
 .PHONY: upgrade
 upgrade: build ## upgrade a cluster of an older build node by node under load, with one node going back; UPGRADE_FROM=0.0.2 for another release or commit
-	@if ! git cat-file -e "$(call commit-of,0.0.1)^{commit}" 2>/dev/null; then
+	@if ! git cat-file -e "$(call commit-of,$(UPGRADE_FROM))^{commit}" 2>/dev/null && [ "$$(git rev-list --count HEAD 2>/dev/null || echo 0)" -lt 100 ]; then
 		mkdir -p $(CACHE)/counts $(CACHE)/skipped
 		echo "0 0 1" >$(CACHE)/counts/upgrade
 		echo "make upgrade: this clone has no history" | tee $(CACHE)/skipped/upgrade
@@ -425,7 +427,8 @@ ui-tools: build typescript-library web-check
 ui-tour: ui-tools ## run the unit tests of the dashboard, and open its main screens in a real cluster
 	@rm -rf $(UI_TEST)
 	go run ./web/build -tests $(UI_TEST)
-	scripts/node-test.sh dashboard-tour $(UI_TEST) web/test/tour.mjs
+	scripts/node-test.sh dashboard-units $(UI_TEST)
+	scripts/node-test.sh dashboard-tour web/test/tour.mjs
 
 .PHONY: ui-test
 ui-test: ui-tour ## run make ui-tour, test all actions of the dashboard, and take a picture of each screen into .cache/ui; UI_ONLY=runs,pins for some screens

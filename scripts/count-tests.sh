@@ -11,19 +11,28 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 results=${1:-.cache}
 expected=scripts/expected-skips.txt
 
+patterns=$(grep -vE '^(#|$)' "$expected")
+
 passed=0 failed=0 skipped=0
 for file in "$results"/counts/*; do
 	[ -e "$file" ] || continue
 	suite=${file##*/}
+	if ! grep -qxE '[0-9]+ [0-9]+ [0-9]+' "$file"; then
+		echo "$suite has ended without its numbers"
+		failed=$((failed + 1))
+		continue
+	fi
 	read -r p f s <"$file"
 	names=$(cat "$results/skipped/$suite" 2>/dev/null || true)
-	patterns=$(grep -vE '^(#|$)' "$expected")
 	allowed=$(grep -cE "$patterns" <<<"$names" || true)
-	if [ "$s" -gt "$allowed" ]; then
-		echo "$suite has skipped $((s - allowed)) tests that $expected doesn't allow"
+	# Some suites only count their skipped tests, and Node.js lists a skipped group of tests without counting it.
+	listed=$(grep -c . <<<"$names" || true)
+	unexpected=$(((s > listed ? s : listed) - allowed))
+	if [ "$unexpected" -gt 0 ]; then
+		echo "$suite has skipped tests that $expected doesn't allow: $unexpected"
 		grep -vE "$patterns" <<<"$names" | sed -n 's/^./  &/p' || true
-		f=$((f + s - allowed)) s=$allowed
 	fi
+	f=$((f + unexpected)) s=$allowed
 	passed=$((passed + p)) failed=$((failed + f)) skipped=$((skipped + s))
 done
 

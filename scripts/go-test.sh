@@ -6,7 +6,7 @@
 #	scripts/go-test.sh --long            the tests whose names end with _Long, and the commands of all pages
 #	scripts/go-test.sh --release         the tests whose names end with _Release, and the packages
 #	scripts/go-test.sh --race            the short tests of the packages that start goroutines, with the race detector
-#	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; an option above can come first
+#	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; --short or --race can come first
 #
 # These options can follow one of the first four:
 #
@@ -55,6 +55,11 @@ while [[ ${1:-} == --* ]]; do
 	esac
 	shift
 done
+
+if [ $# -gt 0 ] && [[ $suite == long || $suite == release || -n $only$sample_seed ]]; then
+	echo "--long, --release, --only and --sample select the tests themselves, so they take no arguments: $*" >&2
+	exit 2
+fi
 
 case $suite in
 short) flags+=(-skip '_(Long|Release)$') ;;

@@ -3,7 +3,7 @@
 
 parts_dir=$(mktemp -d)
 background_pid=
-rm -rf .cache/failed
+[ "${MAKELEVEL:-1}" -gt 1 ] || rm -rf .cache/failed # make test-all lists the failed tests of all its parts
 trap '[ -z "$background_pid" ] || kill -- -"$background_pid" 2>/dev/null; rm -rf "$parts_dir"' EXIT
 trap 'exit 130' INT TERM HUP
 

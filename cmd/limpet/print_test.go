@@ -149,7 +149,6 @@ func textsToEscape() []badinput.Text {
 // If commands printed control characters, the name of a worker could clear the screen of a user who lists the workers,
 // and a line break in the name would break the table.
 func TestOutputEscapesControlCharacters(t *testing.T) {
-	testkit.SkipSlow(t)
 	joined := badinput.Text{Name: "all short texts together"}
 	for _, x := range textsToEscape() {
 		if len(x.Value) < 100 {
@@ -164,6 +163,7 @@ func TestOutputEscapesControlCharacters_Release(t *testing.T) { checkEscaping(t,
 // checkEscaping lets a node answer each command with each text, as a result and as an error.
 func checkEscaping(t *testing.T, texts ...badinput.Text) {
 	t.Helper()
+	testkit.SkipSlow(t)
 	n := &fakeNode{}
 	addr := n.start(t)
 	const token = "eyJhbGciOiJFUzI1NiJ9.e30.eA" // its payload is empty

@@ -109,7 +109,6 @@ var settingsErrorPosition = regexp.MustCompile(`limpet\.yaml(:[0-9]+: |: yaml: )
 // A bad value must either be accepted, or rejected with an error that names the line. Settings of the same type share
 // their parser, so this test tries the first setting of each type, and the next test all others.
 func TestSettingsFileWithBadInput(t *testing.T) {
-	testkit.SkipSlow(t)
 	loadBadSettings(t, func(isFirstOfType bool) bool { return isFirstOfType })
 }
 
@@ -119,6 +118,7 @@ func TestSettingsFileWithBadInput_Release(t *testing.T) {
 
 func loadBadSettings(t *testing.T, isSelected func(isFirstOfType bool) bool) {
 	t.Helper()
+	testkit.SkipSlow(t)
 	flags, seenTypes := pflag.NewFlagSet("", pflag.ContinueOnError), map[string]bool{}
 	defaultSettings().bind(flags)
 	values := append(badinput.Texts(), badinput.JSON()...)

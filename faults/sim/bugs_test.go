@@ -81,8 +81,9 @@ func TestEveryBugIsCaught(t *testing.T) {
 }
 
 // seedsToTry returns the seeds for a bug, in their order. The parameter recorded is 0 if the bug has no recorded seed.
+// With the flag -from, the search ignores the record.
 func seedsToTry(recorded uint64) (seeds []uint64) {
-	if recorded != 0 {
+	if recorded != 0 && *firstSeed == 1 {
 		seeds = slices.Repeat([]uint64{recorded}, playsOfRecordedSeed)
 	}
 	for n := range uint64(*seedsPerBug) {

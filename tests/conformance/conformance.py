@@ -76,7 +76,10 @@ def main(parts: list[str]) -> int:
     print()
     print_table(rows)
     write_tsv(rows, CACHE / "conformance.tsv")
-    failed, skipped = sum(row.has_failed for row in rows), sum(row.is_expected_skip for row in rows)
+    skips = [f"{row.sdk}/{row.mode} {row.promise}: n/a as expected\n" for row in rows if row.is_expected_skip]
+    (CACHE / "skipped").mkdir(exist_ok=True)
+    (CACHE / "skipped" / counts.name).write_text("".join(skips))
+    failed, skipped = sum(row.has_failed for row in rows), len(skips)
     print(f"\nconformance: {len(rows) - failed - skipped} kept, {failed} failed, {skipped} n/a as expected")
     counts.write_text(f"{len(rows) - failed - skipped} {failed} {skipped}\n")
     return 1 if failed else 0

@@ -18,6 +18,9 @@ from testbed import Testbed
 # Rounds begin for this many seconds while nodes are killed. If the kills have spoiled all runs of a promise by then,
 # the rounds continue up to the second limit.
 KILL_SECONDS, LONGEST_KILL_SECONDS = 40, 240
+# Without kills, another round begins only if a promise has no verdict, for example because its runs all used one
+# worker. The faults of earlier rounds still count.
+MAX_CALM_ROUNDS = 3
 
 COMMON = (
     "snippet",
@@ -81,7 +84,10 @@ def play(sdk: Sdk, directory: Path, results: Results) -> None:
                 each(partial(_repeat, results, time.monotonic()), rounds)
             results.remarks += [killer.note(), f"{sum(one.repeated_calls for one in judges)} calls repeated in all"]
         else:
-            at_once(*rounds)
+            for _ in range(MAX_CALM_ROUNDS):
+                at_once(*rounds)
+                if results.is_conclusive():
+                    break
         runs.check_ids(bed.evidence.lines())
         bed.expect_workers()
 

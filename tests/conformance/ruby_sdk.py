@@ -33,7 +33,7 @@ def _find_ruby(results: Results) -> list[str] | None:
     if not done.stdout.strip():
         raise RuntimeError(f"install.sh ended with status {done.returncode} and without a reason")
     for row in results.rows():
-        results.skip(row.promise, f"the Ruby SDK is not installed: {done.stdout}")
+        results.skip(row.promise, done.stdout)
     return None
 
 

@@ -47,12 +47,17 @@ class Victim:
 
 class WorkerFaults(Judge):
     _numbers = itertools.count(1)
+    _lacks_worker = False
 
     def start_worker(self) -> None:
         number = next(self._numbers)
         self.bed.start_worker(self.sdk, f"faulty-{number}", 60, 1 + number % 3, ["hold", "move", "strand"])
 
     def round(self, runs: int) -> None:
+        if self._lacks_worker:
+            self._lacks_worker = False
+            self.start_worker()
+            self.bed.wait_until_ready()
         for test in (self._pause, self._freeze, self._kill):
             with self.testing(WAITS, MOVES, REFUSED):
                 test(runs)
@@ -114,14 +119,10 @@ class WorkerFaults(Judge):
         """SOFT runs must continue on another worker. HARD runs must wait until they fail with a reason."""
         with self._victim(["move"] * runs + ["strand"] * runs) as victim:
             self.bed.kill_worker(victim.name)
+            self._lacks_worker = True
             dead = time.time()
         checks = {"move": partial(self._check_moved, victim, dead), "strand": partial(self._check_stranded, victim)}
-        try:
-            each(lambda run: checks[victim.runs[run]](run), victim.runs)
-        finally:
-            if self.results.has_kills:  # only then there is another round
-                self.start_worker()
-                self.bed.wait_until_ready()
+        each(lambda run: checks[victim.runs[run]](run), victim.runs)
 
     def _check_moved(self, victim: Victim, dead: float, run: str) -> None:
         ended = self.result(run)

@@ -21,8 +21,8 @@ from typing import Any, NoReturn, Self
 from processes import cleanup, end, one_line, signal_group, start
 from sdks import CACHE, TOP
 
-# Most steps wait for about half of their time.
-STEPS_AT_ONCE = 2 * len(os.sched_getaffinity(0)) + 1
+# Most steps wait for about half of their time. With more steps, nodes would lack the processor time for heartbeats.
+STEPS_AT_ONCE = 2 * len(os.sched_getaffinity(0))
 STEP_SECONDS = 600
 SHOWN_FAULTS = 10
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

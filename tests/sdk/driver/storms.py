@@ -28,6 +28,8 @@ SLOTS = 50
 DROPPED_SECONDS = 20
 # The maximum time in seconds without a new task after a node was killed. SDKs give up after a longer time.
 LONGEST_GAP = 20
+# The maximum time in seconds for all runs. They need a tenth of it, unless each run waits for a timeout.
+LONGEST_LOAD = 150
 
 
 def calm(sdk: Sdk, directory: Path, report: Report, window: int = WINDOW) -> None:
@@ -142,7 +144,11 @@ def _run_load(bed: Testbed, window: int, strike: Callable[[], None] = lambda: No
             if next(finished) == RUNS // 4:
                 quarter.set()
 
+    began = time.monotonic()
     at_once(lambda: quarter.wait() and strike(), *[lane] * window)
+    if (seconds := time.monotonic() - began) > LONGEST_LOAD:
+        errors = {outcome.error for outcome in outcomes} - {""}
+        raise TimeoutError(f"{RUNS} runs took {seconds:.0f} s, more than {LONGEST_LOAD} s; errors: {sorted(errors)}")
     return outcomes
 
 
