@@ -296,6 +296,7 @@ UPGRADE_FROM ?= 0.0.3
 # $(call commit-of,RELEASE) is the commit of a release in the table of docs/upgrade.md. Other names stay unchanged.
 commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/upgrade.md),$(1))
 
+# Only a clone without history, such as a shallow one or an exported archive, may lack the release.
 .PHONY: upgrade
 upgrade: build ## upgrade a cluster of an older build node by node under load, with one node going back; UPGRADE_FROM=0.0.2 for another release or commit
 	@if ! git cat-file -e "$(call commit-of,$(UPGRADE_FROM))^{commit}" 2>/dev/null && [ "$$(git rev-list --count HEAD 2>/dev/null || echo 0)" -lt 100 ]; then

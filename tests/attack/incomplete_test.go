@@ -38,7 +38,9 @@ func (s missingBodyEnd) Read([]byte) (int, error) {
 // messages, or the end of the stream.
 func TestIncompleteMessagesDoNotFillMemory(t *testing.T) { floodWithIncompleteMessages(t, time.Second) }
 
-func TestIncompleteMessagesDoNotFillMemory_Release(t *testing.T) { floodWithIncompleteMessages(t, 6*time.Second) }
+func TestIncompleteMessagesDoNotFillMemory_Release(t *testing.T) {
+	floodWithIncompleteMessages(t, 6*time.Second)
+}
 
 func floodWithIncompleteMessages(t *testing.T, lasts time.Duration) {
 	t.Helper()

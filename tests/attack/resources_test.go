@@ -229,9 +229,13 @@ func TestNodeWithFewDescriptorsStaysAvailable(t *testing.T) {
 
 // Connections that always have another request ready must not use all processor time. Otherwise, the leader's
 // heartbeats would be late, and the cluster would lose its leader.
-func TestRequestsWithoutTokenDoNotUseAllProcessorTime(t *testing.T) { floodWithoutToken(t, time.Second) }
+func TestRequestsWithoutTokenDoNotUseAllProcessorTime(t *testing.T) {
+	floodWithoutToken(t, time.Second)
+}
 
-func TestRequestsWithoutTokenDoNotUseAllProcessorTime_Release(t *testing.T) { floodWithoutToken(t, 3*time.Second) }
+func TestRequestsWithoutTokenDoNotUseAllProcessorTime_Release(t *testing.T) {
+	floodWithoutToken(t, 3*time.Second)
+}
 
 func floodWithoutToken(t *testing.T, lasts time.Duration) {
 	t.Helper()

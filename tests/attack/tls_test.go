@@ -227,14 +227,18 @@ func (a *http2Client) encodeHeaders(token string) []byte {
 	return a.block.Bytes()
 }
 
-func TestFrameFloodsDoNotBlockOthers(t *testing.T) { floodWithFrames(t, time.Second) }
+func TestFrameFloodsDoNotBlockOthers(t *testing.T) { //nolint:tparallel // each case measures the memory of the same node
+	t.Parallel()
+	floodWithFrames(t, time.Second)
+}
 
-func TestFrameFloodsDoNotBlockOthers_Release(t *testing.T) { floodWithFrames(t, 2*time.Second) }
+func TestFrameFloodsDoNotBlockOthers_Release(t *testing.T) { //nolint:tparallel // each case measures the memory of the same node
+	t.Parallel()
+	floodWithFrames(t, 2*time.Second)
+}
 
-// The cases of floodWithFrames run one after the other, because each measures the memory of the same node.
 func floodWithFrames(t *testing.T, lasts time.Duration) {
 	t.Helper()
-	t.Parallel()
 	const most = 32 << 20 // maximum number of bytes that a node may read before it closes the connection
 	c := securedCluster(t)
 	token := c.token(t)
