@@ -25,6 +25,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -57,7 +58,8 @@ func sampleValues() map[string][]string {
 		"bool": {"true", "false", "1", "F"}, "duration": {"0s", "1h2m3.5s", "150ms", "-1s"}, "string": {"", "a b", "ü"},
 		"int": {"0", "12", "-3", "0x10"}, "int32": {"0", "12", "-3"}, "int64": {"0", "4294967297", "-3"}, "uint64": {"0", "4294967297"},
 		"float64": {"0", "2.5", "1e3"}, "intSlice": {"1", "1,2,3"}, "stringSlice": {"", "a", "a,b"},
-		"stringArray": {"", "a", "a,b"},
+		"stringArray": {"", "a", "a,b"}, "age": {"0s", "90s", "168h"},
+		"time": {"24h", "7d", "yesterday", "saturday", "2026-12-26", "2026-12-26 14:00"},
 	}
 }
 
@@ -116,6 +118,27 @@ func TestVariablesOfEarlierReleasesAreRead(t *testing.T) {
 			if !slices.Contains(read, name+":") {
 				t.Errorf("%s read the variable %s, which is ignored", release, name)
 			}
+		}
+	}
+}
+
+// Each line of variables.txt is `NAME=VALUE`: a variable that commands read, with a value that keeps them from connecting.
+// So a command that succeeds has ignored the variable.
+func TestVariablesOfCommandsOfEarlierReleasesAreRead(t *testing.T) {
+	records := readReleased(t, "variables.txt")
+	hideClusters(t)
+	t.Setenv("HATCHET_CLIENT_TOKEN", "x")
+	t.Setenv("HATCHET_CLIENT_HOST_PORT", (&fakeNode{value: uniqueValue}).start(t))
+	runSuccessfully(t, "worker", "list")
+	for release, lines := range records {
+		for _, line := range lines {
+			name, value, _ := strings.Cut(line, "=")
+			t.Run(release+"/"+name, func(t *testing.T) {
+				t.Setenv(name, value)
+				if code, _, _ := runCLI(t, "worker", "list"); code == exitOK {
+					t.Errorf("%s read the variable %s, which is ignored", release, name)
+				}
+			})
 		}
 	}
 }
@@ -298,7 +321,7 @@ func withoutParameterNames(line string) string {
 
 func exportedDeclarations(t *testing.T, root string) (out []string) {
 	t.Helper()
-	for _, dir := range []string{"client", "client/agent", "api/limpet/v1", "api/compat", "api/compat/v1"} {
+	for _, dir := range []string{"client", "client/agent", "client/limpettest", "api", "api/limpet/v1", "api/compat", "api/compat/v1"} {
 		files, err := filepath.Glob(filepath.Join(root, dir, "*.go"))
 		if err != nil || len(files) == 0 {
 			t.Fatal(dir, files, err)
@@ -356,6 +379,9 @@ func exportedLines(set *token.FileSet, d ast.Decl) (out []string) {
 				continue
 			}
 			for _, f := range fields.List {
+				if len(f.Names) == 0 {
+					out = append(out, s.Name.Name+" embeds "+text(f.Type))
+				}
 				for _, name := range f.Names {
 					out = append(out, s.Name.Name+"."+name.Name+" "+text(f.Type))
 				}
@@ -428,7 +454,7 @@ func TestRoutesOfEarlierReleasesAreKept(t *testing.T) {
 	requireRecordedLines(t, "routes.txt", now)
 }
 
-// TestANodeServesEarlierReleases asks one node for the metrics and the HTTP requests that earlier releases served.
+// TestANodeServesEarlierReleases asks one node for the metrics, the HTTP requests and the settings that earlier releases served.
 func TestANodeServesEarlierReleases(t *testing.T) { //nolint:tparallel // the subtests share the IDs of objects
 	t.Parallel()
 	addr, tokenFile := startTestNode(t)
@@ -442,8 +468,24 @@ func TestANodeServesEarlierReleases(t *testing.T) { //nolint:tparallel // the su
 	}
 	const httpPort = 3 // a development node uses ten ports; this is the distance from the gRPC port to the HTTP port
 	h := &httpCaller{base: "http://" + net.JoinHostPort(host, strconv.Itoa(grpc+httpPort)), token: readLine(tokenFile)}
+	command := func(t *testing.T, line string) {
+		t.Helper()
+		runSuccessfully(t, append(strings.Fields(line), "--addr", addr, "--token-file", tokenFile)...)
+	}
 	t.Run("metrics", func(t *testing.T) { // each line is `NAME TYPE LABEL...`
-		_, page := h.do(t, "GET /metrics")
+		// Some metrics exist only while a task is queued or a worker has a sticky key, or after a key has left.
+		for _, line := range []string{
+			"worker pause spare", "run trigger idle", "workflow set chat key=input.chat",
+			`run trigger chat --wait --input {"chat":"stays"}`,
+			`run trigger chat --wait --input {"chat":"leaves"} --metadata {"limpet.release":"true"}`,
+		} {
+			command(t, line)
+		}
+		var page string
+		testkit.WaitFor(t, "the metrics of queues and sticky keys", func() bool {
+			_, page = h.do(t, "GET /metrics")
+			return strings.Contains(page, `workflow="idle"`) && strings.Contains(page, `limpet_sticky_keys{space="chat"}`)
+		})
 		requireRecordedLines(t, "metrics.txt", parseMetrics(page))
 	})
 	t.Run("requests", func(t *testing.T) { // each line is `METHOD PATH [BODY]`
@@ -454,6 +496,13 @@ func TestANodeServesEarlierReleases(t *testing.T) { //nolint:tparallel // the su
 				if status, answer := h.do(t, line); status/100 != 2 && status != http.StatusConflict {
 					t.Errorf("%s accepted %s, which is answered with %d: %s", release, line, status, answer)
 				}
+			}
+		}
+	})
+	t.Run("settings", func(t *testing.T) { // each line is a command that changes a setting of the cluster or of a workflow
+		for _, lines := range readReleased(t, "settings.txt") {
+			for _, line := range lines {
+				command(t, line)
 			}
 		}
 	})
