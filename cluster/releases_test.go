@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"archive/tar"
+	"cmp"
 	"compress/gzip"
 	"encoding/base64"
 	"encoding/json"
@@ -27,16 +28,41 @@ type savedCluster struct {
 	Runs map[string]struct {
 		Status, Input string
 		PinnedTo      string `json:"pinned_to"`
-		Tasks         []struct {
-			ID, Status, Output, Error string
-			Steps                     int64 // number of steps of a durable task
-		}
+		Tasks         []savedTask
+		// The other fields are empty for releases before 0.1.0.
+		StickyKey   string `json:"sticky_key"`
+		NamedWorker string `json:"named_worker"`
+		Retried     bool
 	}
 	Logs map[string][]string
-	// The other fields are empty for releases before 0.0.3.
+	// The next fields are empty for releases before 0.0.3.
 	Workflows  map[string]savedWorkflow
 	Webhooks   []string
 	RateLimits map[string]int64 `json:"rate_limits"`
+	// The other fields are empty for releases before 0.1.0.
+	Stopped      time.Time
+	StickyKeys   map[string]savedKey            `json:"sticky_keys"`
+	Topics       map[string]map[string][]string // messages by namespace and topic
+	CallerKeys   map[string]string              `json:"caller_keys"`   // runs by the stored form of their Idempotency-Key
+	ScopedEvents map[string][]string            `json:"scoped_events"` // payloads by scope, the oldest first
+}
+
+type savedTask struct {
+	ID, Status, Output, Error string
+	Steps                     int64 // number of steps of a durable task
+	// The other fields are empty for releases before 0.1.0.
+	Attempt int32
+	Fence   int64
+	// Mailbox has an element for each wait that reads a mailbox: the payload of its event, or "" if it is still waiting.
+	Mailbox []string
+}
+
+// savedKey is a sticky key. Worker is empty if the key only has waiting runs.
+type savedKey struct {
+	Worker  string
+	Fence   int64
+	Warm    bool
+	Waiting int
 }
 
 // savedWorkflow contains the settings that operators have chosen for a workflow.
@@ -50,14 +76,15 @@ type savedWorkflow struct {
 // snapshot. The third node was killed earlier, so the nodes replay the log from different points. The cluster in the
 // archive with two releases in its name was upgraded once, so its nodes have different states.
 func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
-	for _, release := range []string{"0.0.1", "0.0.2", "0.0.1-then-0.0.2", "0.0.3"} {
+	for _, release := range []string{"0.0.1", "0.0.2", "0.0.1-then-0.0.2", "0.0.3", "0.1.0"} {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				time.Sleep(time.Until(time.Date(2026, 12, 26, 12, 0, 0, 0, time.UTC))) // soon after the archives were made, so that no run has expired
 				dir := t.TempDir()
 				unpack(t, filepath.Join("testdata/releases", release+".tar.gz"), dir)
 				var saved savedCluster
 				readJSON(t, filepath.Join(dir, "expected.json"), &saved)
+				// Continue soon after the archive was made, so that no run has expired.
+				time.Sleep(time.Until(cmp.Or(saved.Stopped, time.Date(2026, 12, 26, 12, 0, 0, 0, time.UTC))) + time.Minute)
 				key, err := os.ReadFile(filepath.Join(dir, "cluster.key"))
 				if err != nil {
 					t.Fatal(err)
@@ -75,6 +102,7 @@ func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
 				for _, name := range b.names {
 					compareRuns(t, b.nodes[name], saved, !strings.Contains(release, "then"))
 					compareObjects(t, b.nodes[name], saved)
+					compareKeysAndMessages(t, b.nodes[name], saved)
 				}
 				b.await(3*time.Minute, func() error {
 					if s := b.status(); s.Level != state.NewestLevel {
@@ -90,7 +118,14 @@ func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
 				}
 				b.awaitEqualStates(3)
 				if len(saved.Workflows) > 0 { // the archive has every kind of object
-					checkRestoreAndRestart(t, b, saved)
+					checkRestoreAndRestart(t, b, b.createBackup(b.follower()), saved)
+				}
+				if !saved.Stopped.IsZero() { // the release has saved its backup right before it stopped
+					raw, err := os.ReadFile(filepath.Join("backup/testdata", release+".backup"))
+					if err != nil {
+						t.Fatal(err)
+					}
+					checkRestoreAndRestart(t, b, raw, saved)
 				}
 				checkRunsReturn(t, b)
 			})
@@ -107,6 +142,11 @@ func checkRunsReturn(t *testing.T, b *testCluster) {
 	if err := n.PastRuns(func(a *state.Archived) bool { past = append(past, a); return true }); err != nil {
 		t.Fatal(err)
 	}
+	// Free runs can't be replayed, and a run that the release has retried is in the state already.
+	past = slices.DeleteFunc(past, func(a *state.Archived) bool {
+		_, hasReturned := n.View().Run(a.Run.ID)
+		return a.Run.FreesKey() || hasReturned && a.Run.Status == state.Failed
+	})
 	started := 0
 	for _, a := range past {
 		res, err := n.Propose(t.Context(), &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{
@@ -126,11 +166,11 @@ func checkRunsReturn(t *testing.T, b *testCluster) {
 	}
 }
 
-// checkRestoreAndRestart checks that all runs and objects survive a restore of the cluster's own backup, and a restart
+// checkRestoreAndRestart checks that all runs and objects survive a restore of a backup of the cluster, and a restart
 // from the snapshot that the restore has written.
-func checkRestoreAndRestart(t *testing.T, b *testCluster, want savedCluster) {
+func checkRestoreAndRestart(t *testing.T, b *testCluster, backup []byte, want savedCluster) {
 	t.Helper()
-	if err := b.restore(b.createBackup(b.follower()), clusterapi.Restore{Replace: true}); err != nil {
+	if err := b.restore(backup, clusterapi.Restore{Replace: true}); err != nil {
 		t.Fatal(err)
 	}
 	b.awaitEqualStates(3)
@@ -142,6 +182,7 @@ func checkRestoreAndRestart(t *testing.T, b *testCluster, want savedCluster) {
 	for _, n := range b.nodes {
 		compareRuns(t, n, want, true)
 		compareObjects(t, n, want)
+		compareKeysAndMessages(t, n, want)
 		if wrong := n.View().Check(); len(wrong) > 0 {
 			t.Errorf("%s: the state is inconsistent: %q", n.Name(), wrong)
 		}
@@ -177,10 +218,24 @@ func compareRuns(t *testing.T, n *Node, want savedCluster, isComplete bool) {
 		if p, ok := view.Pin(r.ID); w.PinnedTo != "" && (!ok || string(p.Worker) != w.PinnedTo) {
 			t.Errorf("%s: run %s: got pin %+v, want worker %s", n.Name(), id, p, w.PinnedTo)
 		}
+		stickyKey := ""
+		if r.Sticky != nil {
+			stickyKey = r.Sticky.ID.Name()
+		}
+		if stickyKey != w.StickyKey || r.NamedWorker != w.NamedWorker || (r.ReplayedWall != 0) != w.Retried {
+			t.Errorf("%s: run %s: got the key %q, the worker %q and a retry at %d, want %+v", n.Name(), id, stickyKey, r.NamedWorker, r.ReplayedWall, w)
+		}
 		for _, task := range w.Tasks {
 			got, ok := view.TaskRun(state.TaskRunID(task.ID))
 			if !ok || got.Status.String() != task.Status || string(got.Output) != task.Output {
 				t.Errorf("%s: task run %s of run %s: got %+v, want %s with output %s", n.Name(), task.ID, id, got, task.Status, task.Output)
+			}
+			// A restore raises the attempts of unfinished task runs, so that no earlier report counts.
+			if ok && task.Attempt > 0 && got.Status.Final() && (got.Attempt != task.Attempt || got.Fence != task.Fence) {
+				t.Errorf("%s: task run %s: got attempt %d with fence %d, want %d with %d", n.Name(), task.ID, got.Attempt, got.Fence, task.Attempt, task.Fence)
+			}
+			if mailbox := mailboxOf(view, state.TaskRunID(task.ID)); !slices.Equal(mailbox, task.Mailbox) {
+				t.Errorf("%s: task run %s: got the mailbox %q, want %q", n.Name(), task.ID, mailbox, task.Mailbox)
 			}
 			if log, ok := view.DurableLog(state.TaskRunID(task.ID)); task.Steps > 0 && (!ok || int64(log.Steps) != task.Steps) {
 				t.Errorf("%s: task run %s: got the steps %+v, want %d", n.Name(), task.ID, log, task.Steps)
@@ -214,6 +269,67 @@ func compareObjects(t *testing.T, n *Node, want savedCluster) {
 	for key, limit := range want.RateLimits {
 		if x, ok := view.RateLimit(tenant.ID, key); !ok || x.Limit != limit {
 			t.Errorf("%s: rate limit %s: got %+v, want %d units", n.Name(), key, x, limit)
+		}
+	}
+}
+
+// mailboxOf returns the value of savedTask.Mailbox for a task run.
+func mailboxOf(view state.View, task state.TaskRunID) (payloads []string) {
+	for step := range view.DurableSteps(task) {
+		for _, c := range step.Conds {
+			if c.ReadsMailbox() {
+				payloads = append(payloads, string(c.Data))
+			}
+		}
+	}
+	return payloads
+}
+
+// compareKeysAndMessages checks that a node has the sticky keys, the idempotency keys of callers, the topics and the
+// events with a scope of the earlier release.
+func compareKeysAndMessages(t *testing.T, n *Node, want savedCluster) {
+	t.Helper()
+	view := n.View()
+	tenant, _ := view.FirstTenant()
+	if got := view.CountStickyKeys(); got != len(want.StickyKeys) {
+		t.Errorf("%s: got %d sticky keys, want %d", n.Name(), got, len(want.StickyKeys))
+	}
+	for name, saved := range want.StickyKeys {
+		space, key, _ := strings.Cut(name, "/")
+		id := state.NewKeyID(tenant.ID, space, key)
+		got := savedKey{Waiting: view.CountKeyRuns(id, state.KeyReady) + view.CountKeyRuns(id, state.KeyHeld)}
+		if b, ok := view.Binding(id); ok {
+			got.Worker, got.Fence, got.Warm = string(b.Worker), b.Fence, b.Warm
+		}
+		if got != saved {
+			t.Errorf("%s: sticky key %s: got %+v, want %+v", n.Name(), name, got, saved)
+		}
+	}
+	for key, run := range want.CallerKeys {
+		if hold, ok := view.KeyHold(tenant.ID, key); !ok || string(hold.Run) != run {
+			t.Errorf("%s: idempotency key %s: got %+v, want run %s", n.Name(), key, hold, run)
+		}
+	}
+	for namespace, topics := range want.Topics {
+		for name, saved := range topics {
+			var got []string
+			if topic, ok := view.Topic(state.PublishedTopicID(tenant.ID, namespace, name)); ok {
+				for m := range view.Messages(topic, 0) {
+					got = append(got, string(m.Message))
+				}
+			}
+			if !slices.Equal(got, saved) {
+				t.Errorf("%s: topic %s: got %q, want %q", n.Name(), name, got, saved)
+			}
+		}
+	}
+	events := map[string][]string{}
+	for _, e := range slices.Backward(view.Events(tenant.ID)) {
+		events[e.Scope] = append(events[e.Scope], string(e.Payload))
+	}
+	for scope, saved := range want.ScopedEvents {
+		if !slices.Equal(events[scope], saved) {
+			t.Errorf("%s: events with the scope %s: got %q, want %q", n.Name(), scope, events[scope], saved)
 		}
 	}
 }

@@ -54,18 +54,23 @@ func readBackup(path string) (*state.State, error) {
 	return b.State(state.Stamp{}, 0)
 }
 
-// The release saved this backup from a cluster with paused, pinned and durable runs. Its nodes reported the
-// expected hash.
+// Each release saved its backup from a cluster with paused, pinned and durable runs. Its nodes reported the expected
+// hash. TestDataOfEarlierReleasesIsComplete in package cluster restores the backup of 0.1.0, and compares its contents.
 func TestBackupOfEarlierReleaseIsRead(t *testing.T) {
-	s, err := readBackup("testdata/0.0.3.backup")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got, want := s.Hash(), uint64(0x0856953e7b9c49fd); got != want || s.Level() != 6 {
-		t.Errorf("got the hash %x at level %d, want %x at level 6", got, s.Level(), want)
-	}
-	if bad := s.Check(); len(bad) > 0 {
-		t.Errorf("invariants do not hold: %q", bad)
+	for release, want := range map[string]struct {
+		hash  uint64
+		level int
+	}{"0.0.3": {0x0856953e7b9c49fd, 6}, "0.1.0": {0x6b2ce5f888de5de5, 7}} {
+		s, err := readBackup("testdata/" + release + ".backup")
+		if err != nil {
+			t.Fatal(release, err)
+		}
+		if s.Hash() != want.hash || s.Level() != want.level {
+			t.Errorf("%s: got the hash %x at level %d, want %x at level %d", release, s.Hash(), s.Level(), want.hash, want.level)
+		}
+		if bad := s.Check(); len(bad) > 0 {
+			t.Errorf("%s: invariants do not hold: %q", release, bad)
+		}
 	}
 }
 

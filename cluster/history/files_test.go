@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -195,29 +196,34 @@ func lockFiles(t *testing.T, paths []string) (unlock func()) {
 	}
 }
 
-// The test files are named after the commits that wrote them. They contain the runs 1 to 40.
+// unpackReleasedFile returns a new directory with the history file that a release has written.
+func unpackReleasedFile(t *testing.T, release string) (dir string) {
+	t.Helper()
+	packed, err := os.ReadFile(filepath.Join("testdata", release+".history.gz"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	raw, err := gzip.NewReader(bytes.NewReader(packed))
+	if err != nil {
+		t.Fatal(err)
+	}
+	content, err := io.ReadAll(raw)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir = t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "0000000001.history"), content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// The files of these releases have no index. They contain the runs 1 to 40.
 func TestFilesOfEarlierReleasesAreRead(t *testing.T) {
 	for _, release := range []string{"0.0.1", "0.0.2", "0.0.3"} {
 		t.Run(release, func(t *testing.T) {
 			testkit.Within(t, 4*time.Second, func(t *testing.T) {
-				packed, err := os.Open(filepath.Join("testdata", release+".history.gz"))
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer func() { _ = packed.Close() }()
-				raw, err := gzip.NewReader(packed)
-				if err != nil {
-					t.Fatal(err)
-				}
-				content, err := io.ReadAll(raw)
-				if err != nil {
-					t.Fatal(err)
-				}
-				dir := t.TempDir()
-				if err := os.WriteFile(filepath.Join(dir, "0000000001.history"), content, 0o600); err != nil {
-					t.Fatal(err)
-				}
-				s := open(t, history.Config{Dir: dir})
+				s := open(t, history.Config{Dir: unpackReleasedFile(t, release)})
 				s.Add([]*state.Archived{newRun(41)})
 				flush(t, s)
 				for _, when := range []string{"before the file has an index", "with the index"} {
@@ -240,4 +246,57 @@ func TestFilesOfEarlierReleasesAreRead(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The file is from a node in ../testdata/releases/0.1.0.tar.gz. One of its runs has failed, and has completed after a
+// retry from the history. So it has two records, of which only the second one counts.
+func TestIndexOfEarlierReleaseIsUsed(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := open(t, history.Config{Dir: unpackReleasedFile(t, "0.1.0")})
+		if !s.IsIndexed() {
+			t.Error("the store builds the index again")
+		}
+		var tenant state.TenantID
+		listed := map[string]int64{}
+		err := s.VisitRows(state.RunEnd{}, func(row *runindex.Row, read func() (*state.Archived, error)) bool {
+			a, err := read()
+			if err != nil || a == nil {
+				t.Fatalf("row %+v has no record: %v", row, err)
+			}
+			if want := runindex.RowOf(a.Run, a.Tasks); *row != want {
+				t.Errorf("got the row %+v, want %+v", row, want)
+			}
+			checkSameRun(t, get(t, s, string(a.Run.ID)), a)
+			tenant = row.Tenant
+			listed[strings.TrimSpace(row.Status.String()+" "+row.Error)]++
+			for feature, isUsed := range map[string]bool{
+				"sticky key": a.Run.UsesKey(), "free run": a.Run.FreesKey(), "caller's key": a.Run.Key != "",
+				"named worker": a.Run.NamedWorker != "", "retried": a.Run.ReplayedWall != 0,
+				"retried from the history": a.Run.EarlierEnd != 0, "children": len(a.Children) > 0, "steps": len(a.Steps) > 0,
+			} {
+				if isUsed {
+					listed[feature]++
+				}
+			}
+			return true
+		})
+		want := map[string]int64{
+			"COMPLETED": 16, "FAILED card declined": 2, "CANCELLED": 1, "sticky key": 6, "free run": 1, "caller's key": 1,
+			"named worker": 1, "retried": 2, "retried from the history": 1, "children": 4, "steps": 1,
+		}
+		if err != nil || !maps.Equal(listed, want) {
+			t.Errorf("listed %v, %v; want %v", listed, err, want)
+		}
+		sum, err := s.Summary(runindex.Query{Tenant: tenant})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got [3]int64
+		for _, c := range sum.Minutes {
+			got = [3]int64{got[0] + c.Completed, got[1] + c.Failed, got[2] + c.Cancelled}
+		}
+		if want := [3]int64{want["COMPLETED"], want["FAILED card declined"], want["CANCELLED"]}; got != want {
+			t.Errorf("counted %v completed, failed and cancelled runs, want %v", got, want)
+		}
+	})
 }
