@@ -55,6 +55,25 @@ func TestRecordedLogsLeadToTheSameState(t *testing.T) {
 	}
 }
 
+// If the logs of a released level were recorded again, they would agree with changed rules, and hide the change.
+func TestLogsOfReleasedLevelsAreUnchanged(t *testing.T) {
+	const root = "testdata/golden"
+	released, err := golden.Released(root)
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The level before the newest one is always released, so the list must have it.
+	previous := fmt.Sprintf("level-%d", state.NewestLevel-1)
+	if _, ok := released[previous]; !ok {
+		released[previous] = ""
+	}
+	for folder, want := range released {
+		if got, err := golden.Checksum(filepath.Join(root, folder)); err != nil || got != want {
+			t.Errorf("%s has the checksum %s, %v; %s has %q", folder, got, err, golden.ReleasedFile, want)
+		}
+	}
+}
+
 func replayGolden(t *testing.T, l *golden.Log) *fsm.Machine {
 	t.Helper()
 	m := fsm.NewMachine()

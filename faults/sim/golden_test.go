@@ -24,6 +24,14 @@ func TestRecordLogs(t *testing.T) {
 	if *recordDir == "" {
 		t.Skip("-record names no folder")
 	}
+	folder := fmt.Sprintf("level-%d", state.NewestLevel)
+	released, err := golden.Released(*recordDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, ok := released[folder]; ok {
+		t.Fatalf("a release has level %d, so its logs must not change: raise state.NewestLevel first", state.NewestLevel)
+	}
 	missing := map[string]bool{}
 	for _, kind := range sim.CommandKinds() {
 		missing[kind] = true
@@ -60,7 +68,7 @@ func TestRecordLogs(t *testing.T) {
 			t.Fatal(err)
 		}
 		log.Snapshot = b.Bytes()
-		dir := filepath.Join(*recordDir, fmt.Sprintf("level-%d", state.NewestLevel), fmt.Sprintf("seed-%d", seed))
+		dir := filepath.Join(*recordDir, folder, fmt.Sprintf("seed-%d", seed))
 		if err := log.Write(dir); err != nil {
 			t.Fatal(err)
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/faults/sim"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -91,9 +92,10 @@ func hasAllKinds(had, granted map[string]int) bool {
 func planWithAllOperations(seed uint64) *sim.Plan {
 	const s = time.Second
 	p := sim.NewPlan(seed)
-	p.Nodes, p.Length, p.Steps, p.StartsWithOldBuild = 5, 26*s, nil, seed%2 == 0
-	for i := range p.Nodes {
-		if p.StartsWithOldBuild {
+	p.Nodes, p.Length, p.Steps, p.OldLevel = 5, 26*s, nil, 0
+	if seed%2 == 0 {
+		p.OldLevel = state.FirstLevel
+		for i := range p.Nodes {
 			p.Steps = append(p.Steps, sim.Step{At: 200 * time.Millisecond, For: 200 * time.Millisecond, Operation: sim.Upgrade, Targets: []string{fmt.Sprintf("n%d", i+1)}})
 		}
 	}

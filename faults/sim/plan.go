@@ -22,8 +22,9 @@ type Plan struct {
 	// uses its default timeouts.
 	FastRaft bool
 	Steps    []Step
-	// If StartsWithOldBuild is set, the nodes start with an older build, and are upgraded during the scenario.
-	StartsWithOldBuild bool
+	// If OldLevel is not 0, the nodes start with an older build that supports this level, and are upgraded during the
+	// scenario.
+	OldLevel int
 	// SDKClients maps the host of a client to the name of the published SDK that the client uses. Other clients use no
 	// SDK.
 	SDKClients map[string]string
@@ -233,8 +234,14 @@ func NewPlan(seed uint64) *Plan {
 // addUpgrades makes one of four scenarios begin with an older build, and adds the upgrades of the nodes. Some nodes
 // return to the old build once, while another node has not been upgraded yet.
 func (d randomizer) addUpgrades(p *Plan) {
-	if p.StartsWithOldBuild = d.chance(0.25); !p.StartsWithOldBuild {
+	if !d.chance(0.25) {
 		return
+	}
+	// From the first level, all rules change at once. From the level of the latest release, they change while the
+	// features of that release are in use.
+	p.OldLevel = state.FirstLevel
+	if p.Seed/4%2 == 1 {
+		p.OldLevel = state.NewestLevel - 1
 	}
 	last := d.randomDuration(p.Length/2, p.Length-3*time.Second)
 	if d.chance(0.3) {

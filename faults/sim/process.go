@@ -122,7 +122,7 @@ func (w *world) startNodeProcess(name string) error {
 	w.mu.Unlock()
 	p := &nodeProcess{name: name, supportedLevel: state.NewestLevel, endpoint: w.net.NewNodeEndpoint(name)}
 	if w.hasOldBuild(name) {
-		p.supportedLevel = state.FirstLevel
+		p.supportedLevel = w.plan.OldLevel
 	}
 	p.ctx, p.cancel = context.WithCancel(w.ctx)
 	w.observer.recordStart(name)

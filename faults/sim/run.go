@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/faults/check"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -96,7 +97,7 @@ func (w *world) formCluster() bool {
 			return false
 		}
 	}
-	if !w.plan.StartsWithOldBuild { // older builds don't support rate limits
+	if w.plan.OldLevel == 0 || w.plan.OldLevel >= feature.RateLimits.Level() {
 		if res, err := w.runningProcess("n1").node.Propose(ctx, putRateLimit(rateLimitKey)); err != nil || res.Refusal != nil {
 			w.fail("rate limit: %v, %v", res.Refusal, err)
 			return false

@@ -62,7 +62,7 @@ func newWorld(p *Plan, log io.Writer) *world {
 	}
 	for i := range p.Nodes {
 		w.initialNodes = append(w.initialNodes, fmt.Sprintf("n%d", i+1))
-		w.oldBuilds[w.initialNodes[i]] = p.StartsWithOldBuild
+		w.oldBuilds[w.initialNodes[i]] = p.OldLevel != 0
 	}
 	w.ctx, w.stopAll = context.WithCancel(context.Background())
 	w.observer = newObserver(w.recorder, p.lease(), w.fail)

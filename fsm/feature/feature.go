@@ -6,7 +6,7 @@
 //
 //	if s.Has(feature.Cleanup) { ... }
 //
-// Clusters are at level 2, 5, 6 or 7. No release knew level 3 or 4.
+// Clusters are at level 2, 5, 6, 7 or 8. No release knew level 3 or 4.
 package feature
 
 import (
@@ -129,7 +129,7 @@ var (
 	// LastingCronPause keeps a declared schedule paused when a new version of the workflow changes its cron expression.
 	LastingCronPause = Feature{6, "pauses that outlast a change of the cron expression"}
 
-	// Level 7.
+	// Level 7. Release 0.1.0 supports no later level.
 
 	// ChildKeyCollisions refuses the child run of a durable task if another run holds its idempotency key.
 	ChildKeyCollisions = Feature{7, "collisions of idempotency keys in steps"}
@@ -188,6 +188,8 @@ var (
 	// TickGaps keeps the ticks that have started runs when a cron is paused or misses ticks. Otherwise, a cron whose clock
 	// was ahead before starts no runs until the real time has caught up.
 	TickGaps = Feature{7, "ticks of a cron after a pause and a clock that was set back"}
+
+	// Level 8 has no rules of its own yet. No release has it, so new rows belong here.
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

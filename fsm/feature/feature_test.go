@@ -1,10 +1,20 @@
 package feature
 
-import "testing"
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+)
 
 // Nodes of a release apply the rules of its levels. If a feature moved to another level, they would compute other states
-// than this build, or stop at a command that they don't know. The golden logs don't use every feature.
+// than this build, or stop at a command that they don't know. The same applies to a new feature at a released level.
+// The golden logs don't use every feature.
 func TestReleasedFeaturesKeepTheirLevel(t *testing.T) {
+	table, err := os.ReadFile("feature.go")
+	if err != nil {
+		t.Fatal(err)
+	}
 	for level, features := range map[int][]Feature{
 		5: {
 			Levels, ReasonCodes, FullWaitReasons, WorkerHistory, Tenants, TenantShares, TokenRecords,
@@ -17,7 +27,17 @@ func TestReleasedFeaturesKeepTheirLevel(t *testing.T) {
 			ExactNumbers, KeyRelease, KeyTakeover, RateLimitResume, RateQueueSkipping, ExhaustedSchedules,
 			LastingCronPause,
 		},
+		7: {
+			ChildKeyCollisions, ContinuedStreams, ScheduleOnLost, EventPriority, AppliedTimeouts, StoppedWorkerReasons,
+			ParallelSteps, StoredRefusals, RetakenSteps, RoomForChildren, DurableHolds, EvictedParents,
+			LossesSinceProgress, StepStreams, PauseUnlessDraining, Mailboxes, ScopedEventRoom, StickyKeys,
+			WorkerVersions, NamedWorkers, ReassignmentLimits, LoanChains, Topics, CallerKeys, RunRetries,
+			FewerQueueChecks, TickGaps,
+		},
 	} {
+		if rows := strings.Count(string(table), fmt.Sprintf("= Feature{%d,", level)); rows != len(features) {
+			t.Errorf("level %d has %d features, but was released with %d: add new features to the newest level", level, rows, len(features))
+		}
 		for _, f := range features {
 			if f.Level() != level {
 				t.Errorf("%s: got level %d, want %d", f, f.Level(), level)
