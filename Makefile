@@ -175,7 +175,7 @@ sim-test: ## play 2,000 simulated scenarios, or as many as four minutes allow, a
 	awk -v missed=$(CACHE)/sim-missed -f scripts/branches.awk $(CACHE)/sim.cover
 
 .PHONY: golden
-golden: ## record logs of the newest level of the rules, which all later builds must replay; never for a released level
+golden: ## record logs of the newest level of the rules, which all later builds must replay; it refuses a released level
 	go test ./faults/sim -count=1 -run TestRecordLogs -record $(CURDIR)/fsm/testdata/golden -from 1 -seeds 1000 -v $(ARGS)
 
 # Each target runs for the same time. Inputs that fail are saved in testdata/fuzz, in the directory of the test.
@@ -291,7 +291,7 @@ drill: build ## save a cluster under load, destroy it with all its disks, and re
 	bin/limpet lab run --scenario restore --dir $(CACHE)/drill $(ARGS)
 
 # The latest release whose nodes don't support the newest level of the rules.
-UPGRADE_FROM ?= 0.0.3
+UPGRADE_FROM ?= 0.1.0
 
 # $(call commit-of,RELEASE) is the commit of a release in the table of docs/upgrade.md. Other names stay unchanged.
 commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/upgrade.md),$(1))
