@@ -17,7 +17,7 @@ const ReleasedFile = "released.txt"
 // Released returns the checksums in the [ReleasedFile] of dir, by the name of the folder. If dir has no such file, no
 // level is released.
 func Released(dir string) (map[string]string, error) {
-	text, err := os.ReadFile(filepath.Join(dir, ReleasedFile)) //nolint:gosec // the file is part of the source code
+	text, err := os.ReadFile(filepath.Join(dir, ReleasedFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
