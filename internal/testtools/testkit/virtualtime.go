@@ -17,10 +17,15 @@ func AtOnce(t *testing.T, test func(*testing.T)) {
 // count.
 func Within(t *testing.T, limit time.Duration, test func(*testing.T)) {
 	t.Helper()
+	var inner *testing.T
 	synctest.Test(t, func(t *testing.T) {
 		t.Helper()
+		inner = t
 		TakesBetween(t, 0, limit, func() { test(t) })
 	})
+	if inner.Skipped() { // synctest would report the test as passed
+		t.SkipNow()
+	}
 }
 
 // Takes calls step, and fails the test unless step takes exactly the given virtual time.

@@ -41,3 +41,14 @@ func TestRealClockIsRefused(t *testing.T) {
 		testkit.RequireVirtualTime(t)
 	})
 }
+
+func TestSkipInVirtualTimeIsReported(t *testing.T) {
+	var skipping *testing.T
+	t.Run("skipping", func(t *testing.T) {
+		skipping = t
+		testkit.AtOnce(t, func(t *testing.T) { t.Skip("on purpose") })
+	})
+	if !skipping.Skipped() {
+		t.Error("the test counts as passed")
+	}
+}
