@@ -231,7 +231,7 @@ func compareRuns(t *testing.T, n *Node, want savedCluster, isComplete bool) {
 				t.Errorf("%s: task run %s of run %s: got %+v, want %s with output %s", n.Name(), task.ID, id, got, task.Status, task.Output)
 			}
 			// A restore raises the attempts of unfinished task runs, so that no earlier report counts.
-			if ok && task.Attempt > 0 && got.Status.Final() && (got.Attempt != task.Attempt || got.Fence != task.Fence) {
+			if ok && !want.Stopped.IsZero() && got.Status.Final() && (got.Attempt != task.Attempt || got.Fence != task.Fence) {
 				t.Errorf("%s: task run %s: got attempt %d with fence %d, want %d with %d", n.Name(), task.ID, got.Attempt, got.Fence, task.Attempt, task.Fence)
 			}
 			if mailbox := mailboxOf(view, state.TaskRunID(task.ID)); !slices.Equal(mailbox, task.Mailbox) {

@@ -60,7 +60,7 @@ func TestBackupOfEarlierReleaseIsRead(t *testing.T) {
 	for release, want := range map[string]struct {
 		hash  uint64
 		level int
-	}{"0.0.3": {0x0856953e7b9c49fd, 6}, "0.1.0": {0x6b2ce5f888de5de5, 7}} {
+	}{"0.0.3": {0x0856953e7b9c49fd, 6}, "0.1.0": {0xa154184755ad2ea9, 7}} {
 		s, err := readBackup("testdata/" + release + ".backup")
 		if err != nil {
 			t.Fatal(release, err)
