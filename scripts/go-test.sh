@@ -92,6 +92,7 @@ run_tests() {
 		-- "${flags[@]}" "${@:2}" || status=1
 	awk -v module="$(go list -m)" -v target="$target" -v options="${module:+--module $module }" \
 		-v failed="$root/.cache/failed/$part" -v skipped="$root/.cache/skipped/$part" -f "$root/scripts/go-events.awk" "$events"
+	grep -vE "$(grep -vE '^(#|$)' "$root/scripts/expected-skips.txt")" "$root/.cache/skipped/$part" | sed 's/^/skipped: /' || true
 	if [ "$(cat "$counts")" != "0 0 0" ]; then has_run=yes; fi
 }
 
@@ -115,7 +116,7 @@ if [ -n "$module" ]; then
 	cd "$module"
 	run_tests "${module//\//-}" -count=1 "${@:-./...}" # Go can't see that these tests depend on the program
 elif [ $# -gt 0 ]; then
-	run_tests selected "$@"
+	run_tests selected -count=1 "$@"
 else
 	tests=$(list_tests)
 	if [ -n "$sample_seed" ]; then

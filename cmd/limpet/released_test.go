@@ -281,7 +281,15 @@ func TestGoProgramsOfEarlierReleasesCompile(t *testing.T) {
 	for _, line := range exportedDeclarations(t, "../..") {
 		now[normalize(line)] = true
 	}
-	for release, lines := range readReleased(t, "go.txt") {
+	// Programs implement these interfaces, so a new method would break them too.
+	implemented := regexp.MustCompile(`^client: (Loader|Saver|Propagator)[. ]`)
+	records := readReleased(t, "go.txt")
+	for line := range now {
+		if implemented.MatchString(line) && !slices.Contains(records["0.1.0"], line) {
+			t.Errorf("%q is new in an interface that programs implement: add another interface instead", line)
+		}
+	}
+	for release, lines := range records {
 		for _, line := range lines {
 			if !methodOfPrivate.MatchString(line) && !now[normalize(line)] {
 				t.Errorf("release %s had %q, which is gone or has changed", release, line)

@@ -81,7 +81,7 @@ func TestEveryBugIsCaught(t *testing.T) {
 }
 
 // seedsToTry returns the seeds for a bug, in their order. The parameter recorded is 0 if the bug has no recorded seed.
-// With the flag -from, the search ignores the record.
+// The record is ignored if -from is not 1.
 func seedsToTry(recorded uint64) (seeds []uint64) {
 	if recorded != 0 && *firstSeed == 1 {
 		seeds = slices.Repeat([]uint64{recorded}, playsOfRecordedSeed)

@@ -57,7 +57,8 @@ class WorkerFaults(Judge):
         if self._lacks_worker:
             self._lacks_worker = False
             self.start_worker()
-            self.bed.wait_until_ready()
+            with self.testing(WAITS, MOVES, REFUSED):
+                self.bed.wait_until_ready()
         for test in (self._pause, self._freeze, self._kill):
             with self.testing(WAITS, MOVES, REFUSED):
                 test(runs)

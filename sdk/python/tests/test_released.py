@@ -38,6 +38,9 @@ def public_names() -> Iterator[tuple[str, str, Signature | None]]:
             yield "exception" if issubclass(value, Exception) else "class", path, None
             if inspect.isfunction(value.__init__) and name not in CREATED_BY_LIBRARY:
                 yield describe(f"{path}.__init__", value.__init__)
+            for member in inspect.get_annotations(value):  # dir lacks attributes that have no default
+                if value is limpet.Stateful and not member.startswith("_") and not hasattr(value, member):
+                    yield "attribute", f"{path}.{member}", None
             for member in dir(value):
                 if member in PROTOCOLS:  # only Python calls these methods
                     yield "attribute", f"{path}.{member}", None

@@ -34,7 +34,7 @@ LONGEST_LOAD = 150
 
 def calm(sdk: Sdk, directory: Path, report: Report, window: int = WINDOW) -> None:
     with _stage(sdk, directory, report, has_kills=False) as bed:
-        outcomes = _run_load(bed, window)
+        outcomes = _run_load(bed, report, window)
         _judge(bed, report, outcomes, Excuses(soft_may_move=window > WINDOW))
         # The SDKs send these requests to the HTTP address in the token, which must work without node-1.
         bed.cluster.kill(1)
@@ -83,7 +83,7 @@ def restart_all(sdk: Sdk, directory: Path, report: Report) -> None:
             bed.cluster.leader()
             outage.append(time.time())
 
-        outcomes = _run_load(bed, WINDOW, strike)
+        outcomes = _run_load(bed, report, WINDOW, strike)
         killed, back = outage
         # The outage begins earlier for reports, because those that were on their way when the nodes died are lost too.
         _judge(bed, report, outcomes, Excuses(node_killed=True, outage=(killed - 2, back)))
@@ -124,7 +124,7 @@ def _stage(
         report.figures.append(f"states equal at seq {bed.cluster.expect_equal_states()}")
 
 
-def _run_load(bed: Testbed, window: int, strike: Callable[[], None] = lambda: None) -> list[Outcome]:
+def _run_load(bed: Testbed, report: Report, window: int, strike: Callable[[], None] = lambda: None) -> list[Outcome]:
     """Starts HARD and SOFT runs alternately, and waits for them. It calls strike when a quarter has finished."""
     outcomes = [Outcome(strategy) for _ in range(RUNS // 2) for strategy in ("hard", "soft")]
     unstarted, finished = iter(outcomes), itertools.count(1)
@@ -147,14 +147,13 @@ def _run_load(bed: Testbed, window: int, strike: Callable[[], None] = lambda: No
     began = time.monotonic()
     at_once(lambda: quarter.wait() and strike(), *[lane] * window)
     if (seconds := time.monotonic() - began) > LONGEST_LOAD:
-        errors = {outcome.error for outcome in outcomes} - {""}
-        raise TimeoutError(f"{RUNS} runs took {seconds:.0f} s, more than {LONGEST_LOAD} s; errors: {sorted(errors)}")
+        report.faults.append(f"{RUNS} runs took {seconds:.0f} s, more than {LONGEST_LOAD} s")
     return outcomes
 
 
 def _kill_during_load(bed: Testbed, report: Report, victim: Callable[[], int]) -> None:
     kills: list[tuple[int, float]] = []
-    outcomes = _run_load(bed, WINDOW, lambda: kills.append((node := victim(), bed.cluster.kill(node))))
+    outcomes = _run_load(bed, report, WINDOW, lambda: kills.append((node := victim(), bed.cluster.kill(node))))
     _judge(bed, report, outcomes, Excuses(node_killed=True))
     ((node, at),) = kills
     gap = longest_silence(bed.evidence.lines(), at)
