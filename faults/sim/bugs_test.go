@@ -19,20 +19,27 @@ import (
 var (
 	seedsPerBug  = flag.Int("tries", 0, "maximum number of seeds for each deliberate bug; needs a build with the overlay of faults/bugs")
 	onlyBug      = flag.String("bug", "", "test only this deliberate bug")
+	bugScenario  = flag.String("scenario", "", "look for the deliberate bugs in this named scenario, and not in the recorded one")
 	sampleSize   = flag.Int("sample", 0, "test only this number of deliberate bugs; 0 for all")
 	sampleSeed   = flag.String("sample-seed", "", "a text that determines the bugs of -sample, such as the hash of a commit")
 	rewriteSeeds = flag.Bool("rewrite-seeds", false, "record in "+bugSeedsFile+" which seed has found each deliberate bug")
 )
 
 const (
-	// bugSeedsFile has a line for each bug, with its name and the first seed that has found it. Some bugs need hundreds of
-	// seeds, so the search begins with the recorded one.
+	// bugSeedsFile has a line for each bug, with its name and the first seed that has found it. The search begins with this
+	// seed. If random scenarios rarely find the bug, the line ends with the named scenario that does.
 	bugSeedsFile = "testdata/bug-seeds.txt"
 	// playsOfRecordedSeed is more than 1, because a seed doesn't determine the order of goroutines.
 	playsOfRecordedSeed = 3
 	// maxSampledSeed keeps rare bugs out of samples. If the recorded seed of such a bug fails, the search takes minutes.
 	maxSampledSeed = 25
 )
+
+// bugRecord says which scenario has found a bug. The name of the scenario is empty for a random one.
+type bugRecord struct {
+	seed     uint64
+	scenario string
+}
 
 // TestEveryBugIsCaught runs scenarios with each deliberate bug until a checker finds the bug.
 func TestEveryBugIsCaught(t *testing.T) {
@@ -56,8 +63,13 @@ func TestEveryBugIsCaught(t *testing.T) {
 			bugs.Set(bug.Name)
 			defer bugs.Set("")
 			began := time.Now()
-			for n, seed := range seedsToTry(recorded[bug.Name]) {
-				out := playInSubtest(t, sim.NewPlan(seed))
+			record := recorded[bug.Name]
+			if *bugScenario != "" {
+				record = bugRecord{scenario: *bugScenario}
+			}
+			newPlan := plansOf(t, record.scenario)
+			for n, seed := range seedsToTry(record.seed) {
+				out := playInSubtest(t, newPlan(seed))
 				if !out.Failed() {
 					continue
 				}
@@ -70,7 +82,7 @@ func TestEveryBugIsCaught(t *testing.T) {
 				fmt.Fprintf(&table, "| %s | %d | %s | %.1f |\n", bug.Name, n+1, strings.Join(by, ", "), time.Since(began).Seconds())
 				t.Logf("seed %d: %v", seed, out.Violations[0])
 				if *rewriteSeeds {
-					recordBugSeed(t, bug.Name, seed)
+					recordBugSeed(t, bug.Name, bugRecord{seed, record.scenario})
 				}
 				return
 			}
@@ -78,6 +90,21 @@ func TestEveryBugIsCaught(t *testing.T) {
 		})
 	}
 	t.Logf("\n| bug | scenarios to catch | caught by | seconds |\n|---|---|---|---|\n%s", table.String())
+}
+
+// plansOf returns the function that turns a seed into a plan of a named scenario, or of a random one if the name is empty.
+func plansOf(t *testing.T, scenario string) func(seed uint64) *sim.Plan {
+	t.Helper()
+	if scenario == "" {
+		return sim.NewPlan
+	}
+	for _, n := range sim.NamedPlans() {
+		if n.Name == scenario {
+			return n.Plan
+		}
+	}
+	t.Fatalf("the scenario is %q: must be a name in faults/sim/named.go", scenario)
+	return nil
 }
 
 // seedsToTry returns the seeds for a bug, in their order. The parameter recorded is 0 if the bug has no recorded seed.
@@ -100,9 +127,9 @@ func playInSubtest(t *testing.T, p *sim.Plan) (out *sim.Outcome) {
 }
 
 // sampleOf returns up to size bugs that few seeds find. The same seed selects the same bugs.
-func sampleOf(all []bugs.Bug, recorded map[string]uint64, size int, seed string) []bugs.Bug {
+func sampleOf(all []bugs.Bug, recorded map[string]bugRecord, size int, seed string) []bugs.Bug {
 	sample := slices.DeleteFunc(slices.Clone(all), func(bug bugs.Bug) bool {
-		return recorded[bug.Name] == 0 || recorded[bug.Name] > maxSampledSeed
+		return recorded[bug.Name].seed > maxSampledSeed
 	})
 	random := rand.New(rand.NewChaCha8(sha256.Sum256([]byte(seed))))
 	random.Shuffle(len(sample), func(i, j int) { sample[i], sample[j] = sample[j], sample[i] })
@@ -110,8 +137,8 @@ func sampleOf(all []bugs.Bug, recorded map[string]uint64, size int, seed string)
 }
 
 func TestSamplesOfManyCommitsCoverTheBugsThatFewSeedsFind(t *testing.T) {
-	all := []bugs.Bug{{Name: "a"}, {Name: "b"}, {Name: "c"}, {Name: "rare"}, {Name: "unrecorded"}}
-	recorded := map[string]uint64{"a": 1, "b": 1, "c": maxSampledSeed, "rare": maxSampledSeed + 1}
+	all := []bugs.Bug{{Name: "a"}, {Name: "b"}, {Name: "c"}, {Name: "rare"}}
+	recorded := map[string]bugRecord{"a": {seed: 1}, "b": {seed: 1}, "c": {seed: maxSampledSeed}, "rare": {seed: maxSampledSeed + 1}}
 	sample := func(commit int) (names []string) {
 		for _, bug := range sampleOf(all, recorded, 2, fmt.Sprint(commit)) {
 			names = append(names, bug.Name)
@@ -132,32 +159,46 @@ func TestSamplesOfManyCommitsCoverTheBugsThatFewSeedsFind(t *testing.T) {
 	}
 }
 
-// readBugSeeds returns the recorded seeds by the name of the bug.
-func readBugSeeds(t *testing.T) map[string]uint64 {
+// Without a record, the search for a bug may take many minutes.
+func TestEveryBugHasRecordedSeed(t *testing.T) {
+	recorded := readBugSeeds(t)
+	for _, bug := range bugs.All() {
+		if recorded[bug.Name].seed == 0 {
+			t.Errorf("%s has no seed for %s: run make bugs ARGS=\"-bug %[2]s -rewrite-seeds\"", bugSeedsFile, bug.Name)
+		}
+		plansOf(t, recorded[bug.Name].scenario)
+	}
+}
+
+// readBugSeeds returns the records by the name of the bug.
+func readBugSeeds(t *testing.T) map[string]bugRecord {
 	t.Helper()
 	text, err := os.ReadFile(bugSeedsFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	recorded := map[string]uint64{}
+	recorded := map[string]bugRecord{}
 	for line := range strings.Lines(string(text)) {
-		name, seed, _ := strings.Cut(strings.TrimSpace(line), " ")
-		if recorded[name], err = strconv.ParseUint(seed, 10, 64); err != nil {
-			t.Fatalf("%s: %q must be the name of a bug and a seed", bugSeedsFile, line)
+		name, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
+		number, scenario, _ := strings.Cut(rest, " ")
+		seed, err := strconv.ParseUint(number, 10, 64)
+		if err != nil {
+			t.Fatalf("%s: %q must be the name of a bug and a seed, and may end with a named scenario", bugSeedsFile, line)
 		}
+		recorded[name] = bugRecord{seed, scenario}
 	}
 	return recorded
 }
 
-// recordBugSeed changes the seed of one bug in bugSeedsFile, and removes the lines of bugs that no longer exist.
-func recordBugSeed(t *testing.T, name string, seed uint64) {
+// recordBugSeed changes the line of one bug in bugSeedsFile, and removes the lines of bugs that no longer exist.
+func recordBugSeed(t *testing.T, name string, record bugRecord) {
 	t.Helper()
 	recorded := readBugSeeds(t)
-	recorded[name] = seed
+	recorded[name] = record
 	var text []byte
 	for _, bug := range bugs.All() {
-		if recorded[bug.Name] != 0 {
-			text = fmt.Appendln(text, bug.Name, recorded[bug.Name])
+		if r := recorded[bug.Name]; r.seed != 0 {
+			text = fmt.Appendln(text, strings.TrimSpace(fmt.Sprintf("%s %d %s", bug.Name, r.seed, r.scenario)))
 		}
 	}
 	if err := os.WriteFile(bugSeedsFile, text, 0o644); err != nil {

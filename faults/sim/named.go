@@ -1,6 +1,9 @@
 package sim
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // Named is a scenario whose faults are fixed and don't depend on the seed.
 type Named struct {
@@ -12,7 +15,7 @@ type Named struct {
 // systems. Each scenario also contains random calls, which depend on the seed.
 func NamedPlans() []Named {
 	const s = time.Second
-	return append(diskPlans(), []Named{
+	return slices.Concat(diskPlans(), rareCasePlans(), []Named{
 		{"leader-isolated-with-its-workers", []Step{
 			{At: 4 * s, For: 6 * s, Operation: IsolateLeader},
 			{At: 4 * s, For: 6 * s, Operation: WorkerCut, Targets: []string{"w1", "n2", "n3"}},
@@ -91,7 +94,47 @@ func NamedPlans() []Named {
 			{At: 14 * s, For: 9 * s, Operation: WorkerFreeze, Targets: []string{"w3"}},
 		}},
 		{"half-a-minute-without-quorum", []Step{{At: 5 * s, For: 30 * s, Operation: Crash, Targets: []string{"n1", "n2"}}}},
-	}...)
+	})
+}
+
+// rareCasePlans returns scenarios with cases that fewer than one of sixty random scenarios reach.
+func rareCasePlans() []Named {
+	const s, ms = time.Second, time.Millisecond
+	var minorities, lostMessages []Step
+	for i, pair := range [][]string{{"n1", "n2"}, {"n3", "n4"}, {"n5", "n1"}, {"n2", "n3"}, {"n4", "n5"}} {
+		at := time.Duration(2+4*i) * s
+		minorities = append(minorities, Step{At: at, For: 3 * s, Operation: Split, Targets: pair})
+		minorities = append(minorities, triggers("plain", 4, at, 50*ms)...)
+	}
+	for _, worker := range []string{"w1", "w2", "w3"} {
+		lostMessages = append(lostMessages, Step{At: 2 * s, For: s, Operation: WorkerLosesMessages, Targets: []string{worker}})
+	}
+	return []Named{
+		{"leader-keeps-one-of-four-followers", minorities},
+		{"assignments-lost-with-their-stream", append(lostMessages, triggers("plain", 4, 2100*ms, 100*ms)...)},
+		{"new-runs-displace-older-ones", triggers("latest", 8, 2*s, 30*ms)},
+		{"clocks-set-back-after-ticks", []Step{
+			{At: s, For: 20 * s, Operation: UseSchedules, Targets: []string{"soft"}},
+			{At: 7 * s, Operation: ClockJump, Targets: []string{"n1"}, Amount: -5 * s},
+			{At: 7 * s, Operation: ClockJump, Targets: []string{"n2"}, Amount: -5 * s},
+			{At: 7 * s, Operation: ClockJump, Targets: []string{"n3"}, Amount: -5 * s},
+		}},
+		{"branches-during-restarts", []Step{
+			{At: s, Operation: UseBranches},
+			{At: 2 * s, For: s, Operation: Restart, Targets: []string{"n1"}},
+			{At: 4 * s, Operation: UseBranches},
+			{At: 5 * s, For: s, Operation: Restart, Targets: []string{"n2"}},
+			{At: 7 * s, Operation: UseBranches},
+		}},
+	}
+}
+
+// triggers returns steps that start count runs of a workflow, with a pause between them.
+func triggers(workflow string, count int, first, pause time.Duration) (steps []Step) {
+	for i := range count {
+		steps = append(steps, Step{At: first + time.Duration(i)*pause, Operation: Trigger, Targets: []string{workflow}})
+	}
+	return steps
 }
 
 // diskPlans returns the scenarios with disk faults.
@@ -125,7 +168,7 @@ func diskPlans() []Named {
 }
 
 // Plan returns a plan with the steps of the named scenario. The seed determines the other calls, the workers and the
-// timings of Raft.
+// timings of Raft. The cluster has three nodes, or five if a step names the fifth.
 func (n Named) Plan(seed uint64) *Plan {
 	p := NewPlan(seed)
 	p.Nodes = 3
@@ -138,6 +181,12 @@ func (n Named) Plan(seed uint64) *Plan {
 	p.Steps = append(steps, n.Steps...)
 	for _, s := range n.Steps {
 		p.Length = max(p.Length, s.At+s.For+time.Second)
+		if slices.Contains(s.Targets, "n5") {
+			p.Nodes = 5
+		}
+		if s.Operation == UseBranches { // only workers with an SDK execute them
+			p.Workers[0].SDK, p.Workers[1].SDK = "python", "typescript"
+		}
 	}
 	p.Sort()
 	return p

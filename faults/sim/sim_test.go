@@ -87,7 +87,9 @@ func playSeeds(t *testing.T, first, count uint64) {
 	lanes.Wait()
 	close(done)
 	took := time.Since(began)
-	seen.log(t)
+	if !t.Failed() { // hundreds of counts would hide the failure
+		seen.log(t)
+	}
 	if played.Load() >= minScenariosForAllKinds {
 		checkAllKinds(t, seen.commands)
 	}
@@ -148,6 +150,8 @@ func printProgress(t *testing.T, first uint64, done <-chan struct{}, played, vir
 
 func reportOutcome(t *testing.T, p *sim.Plan, out *sim.Outcome) {
 	t.Helper()
+	// The violations come after the long script, so that they remain if only the end of the output is shown.
+	t.Logf("the script:\n%v", p)
 	for i, v := range out.Violations {
 		if i == 8 {
 			t.Errorf("and %d more", len(out.Violations)-i)
@@ -155,7 +159,6 @@ func reportOutcome(t *testing.T, p *sim.Plan, out *sim.Outcome) {
 		}
 		t.Error(v)
 	}
-	t.Logf("the script:\n%v", p)
 	if *shrink > 0 {
 		short := sim.Shrink(p, func(q *sim.Plan) (failed bool) {
 			t.Run("shorter", func(t *testing.T) { failed = playScenario(t, q).Failed() })

@@ -74,7 +74,7 @@ func workflows() []workflow {
 	large := []task{{name: "a"}, {name: "b", parents: []string{"a"}, defaultSlots: 2}, {name: "c", parents: []string{"a"}, secondTypeSlots: 1}}
 	near := slices.Clone(line)
 	near[0].labelWishes = []*limpetv1.LabelWish{newWish(labels("a", 1)[1], limpetv1.Comparator_COMPARATOR_EQUAL, false, 150)}
-	near[2].labelWishes = []*limpetv1.LabelWish{newWish(labels("a", 2)[0], limpetv1.Comparator_COMPARATOR_GREATER_OR_EQUAL, true, 0)}
+	near[2].labelWishes = []*limpetv1.LabelWish{newWish(labels("a", 1)[0], limpetv1.Comparator_COMPARATOR_GREATER, true, 0)}
 	wide := []task{{name: "a"}, {name: "b"}, {name: "c"}, {name: "d", parents: []string{"a", "b", "c"}}}
 	waiting := []task{{name: "a"}, {name: "b", parents: []string{"a"}, event: "go"}}
 	limited := slices.Clone(line)
