@@ -321,6 +321,17 @@ var plantedHistories = []plantedHistory{
 		{Kind: history.Assigned, Run: "b", TaskRun: "b1", Index: 3, Limits: map[string]int{"run": 1}},
 		{Kind: history.RunFinal, Run: "a", Index: 3},
 	}},
+	{"a place that a run leaves before its replay", "I15", "", history.History{
+		{Kind: history.Assigned, Run: "a", TaskRun: "a1", Index: 1, Limits: map[string]int{"run": 1}},
+		{Kind: history.EndedAndReplayed, Run: "a", Index: 2},
+		{Kind: history.Assigned, Run: "b", TaskRun: "b1", Index: 2, Limits: map[string]int{"run": 1}},
+	}},
+	{"a replayed run beside the run that took its place", "I15", `2 are under way`, history.History{
+		{Kind: history.Assigned, Run: "a", TaskRun: "a1", Index: 1, Limits: map[string]int{"run": 1}},
+		{Kind: history.EndedAndReplayed, Run: "a", Index: 2},
+		{Kind: history.Assigned, Run: "a", TaskRun: "a1", Index: 2, Limits: map[string]int{"run": 1}},
+		{Kind: history.Assigned, Run: "b", TaskRun: "b1", Index: 2, Limits: map[string]int{"run": 1}},
+	}},
 	{"one run too many", "I15", `2 are under way, and the limit "run" allows 1`, history.History{
 		{Kind: history.Assigned, Run: "a", TaskRun: "a1", Index: 1, Limits: map[string]int{"run": 1}},
 		{Kind: history.Assigned, Run: "b", TaskRun: "b1", Index: 2, Limits: map[string]int{"run": 1}},

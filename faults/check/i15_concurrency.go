@@ -46,7 +46,7 @@ func Concurrency(h history.History) []Violation {
 					delete(all, e.TaskRun)
 				}
 			}
-		case history.RunFinal:
+		case history.RunFinal, history.EndedAndReplayed:
 			for _, all := range unfinished {
 				delete(all, e.Run)
 			}

@@ -11,7 +11,6 @@ import (
 	"github.com/limpet-dev/limpet/faults/check"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
 
 // randomKey returns one of three idempotency keys, so that clients often use the same key.
@@ -59,20 +58,4 @@ func (d *entryDiff) recordKey(r *state.Run) {
 		e.Cause = check.KeyUntilEnd
 	}
 	d.begins = append(d.begins, e)
-}
-
-// recordReplay records that a run ended and was replayed in the same log entry. Checkers must know this, because the
-// end of the run released its idempotency key.
-func (d *entryDiff) recordReplay(old, t *state.TaskRun) {
-	if r, ok := d.view.Run(t.Run); !ok || r.Key == "" || len(r.Tasks) > 1 || old == nil || old.Status.Final() {
-		return
-	}
-	over := false
-	for _, e := range t.Events() {
-		if over && e.Kind == taskevent.Replayed {
-			d.finals = append(d.finals, history.Event{Kind: history.EndedAndReplayed, Run: string(t.Run)})
-			return
-		}
-		over = e.Attempt >= old.Attempt && e.Kind >= taskevent.Completed && e.Kind <= taskevent.Skipped
-	}
 }

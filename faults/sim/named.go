@@ -109,7 +109,16 @@ func rareCasePlans() []Named {
 	for _, worker := range []string{"w1", "w2", "w3"} {
 		lostMessages = append(lostMessages, Step{At: 2 * s, For: s, Operation: WorkerLosesMessages, Targets: []string{worker}})
 	}
+	// While the leader waits for its disk, it collects the following commands for one entry.
+	cancelsAndReplays := slices.Concat(triggers("computed-limit", 4, 2*s, 10*ms), triggers("limited", 4, 2*s, 10*ms))
+	for _, node := range []string{"n1", "n2", "n3"} {
+		cancelsAndReplays = append(cancelsAndReplays, Step{At: 2100 * ms, For: 2 * s, Operation: SlowDisk, Targets: []string{node}, Amount: 200 * ms})
+	}
+	for i := range 30 {
+		cancelsAndReplays = append(cancelsAndReplays, Step{At: 2150*ms + time.Duration(i)*10*ms, Operation: []Operation{Cancel, Replay}[i%2]})
+	}
 	return []Named{
+		{"cancel-and-replay-in-one-entry", cancelsAndReplays},
 		{"leader-keeps-one-of-four-followers", minorities},
 		{"assignments-lost-with-their-stream", append(lostMessages, triggers("plain", 4, 2100*ms, 100*ms)...)},
 		{"new-runs-displace-older-ones", triggers("latest", 8, 2*s, 30*ms)},

@@ -20,6 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
 
 // hashInterval is a number of log entries. Each time a node has applied this many entries, the hash of its state is
@@ -430,6 +431,22 @@ func (d *entryDiff) recordTask(old, t *state.TaskRun) {
 		d.recordTimeout(t, "the execution timeout", old.ExecuteBy, cmp.Or(def.ExecutionTimeout, executeTimeout))
 	case old.Status == state.Assigned && t.Requeues > old.Requeues && d.instant >= old.Deadline:
 		d.recordTimeout(old, check.CauseDelivery, old.Deadline, deliveryTimeout)
+	}
+}
+
+// recordReplay records that a task run ended and was replayed in the same log entry. Checkers must know this, because
+// its run has released its idempotency key and its places in concurrency limits, unless another task of it went on.
+func (d *entryDiff) recordReplay(old, t *state.TaskRun) {
+	if old == nil || old.Status.Final() {
+		return
+	}
+	over := false
+	for _, e := range t.Events() {
+		if over && e.Kind == taskevent.Replayed && e.Cause == cause.EndNone {
+			d.ends = append(d.ends, history.Event{Kind: history.EndedAndReplayed, Run: string(t.Run)})
+			return
+		}
+		over = e.Attempt >= old.Attempt && e.Kind >= taskevent.Completed && e.Kind <= taskevent.Skipped
 	}
 }
 
