@@ -65,6 +65,7 @@ func sampleValues() map[string][]string {
 
 // Each line of commands.txt is `COMMAND` or `COMMAND --FLAG SHORTHAND TYPE DEFAULT`.
 func TestCommandsAndFlagsOfEarlierReleasesAreAccepted(t *testing.T) {
+	t.Setenv("TMPDIR", "/tmp") // the default of `limpet lab run --dir` depends on it
 	for release, lines := range readReleased(t, "commands.txt") {
 		var root *cobra.Command
 		for i, line := range lines {
