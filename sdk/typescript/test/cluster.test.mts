@@ -59,7 +59,12 @@ function setUpTally(t: TestContext) {
         started.output += data;
       });
     }
-    t.after(() => child.kill('SIGKILL'));
+    t.after(() => {
+      if (!(t as { passed?: boolean }).passed) {
+        console.log(`a program of "${t.name}" has the status ${child.exitCode} and the output:\n${started.output}`);
+      }
+      child.kill('SIGKILL');
+    });
     return started;
   };
   const startWorker = async (extraEnv: Record<string, string> = {}, wrapper: string[] = []) => {
