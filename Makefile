@@ -121,6 +121,7 @@ release-test: build deps package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run th
 	start_background in_background
 	part sdk-test ARGS=--release
 	part conformance
+	part older-libraries
 	part example-test ARGS=--model
 	part ui-test
 	part deploy-test
@@ -296,10 +297,11 @@ UPGRADE_FROM ?= 0.1.0
 # $(call commit-of,RELEASE) is the commit of a release in the table of docs/upgrade.md. Other names stay unchanged.
 commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/upgrade.md),$(1))
 
-# Only a clone without history, such as a shallow one or an exported archive, may lack the release.
+# Only a clone without history, such as a shallow one or an exported archive, may lack the release. It also lacks the first one.
 .PHONY: upgrade
 upgrade: build ## upgrade a cluster of an older build node by node under load, with one node going back; UPGRADE_FROM=0.0.2 for another release or commit
-	@if ! git cat-file -e "$(call commit-of,$(UPGRADE_FROM))^{commit}" 2>/dev/null && [ "$$(git rev-list --count HEAD 2>/dev/null || echo 0)" -lt 100 ]; then
+	@has_commit() { git cat-file -e "$$1^{commit}" 2>/dev/null; }
+	if ! has_commit "$(call commit-of,$(UPGRADE_FROM))" && ! has_commit "$(call commit-of,0.0.1)"; then
 		mkdir -p $(CACHE)/counts $(CACHE)/skipped
 		echo "0 0 1" >$(CACHE)/counts/upgrade
 		echo "make upgrade: this clone has no history" | tee $(CACHE)/skipped/upgrade
@@ -310,6 +312,11 @@ upgrade: build ## upgrade a cluster of an older build node by node under load, w
 	(cd $(CACHE)/older && go build -trimpath -ldflags "-s -w" -o ../limpet-older ./cmd/limpet)
 	rm -rf $(CACHE)/older
 	bin/limpet lab run --scenario upgrade --bin $(CACHE)/limpet-older --newer $(CURDIR)/bin/limpet --dir $(CACHE)/upgrade $(ARGS)
+
+.PHONY: older-libraries
+older-libraries: build ## test the Python and TypeScript libraries of the last release with a cluster of this build
+	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
+	scripts/older-libraries.sh $(call commit-of,$(UPGRADE_FROM))
 
 .PHONY: model
 model: ## check the formal model of pins and leases, and its broken variants (about 2 min); ARGS="show NAME" for the steps to one, ARGS=deep for more

@@ -1,0 +1,23 @@
+#!/usr/bin/env bash
+# Tests the Python and TypeScript libraries of an earlier commit with the program in LIMPET_BIN or bin/limpet, because
+# users upgrade their nodes before their workers. It runs the tests of that commit that use a real cluster.
+#
+#	scripts/older-libraries.sh COMMIT
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+root=$PWD older=$PWD/.cache/older-libraries
+export LIMPET_BIN=${LIMPET_BIN:-$root/bin/limpet}
+
+rm -rf "$older" && mkdir -p "$older"
+git archive "${1:?the argument must be a commit}" sdk | tar -x -C "$older"
+scripts/sdk-test.sh --set-up
+
+status=0
+cd "$older/sdk/python"
+PYTHONPATH=$PWD:$root/.cache/pytest "$root/.cache/venv/bin/python" -m pytest -q -p no:cacheprovider --rootdir . tests/test_cluster.py || status=1
+
+cd "$older/sdk/typescript"
+npm ci --include dev --no-audit --no-fund --ignore-scripts --loglevel error
+npm run --silent build -- --noCheck
+"$root/scripts/node-test.sh" older-typescript --import tsx --test-timeout 240000 test/cluster.test.mts || status=1
+exit "$status"
