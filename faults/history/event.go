@@ -135,8 +135,8 @@ const (
 	// Replayed records that Run had ended, and that a replay made it unfinished again. Run has no result until its next
 	// RunFinal.
 	Replayed Kind = "state.replayed"
-	// EndedAndReplayed records that a task of Run ended and was replayed within one log entry, so that no observed state
-	// contains its end, or the end of Run.
+	// EndedAndReplayed records that Run ended and was replayed within one log entry, so that no observed state contains
+	// its end. The end has released its idempotency key and its places in concurrency limits.
 	EndedAndReplayed Kind = "state.ended-and-replayed"
 	// DeadlineExpired records that a deadline of TaskRun, Worker or Run has expired. Cause is the name of the deadline.
 	// Since is the start of the wait, and Limit the minimum time from Since until the deadline may expire.

@@ -35,7 +35,7 @@ const (
 	maxSampledSeed = 25
 )
 
-// bugRecord says which scenario has found a bug. The name of the scenario is empty for a random one.
+// bugRecord identifies the scenario that found a bug. The name of the scenario is empty for a random one.
 type bugRecord struct {
 	seed     uint64
 	scenario string
@@ -108,7 +108,7 @@ func plansOf(t *testing.T, scenario string) func(seed uint64) *sim.Plan {
 }
 
 // seedsToTry returns the seeds for a bug, in their order. The parameter recorded is 0 if the bug has no recorded seed.
-// The record is ignored if -from is not 1.
+// The recorded seed is ignored if -from is not 1.
 func seedsToTry(recorded uint64) (seeds []uint64) {
 	if recorded != 0 && *firstSeed == 1 {
 		seeds = slices.Repeat([]uint64{recorded}, playsOfRecordedSeed)

@@ -177,7 +177,7 @@ func diskPlans() []Named {
 }
 
 // Plan returns a plan with the steps of the named scenario. The seed determines the other calls, the workers and the
-// timings of Raft. The cluster has three nodes, or five if a step names the fifth.
+// timings of Raft. The cluster has three nodes, or five if a step names n5.
 func (n Named) Plan(seed uint64) *Plan {
 	p := NewPlan(seed)
 	p.Nodes = 3

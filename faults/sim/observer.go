@@ -19,6 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/say"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
@@ -259,6 +260,9 @@ func (d *entryDiff) recordChanges() {
 			if old != nil && old.Status.Final() && !r.Status.Final() {
 				d.ends = append(d.ends, history.Event{Kind: history.Replayed, Run: string(r.ID)})
 			}
+			if old != nil && !old.Status.Final() && r.ReplayedWall != old.ReplayedWall {
+				d.ends = append(d.ends, history.Event{Kind: history.EndedAndReplayed, Run: string(r.ID)})
+			}
 			if r.Status.Final() && (old == nil || !old.Status.Final() || old.FinishedAt != r.FinishedAt) {
 				d.finals = append(d.finals, history.Event{Kind: history.RunFinal, Run: string(r.ID), Status: r.Status.String(), Output: runOutcome(d.view, r)})
 			}
@@ -391,7 +395,7 @@ func (d *entryDiff) recordTimeout(t *state.TaskRun, cause string, deadline state
 }
 
 func (d *entryDiff) recordTask(old, t *state.TaskRun) {
-	d.recordReplay(old, t)
+	d.recordReplayAtOldLevel(old, t)
 	wasHeld := old != nil && old.Status.Held()
 	if wasHeld && (!t.Status.Held() || t.Attempt != old.Attempt) {
 		e := history.Event{
@@ -434,10 +438,11 @@ func (d *entryDiff) recordTask(old, t *state.TaskRun) {
 	}
 }
 
-// recordReplay records that a task run ended and was replayed in the same log entry. Checkers must know this, because
-// its run has released its idempotency key and its places in concurrency limits, unless another task of it went on.
-func (d *entryDiff) recordReplay(old, t *state.TaskRun) {
-	if old == nil || old.Status.Final() {
+// recordReplayAtOldLevel records that a run ended and was replayed in the same log entry, at the levels at which runs
+// don't store the time of their replay. There, only the events of the task run show it. For a run with several tasks,
+// they don't prove that the run ended, so the checker of I15 may miss a run too many.
+func (d *entryDiff) recordReplayAtOldLevel(old, t *state.TaskRun) {
+	if d.view.Has(feature.RunRetries) || old == nil || old.Status.Final() {
 		return
 	}
 	over := false
