@@ -51,7 +51,7 @@ class Excuses:
     # The scenario fills the workers, so SOFT runs may move.
     soft_may_move: bool = False
     # When a node fails, the SDKs repeat a trigger without a response, so there may be two runs. The Python SDKs also
-    # drop completion reports that the node has not answered yet, and only their workers record this.
+    # drop the reports that the node has not answered yet, and only their workers record this.
     node_killed: bool = False
     # The begin and end of a time in which no node could store reports. The cluster sends an attempt of this time to its
     # worker again, unless the SDK repeats its report within 2 seconds after the worker has reconnected.
@@ -73,12 +73,12 @@ def check(outcomes: list[Outcome], evidence: list[Line], excuses: Excuses) -> Fi
         ends = [line for line in executed if line.event == "end"]
         if len(ends) > 1:
             found.doubled += 1
-            if len(begins) != len(ends) or not _is_repeated_after_outage(begins, excuses.outage):
+            if len(begins) != len(ends) or not _is_repeat_excused(begins, evidence, excuses):
                 found.faults.append(f"a task run ended {len(ends)} times: {describe(ends)}")
         for attempt in group(begins, lambda line: str(line.attempt)).values():
             if len(attempt) > 1:
                 found.doubled += 1
-                if not _is_repeated_after_outage(attempt, excuses.outage):
+                if not _is_repeat_excused(attempt, evidence, excuses):
                     found.faults.append(f"one attempt began {len(attempt)} times: {describe(attempt)}")
 
     for run in by_run.keys() - {outcome.run for outcome in outcomes}:
@@ -90,13 +90,20 @@ def check(outcomes: list[Outcome], evidence: list[Line], excuses: Excuses) -> Fi
     return found
 
 
-def _is_repeated_after_outage(begins: list[Line], outage: tuple[float, float] | None) -> bool:
-    """Reports whether an attempt began during the outage, and once more on the same worker afterwards."""
-    if outage is None or len(begins) != 2:
+def _is_repeat_excused(begins: list[Line], evidence: list[Line], excuses: Excuses) -> bool:
+    """Reports whether an attempt began twice on the same worker, because the cluster didn't learn of the first time.
+
+    That happens during an outage, or if the SDK drops the reports of both the start and the completion.
+    """
+    if len(begins) != 2:
         return False
     first, second = begins
-    is_same = (first.attempt, first.worker) == (second.attempt, second.worker)
-    return is_same and outage[0] <= first.at <= outage[1] < second.at
+    if (first.attempt, first.worker) != (second.attempt, second.worker):
+        return False
+    if excuses.outage and excuses.outage[0] <= first.at <= excuses.outage[1] < second.at:
+        return True
+    before = {line.event for line in evidence if line.task_run == first.task_run and line.at < second.at}
+    return excuses.node_killed and {"start-dropped", "dropped"} <= before
 
 
 def _figures(

@@ -42,8 +42,6 @@ LIVENESS = {
 
 def all_steps() -> list[Step]:
     sdks = (PYTHON, PYTHON_1, TYPESCRIPT)
-    # On a busy machine, an SDK that drops reports can lose both reports of a task when a node is killed. Then the task
-    # runs twice, so these steps run alone.
     scenarios = {
         "programs/{}": (commands.generated_programs, sdks),
         "{}/follower-kill": (storms.follower_kill, sdks),
@@ -59,11 +57,7 @@ def all_steps() -> list[Step]:
         "mtls/{}": (partial(commands.example, tls="mtls", victim="first"), [GO, PYTHON, TYPESCRIPT]),
         "batches/{}": (commands.batches, [PYTHON, PYTHON_1]),
     }
-    steps = [
-        Step(name.format(sdk.name), partial(play, sdk), is_alone=name.endswith("-kill") and sdk.drops_reports)
-        for name, (play, own) in scenarios.items()
-        for sdk in own
-    ]
+    steps = [Step(name.format(sdk.name), partial(play, sdk)) for name, (play, own) in scenarios.items() for sdk in own]
     steps += [conformance.sticky_step(f"conformance/{sdk.name}", sdk, "calm") for sdk in (PYTHON, TYPESCRIPT)]
     steps += [conformance.keys_step(f"keys/{sdk.name}", sdk, "calm") for sdk in sdks]
     return [

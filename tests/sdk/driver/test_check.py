@@ -74,6 +74,22 @@ def test_only_an_attempt_that_began_during_an_outage_may_run_again(outage: Any, 
 
 
 @pytest.mark.parametrize(
+    ("reports", "at", "node_killed", "count"),
+    [
+        (["start-dropped", "dropped"], 1, True, 0),
+        (["start-dropped", "dropped"], 1, False, 2),
+        (["start-dropped", "dropped"], 22, True, 2),
+        (["dropped"], 1, True, 2),
+        (["start-dropped", "acknowledged"], 1, True, 2),
+    ],
+)
+def test_an_attempt_may_run_again_if_the_sdk_dropped_both_reports(reports, at, node_killed, count) -> None:
+    again = [line("begin", "left", at=20), line("end", "left", at=21)]
+    noted = [line(event, "left", at=at) for event in reports]
+    assert len(faults([*GOOD, *noted, *again], node_killed=node_killed)) == count
+
+
+@pytest.mark.parametrize(
     ("strategy", "soft_may_move", "count"), [("soft", False, 1), ("soft", True, 0), ("hard", True, 1)]
 )
 def test_only_a_soft_run_may_move_and_only_where_expected(strategy: str, soft_may_move: bool, count: int) -> None:
