@@ -297,7 +297,8 @@ UPGRADE_FROM ?= 0.1.0
 # $(call commit-of,RELEASE) is the commit of a release in the table of docs/upgrade.md. Other names stay unchanged.
 commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/upgrade.md),$(1))
 
-# Only a clone without history, such as a shallow one or an exported archive, may lack the release. It also lacks the first one.
+# Only a clone without history, such as a shallow one or an exported archive, may lack the release. Such a clone also lacks
+# release 0.0.1. So does a copy of the files in a new repository, which git doesn't call shallow.
 .PHONY: upgrade
 upgrade: build ## upgrade a cluster of an older build node by node under load, with one node going back; UPGRADE_FROM=0.0.2 for another release or commit
 	@has_commit() { git cat-file -e "$$1^{commit}" 2>/dev/null; }
