@@ -8,6 +8,9 @@ from itertools import pairwise
 from evidence import Line, dropped_runs, executions
 from specs import DAG_TASKS
 
+# A repeated assignment may be on its way while a node acknowledges a late report. It begins at most this time later.
+CROSSING_SECONDS = 1
+
 
 @dataclass
 class Outcome:
@@ -93,7 +96,8 @@ def check(outcomes: list[Outcome], evidence: list[Line], excuses: Excuses) -> Fi
 def _is_repeat_excused(begins: list[Line], evidence: list[Line], excuses: Excuses) -> bool:
     """Reports whether an attempt began twice on the same worker, because the cluster didn't learn of the first time.
 
-    That happens during an outage, or if the SDK drops the reports of both the start and the completion.
+    That happens during an outage, or if a node is killed and the SDK gets no report of the attempt through in time.
+    Only the workers of SDKs that drop reports record the acknowledgements, so the other SDKs have no such excuse.
     """
     if len(begins) != 2:
         return False
@@ -102,8 +106,12 @@ def _is_repeat_excused(begins: list[Line], evidence: list[Line], excuses: Excuse
         return False
     if excuses.outage and excuses.outage[0] <= first.at <= excuses.outage[1] < second.at:
         return True
-    before = {line.event for line in evidence if line.task_run == first.task_run and line.at < second.at}
-    return excuses.node_killed and {"start-dropped", "dropped"} <= before
+    acknowledged = [line for line in evidence if line.event.endswith("acknowledged") and line.worker == first.worker]
+    was_known = any(
+        (line.task_run, line.attempt) == (first.task_run, first.attempt) and line.at < second.at - CROSSING_SECONDS
+        for line in acknowledged
+    )
+    return excuses.node_killed and bool(acknowledged) and not was_known
 
 
 def _figures(

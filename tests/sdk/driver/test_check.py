@@ -73,20 +73,23 @@ def test_only_an_attempt_that_began_during_an_outage_may_run_again(outage: Any, 
     assert len(faults([*GOOD, line("begin", "left", at=20), line("end", "left", at=21)], outage=outage)) == count
 
 
+OTHER_TASK = line("acknowledged", "right")
+
+
 @pytest.mark.parametrize(
-    ("reports", "at", "node_killed", "count"),
+    ("reports", "node_killed", "count"),
     [
-        (["start-dropped", "dropped"], 1, True, 0),
-        (["start-dropped", "dropped"], 1, False, 2),
-        (["start-dropped", "dropped"], 22, True, 2),
-        (["dropped"], 1, True, 2),
-        (["start-dropped", "acknowledged"], 1, True, 2),
+        ([OTHER_TASK], True, 0),
+        ([OTHER_TASK], False, 2),
+        ([], True, 2),
+        ([OTHER_TASK, line("start-acknowledged", "left", at=18)], True, 2),
+        ([OTHER_TASK, line("acknowledged", "left", at=18)], True, 2),
+        ([OTHER_TASK, line("acknowledged", "left", at=19.5)], True, 0),
     ],
 )
-def test_an_attempt_may_run_again_if_the_sdk_dropped_both_reports(reports, at, node_killed, count) -> None:
+def test_an_attempt_may_run_again_if_none_of_its_reports_arrived(reports, node_killed, count) -> None:
     again = [line("begin", "left", at=20), line("end", "left", at=21)]
-    noted = [line(event, "left", at=at) for event in reports]
-    assert len(faults([*GOOD, *noted, *again], node_killed=node_killed)) == count
+    assert len(faults([*GOOD, *reports, *again], node_killed=node_killed)) == count
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,8 @@ from pathlib import Path
 
 @dataclass(frozen=True)
 class Line:
-    event: str  # begin or end of a task; acknowledged or dropped for its completion report; start-dropped
+    # begin or end of a task; acknowledged or dropped for its completion report; start-acknowledged for its start report
+    event: str
     at: float  # Unix time in seconds
     pid: int
     name: str  # name of the worker process

@@ -1,8 +1,8 @@
-"""Records which completion reports of a worker were acknowledged, and which reports the SDK dropped.
+"""Records which reports of a worker were acknowledged, and which completion reports the SDK dropped.
 
 When a report fails with UNAVAILABLE, the SDK replaces its gRPC channel, in both versions. This cancels all reports on
 the old channel. The SDK doesn't repeat them and logs nothing. So if a node fails, its workers may lose completion
-reports that no node has received, and the tasks end with their execution timeout. If the report of the start is lost
+reports that no node has received, and the tasks end with their execution timeout. If the reports of the start are lost
 too, the task is sent again. With these records, a test can distinguish reports that the SDK lost from reports that the
 server lost. The behavior of the SDK doesn't change.
 """
@@ -26,8 +26,8 @@ def watch_reports(recorder: Recorder) -> None:
             what = (action.worker_id, getattr(action, TASK_RUN_ID), action.workflow_run_id, action.job_name)
             if event_type == STEP_EVENT_TYPE_COMPLETED:
                 recorder.write(event, *what, action.retry_count)
-            elif event_type == STEP_EVENT_TYPE_STARTED and event == "dropped":
-                recorder.write("start-dropped", *what, action.retry_count)
+            elif event_type == STEP_EVENT_TYPE_STARTED and event == "acknowledged":
+                recorder.write("start-acknowledged", *what, action.retry_count)
 
         try:
             answer = await send(self, action, event_type, *rest)
