@@ -18,8 +18,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
-	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
 )
@@ -439,8 +439,8 @@ func (d *entryDiff) recordTask(old, t *state.TaskRun) {
 }
 
 // recordReplayAtOldLevel records that a run ended and was replayed in the same log entry, at the levels at which runs
-// don't store the time of their replay. There, only the events of the task run show it. For a run with several tasks,
-// they don't prove that the run ended, so the checker of I15 may miss a run too many.
+// don't store the time of their replay. It assumes that a run has ended if the replayed task has ended in this entry.
+// For a run with several tasks, that is a guess: the checker of I15 may miss a violation, or report a false one.
 func (d *entryDiff) recordReplayAtOldLevel(old, t *state.TaskRun) {
 	if d.view.Has(feature.RunRetries) || old == nil || old.Status.Final() {
 		return

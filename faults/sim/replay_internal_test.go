@@ -61,7 +61,7 @@ func (o *observedRun) replay(task int) fsm.Command {
 	return &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{TenantId: tenant, Ids: []string{string(o.tasks[task])}}}}
 }
 
-// No observed state contains the end of a run that is replayed in the same entry, but the checkers must know of it.
+// No observed state contains the end of a run that is replayed in the same entry, but the checkers must know of that end.
 func TestObserverRecordsTheEndBeforeEachReplay(t *testing.T) {
 	one, two := []task{{name: "a"}}, []task{{name: "a"}, {name: "b"}}
 	hidden := []history.Kind{history.EndedAndReplayed}
