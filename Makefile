@@ -141,6 +141,7 @@ test-all: ## run make test, make long-test and make release-test
 	part release-test
 	results
 
+# It adds up what the test targets have written to .cache/counts, and fails for a skip that is not expected.
 .PHONY: count-tests
 count-tests:
 	@scripts/count-tests.sh
@@ -297,17 +298,25 @@ UPGRADE_FROM ?= 0.1.0
 # $(call commit-of,RELEASE) is the commit of a release in the table of docs/upgrade.md. Other names stay unchanged.
 commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/upgrade.md),$(1))
 
-# Only a clone without history, such as a shallow one or an exported archive, may lack the release. Such a clone also lacks
-# release 0.0.1. So does a copy of the files in a new repository, which git doesn't call shallow.
+# $(call has-release,RELEASE) is a command that succeeds if the clone contains the release.
+has-release = git cat-file -e "$(call commit-of,$(1))^{commit}" 2>/dev/null
+
+# A command that ends the recipe unless the clone contains UPGRADE_FROM.
+REQUIRE_RELEASE = $(call has-release,$(UPGRADE_FROM)) || { echo 'UPGRADE_FROM is "$(UPGRADE_FROM)": must be a commit of this clone, \
+	or a release in docs/upgrade.md; a shallow clone needs git fetch --unshallow' >&2; exit 2; }
+
+# A clone without release 0.0.1 has no history: it is shallow, an exported archive, or a copy of the files in a new
+# repository. Only such a clone may skip the upgrade.
 .PHONY: upgrade
 upgrade: build ## upgrade a cluster of an older build node by node under load, with one node going back; UPGRADE_FROM=0.0.2 for another release or commit
-	@has_commit() { git cat-file -e "$$1^{commit}" 2>/dev/null; }
-	if ! has_commit "$(call commit-of,$(UPGRADE_FROM))" && ! has_commit "$(call commit-of,0.0.1)"; then
+	@if ! $(call has-release,$(UPGRADE_FROM)) && ! $(call has-release,0.0.1); then
 		mkdir -p $(CACHE)/counts $(CACHE)/skipped
 		echo "0 0 1" >$(CACHE)/counts/upgrade
-		echo "make upgrade: this clone has no history" | tee $(CACHE)/skipped/upgrade
+		echo "make upgrade: this clone has no history" >$(CACHE)/skipped/upgrade
+		echo "skipped the upgrade, because this clone has no history; git fetch --unshallow gets it"
 		exit 0
 	fi
+	$(REQUIRE_RELEASE)
 	rm -rf $(CACHE)/older && mkdir -p $(CACHE)/older
 	git archive $(call commit-of,$(UPGRADE_FROM)) | tar -x -C $(CACHE)/older
 	(cd $(CACHE)/older && go build -trimpath -ldflags "-s -w" -o ../limpet-older ./cmd/limpet)
@@ -315,8 +324,9 @@ upgrade: build ## upgrade a cluster of an older build node by node under load, w
 	bin/limpet lab run --scenario upgrade --bin $(CACHE)/limpet-older --newer $(CURDIR)/bin/limpet --dir $(CACHE)/upgrade $(ARGS)
 
 .PHONY: older-libraries
-older-libraries: build ## test the Python and TypeScript libraries of the last release with a cluster of this build
-	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
+older-libraries: build ## test the Python and TypeScript libraries of the last release with a cluster of this build; UPGRADE_FROM=COMMIT for others
+	@$(REQUIRE_RELEASE)
+	$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
 	scripts/older-libraries.sh $(call commit-of,$(UPGRADE_FROM))
 
 .PHONY: model

@@ -48,14 +48,18 @@ suite=all only= sample_seed= module=
 while [[ ${1:-} == --* ]]; do
 	case $1 in
 	--short | --long | --release | --race) suite=${1#--} ;;
-	--only) only=$2 && shift ;;
-	--sample) sample_seed=$2 && shift ;;
-	--module) module=$2 && shift ;;
+	--only) only=${2:?--only needs a group} && shift ;;
+	--sample) sample_seed=${2:?--sample needs a seed} && shift ;;
+	--module) module=${2:?--module needs a directory} && shift ;;
 	*) echo "unknown option $1: must be --short, --long, --release, --race, --only, --sample or --module" >&2 && exit 2 ;;
 	esac
 	shift
 done
 
+if [[ ! $only =~ ^(virtual-time|real-time|alone)?$ ]]; then
+	echo "--only is $only: must be virtual-time, real-time or alone" >&2
+	exit 2
+fi
 if [ $# -gt 0 ] && [[ $suite == long || $suite == release || -n $only$sample_seed ]]; then
 	echo "--long, --release, --only and --sample select the tests themselves, so they take no arguments: $*" >&2
 	exit 2
@@ -93,6 +97,7 @@ run_tests() {
 	awk -v module="$(go list -m)" -v target="$target" -v options="${module:+--module $module }" \
 		-v failed="$root/.cache/failed/$part" -v skipped="$root/.cache/skipped/$part" -f "$root/scripts/go-events.awk" "$events"
 	grep -vE "$(grep -vE '^(#|$)' "$root/scripts/expected-skips.txt")" "$root/.cache/skipped/$part" | sed 's/^/skipped: /' || true
+	cat "$root/.cache/failed/$part"
 	if [ "$(cat "$counts")" != "0 0 0" ]; then has_run=yes; fi
 }
 

@@ -9,19 +9,16 @@ root=$PWD older=$PWD/.cache/older-libraries
 LIMPET_BIN=$(realpath -m "${LIMPET_BIN:-bin/limpet}")
 export LIMPET_BIN
 
-if ! git cat-file -e "${1:-}^{commit}" 2>/dev/null; then
-	echo "the commit is \"${1:-}\": must be in this clone; a shallow clone needs git fetch --unshallow" >&2
-	exit 2
-fi
 rm -rf "$older" && mkdir -p "$older" .cache/counts
-git archive "$1" sdk | tar -x -C "$older"
+git archive "${1:?the argument must be a commit}" sdk | tar -x -C "$older"
 scripts/sdk-test.sh --set-up
 
 status=0
 cd "$older/sdk/python"
 PYTHONPATH=$PWD:$root/.cache/pytest "$root/.cache/venv/bin/python" -m pytest -q -rA --show-capture no -p no:cacheprovider --rootdir . \
 	tests/test_cluster.py | tee pytest.log || status=1
-awk '/^PASSED / { p++ } /^(FAILED|ERROR) / { f++ } /^SKIPPED / { s++ } END { print p + 0, f + 0, s + 0 }' pytest.log >"$root/.cache/counts/older-python"
+awk '/^PASSED / { p++ } /^(FAILED|ERROR) / { f++ } /^SKIPPED / { s++ } END { print p + 0, f + 0, s + 0; exit s || !p }' pytest.log \
+	>"$root/.cache/counts/older-python" || status=1
 
 cd "$older/sdk/typescript"
 npm ci --include dev --no-audit --no-fund --ignore-scripts --loglevel error

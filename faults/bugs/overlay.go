@@ -78,7 +78,7 @@ func changedFiles(root string) (map[string]string, error) {
 			}
 			before, after, _ := strings.Cut("\n"+files[e.file], "\n"+e.right)
 			if n := strings.Count("\n"+files[e.file], "\n"+e.right); n != 1 {
-				failed = append(failed, fmt.Errorf("bug %s: %s has these lines %d times, not once. Correct the edit in faults/bugs/bugs.diff:\n%s", bug.Name, e.file, n, e.right))
+				failed = append(failed, fmt.Errorf("bug %s: %s has these lines %d times after the edits of the earlier bugs, not once. Correct the edit in faults/bugs/bugs.diff:\n%s", bug.Name, e.file, n, e.right))
 				continue
 			}
 			files[e.file] = strings.TrimPrefix(before+"\n"+e.buggy+after, "\n")
