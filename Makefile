@@ -141,7 +141,7 @@ test-all: ## run make test, make long-test and make release-test
 	part release-test
 	results
 
-# It adds up what the test targets have written to .cache/counts, and fails for a skip that is not expected.
+# count-tests adds up the numbers in .cache/counts, and fails if a test has failed or was skipped unexpectedly.
 .PHONY: count-tests
 count-tests:
 	@scripts/count-tests.sh

@@ -92,7 +92,8 @@ func TestEveryBugIsCaught(t *testing.T) {
 	t.Logf("\n| bug | scenarios to catch | caught by | seconds |\n|---|---|---|---|\n%s", table.String())
 }
 
-// plansOf returns the function that turns a seed into a plan of a named scenario, or of a random one if the name is empty.
+// plansOf returns a function that creates the plan of the named scenario for a seed. An empty name selects random plans.
+// An unknown name fails the test.
 func plansOf(t *testing.T, scenario string) func(seed uint64) *sim.Plan {
 	t.Helper()
 	if scenario == "" {

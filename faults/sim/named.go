@@ -97,7 +97,7 @@ func NamedPlans() []Named {
 	})
 }
 
-// rareCasePlans returns scenarios with cases that fewer than one of sixty random scenarios reach.
+// rareCasePlans returns scenarios with cases that random scenarios rarely reach. Most of them find a deliberate bug.
 func rareCasePlans() []Named {
 	const s, ms = time.Second, time.Millisecond
 	var minorities, lostMessages []Step
@@ -177,7 +177,8 @@ func diskPlans() []Named {
 }
 
 // Plan returns a plan with the steps of the named scenario. The seed determines the other calls, the workers and the
-// timings of Raft. The cluster has three nodes, or five if a step names n5.
+// timings of Raft. The cluster has three nodes, or five if a step names n5. If a step is UseBranches, the first two
+// workers use SDKs.
 func (n Named) Plan(seed uint64) *Plan {
 	p := NewPlan(seed)
 	p.Nodes = 3

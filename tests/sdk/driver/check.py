@@ -8,7 +8,7 @@ from itertools import pairwise
 from evidence import Line, dropped_runs, executions
 from specs import DAG_TASKS
 
-# A repeated assignment may be on its way while a node acknowledges a late report. It begins at most this time later.
+# A node may acknowledge a late report after it has sent the task again. The task then begins within this time.
 CROSSING_SECONDS = 1
 
 
@@ -96,7 +96,7 @@ def check(outcomes: list[Outcome], evidence: list[Line], excuses: Excuses) -> Fi
 def _is_repeat_excused(begins: list[Line], evidence: list[Line], excuses: Excuses) -> bool:
     """Reports whether an attempt began twice on the same worker, because the cluster didn't learn of the first time.
 
-    That happens during an outage, or if a node is killed and the SDK gets no report of the attempt through in time.
+    That happens during an outage, or if a node is killed and no node acknowledges a report of the attempt in time.
     Only the workers of SDKs that drop reports record the acknowledgements, so the other SDKs have no such excuse.
     """
     if len(begins) != 2:

@@ -15,7 +15,8 @@ from pathlib import Path
 
 @dataclass(frozen=True)
 class Line:
-    # begin or end of a task; acknowledged or dropped for its completion report; start-acknowledged for its start report
+    # "begin" and "end" are about the task, "acknowledged" and "dropped" about its completion report, and
+    # "start-acknowledged" about its start report.
     event: str
     at: float  # Unix time in seconds
     pid: int
