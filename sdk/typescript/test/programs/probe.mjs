@@ -1,0 +1,181 @@
+// The probe of the TypeScript library. tests/contract/driver.py describes its modes and steps.
+import { appendFileSync, existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { createInterface } from 'node:readline';
+import { setTimeout as sleep } from 'node:timers/promises';
+import * as limpet from 'limpet';
+
+const app = new limpet.App();
+const fileOf = (key, name) => join(process.env.STORE, `${key.replaceAll('/', '_')}.${name}`);
+
+// Python's bytes arrive as a string if they are UTF-8.
+const bytesOf = (data) => Buffer.from(typeof data === 'string' || data instanceof Uint8Array ? data : undefined);
+
+class Probe extends limpet.Stateful {
+  lines = [];
+
+  async load() {
+    this.#record('load');
+    while (this.#has('hold-load')) await sleep(10);
+    if (!this.#has('json')) return;
+    ({ lines: this.lines, last_call: this.lastCall } = JSON.parse(readFileSync(this.#file('json'), 'utf8')));
+  }
+
+  async save() {
+    this.#record('save');
+    writeFileSync(this.#file('new'), JSON.stringify({ lines: this.lines, last_call: this.lastCall }));
+    renameSync(this.#file('new'), this.#file('json'));
+    while (this.#has('hold-save')) await sleep(10);
+  }
+
+  close() {
+    this.#record('close');
+  }
+
+  async run(steps) {
+    const result = { lines: this.lines, fence: String(this.fence), inner: [] };
+    for (const step of steps) await this.#steps[step.do](step.text, step.call, result);
+    return result;
+  }
+  saved(steps) {
+    return this.run(steps);
+  }
+  retried(steps) {
+    return this.run(steps);
+  }
+  short(steps) {
+    return this.run(steps);
+  }
+  echo(value) {
+    return value;
+  }
+  number(value) {
+    return value;
+  }
+  reverse({ data }) {
+    return { data: Uint8Array.from(bytesOf(data)).reverse() };
+  }
+
+  #steps = {
+    add: (text) => this.lines.push(text),
+    stream: (text) => this.stream(text),
+    count: (count) => this.#streamAll(Array.from({ length: Number(count) }, (_, number) => String(number))),
+    flood: (count) => this.#streamAll(Array(Number(count)).fill('x'.repeat(2 ** 20))),
+    split: (text) => this.#streamAll(text.split('')),
+    mark: (name) => writeFileSync(this.#file(name), ''),
+    wait: (name) => this.#wait(name, this.signal),
+    stall: (name) => this.#wait(name).then(() => this.lines.push('stalled')),
+    block: (seconds) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, seconds * 1000),
+    fail: (text) => Promise.reject(new RangeError(text)),
+    'fail-once': () => {
+      if (this.#has('failed')) return;
+      this.#steps.mark('failed');
+      throw new RangeError('first attempt');
+    },
+    refuse: (text) => Promise.reject(new limpet.AppError('sold_out', text)),
+    exit: async () => {
+      void Promise.reject(new Error('forgotten'));
+      setTimeout(() => JSON.parse('{'));
+      await sleep(50);
+      throw { status: 2 };
+    },
+    nan: (_text, _call, result) => Object.assign(result, { ratio: Number.NaN }),
+    large: (_text, _call, result) => Object.assign(result, { large: 'x'.repeat(5_000_000) }),
+    call: async (_, call, result) => Object.assign(result, { inner: (await methodOf(call)(call.argument)).lines }),
+    start: (_, call) => methodOf(call).start(call.argument),
+    'start-wait': async (_, call) => (await methodOf(call).start(call.argument)).result(),
+    later: (name, call) => void this.#later(name, call),
+  };
+
+  async #later(name, call) {
+    await this.#wait(name);
+    await this.stream('late');
+    await methodOf(call)(call.argument);
+    this.#steps.mark('later-done');
+  }
+  async #streamAll(chunks) {
+    for (const chunk of chunks) await this.stream(chunk);
+  }
+  async #wait(name, signal) {
+    while (!this.#has(name)) await sleep(10, undefined, { signal });
+  }
+  #record(hook) {
+    appendFileSync(this.#file('events'), `${hook}\n`);
+    if (this.#has(`fail-${hook}`)) throw new Error('the store is down');
+  }
+  #has(name) {
+    return existsSync(this.#file(name));
+  }
+  #file(name) {
+    return fileOf(this.key, name);
+  }
+}
+
+const validate = (value) => (Number.isInteger(value) ? { value } : { issues: [{ message: 'must be a number' }] });
+const methods = {
+  saved: { save: true },
+  retried: { retries: 1 },
+  short: { timeout: '1s' },
+  number: { input: { '~standard': { validate } } },
+};
+const classes = new Map();
+
+function declare(name) {
+  if (!classes.has(name)) classes.set(name, app.stateful(Probe, { name, maxKeys: 3, methods }));
+  return classes.get(name);
+}
+
+function methodOf({ class: name, key, method, release, metadata, idempotency_key: idempotencyKey }) {
+  return declare(name).key(key, { release, metadata, ...(idempotencyKey && { idempotencyKey }) })[method];
+}
+
+const calls = new Map();
+
+function remember(call, key) {
+  calls.set(call.runId, { call, key });
+  return call.runId;
+}
+
+const operations = {
+  call: (request) => methodOf(request)(request.argument),
+  many: (request) => Promise.all(request.calls.map(operations.call)),
+  async reverse(request) {
+    const { data } = await methodOf(request)({ data: Uint8Array.from(Buffer.from(request.argument, 'hex')) });
+    return bytesOf(data).toString('hex');
+  },
+  nan: (request) => methodOf(request)({ ratio: Number.NaN }),
+  start: async (request) => remember(await methodOf(request).start(request.argument), request.key),
+  attach: async (request) => remember(await methodOf(request).attach(request.run), request.key),
+  result: ({ run }) => calls.get(run).call.result(),
+  cancel: ({ run }) => calls.get(run).call.cancel(),
+  async stream({ run }) {
+    const { call, key } = calls.get(run);
+    const chunks = [];
+    for await (const chunk of call) {
+      chunks.push(chunk.restart ? null : chunk.text);
+      writeFileSync(fileOf(key, 'read'), '');
+    }
+    return chunks;
+  },
+};
+
+function describe(error) {
+  if (!(error instanceof limpet.CallError)) return { kind: 'other', reason: error.message };
+  return { kind: 'call', reason: error.reason, status: error.status, code: error.code };
+}
+
+const [mode, name, drainSeconds] = process.argv.slice(2);
+if (mode === 'worker') {
+  await app.worker('probe', { classes: [declare(name)], drainTimeout: `${drainSeconds}s` }).start();
+} else {
+  for await (const line of createInterface({ input: process.stdin })) {
+    const request = JSON.parse(line);
+    void Promise.resolve(request)
+      .then(operations[request.op])
+      .then(
+        (value) => ({ value }),
+        (error) => ({ error: describe(error) }),
+      )
+      .then((outcome) => process.stdout.write(`${JSON.stringify({ id: request.id, ...outcome })}\n`));
+  }
+}

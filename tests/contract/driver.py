@@ -1,0 +1,208 @@
+"""Starts the probes of the three libraries, and lets scenarios talk to them.
+
+A probe is one small program with two modes:
+
+    probe worker CLASS DRAIN_SECONDS   serves a class whose methods execute a list of steps; see `step`
+    probe caller                       reads one request from each line of its input, and prints one answer for each
+
+The store of the class is the directory in STORE. Each hook appends its name to KEY.events. The file KEY.fail-HOOK makes
+a hook fail, and the hook waits while KEY.hold-HOOK exists.
+"""
+
+import itertools
+import json
+import os
+import subprocess
+import sys
+import threading
+import time
+import urllib.error
+import urllib.request
+import uuid
+from concurrent.futures import Future
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import quote
+
+import limpet
+
+ROOT = Path(__file__).parents[2]
+LANGUAGES = ("python", "typescript", "go")
+# No scenario may depend on the default timeout of a method, which is a minute.
+WAIT_SECONDS = 45
+
+
+def probe(language, sdk=ROOT / "sdk"):
+    """Returns the command of a probe. `sdk` contains the libraries for Python and TypeScript."""
+    return {
+        "python": ["env", f"PYTHONPATH={sdk / 'python'}", sys.executable, str(ROOT / "tests/contract/probe.py")],
+        "typescript": ["node", str(sdk / "typescript/test/programs/probe.mjs")],
+        "go": [os.environ.get("LIMPET_GO_PROBE", str(ROOT / ".cache/probe"))],
+    }[language]
+
+
+def step(do, text="", call=None):
+    """Returns a step of a method.
+
+    add TEXT        appends a line to the state          fail TEXT      raises an ordinary error
+    stream TEXT     streams the text                     fail-once      raises it in the first attempt
+    count N         streams the numbers below N          refuse TEXT    raises an AppError with the code sold_out
+    flood N         streams N MiB                        exit           does what ends a program of the language
+    split TEXT      streams single bytes or code units   nan, large     put NaN or 5 MB into the result
+    mark NAME       creates the file KEY.NAME            block SECONDS  blocks the event loop and the interpreter
+    wait NAME       waits for that file, or cancellation stall NAME     waits for it, and ignores cancellation
+    call            awaits a call, and keeps its lines   start          starts a call, and doesn't wait
+    start-wait      starts a call, and then awaits it    later NAME     streams and calls when that file exists
+    """
+    return {"do": do, "text": text, **({"call": call} if call else {})}
+
+
+def wait_until(condition, goal):
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not (found := condition()):
+        assert time.monotonic() < deadline, f"{WAIT_SECONDS} s have passed before {goal}"
+        time.sleep(0.02)
+    return found
+
+
+@dataclass
+class Key:
+    """A key of a probe's class, and its files in the store."""
+
+    store: Path
+    cls: str
+    key: str
+
+    def request(self, method, *steps):
+        return {"class": self.cls, "key": self.key, "method": method, "argument": list(steps)}
+
+    def file(self, name):
+        return self.store / f"{self.key.replace('/', '_')}.{name}"
+
+    def events(self):
+        return self.file("events").read_text().split() if self.file("events").exists() else []
+
+    def stored(self):
+        return json.loads(self.file("json").read_text())["lines"]
+
+    def wait_for(self, name):
+        wait_until(self.file(name).exists, f"the file {name} existed")
+
+    def wait_for_event(self, event):
+        wait_until(lambda: event in self.events(), f"the hook {event} ran")
+
+
+class Failure(Exception):
+    """An error of a library. Its kind is "call" for a failed call, and "other" for all other errors."""
+
+    def __init__(self, error):
+        super().__init__(error)
+        self.kind, self.reason, self.code = error["kind"], error["reason"], error.get("code")
+        self.status = error.get("status")
+
+
+class Caller:
+    """The caller of a probe. Its requests run concurrently."""
+
+    def __init__(self, language, env):
+        self.language = language
+        self._ids, self._answers = itertools.count(), {}
+        command = [*probe(language), "caller"]
+        self.process = subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        threading.Thread(target=self._read, daemon=True).start()
+
+    def send(self, op, request=None, **more):
+        number = next(self._ids)
+        answer = self._answers[number] = Future()
+        print(json.dumps({"id": number, "op": op, **(request or {}), **more}), file=self.process.stdin, flush=True)
+        return answer
+
+    def ask(self, op, request=None, **more):
+        return self.send(op, request, **more).result(WAIT_SECONDS)
+
+    def lines(self, key, method, *steps, **options):
+        return self.ask("call", key.request(method, *steps), **options)["lines"]
+
+    def failure(self, op, request=None, **more):
+        error = self.send(op, request, **more).exception(WAIT_SECONDS)
+        assert error, "the request has succeeded"
+        return error
+
+    def close(self):
+        """Ends the input. The process must then exit by itself."""
+        self.process.stdin.close()
+        try:
+            assert self.process.wait(WAIT_SECONDS) == 0
+        finally:
+            self.process.kill()
+
+    def _read(self):
+        with self.process.stdout:
+            for line in self.process.stdout:
+                answer = json.loads(line)
+                future = self._answers.pop(answer["id"])
+                if "error" in answer:
+                    future.set_exception(Failure(answer["error"]))
+                else:
+                    future.set_result(answer.get("value"))
+
+
+class Bed:
+    """A cluster with a store, and the probes that use them."""
+
+    def __init__(self, cluster, store, cleanup):
+        self.cluster, self.store, self._cleanup = cluster, store, cleanup
+        self.env = {"STORE": str(store)}
+        self._callers, self._workers = {}, {}
+
+    def caller(self, language):
+        """Returns the shared caller of a language."""
+        if language not in self._callers:
+            self._callers[language] = self.new_caller(language)
+        return self._callers[language]
+
+    def new_caller(self, language, env=None):
+        variables = {"PATH": os.environ["PATH"], **self.env, **(self.cluster.env if env is None else env)}
+        caller = Caller(language, variables)
+        self._cleanup.callback(caller.close)
+        return caller
+
+    def shared_worker(self, language):
+        if language not in self._workers:
+            self._workers[language] = self._cleanup.enter_context(self.worker(language, language))
+        return self._workers[language]
+
+    def key(self, language, key=None):
+        """Returns a new key at the shared worker of a language."""
+        self.shared_worker(language)
+        return self.key_of(language, key)
+
+    def key_of(self, cls, key=None):
+        return Key(self.store, cls, key or uuid.uuid4().hex[:12])
+
+    def worker(self, language, cls, *, drain_seconds=40, command=None, env=None):
+        """Returns the context manager of a worker with room for three keys."""
+        command = [*(command or probe(language)), "worker", cls, str(drain_seconds)]
+        return self.cluster.worker(limpet.App(), command=command, env={**self.env, **(env or {})})
+
+    def ask(self, *arguments):
+        return json.loads(self.cluster.run(*arguments, "-o", "json"))
+
+    def http(self, verb, path, body=None, headers=None):
+        """Returns the status and the JSON of an answer. The body is text."""
+        headers = {"Authorization": f"Bearer {self.cluster.token}", **(headers or {})}
+        request = urllib.request.Request(f"{self.cluster.url}/api/v1/{path}", body and body.encode(), headers)
+        request.method = verb
+        try:
+            answer = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=WAIT_SECONDS)
+        except urllib.error.HTTPError as error:
+            answer = error
+        with answer:
+            return answer.status, json.load(answer)
+
+    def post(self, key, method, body, headers=None):
+        return self.http("POST", f"call/{key.cls}/{quote(key.key)}/{method}", body, headers)
+
+
+def unique_class():
+    return f"c{uuid.uuid4().hex[:8]}"

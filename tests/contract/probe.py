@@ -1,0 +1,206 @@
+"""The probe of the Python library. driver.py describes its modes and steps."""
+
+import asyncio
+import ctypes
+import functools
+import json
+import os
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import limpet
+
+app = limpet.App()
+background = set()
+
+
+def spawn(work):
+    background.add(task := asyncio.create_task(work))
+    task.add_done_callback(background.discard)
+
+
+def file_of(key, name):
+    return Path(os.environ["STORE"], f"{key.replace('/', '_')}.{name}")
+
+
+class Probe(limpet.Stateful):
+    async def load(self) -> None:
+        self._record("load")
+        await self._hold("load")
+        stored = json.loads(self._file("json").read_text()) if self._file("json").exists() else {"lines": []}
+        self.lines, self.last_call = stored["lines"], stored.get("last_call")
+
+    async def save(self) -> None:
+        self._record("save")
+        self._file("new").write_text(json.dumps({"lines": self.lines, "last_call": self.last_call}))
+        self._file("new").rename(self._file("json"))
+        await self._hold("save")
+
+    async def close(self) -> None:
+        self._record("close")
+
+    async def run(self, steps: list[Any]) -> dict[str, Any]:
+        result = {"lines": self.lines, "fence": str(self.fence), "inner": []}
+        for step in steps:
+            await self._do(step["do"], step["text"], step.get("call"), result)
+        return result
+
+    @limpet.method(save=True)
+    async def saved(self, steps: list[Any]) -> dict[str, Any]:
+        return await self.run(steps)
+
+    @limpet.method(retries=1)
+    async def retried(self, steps: list[Any]) -> dict[str, Any]:
+        return await self.run(steps)
+
+    @limpet.method(timeout="1s")
+    async def short(self, steps: list[Any]) -> dict[str, Any]:
+        return await self.run(steps)
+
+    async def echo(self, value: Any) -> Any:
+        return value
+
+    async def number(self, value: int) -> int:
+        return value
+
+    async def reverse(self, blob: dict[str, bytes]) -> dict[str, bytes]:
+        return {"data": blob["data"][::-1]}
+
+    async def _do(self, do, text, call, result):
+        match do:
+            case "add":
+                self.lines.append(text)
+            case "stream":
+                await self.stream(text)
+            case "count" | "flood" | "split":
+                size = 0 if do == "split" else int(text)
+                for chunk in {"count": map(str, range(size)), "flood": ["x" * 2**20] * size, "split": text}[do]:
+                    await self.stream(chunk)
+            case "mark":
+                self._file(text).touch()
+            case "wait":
+                await self._wait(text)
+            case "stall":
+                await limpet.to_thread(self._stall, text)
+            case "block":
+                ctypes.PyDLL(None).sleep(int(text))  # unlike time.sleep, it holds the interpreter's lock
+            case "fail":
+                raise ValueError(text)
+            case "fail-once" if not self._file("failed").exists():
+                self._file("failed").touch()
+                raise ValueError("first attempt")
+            case "refuse":
+                raise limpet.AppError("sold_out", text)
+            case "exit":
+                await asyncio.gather(self._exit())
+            case "nan":
+                result["ratio"] = float("nan")
+            case "large":
+                result["large"] = "x" * 5_000_000
+            case "call":
+                result["inner"] = (await method_of(call)(call["argument"]))["lines"]
+            case "start" | "start-wait":
+                started = await limpet.start(method_of(call), call["argument"])
+                if do == "start-wait":
+                    await started.result()
+            case "later":
+                spawn(self._later(text, call))
+
+    async def _exit(self):
+        sys.exit(2)
+
+    async def _later(self, name, call):
+        await self._wait(name)
+        await self.stream("late")
+        await method_of(call)(call["argument"])
+        self._file("later-done").touch()
+
+    async def _wait(self, name):
+        while not self._file(name).exists():
+            await asyncio.sleep(0.01)
+
+    def _stall(self, name):
+        while not self._file(name).exists():
+            time.sleep(0.01)
+        self.lines.append("stalled")
+
+    async def _hold(self, hook):
+        while self._file(f"hold-{hook}").exists():
+            await asyncio.sleep(0.01)
+
+    def _record(self, hook):
+        with self._file("events").open("a") as events:
+            events.write(hook + "\n")
+        if self._file(f"fail-{hook}").exists():
+            raise OSError("the store is down")
+
+    def _file(self, name):
+        return file_of(self.key, name)
+
+
+@functools.cache
+def declare(name):
+    return app.stateful(name=name, max_keys=3)(type(name, (Probe,), {}))
+
+
+def method_of(request):
+    options = {name: request[name] for name in ("release", "metadata", "idempotency_key") if name in request}
+    return getattr(declare(request["class"]).key(request["key"], **options), request["method"])
+
+
+calls = {}
+
+
+async def answer(request):
+    call, key = calls.get(request.get("run"), (None, None))
+    match request["op"]:
+        case "call":
+            return await method_of(request)(request["argument"])
+        case "many":
+            return await asyncio.gather(*(method_of(one)(one["argument"]) for one in request["calls"]))
+        case "reverse":
+            return (await method_of(request)({"data": bytes.fromhex(request["argument"])}))["data"].hex()
+        case "nan":
+            return await method_of(request)({"ratio": float("nan")})
+        case "start" | "attach":
+            if request["op"] == "start":
+                call = await limpet.start(method_of(request), request["argument"])
+            else:
+                call = await limpet.attach(method_of(request), request["run"])
+            calls[call.run_id] = call, request["key"]
+            return call.run_id
+        case "result":
+            return await call.result()
+        case "cancel":
+            return await call.cancel()
+        case "stream":
+            chunks = []
+            async for chunk in call:
+                chunks.append(None if chunk.restart else chunk.text)
+                file_of(key, "read").touch()
+            return chunks
+
+
+async def serve_request(request):
+    try:
+        outcome = {"value": await answer(request)}
+    except limpet.CallError as error:
+        code = getattr(error, "code", None)
+        outcome = {"error": {"kind": "call", "reason": error.reason, "status": error.status, "code": code}}
+    except Exception as error:
+        outcome = {"error": {"kind": "other", "reason": str(error)}}
+    print(json.dumps({"id": request["id"], **outcome}), flush=True)
+
+
+async def serve_requests():
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        spawn(serve_request(json.loads(line)))
+
+
+if __name__ == "__main__":
+    if sys.argv[1] == "worker":
+        app.worker("probe", classes=[declare(sys.argv[2])], drain_timeout=f"{sys.argv[3]}s").start()
+    else:
+        asyncio.run(serve_requests())

@@ -1,0 +1,141 @@
+package main
+
+import (
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"io"
+	"log"
+	"math"
+	"os"
+	"sync"
+
+	limpet "github.com/limpet-dev/limpet/client"
+)
+
+type request struct {
+	ID             int             `json:"id,omitempty"`
+	Op             string          `json:"op,omitempty"`
+	Class          string          `json:"class"`
+	Key            string          `json:"key"`
+	Method         string          `json:"method"`
+	Argument       json.RawMessage `json:"argument"`
+	Release        bool            `json:"release,omitempty"`
+	Metadata       map[string]any  `json:"metadata,omitempty"`
+	IdempotencyKey string          `json:"idempotency_key,omitempty"`
+	Run            string          `json:"run,omitempty"`
+	Calls          []request       `json:"calls,omitempty"`
+}
+
+type startedCall struct {
+	*limpet.Call[json.RawMessage]
+	key string
+}
+
+type caller struct {
+	client *limpet.Client
+	calls  sync.Map // run ID to startedCall
+}
+
+func (r request) options() []limpet.RunOption {
+	options := []limpet.RunOption{limpet.WithRunMetadata(r.Metadata)}
+	if r.Release {
+		options = append(options, limpet.WithRunRelease())
+	}
+	return options
+}
+
+func (c *caller) method(r request) *limpet.Method[json.RawMessage, json.RawMessage] {
+	return limpet.NewCaller[json.RawMessage, json.RawMessage](c.client, r.Class, r.Method)
+}
+
+func (c *caller) answer(ctx context.Context, r request) (any, error) {
+	found, _ := c.calls.Load(r.Run)
+	call, _ := found.(startedCall)
+	switch r.Op {
+	case "call":
+		return c.method(r).Call(ctx, r.Key, r.Argument, r.options()...)
+	case "many":
+		return c.many(ctx, r.Calls)
+	case "reverse":
+		data, err := hex.DecodeString(string(r.Argument[1 : len(r.Argument)-1]))
+		out, callErr := limpet.NewCaller[blob, blob](c.client, r.Class, r.Method).Call(ctx, r.Key, blob{data})
+		return hex.EncodeToString(out.Data), errors.Join(err, callErr)
+	case "nan":
+		return limpet.NewCaller[result, any](c.client, r.Class, r.Method).Call(ctx, r.Key, result{Ratio: math.NaN()})
+	case "result":
+		return call.Result(ctx)
+	case "stream":
+		return readChunks(ctx, call)
+	}
+	started, err := c.method(r).Start(ctx, r.Key, r.Argument, r.options()...)
+	if err != nil {
+		return nil, err
+	}
+	c.calls.Store(started.RunID(), startedCall{started, r.Key})
+	return started.RunID(), nil
+}
+
+// many starts all calls before it waits for a result. Goroutines have no order.
+func (c *caller) many(ctx context.Context, requests []request) (results []json.RawMessage, err error) {
+	calls := make([]*limpet.Call[json.RawMessage], len(requests))
+	for i, r := range requests {
+		if calls[i], err = c.method(r).Start(ctx, r.Key, r.Argument); err != nil {
+			return nil, err
+		}
+	}
+	for _, call := range calls {
+		out, err := call.Result(ctx)
+		if err != nil {
+			return nil, err
+		}
+		results = append(results, out)
+	}
+	return results, nil
+}
+
+func readChunks(ctx context.Context, call startedCall) ([]any, error) {
+	chunks := []any{}
+	for chunk, err := range call.Stream(ctx) {
+		if err := errors.Join(err, mark(call.key, "read")); err != nil {
+			return nil, err
+		}
+		if chunks = append(chunks, chunk.Text); chunk.NewAttempt {
+			chunks[len(chunks)-1] = nil
+		}
+	}
+	return chunks, nil
+}
+
+func describe(err error) map[string]string {
+	if failed, ok := errors.AsType[*limpet.RunError](err); ok {
+		return map[string]string{"kind": "call", "reason": failed.Message}
+	}
+	return map[string]string{"kind": "other", "reason": err.Error()}
+}
+
+func serveRequests(client *limpet.Client) error {
+	c := &caller{client: client}
+	answers := log.New(os.Stdout, "", 0) // it writes whole lines, one at a time
+	for in := json.NewDecoder(os.Stdin); ; {
+		var r request
+		if err := in.Decode(&r); errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		go func() {
+			value, err := c.answer(context.Background(), r)
+			outcome := map[string]any{"id": r.ID, "value": value}
+			if err != nil {
+				outcome["error"] = describe(err)
+			}
+			line, err := json.Marshal(outcome)
+			if err != nil {
+				log.Println(err)
+			}
+			answers.Println(string(line))
+		}()
+	}
+}

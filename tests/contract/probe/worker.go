@@ -1,0 +1,247 @@
+// Command probe is the probe of the Go SDK. tests/contract/driver.py describes its modes and steps.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log"
+	"math"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	limpet "github.com/limpet-dev/limpet/client"
+)
+
+const pollInterval = 10 * time.Millisecond
+
+type step struct {
+	Do   string   `json:"do"`
+	Text string   `json:"text"`
+	Call *request `json:"call,omitempty"`
+}
+
+type result struct {
+	Lines []string `json:"lines"`
+	Fence int64    `json:"fence,string"`
+	Inner []string `json:"inner"`
+	Ratio float64  `json:"ratio,omitempty"`
+	Large string   `json:"large,omitempty"`
+}
+
+type blob struct {
+	Data []byte `json:"data"`
+}
+
+type stored struct {
+	Lines    []string `json:"lines"`
+	LastCall string   `json:"last_call"`
+}
+
+type probe struct {
+	limpet.Instance
+
+	client *limpet.Client
+	lines  []string
+}
+
+func fileOf(key, name string) string {
+	return filepath.Join(os.Getenv("STORE"), strings.ReplaceAll(key, "/", "_")+"."+name)
+}
+
+func mark(key, name string) error { return os.WriteFile(fileOf(key, name), nil, 0o600) }
+
+func (p *probe) has(name string) bool {
+	_, err := os.Stat(fileOf(p.Key, name))
+	return err == nil
+}
+
+func (p *probe) wait(ctx context.Context, name string) error {
+	for !p.has(name) && ctx.Err() == nil {
+		time.Sleep(pollInterval)
+	}
+	return ctx.Err()
+}
+
+func (p *probe) hold(hook string) {
+	for p.has("hold-" + hook) {
+		time.Sleep(pollInterval)
+	}
+}
+
+func (p *probe) record(hook string) error {
+	events, _ := os.ReadFile(fileOf(p.Key, "events")) // the first hook finds no file
+	if err := p.replace("events", append(events, hook+"\n"...)); err != nil || !p.has("fail-"+hook) {
+		return err
+	}
+	return errors.New("the store is down")
+}
+
+func (p *probe) replace(name string, content []byte) error {
+	return errors.Join(os.WriteFile(fileOf(p.Key, "new"), content, 0o600), os.Rename(fileOf(p.Key, "new"), fileOf(p.Key, name)))
+}
+
+func (p *probe) Load(limpet.Context) error {
+	if err := p.record("load"); err != nil {
+		return err
+	}
+	p.hold("load")
+	state := stored{Lines: []string{}}
+	text, err := os.ReadFile(fileOf(p.Key, "json"))
+	if err == nil {
+		err = json.Unmarshal(text, &state)
+	} else if errors.Is(err, os.ErrNotExist) {
+		err = nil
+	}
+	p.lines, p.LastCall = state.Lines, state.LastCall
+	return err
+}
+
+func (p *probe) Save(limpet.Context) error {
+	text, err := json.Marshal(stored{p.lines, p.LastCall})
+	if err := errors.Join(err, p.record("save")); err != nil {
+		return err
+	}
+	defer p.hold("save")
+	return p.replace("json", text)
+}
+
+func (p *probe) Close() error { return p.record("close") }
+
+func (p *probe) run(ctx limpet.Context, steps []step) (result, error) {
+	out := result{Fence: p.Fence, Inner: []string{}}
+	for _, s := range steps {
+		if err := p.do(ctx, s, &out); err != nil {
+			return out, err
+		}
+	}
+	out.Lines = p.lines
+	return out, nil
+}
+
+func (p *probe) do(ctx limpet.Context, s step, out *result) error {
+	number, _ := strconv.Atoi(s.Text) // 0 for steps without a number
+	switch s.Do {
+	case "add":
+		p.lines = append(p.lines, s.Text)
+	case "stream", "count", "flood", "split":
+		for _, chunk := range chunksOf(s, number) {
+			if err := ctx.Stream(chunk); err != nil {
+				return err
+			}
+		}
+	case "mark":
+		return mark(p.Key, s.Text)
+	case "wait":
+		return p.wait(ctx, s.Text)
+	case "stall":
+		defer func() { p.lines = append(p.lines, "stalled") }()
+		return p.wait(context.WithoutCancel(ctx), s.Text)
+	case "block":
+		time.Sleep(time.Duration(number) * time.Second)
+	case "fail":
+		return errors.New(s.Text)
+	case "fail-once":
+		if !p.has("failed") {
+			return errors.Join(errors.New("first attempt"), mark(p.Key, "failed"))
+		}
+	case "exit":
+		panic("exit")
+	case "nan":
+		out.Ratio = math.NaN()
+	case "large":
+		out.Large = strings.Repeat("x", 5_000_000)
+	case "later":
+		go p.later(ctx, s)
+	default:
+		return p.call(ctx, s, out)
+	}
+	return nil
+}
+
+func chunksOf(s step, number int) (chunks [][]byte) {
+	switch s.Do {
+	case "count":
+		for i := range number {
+			chunks = append(chunks, []byte(strconv.Itoa(i)))
+		}
+		return chunks
+	case "flood":
+		return slices.Repeat([][]byte{[]byte(strings.Repeat("x", 1<<20))}, number)
+	case "split":
+		return slices.Collect(slices.Chunk([]byte(s.Text), 1))
+	}
+	return [][]byte{[]byte(s.Text)}
+}
+
+func (p *probe) call(ctx context.Context, s step, out *result) error {
+	method := limpet.NewCaller[json.RawMessage, result](p.client, s.Call.Class, s.Call.Method)
+	if s.Do == "call" {
+		inner, err := method.Call(ctx, s.Call.Key, s.Call.Argument)
+		out.Inner = inner.Lines
+		return err
+	}
+	started, err := method.Start(ctx, s.Call.Key, s.Call.Argument)
+	if err == nil && s.Do == "start-wait" {
+		_, err = started.Result(ctx)
+	}
+	return err
+}
+
+func (p *probe) later(ended limpet.Context, s step) {
+	ctx := context.WithoutCancel(ended)
+	err := p.wait(ctx, s.Text)
+	log.Println("a late chunk:", ended.Stream([]byte("late")))
+	if err := errors.Join(err, p.call(ctx, step{Do: "call", Call: s.Call}, &result{}), mark(p.Key, "later-done")); err != nil {
+		log.Println(err)
+	}
+}
+
+func serveClass(c *limpet.Client, name, drainSeconds string) error {
+	class := limpet.NewClass(c, name, func() *probe { return &probe{client: c} }, limpet.ClassOptions{MaxKeys: 3})
+	limpet.NewMethod(class, "run", (*probe).run)
+	limpet.NewMethod(class, "saved", (*probe).run, limpet.WithSave())
+	limpet.NewMethod(class, "retried", (*probe).run, limpet.WithRetries(1))
+	limpet.NewMethod(class, "short", (*probe).run, limpet.WithExecutionTimeout(time.Second))
+	limpet.NewMethod(class, "echo", func(_ *probe, _ limpet.Context, value any) (any, error) { return value, nil })
+	limpet.NewMethod(class, "number", func(_ *probe, _ limpet.Context, value int) (int, error) { return value, nil })
+	limpet.NewMethod(class, "reverse", func(_ *probe, _ limpet.Context, b blob) (blob, error) {
+		slices.Reverse(b.Data)
+		return b, nil
+	})
+	timeout, err := time.ParseDuration(drainSeconds + "s")
+	if err != nil {
+		return err
+	}
+	worker, err := limpet.NewWorker(c, "probe", limpet.WithClasses(class), limpet.WithDrainTimeout(timeout))
+	if err != nil {
+		return err
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
+	defer stop()
+	context.AfterFunc(ctx, func() { // the other libraries handle a second signal themselves
+		time.Sleep(time.Second)
+		second := make(chan os.Signal, 1)
+		signal.Notify(second, os.Interrupt)
+		log.Fatal(<-second)
+	})
+	return worker.Run(ctx)
+}
+
+func main() {
+	c, err := limpet.New()
+	if err == nil && os.Args[1] == "worker" {
+		err = serveClass(c, os.Args[2], os.Args[3])
+	} else if err == nil {
+		err = serveRequests(c)
+	}
+	if err != nil {
+		log.Fatal(err)
+	}
+}
