@@ -117,6 +117,32 @@ paths:
         "202": {$ref: "#/components/responses/UnfinishedCall"}
         "422": {$ref: "#/components/responses/FailedCall"}
         default: {$ref: "#/components/responses/Error"}
+    delete:
+      operationId: cancelCall
+      tags: [calls]
+      summary: Cancels a run, unless it has ended.
+      responses:
+        "200":
+          description: The state of the run afterwards.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/nodes:
+    get:
+      operationId: listNodeAddresses
+      tags: [calls]
+      summary: Lists the gRPC addresses of the nodes, for libraries.
+      responses:
+        "200":
+          description: The addresses, as host:port.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [grpc]
+                properties:
+                  grpc: {type: array, items: {type: string}}
+        default: {$ref: "#/components/responses/Error"}
 
   /api/v1/cluster/tenants:
     get:
@@ -1673,13 +1699,19 @@ components:
           description: >-
             Null unless the run has completed. Then it is the result of a method, the output of a standalone task,
             or an object with the outputs of a workflow's completed tasks by their names.
+        code:
+          type: string
+          description: >-
+            The kind of the error: the code of a method's AppError, limpet.bad_argument, limpet.timeout,
+            limpet.not_started, limpet.cancelled, or else limpet.crash.
         error: {type: string, description: "Why the run has failed or was cancelled, without a stack trace."}
         failed_task: {type: string, description: The task that has this error.}
         url: {type: string, description: "The path at which any node serves this answer, or the stream."}
     CallEvents:
       type: string
       description: >-
-        Server-sent events, whose data is JSON. "run" has run_id and url. "chunk" has task and text.
+        Server-sent events, whose data is JSON. "run" has run_id and url. "chunk" has task and text, and
+        missing if that number of chunks before it was lost.
         "attempt" has task and attempt: the task starts again, so discard its text. The last event is
         "result", with a Call, or "error", with Errors. If a stream ends without them, continue it with Last-Event-ID.
     Status: {type: string, enum: [QUEUED, RUNNING, COMPLETED, FAILED, CANCELLED]}

@@ -17,6 +17,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/awake"
 	"github.com/limpet-dev/limpet/cluster/backup"
+	"github.com/limpet-dev/limpet/cluster/circles"
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/cluster/group"
 	"github.com/limpet-dev/limpet/cluster/history"
@@ -66,6 +67,7 @@ type Node struct {
 	group          *group.Group
 	forwarder      *forward.Forwarder
 	heartbeats     lease.Heartbeats
+	waits          circles.Finder
 	peerPort       *peer.Port
 	peerCalls      *peer.Calls
 	peerServer     *peer.Server
@@ -291,6 +293,21 @@ func (n *Node) GossipAddr() string { return n.nodes.GossipAddr() }
 
 // Incarnation returns 8 random hex digits that change with each start of the node.
 func (n *Node) Incarnation() string { return n.incarnation }
+
+// ReportWaits passes the waits of a worker to the leader, and returns the circles that the worker must break. It returns
+// none if the leader doesn't answer, because the worker repeats its report.
+func (n *Node) ReportWaits(ctx context.Context, r *limpetv1.ReportWaitsRequest) *limpetv1.ReportWaitsResponse {
+	if n.Leading() {
+		return n.waits.Report(n.View(), r)
+	}
+	if conn := n.leaderConn(ctx); conn != nil {
+		f, err := conn.Call(ctx, &limpetv1.PeerFrame{Group: groupID, Body: &limpetv1.PeerFrame_WaitsRequest{WaitsRequest: r}})
+		if answer := f.GetWaitsAnswer(); err == nil && answer != nil {
+			return answer
+		}
+	}
+	return &limpetv1.ReportWaitsResponse{}
+}
 
 // RecordHeartbeat records a heartbeat of a worker. It never blocks.
 func (n *Node) RecordHeartbeat(worker state.WorkerID) { n.heartbeats.Record(worker, time.Now()) }

@@ -7,15 +7,18 @@ import (
 	"io"
 	"log/slog"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 )
 
 // The agent remembers at least the latest minRememberedAssignments assignments, to ignore repeated ones. A node repeats recent
@@ -47,6 +50,9 @@ func (p *proxy) forwardAssignments(stream grpc.ServerStream, method string) erro
 	incarnation, ok := p.replaceStream(r.GetWorkerId(), stop)
 	if !ok {
 		return status.Error(codes.Unavailable, "the program of this stream has exited")
+	}
+	if len(metadata.ValueFromIncomingContext(ctx, limpetv1.HeaderPings)) > 0 {
+		go stopIfSilent(ctx, stop)
 	}
 	l := &assignmentStream{proxy: p, stream: stream, method: method, request: first, worker: r.GetWorkerId(), forwarded: nodes.NewRecentKeys[assignment](minRememberedAssignments)}
 	var b backoff
@@ -83,6 +89,24 @@ func (p *proxy) forwardAssignments(stream grpc.ServerStream, method string) erro
 			return status.Error(codes.Unavailable, "the stream has ended")
 		}
 	}
+}
+
+// stopIfSilent ends the stream of a program that has stopped sending pings, for example because it is frozen. The node only
+// sees the agent's connection, and would keep the lease for ever.
+func stopIfSilent(ctx context.Context, stop context.CancelFunc) {
+	const interval, maxSilentIntervals = time.Second, 10
+	hasRead := netlimit.ConnOfCall(ctx).WatchReads()
+	for silent := 0; silent < maxSilentIntervals; silent++ {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(interval):
+		}
+		if hasRead() {
+			silent = 0
+		}
+	}
+	stop()
 }
 
 // replaceStream stops the worker's previous assignment stream. It stores the function stop, which stops the new one.

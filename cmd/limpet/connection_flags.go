@@ -17,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/devenv"
 	"github.com/limpet-dev/limpet/internal/textfile"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -268,7 +269,7 @@ func (c *client) tlsSettings() (tlsfiles.Settings, error) {
 	}
 	dev := map[string]string{}
 	if _, from := c.findToken(); from == devTokenFile() {
-		dev = devcluster.ReadEnv(filepath.Join(devcluster.DefaultDir, "env"))
+		dev = devenv.Read(filepath.Join(devcluster.DefaultDir, "env"))
 	}
 	s, err := c.tls.WithEnvironment(func(name string) string { return cmp.Or(os.Getenv(name), dev[name]) })
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
-	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/devenv"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
@@ -115,7 +115,7 @@ func userFiles(t *testing.T) []userFile {
 			}
 			return fmt.Sprint(b.Selected, b.Contexts), nil
 		}},
-		{name: "variables of a development cluster", text: "A='b c'\nB=d", read: func(_ *testing.T, file string) (string, error) { return fmt.Sprint(devcluster.ReadEnv(file)), nil }},
+		{name: "variables of a development cluster", text: "A='b c'\nB=d", read: func(_ *testing.T, file string) (string, error) { return fmt.Sprint(devenv.Read(file)), nil }},
 		{name: "secret of a webhook", text: "geheim", read: func(_ *testing.T, file string) (string, error) { return readSecret(nil, file) }, refusesEmpty: true},
 		{name: "secret of a webhook on standard input", text: "geheim", read: func(t *testing.T, file string) (string, error) {
 			t.Helper()

@@ -237,7 +237,7 @@ func (p *program) createServers() {
 	rpc.New(rpc.Config{
 		Backend: b, Hub: p.hub, Metrics: p.metrics, Logger: p.log.Named("rpc"), MaxMessage: p.settings.MaxMessage,
 		Membership: p.node.Membership, Keys: p.keys,
-		Leading: p.node.Leading,
+		Leading: p.node.Leading, ReportWaits: p.node.ReportWaits,
 	}).Register(p.grpc)
 	operators := admin.New(admin.Config{
 		Backend: b, Hub: p.hub, Leaver: p.node, Snapshots: p.node, GRPCAddress: p.settings.Broadcast, ServerURL: p.settings.ServerURL, Version: version(), Now: p.wallClock, Keys: p.keys,
@@ -247,7 +247,7 @@ func (p *program) createServers() {
 	p.grpc.RegisterHealth(p.node.Ready)
 	p.ui = p.newDashboard(verifier)
 	p.http = netlimit.NewHTTP(rest.New(rest.Config{
-		Budget: p.budget, Hub: p.hub, Dashboard: p.ui, Explain: operators.Explain, Keys: p.keys,
+		Budget: p.budget, Hub: p.hub, Dashboard: p.ui, Explain: operators.Explain, Keys: p.keys, Membership: p.node.Membership,
 		Hosts: p.settings.HTTPHosts, MetricsNames: metrics.VisibleNames(p.settings.MetricsNames), LastLines: p.logTail.Lines, Settings: func() []byte { return p.settings.formatSettings(true) },
 		Backend: b, Verifier: verifier, Metrics: p.metrics, Ready: p.node.Ready, Checks: p.node.Checks, Outside: p.node.Outside, CaughtUp: p.node.CaughtUp, Version: version(), Logger: p.log.Named("http"),
 	}), p.log.Named("http"))

@@ -189,7 +189,10 @@ var (
 	// was ahead before starts no runs until the real time has caught up.
 	TickGaps = Feature{7, "ticks of a cron after a pause and a clock that was set back"}
 
-	// Level 8 has no rules of its own yet. No release has it, so new rows belong here.
+	// Level 8. No release has it, so new rows belong here.
+
+	// ValueHints lets the output of a method describe its values, because all nodes hide that member from HTTP callers.
+	ValueHints = Feature{8, "hints in the results of methods"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

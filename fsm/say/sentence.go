@@ -187,7 +187,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	// These texts explain why a task run ended. SDKs and programs search them for the names in capitals and for "Task
 	// exceeded timeout of".
 	cause.Code(cause.TaskFailed.String()):        {text: "the task failed without an error message"},
-	cause.Code(cause.ExecutionTimeout.String()):  {text: "TIMED_OUT: Task exceeded timeout of {1}; if its function had ended in time, see the worker's log: an SDK can't report an output or error above 4 MiB, so return a reference to large data"},
+	cause.Code(cause.ExecutionTimeout.String()):  {text: "TIMED_OUT: Task exceeded timeout of {1}"},
 	cause.Code(cause.ScheduleTimeout.String()):   {text: "SCHEDULE_TIMEOUT: no worker took the task {1q} within its schedule timeout of {2}; {code}: {*; }"},
 	cause.Code(cause.NotStarted.String()):        {text: "its worker did not confirm the start within {1}"},
 	cause.Code(cause.LeaseLost.String()):         {text: "the lease of worker {1q} ({2}) was lost: {*}"},

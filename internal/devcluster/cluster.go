@@ -16,6 +16,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/limpet-dev/limpet/internal/devenv"
 	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/textfile"
 )
@@ -36,7 +37,7 @@ const (
 	// BasePort is the default first port of the first node.
 	BasePort = 7077
 	// DefaultDir is the default directory of a cluster.
-	DefaultDir = ".limpet-dev"
+	DefaultDir = devenv.DefaultDir
 )
 
 // Cluster is a development cluster. The file dev.json in its directory contains the fields with JSON names.

@@ -147,23 +147,3 @@ func (d *Cluster) WriteEnv(token string) error {
 	}
 	return nil
 }
-
-// ReadEnv reads the variables from a file of [Cluster.WriteEnv]. If the file doesn't exist, it returns an empty map.
-func ReadEnv(file string) map[string]string {
-	out := map[string]string{}
-	for line := range strings.Lines(readValue(file)) {
-		if name, value, ok := strings.Cut(strings.TrimSpace(line), "="); ok {
-			out[name] = unquote(value)
-		}
-	}
-	return out
-}
-
-// unquote reverses [shell.Quote].
-func unquote(text string) string {
-	inner, ok := strings.CutPrefix(text, "'")
-	if !ok {
-		return text
-	}
-	return strings.ReplaceAll(strings.TrimSuffix(inner, "'"), `'\''`, "'")
-}

@@ -26,6 +26,7 @@ type Conn struct {
 	refusals       atomic.Int32
 	answersLeft    atomic.Int64 // bytes that may be written before the caller shows a valid token, if answersLimited is set
 	answersLimited atomic.Bool
+	reads          atomic.Int64  // reads after the caller has shown a valid token
 	calls          atomic.Int64  // running calls
 	unfinished     atomic.Int64  // bytes of unfinished messages
 	reading        chan struct{} // see Reading
@@ -57,6 +58,7 @@ const maxReadWithoutToken = 512
 // only little at a time until the caller has shown a valid token.
 func (c *Conn) Read(b []byte) (int, error) {
 	if c.authenticated.Load() {
+		defer c.reads.Add(1)
 		return c.Conn.Read(b)
 	}
 	if c.greetingRead.Load() >= greetingSize {
@@ -68,6 +70,20 @@ func (c *Conn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	c.greetingRead.Add(int64(n))
 	return n, err
+}
+
+// WatchReads returns a function that reports whether data has arrived since its previous call. For a nil connection, the
+// function always returns true.
+func (c *Conn) WatchReads() (hasRead func() bool) {
+	seen := int64(-1)
+	return func() bool {
+		if c == nil {
+			return true
+		}
+		before := seen
+		seen = c.reads.Load()
+		return seen != before
+	}
 }
 
 // Write implements [net.Conn].

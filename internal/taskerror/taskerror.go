@@ -1,4 +1,4 @@
-// Package taskerror separates the message and the stack trace in the errors that SDKs report for tasks.
+// Package taskerror separates the message, the code and the stack trace in the errors that SDKs report for tasks.
 package taskerror
 
 import (
@@ -15,6 +15,9 @@ var stackStart = regexp.MustCompile(`\n(Traceback \(|goroutine \d+ \[|\s+at )`)
 
 // Message returns the error message of a task without the stack trace.
 func Message(text string) string {
+	if m, ok := cutMark(text); ok {
+		return m.message
+	}
 	said := errorMessage(text)
 	if at := stackStart.FindStringIndex(said); at != nil && at[0] > 0 {
 		said = said[:at[0]]
@@ -25,6 +28,12 @@ func Message(text string) string {
 // WithStackTrace returns the error of a task with its stack trace, which takes several lines. It returns "" if there is no
 // stack trace.
 func WithStackTrace(text string) string {
+	if m, ok := cutMark(text); ok {
+		if m.stack == "" {
+			return ""
+		}
+		return input.Lines(strings.TrimSpace(m.message + m.stack))
+	}
 	said := errorMessage(text)
 	var e struct{ Stack string }
 	if json.Unmarshal([]byte(text), &e) == nil && e.Stack != "" {

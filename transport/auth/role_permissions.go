@@ -144,12 +144,17 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/v1.AdminService/BranchDurableTask":  {run, Cheap},
 
 	// GetNodes needs the permission work, because its answer contains the key with which workers join the gossip.
-	"/limpet.v1.Member/GetNodes":      {work, Cheap},
-	"/limpet.v1.Member/ReportExit":    {work, Cheap},
-	"/limpet.v1.Member/DrainWorker":   {work, Cheap},
-	"/limpet.v1.Member/GetPlace":      {work, Cheap},
-	"/limpet.v1.Member/FindStaleKeys": {work, Sized},
-	"/limpet.v1.Member/StreamCalls":   {AnyToken, Cheap}, // the row of its method applies to each call in the stream
+	"/limpet.v1.Member/GetNodes":        {work, Cheap},
+	"/limpet.v1.Member/ReportExit":      {work, Cheap},
+	"/limpet.v1.Member/DrainWorker":     {work, Cheap},
+	"/limpet.v1.Member/GetPlace":        {work, Cheap},
+	"/limpet.v1.Member/FindStaleKeys":   {work, Sized},
+	"/limpet.v1.Member/PutText":         {work, Sized},
+	"/limpet.v1.Member/ReportWaits":     {work, Sized},
+	"/limpet.v1.Member/DescribeCluster": {run, Cheap},
+	"/limpet.v1.Member/StartCall":       {run, Sized},
+	"/limpet.v1.Member/GetCall":         {inspect, Sized},
+	"/limpet.v1.Member/StreamCalls":     {AnyToken, Cheap}, // the row of its method applies to each call in the stream
 
 	// Most of these calls are expensive, because they search all runs or workers, even to find one by its name or by the
 	// beginning of its ID.
@@ -275,6 +280,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"POST /api/v1/call/{workflow}":             {run, Sized},
 	"POST /api/v1/call/{class}/{key}/{method}": {run, Sized},
 	"GET /api/v1/calls/{run}":                  {inspect, Sized},
+	"DELETE /api/v1/calls/{run}":               {run, Sized},
+	"GET /api/v1/nodes":                        {run, Cheap},
 
 	"GET /api/v1/tenants/{tenant}/worker":  {inspect, Expensive},
 	"GET /api/v1/workers/{worker}":         {AnyToken, Expensive},

@@ -8,6 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 )
 
 // ErrorText returns why a task run failed or was cancelled, or "" if it did neither. The text of a failed or cancelled
@@ -22,6 +23,37 @@ func ErrorText(t *state.TaskRun) string {
 	case state.Blocked, state.Queued, state.Backoff, state.Assigned, state.Running, state.Evicted, state.Completed, state.Skipped:
 	}
 	return ""
+}
+
+// ErrorCode returns the code of a task run that has failed or was cancelled; see package taskerror.
+func ErrorCode(t *state.TaskRun) string {
+	switch {
+	case t.Status == state.Cancelled:
+		return taskerror.Cancelled
+	case t.Cause == cause.ExecutionTimeout:
+		return taskerror.Timeout
+	case t.Cause == cause.ScheduleTimeout:
+		return taskerror.NotStarted
+	}
+	return taskerror.Code(ErrorText(t))
+}
+
+// CauseOfEnd returns the task run that explains best why a run has failed or was cancelled. It returns nil for other runs.
+func CauseOfEnd(view state.View, run *state.Run) (found *state.TaskRun) {
+	if !run.Status.Final() {
+		return nil
+	}
+	for _, id := range run.Tasks {
+		t, ok := view.TaskRun(id)
+		switch {
+		case !ok:
+		case t.Status == state.Failed:
+			return t
+		case t.Status == state.Cancelled && (found == nil || found.Cause == cause.ParentEnded):
+			found = t
+		}
+	}
+	return found
 }
 
 // CancelledOnPurpose returns the task runs of a run that were cancelled on purpose: by a caller, by the task itself or

@@ -26,6 +26,7 @@ type OutputCursor struct {
 	AddedBy int32
 
 	missingSince time.Time
+	skipped      int64
 }
 
 // Read iterates over the chunks after the cursor in order, and moves the cursor past each chunk before it yields it.
@@ -46,6 +47,7 @@ func (c *OutputCursor) Read(view state.View, run *state.Run, task state.TaskRunI
 					return
 				}
 			}
+			c.skipped = x.Index - c.Next
 			c.Next, c.AddedBy, c.missingSince = x.Index+1, max(c.AddedBy, x.AddedBy), time.Time{}
 			if !yield(x) {
 				return
@@ -53,6 +55,9 @@ func (c *OutputCursor) Read(view state.View, run *state.Run, task state.TaskRunI
 		}
 	}
 }
+
+// Skipped returns the number of missing chunks directly before the chunk that Read has yielded last.
+func (c *OutputCursor) Skipped() int64 { return c.skipped }
 
 // IsWaiting reports whether the last Read has stopped at a gap.
 func (c *OutputCursor) IsWaiting() bool { return !c.missingSince.IsZero() }

@@ -3,12 +3,8 @@ package rest
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"net/http"
-	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,7 +13,6 @@ import (
 	"unicode/utf8"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
@@ -34,15 +29,12 @@ import (
 // continue at any node: with the run's address, with its Idempotency-Key, or with the ID of its last event.
 //
 // A method of a stateful class is an ordinary workflow with the name CLASS.METHOD, whose sticky key is input.key in the
-// space CLASS. Its input is {"key": KEY, "input": ARGUMENT}, and its output is {"output": RESULT}.
+// space CLASS. Its input is {"key": KEY, "input": ARGUMENT}, and its output is {"output": RESULT}. Both can have the member
+// "hints", which only the libraries read.
 
 const (
 	idempotencyHeader = "Idempotency-Key"
-	// maxIdempotencyHeader limits the header, in bytes.
-	maxIdempotencyHeader = 255
-	// defaultIdempotencyTTL is short, because all keys are in the memory of every node.
-	defaultIdempotencyTTL = time.Hour
-	maxIdempotencyTTL     = 7 * 24 * time.Hour
+	maxIdempotencyTTL = 7 * 24 * time.Hour
 
 	// methodKeyExpression is the expression for the sticky key of every method.
 	methodKeyExpression = "input.key"
@@ -129,6 +121,37 @@ func (s *server) getCall(r *http.Request, tenant state.TenantID) (any, error) {
 	return s.waitFor(r, tenant, func() (state.RunID, error) { return state.RunID(id), nil })
 }
 
+// cancelCall cancels a run, and answers with its state. A run that has ended stays as it is.
+func (s *server) cancelCall(r *http.Request, tenant state.TenantID) (any, error) {
+	id, err := input.ID("run", r.PathValue("run"))
+	if err != nil {
+		return nil, err
+	}
+	view, run, err := s.calls.Run(r.Context(), tenant, "run", state.RunID(id))
+	if err == nil && !run.Status.Final() {
+		if _, err = s.calls.CancelTasks(r.Context(), tenant, "", []string{id}, nil); err == nil {
+			view, run, err = s.calls.Run(r.Context(), tenant, "run", run.ID)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return describeCall(r.Context(), view, run)
+}
+
+// listNodeAddresses returns the gRPC addresses of the nodes. Libraries ask for them if the address in their token is down.
+func (s *server) listNodeAddresses(*http.Request, state.TenantID) (any, error) {
+	addresses := []string{}
+	if s.Membership != nil {
+		for _, n := range s.Membership().Nodes {
+			if n.GRPC != "" {
+				addresses = append(addresses, n.GRPC)
+			}
+		}
+	}
+	return map[string][]string{"grpc": addresses}, nil
+}
+
 // isMethod reports whether a version of a workflow is a method of a stateful class.
 func isMethod(v *state.Version) bool {
 	return v.KeyExpression == methodKeyExpression && len(v.Tasks) == 1 && strings.HasPrefix(strings.ToLower(v.Name), strings.ToLower(v.KeySpace)+".")
@@ -197,101 +220,27 @@ func hintForUnknownName(name string, known []string) string {
 // startCall starts the run of a call. If the call repeats one with the same Idempotency-Key, startCall returns the run of
 // the earlier call.
 func (s *server) startCall(r *http.Request, tenant state.TenantID, c callRequest) (state.RunID, error) {
-	spec := &limpetv1.RunSpec{Workflow: c.workflow.Name, Input: c.input}
-	q := newQuery(r)
-	spec.Metadata, spec.OnLost = q.runMetadata()
-	ttl := q.duration("idempotency_ttl", defaultIdempotencyTTL, time.Second, maxIdempotencyTTL)
-	if q.err != nil {
-		return "", q.err
-	}
-	var err error
-	if spec.CallerKey, err = callerKey(r, c); err != nil {
-		return "", err
-	}
-	if spec.GetCallerKey() != "" {
-		spec.CallerKeyTtl = int64(ttl)
-	} else if q.text("idempotency_ttl") != "" {
-		return "", input.Invalid("idempotency_ttl", q.text("idempotency_ttl"), "needs the header "+idempotencyHeader, "")
-	}
-	// A repeated call needs no log entry, so it also succeeds while the cluster refuses new runs.
-	holder, err := s.findKeyHolder(r.Context(), tenant, spec.GetCallerKey())
+	runID, err := call.NewID()
 	if err != nil {
 		return "", err
 	}
-	if holder != "" {
-		return holder, s.checkRepeatedCall(r, tenant, holder, c.input)
+	spec := &limpetv1.RunSpec{RunId: runID, Workflow: c.workflow.Name, Input: c.input}
+	q := newQuery(r)
+	spec.Metadata, spec.OnLost = q.runMetadata()
+	ttl := q.duration("idempotency_ttl", call.DefaultIdempotencyTTL, time.Second, maxIdempotencyTTL)
+	if q.err != nil {
+		return "", q.err
 	}
-	if spec.RunId, err = call.NewID(); err != nil {
-		return "", err
+	switch keys := r.Header.Values(idempotencyHeader); {
+	case len(keys) > 1:
+		return "", input.Invalid(idempotencyHeader, strings.Join(keys, ", "), "must be sent only once", "")
+	case len(keys) == 1:
+		return s.calls.StartOnce(r.Context(), tenant, spec, call.IdempotencyKey{Field: idempotencyHeader, Text: keys[0], StickyKey: c.stickyKey, TTL: ttl})
+	case q.text("idempotency_ttl") != "":
+		return "", input.Invalid("idempotency_ttl", q.text("idempotency_ttl"), "needs the header "+idempotencyHeader, "")
 	}
 	id, err := s.calls.Trigger(r.Context(), tenant, spec)
-	if taken, ok := errors.AsType[*apierror.CollisionError](err); ok {
-		// The run can also have met the workflow's own idempotency key, which is an error.
-		holder = state.RunID(taken.Collisions[0].HolderRunID)
-		if x, ok := s.Backend.View().KeyHold(tenant, spec.GetCallerKey()); ok && x.Run == holder {
-			return holder, s.checkRepeatedCall(r, tenant, holder, c.input)
-		}
-	}
 	return state.RunID(id), err
-}
-
-// callerKey returns the idempotency key for the header Idempotency-Key, or "" if the request has none. The key includes
-// the workflow and the sticky key, so that two conversations can number their messages independently.
-func callerKey(r *http.Request, c callRequest) (string, error) {
-	values := r.Header.Values(idempotencyHeader)
-	switch {
-	case len(values) == 0:
-		return "", nil
-	case len(values) > 1:
-		return "", input.Invalid(idempotencyHeader, strings.Join(values, ", "), "must be sent only once", "")
-	case values[0] == "":
-		return "", input.Invalid(idempotencyHeader, "", "must not be empty", "use a new UUID for each call, and the same one to repeat the call")
-	}
-	if err := input.Text(idempotencyHeader, values[0], maxIdempotencyHeader); err != nil {
-		return "", err
-	}
-	scope := sha256.Sum256([]byte(c.workflow.Name + "\x00" + c.stickyKey))
-	return fmt.Sprintf("call/%x/%s", scope[:12], values[0]), nil
-}
-
-// findKeyHolder returns the run that holds an idempotency key. It returns "" if this node knows of none.
-func (s *server) findKeyHolder(ctx context.Context, tenant state.TenantID, key string) (state.RunID, error) {
-	if _, ok := s.Backend.View().KeyHold(tenant, key); !ok {
-		return "", nil
-	}
-	if err := s.calls.WaitUpToDate(ctx); err != nil { // the key may have been released through another node
-		return "", err
-	}
-	if x, ok := s.Backend.View().KeyHold(tenant, key); ok {
-		return x.Run, nil
-	}
-	return "", nil
-}
-
-// checkRepeatedCall returns an error unless the run that holds the Idempotency-Key has the given input.
-func (s *server) checkRepeatedCall(r *http.Request, tenant state.TenantID, holder state.RunID, in []byte) error {
-	key := r.Header.Get(idempotencyHeader)
-	_, run, err := s.calls.Run(r.Context(), tenant, "run", holder)
-	if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
-		return newRefusal(fsm.CodeConflict, idempotencyHeader, key, "an earlier call with this key has started run "+string(holder)+", but no node that answers has its result",
-			"use a new key only if the call should run again")
-	}
-	if err == nil && !isSameJSON(run.Input, in) {
-		return newRefusal(fsm.CodeConflict, idempotencyHeader, key, "an earlier call with this key had another body, and has started run "+string(holder),
-			"use a new key for each new call")
-	}
-	return err
-}
-
-// isSameJSON reports whether two JSON texts differ only in white space, escapes and the order of members.
-func isSameJSON(a, b []byte) bool {
-	parse := func(text []byte) (value any) {
-		in := json.NewDecoder(bytes.NewReader(text))
-		in.UseNumber()
-		_ = in.Decode(&value) // callers have checked the text
-		return value
-	}
-	return bytes.Equal(a, b) || reflect.DeepEqual(parse(a), parse(b))
 }
 
 // runMetadata returns the metadata of a new run and its policy for lost workers, from parameters like metadata=KEY:VALUE.

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -21,7 +20,9 @@ type callAnswer struct {
 	Status string `json:"status"`
 	// Output is null unless the run has completed.
 	Output json.RawMessage `json:"output"`
-	// Error is the error of the task FailedTask, without its stack trace. Both are empty unless the run has failed or was cancelled.
+	// Error is the error of the task FailedTask, without its stack trace. Code is its kind; see package taskerror. All
+	// three are empty unless the run has failed or was cancelled.
+	Code       string `json:"code,omitempty"`
 	Error      string `json:"error,omitempty"`
 	FailedTask string `json:"failed_task,omitempty"`
 	URL        string `json:"url"`
@@ -35,8 +36,8 @@ func newCallAnswer(view state.View, run *state.Run) (callAnswer, error) {
 		out.Output, err = callOutput(view, run)
 		return out, err
 	}
-	if t := causeOfEnd(view, run); t != nil {
-		out.Error, out.FailedTask = taskerror.Message(call.ErrorText(t)), taskNameOf(view, t)
+	if t := call.CauseOfEnd(view, run); t != nil {
+		out.Code, out.Error, out.FailedTask = call.ErrorCode(t), taskerror.Message(call.ErrorText(t)), taskNameOf(view, t)
 	}
 	return out, nil
 }
@@ -101,28 +102,14 @@ func jsonOfOutput(output []byte) json.RawMessage {
 // methodResult returns RESULT for the output {"output": RESULT}. A workflow that only looks like a method keeps its output.
 func methodResult(output json.RawMessage) json.RawMessage {
 	var members map[string]json.RawMessage
-	if json.Unmarshal(output, &members) == nil && (len(members) == 0 || len(members) == 1 && members["output"] != nil) {
-		return members["output"]
+	if json.Unmarshal(output, &members) != nil {
+		return output
+	}
+	result := members["output"]
+	if len(members) == 0 || result != nil && (len(members) == 1 || len(members) == 2 && members["hints"] != nil) {
+		return result
 	}
 	return output
-}
-
-// causeOfEnd returns the task run that explains best why a run has failed or was cancelled. It returns nil for other runs.
-func causeOfEnd(view state.View, run *state.Run) (found *state.TaskRun) {
-	if !run.Status.Final() {
-		return nil
-	}
-	for _, id := range run.Tasks {
-		t, ok := view.TaskRun(id)
-		switch {
-		case !ok:
-		case t.Status == state.Failed:
-			return t
-		case t.Status == state.Cancelled && (found == nil || found.Cause == cause.ParentEnded):
-			found = t
-		}
-	}
-	return found
 }
 
 // taskNameOf returns the name of a task run's task. A run in the history can outlive its workflow; then it returns the ID.

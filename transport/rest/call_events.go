@@ -46,6 +46,8 @@ type runEvent struct {
 type chunkEvent struct {
 	Task string `json:"task"`
 	Text string `json:"text"`
+	// Missing is the number of chunks before this one that the cluster hasn't received in time.
+	Missing int64 `json:"missing,omitempty"`
 }
 
 // attemptEvent means that the reader must discard the text of a task. Attempts count from 1.
@@ -126,7 +128,7 @@ func (e *eventStream) sendOutput(ctx context.Context, view state.View, run *stat
 			e.markAttempt(view, i, t, x.Attempt)
 			// Hidden chunks are sent too, because the reader has discarded the previous stream.
 			e.cursors[i] = cursor
-			if e.send("chunk", chunkEvent{Task: taskNameOf(view, t), Text: string(x.Message)}); e.err != nil {
+			if e.send("chunk", chunkEvent{Task: taskNameOf(view, t), Text: string(x.Message), Missing: cursor.Skipped()}); e.err != nil {
 				return false, e.err
 			}
 		}

@@ -137,7 +137,7 @@ func (c *waitingCall) serve(w http.ResponseWriter, r *http.Request) {
 	view, run, _, err := c.watch(r.Context(), c.Hub.Watch(), func(state.View, *state.Run, bool) (bool, error) { return false, nil })
 	var answer callAnswer
 	if err == nil {
-		answer, err = c.describe(r.Context(), view, run)
+		answer, err = describeCall(r.Context(), view, run)
 	}
 	_ = control.SetWriteDeadline(time.Now().Add(callWriteTimeout))
 	w.Header().Set("Location", callsPath+string(c.run))
@@ -159,7 +159,7 @@ func (c *waitingCall) serveEvents(w http.ResponseWriter, r *http.Request) {
 	if err != nil || isInterrupted {
 		return
 	}
-	answer, err := c.describe(ctx, view, run)
+	answer, err := describeCall(ctx, view, run)
 	if err != nil {
 		c.events.send("error", errorAnswer{[]errorItem{{Description: err.Error()}}})
 	} else {
@@ -168,7 +168,8 @@ func (c *waitingCall) serveEvents(w http.ResponseWriter, r *http.Request) {
 	_ = c.events.flush() // an error means that the caller has disconnected
 }
 
-func (*waitingCall) describe(ctx context.Context, view state.View, run *state.Run) (callAnswer, error) {
+// describeCall is newCallAnswer within the budget for expensive work.
+func describeCall(ctx context.Context, view state.View, run *state.Run) (callAnswer, error) {
 	if run.Status.Final() {
 		if err := cpubudget.YieldIfLarge(ctx, row{run: run}.size(view, true)-len(run.Input)); err != nil {
 			return callAnswer{}, err

@@ -28,6 +28,8 @@ func (s *server) routes() []route {
 		{"POST /api/v1/call/{workflow}", s.callWorkflow},
 		{"POST /api/v1/call/{class}/{key}/{method}", s.callMethod},
 		{"GET " + callsPath + "{run}", s.getCall},
+		{"DELETE " + callsPath + "{run}", s.cancelCall},
+		{"GET /api/v1/nodes", s.listNodeAddresses},
 
 		{"GET " + tenant + "/worker", s.listWorkers},
 		{"GET /api/v1/workers/{worker}", s.getWorker},

@@ -45,6 +45,8 @@ type Config struct {
 	Verifier *auth.Verifier
 	// Hub notifies waiting callers when their runs change.
 	Hub *session.Hub
+	// Membership returns the nodes of the cluster. It may be nil.
+	Membership func() clusterapi.Membership
 	// MaxWaitingCalls limits the callers that wait for runs. 0 means [DefaultMaxWaitingCalls].
 	MaxWaitingCalls int
 	Metrics         *metrics.Metrics

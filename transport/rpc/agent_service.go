@@ -25,7 +25,7 @@ type memberService struct {
 
 // GetNodes returns the addresses of the nodes, and the keys and the label that a worker needs to join their gossip.
 func (m *memberService) GetNodes(context.Context, *limpetv1.GetNodesRequest) (*limpetv1.GetNodesResponse, error) {
-	out := &limpetv1.GetNodesResponse{}
+	out := &limpetv1.GetNodesResponse{MaxMessage: int64(m.cfg.MaxMessage), AcceptsHints: m.cfg.Backend.View().Has(feature.ValueHints)}
 	if m.cfg.Membership == nil {
 		return out, nil
 	}
@@ -36,6 +36,16 @@ func (m *memberService) GetNodes(context.Context, *limpetv1.GetNodesRequest) (*l
 		out.Nodes = append(out.Nodes, &limpetv1.MemberNode{Name: n.Name, Grpc: n.GRPC, Http: n.HTTP, Gossip: n.Gossip, Alive: n.Alive})
 	}
 	return out, nil
+}
+
+// DescribeCluster returns the limits of the cluster, and the gRPC addresses of its nodes.
+func (m *memberService) DescribeCluster(ctx context.Context, r *limpetv1.GetNodesRequest) (*limpetv1.GetNodesResponse, error) {
+	all, err := m.GetNodes(ctx, r)
+	out := &limpetv1.GetNodesResponse{MaxMessage: all.GetMaxMessage(), AcceptsHints: all.GetAcceptsHints()}
+	for _, n := range all.GetNodes() {
+		out.Nodes = append(out.Nodes, &limpetv1.MemberNode{Grpc: n.GetGrpc()})
+	}
+	return out, err
 }
 
 // ReportExit ends the lease of a worker whose process has exited. So the cluster can queue its tasks again at once, and

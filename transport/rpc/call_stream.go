@@ -81,7 +81,7 @@ func (m *memberService) serveCallStream(stream limpetv1.Member_StreamCallsServer
 		answers: outbox.New[*limpetv1.StreamedAnswer](), openCalls: map[uint64]context.CancelFunc{},
 	}
 	defer s.cancelOpenCalls()
-	if err := stream.Send(&limpetv1.StreamCallsResponse{IsLeader: m.isLeader()}); err != nil {
+	if err := stream.Send(&limpetv1.StreamCallsResponse{IsLeader: m.isLeader(), AcceptsText: true}); err != nil {
 		return err
 	}
 	inputEnded := make(chan error, 1)
@@ -198,11 +198,13 @@ func (s *callStream) checkCall(c *limpetv1.StreamedCall) (method string, err err
 	switch c.GetKind() {
 	case limpetv1.StreamedCall_REPORT:
 		return compat.Dispatcher_SendStepActionEvent_FullMethodName, nil
+	case limpetv1.StreamedCall_TEXT:
+		return limpetv1.Member_PutText_FullMethodName, nil
 	case limpetv1.StreamedCall_TRIGGER, limpetv1.StreamedCall_TRIGGER_AND_WAIT:
 		return compat.WorkflowService_TriggerWorkflow_FullMethodName, nil
 	case limpetv1.StreamedCall_KIND_UNSPECIFIED, limpetv1.StreamedCall_CANCEL:
 	}
-	return "", input.Invalid("calls.kind", c.GetKind().String(), "must be TRIGGER, TRIGGER_AND_WAIT, REPORT or CANCEL", "")
+	return "", input.Invalid("calls.kind", c.GetKind().String(), "must be TRIGGER, TRIGGER_AND_WAIT, REPORT, TEXT or CANCEL", "")
 }
 
 // awaitResult returns the encoded result of a run that this node has started. It returns nil if the run doesn't end

@@ -59,6 +59,8 @@ type Config struct {
 	Membership func() clusterapi.Membership
 	// Leading reports whether this node is the leader. If it is nil, clients are told that it isn't.
 	Leading func() bool
+	// ReportWaits finds the calls of a worker that wait in a circle. If it is nil, none are found.
+	ReportWaits func(context.Context, *limpetv1.ReportWaitsRequest) *limpetv1.ReportWaitsResponse
 	// Keys decrypt the signing keys. From these, the services derive the secret that a worker receives with each
 	// attempt and returns in its reports.
 	Keys *secret.Keys

@@ -1,10 +1,12 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 )
@@ -68,14 +70,40 @@ func (e *eventService) PutStreamEvent(ctx context.Context, r *compat.PutStreamEv
 		}
 		c.Index = r.GetEventIndex()
 	}
-	by := callerForTaskRun(ctx, e.cfg.Backend.View(), id)
-	cmd := &limpetv1.Command{Kind: &limpetv1.Command_PutChunks{
-		PutChunks: &limpetv1.PutChunks{TenantId: string(t), Chunks: []*limpetv1.Chunk{c}, Token: by.Token, Incarnation: by.Incarnation},
-	}}
-	cmd.Remember = c.GetIndex() < 0 // remember the command if the chunk has no index, because a repeated command would store the chunk twice
-	_, err = e.cluster.Propose(ctx, "stream a chunk of task run "+id, cmd)
+	return &compat.PutStreamEventResponse{}, e.putChunks(ctx, t, id, c)
+}
+
+// PutText is like PutStreamEvent for several chunks, which share a command.
+func (m *memberService) PutText(ctx context.Context, r *limpetv1.PutTextRequest) (*limpetv1.PutTextResponse, error) {
+	t, err := call.Tenant(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return &compat.PutStreamEventResponse{}, nil
+	id, err := input.ID("task_run_id", r.GetTaskRunId())
+	if err := cmp.Or(err, input.NotNegative("attempt", r.GetAttempt()), input.Range("chunks", len(r.GetChunks()), 1, limpetv1.MaxChunksPerCall)); err != nil {
+		return nil, err
+	}
+	chunks, size := make([]*limpetv1.Chunk, len(r.GetChunks())), 0
+	for i, c := range r.GetChunks() {
+		size += len(c.GetText())
+		if err := cmp.Or(input.NotNegative("chunks.index", c.GetIndex()), input.Size("chunks", size, m.cfg.MaxMessage)); err != nil {
+			return nil, err
+		}
+		chunks[i] = &limpetv1.Chunk{TaskRunId: id, Index: c.GetIndex(), Message: []byte(input.Clean(c.GetText())), Wall: call.WallTimeOrNow(nil)}
+	}
+	// The state machine adds chunks to the latest attempt, and a worker that was cut off repeats its chunks late.
+	if task, ok := m.cfg.Backend.View().TaskRun(state.TaskRunID(id)); ok && task.Tenant == t && task.Attempt > r.GetAttempt() {
+		return &limpetv1.PutTextResponse{}, nil
+	}
+	return &limpetv1.PutTextResponse{}, m.putChunks(ctx, t, id, chunks...)
+}
+
+func (s *Services) putChunks(ctx context.Context, t state.TenantID, taskRun string, chunks ...*limpetv1.Chunk) error {
+	by := callerForTaskRun(ctx, s.cfg.Backend.View(), taskRun)
+	cmd := &limpetv1.Command{Kind: &limpetv1.Command_PutChunks{
+		PutChunks: &limpetv1.PutChunks{TenantId: string(t), Chunks: chunks, Token: by.Token, Incarnation: by.Incarnation},
+	}}
+	cmd.Remember = chunks[0].GetIndex() < 0 // remember the command if the chunk has no index, because a repeated command would store the chunk twice
+	_, err := s.cluster.Propose(ctx, "stream a chunk of task run "+taskRun, cmd)
+	return err
 }

@@ -12,6 +12,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
@@ -55,11 +56,19 @@ func (d *dispatcherService) listen(r *compat.WorkerListenRequest, stream grpc.Se
 	if err != nil {
 		return gate.Reason(err)
 	}
+	var isAlive func() bool
+	if vouches {
+		isAlive = func() bool { return true }
+		if request.Header(ctx, limpetv1.HeaderPings) != "" {
+			isAlive = netlimit.ConnOfCall(ctx).WatchReads()
+		}
+	}
 	return d.cfg.Hub.Serve(stream.Context(), session.Stream{
-		Worker:      w.ID,
-		Caller:      request.Caller(stream.Context()),
-		Send:        stream.Send,
-		IsHeartbeat: vouches,
+		Worker:         w.ID,
+		Caller:         request.Caller(stream.Context()),
+		Send:           stream.Send,
+		IsAlive:        isAlive,
+		FiltersRepeats: request.Header(ctx, limpetv1.HeaderFiltersRepeats) != "",
 		Opened: func() {
 			// The headers tell the caller that the stream is open. If they can't be sent, the stream's context ends.
 			_ = stream.SendHeader(metadata.MD{})

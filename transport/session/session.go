@@ -56,8 +56,11 @@ type Stream struct {
 	Send func(*compat.AssignedAction) error
 	// Opened is called when the cluster has registered the session. It may be nil.
 	Opened func()
-	// IsHeartbeat is true if the open stream itself counts as the worker's heartbeat.
-	IsHeartbeat bool
+	// IsAlive is nil unless the open stream itself counts as the worker's heartbeat. The session calls it regularly, and
+	// records a heartbeat if it returns true.
+	IsAlive func() bool
+	// FiltersRepeats is true if the worker ignores an assignment that it has received before.
+	FiltersRepeats bool
 }
 
 // session serves one stream of a worker: it tells the worker which attempts to start and which to cancel.
@@ -158,7 +161,9 @@ func (h *Hub) Serve(ctx context.Context, st Stream) error {
 // them again only after wait, so that the worker can first report that it has started them. If the earlier stream has
 // ended, the time counts from its end, because the worker could report through another node since then.
 func (s *session) delayRedelivery(view state.View, wait time.Duration) {
-	s.maybeDelivered = unstartedAttempts(view, s.stream.Worker)
+	if !s.stream.FiltersRepeats {
+		s.maybeDelivered = unstartedAttempts(view, s.stream.Worker)
+	}
 	s.redeliverAfter = wait
 	s.era = view.Era()
 	w, ok := view.Worker(s.stream.Worker)
@@ -220,7 +225,7 @@ func (s *session) attachToLease(ctx context.Context) error {
 
 func (s *session) run(ctx context.Context) error {
 	var tick <-chan time.Time
-	if s.stream.IsHeartbeat {
+	if s.stream.IsAlive != nil {
 		ticker := time.NewTicker(heartbeatInterval)
 		defer ticker.Stop()
 		tick = ticker.C
@@ -241,7 +246,9 @@ func (s *session) run(ctx context.Context) error {
 		case <-s.superseded:
 			return replacedError(s.stream.Worker)
 		case <-tick:
-			s.hub.cfg.Backend.RecordHeartbeat(s.stream.Worker)
+			if s.stream.IsAlive() {
+				s.hub.cfg.Backend.RecordHeartbeat(s.stream.Worker)
+			}
 		case <-s.wake:
 			if err := s.sendTaskChanges(ctx); err != nil {
 				return err

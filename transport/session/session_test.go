@@ -267,13 +267,17 @@ func TestDrainingWorkerKeepsItsStream(t *testing.T) {
 	})
 }
 
-// Older SDKs send no heartbeats. Their open stream counts as one.
+// Older SDKs send no heartbeats. Their open stream counts as one, unless it must show pings and has none.
 func TestOpenStreamCountsAsHeartbeat(t *testing.T) {
-	for _, vouches := range []bool{true, false} {
+	for _, c := range []struct {
+		isAlive func() bool
+		vouches bool
+	}{{func() bool { return true }, true}, {func() bool { return false }, false}, {nil, false}} {
+		isAlive, vouches := c.isAlive, c.vouches
 		testkit.Within(t, 4*4*time.Second, func(t *testing.T) {
 			b := newTestNode(t, session.Config{})
 			w := b.registerWorker(&limpetv1.RegisterWorker{})
-			b.openStream(session.Stream{Worker: w, IsHeartbeat: vouches})
+			b.openStream(session.Stream{Worker: w, IsAlive: isAlive})
 			for i := range 4 {
 				want := 1 // opening the stream counts too
 				if vouches {

@@ -7,3 +7,9 @@ const (
 	// MaxStreamedBytes limits the size of one [StreamedCall], and of the result in a [StreamedAnswer].
 	MaxStreamedBytes = 16 << 10
 )
+
+// Limits of Member.PutText and Member.ReportWaits.
+const (
+	MaxChunksPerCall = 1000
+	MaxWaitsPerCall  = 1000
+)

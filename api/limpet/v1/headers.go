@@ -19,6 +19,12 @@ const (
 	// HeaderUserAgent contains the user agent of the program that an agent runs. Nodes need it because some SDKs expect
 	// answers in a different form.
 	HeaderUserAgent = "limpet-user-agent"
+	// HeaderFiltersRepeats is sent with Listen or ListenV2 by a worker that ignores repeated assignments. The node then
+	// sends the attempts that may not have arrived at once, and doesn't wait for the reports of their starts.
+	HeaderFiltersRepeats = "limpet-filters-repeats"
+	// HeaderPings is sent with Listen by a worker whose connection sends a ping at least every few seconds. The stream then
+	// counts as a heartbeat only while data arrives. Python's gRPC library sends pings even if the interpreter is blocked.
+	HeaderPings = "limpet-pings"
 	// HeaderCleanup is sent with the registration of a workflow. It contains the name of the workflow that frees the state of
 	// its runs, as in `limpet workflow set W cleanup=NAME`. Below level 6, it applies when the level rises.
 	HeaderCleanup = "limpet-cleanup-bin"

@@ -414,6 +414,8 @@ type PeerFrame struct {
 	//	*PeerFrame_ProgressAnswer
 	//	*PeerFrame_HistoryCopyRequest
 	//	*PeerFrame_HistoryCopyAnswer
+	//	*PeerFrame_WaitsRequest
+	//	*PeerFrame_WaitsAnswer
 	//	*PeerFrame_Traced
 	Body          isPeerFrame_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
@@ -651,6 +653,24 @@ func (x *PeerFrame) GetHistoryCopyAnswer() *HistoryCopyAnswer {
 	return nil
 }
 
+func (x *PeerFrame) GetWaitsRequest() *ReportWaitsRequest {
+	if x != nil {
+		if x, ok := x.Body.(*PeerFrame_WaitsRequest); ok {
+			return x.WaitsRequest
+		}
+	}
+	return nil
+}
+
+func (x *PeerFrame) GetWaitsAnswer() *ReportWaitsResponse {
+	if x != nil {
+		if x, ok := x.Body.(*PeerFrame_WaitsAnswer); ok {
+			return x.WaitsAnswer
+		}
+	}
+	return nil
+}
+
 func (x *PeerFrame) GetTraced() *PeerTraced {
 	if x != nil {
 		if x, ok := x.Body.(*PeerFrame_Traced); ok {
@@ -744,6 +764,14 @@ type PeerFrame_HistoryCopyAnswer struct {
 	HistoryCopyAnswer *HistoryCopyAnswer `protobuf:"bytes,35,opt,name=history_copy_answer,json=historyCopyAnswer,proto3,oneof"`
 }
 
+type PeerFrame_WaitsRequest struct {
+	WaitsRequest *ReportWaitsRequest `protobuf:"bytes,36,opt,name=waits_request,json=waitsRequest,proto3,oneof"`
+}
+
+type PeerFrame_WaitsAnswer struct {
+	WaitsAnswer *ReportWaitsResponse `protobuf:"bytes,37,opt,name=waits_answer,json=waitsAnswer,proto3,oneof"`
+}
+
 type PeerFrame_Traced struct {
 	Traced *PeerTraced `protobuf:"bytes,40,opt,name=traced,proto3,oneof"`
 }
@@ -787,6 +815,10 @@ func (*PeerFrame_ProgressAnswer) isPeerFrame_Body() {}
 func (*PeerFrame_HistoryCopyRequest) isPeerFrame_Body() {}
 
 func (*PeerFrame_HistoryCopyAnswer) isPeerFrame_Body() {}
+
+func (*PeerFrame_WaitsRequest) isPeerFrame_Body() {}
+
+func (*PeerFrame_WaitsAnswer) isPeerFrame_Body() {}
 
 func (*PeerFrame_Traced) isPeerFrame_Body() {}
 
@@ -2807,7 +2839,7 @@ var File_limpet_v1_peer_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x14limpet/v1/peer.proto\x12\tlimpet.v1\"\xe1\x02\n" +
+	"\x14limpet/v1/peer.proto\x12\tlimpet.v1\x1a\x16limpet/v1/member.proto\"\xe1\x02\n" +
 	"\n" +
 	"GossipMeta\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1b\n" +
@@ -2824,7 +2856,7 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	" \x01(\rR\x06format\x12\x14\n" +
 	"\x05level\x18\v \x01(\rR\x05level\x12\x1f\n" +
 	"\vleft_behind\x18\f \x01(\bR\n" +
-	"leftBehind\"\xd3\v\n" +
+	"leftBehind\"\xde\f\n" +
 	"\tPeerFrame\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12,\n" +
@@ -2848,7 +2880,9 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x0fprogress_report\x18  \x01(\v2\x19.limpet.v1.ProgressReportH\x00R\x0eprogressReport\x12D\n" +
 	"\x0fprogress_answer\x18! \x01(\v2\x19.limpet.v1.ProgressAnswerH\x00R\x0eprogressAnswer\x12Q\n" +
 	"\x14history_copy_request\x18\" \x01(\v2\x1d.limpet.v1.HistoryCopyRequestH\x00R\x12historyCopyRequest\x12N\n" +
-	"\x13history_copy_answer\x18# \x01(\v2\x1c.limpet.v1.HistoryCopyAnswerH\x00R\x11historyCopyAnswer\x12/\n" +
+	"\x13history_copy_answer\x18# \x01(\v2\x1c.limpet.v1.HistoryCopyAnswerH\x00R\x11historyCopyAnswer\x12D\n" +
+	"\rwaits_request\x18$ \x01(\v2\x1d.limpet.v1.ReportWaitsRequestH\x00R\fwaitsRequest\x12C\n" +
+	"\fwaits_answer\x18% \x01(\v2\x1e.limpet.v1.ReportWaitsResponseH\x00R\vwaitsAnswer\x12/\n" +
 	"\x06traced\x18( \x01(\v2\x15.limpet.v1.PeerTracedH\x00R\x06tracedB\x06\n" +
 	"\x04body\"=\n" +
 	"\n" +
@@ -3083,6 +3117,8 @@ var file_limpet_v1_peer_proto_goTypes = []any{
 	nil,                                // 33: limpet.v1.NodeStatusAnswer.ServersEntry
 	(*HistoryCopyRequest_Digests)(nil), // 34: limpet.v1.HistoryCopyRequest.Digests
 	(*HistoryCopyRequest_Records)(nil), // 35: limpet.v1.HistoryCopyRequest.Records
+	(*ReportWaitsRequest)(nil),         // 36: limpet.v1.ReportWaitsRequest
+	(*ReportWaitsResponse)(nil),        // 37: limpet.v1.ReportWaitsResponse
 }
 var file_limpet_v1_peer_proto_depIdxs = []int32{
 	7,  // 0: limpet.v1.PeerFrame.hello:type_name -> limpet.v1.PeerHello
@@ -3105,28 +3141,30 @@ var file_limpet_v1_peer_proto_depIdxs = []int32{
 	18, // 17: limpet.v1.PeerFrame.progress_answer:type_name -> limpet.v1.ProgressAnswer
 	29, // 18: limpet.v1.PeerFrame.history_copy_request:type_name -> limpet.v1.HistoryCopyRequest
 	30, // 19: limpet.v1.PeerFrame.history_copy_answer:type_name -> limpet.v1.HistoryCopyAnswer
-	6,  // 20: limpet.v1.PeerFrame.traced:type_name -> limpet.v1.PeerTraced
-	0,  // 21: limpet.v1.PeerRefused.reason:type_name -> limpet.v1.PeerRefused.Reason
-	10, // 22: limpet.v1.PeerRefused.memory:type_name -> limpet.v1.PeerMemory
-	12, // 23: limpet.v1.PeerVouchers.vouchers:type_name -> limpet.v1.Voucher
-	10, // 24: limpet.v1.PeerVouchers.memory:type_name -> limpet.v1.PeerMemory
-	33, // 25: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
-	20, // 26: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
-	19, // 27: limpet.v1.NodeStatusAnswer.limits:type_name -> limpet.v1.NodeLimit
-	1,  // 28: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
-	2,  // 29: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
-	3,  // 30: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
-	31, // 31: limpet.v1.HistoryCopyRequest.before:type_name -> limpet.v1.HistoryPosition
-	34, // 32: limpet.v1.HistoryCopyRequest.digests:type_name -> limpet.v1.HistoryCopyRequest.Digests
-	35, // 33: limpet.v1.HistoryCopyRequest.records:type_name -> limpet.v1.HistoryCopyRequest.Records
-	32, // 34: limpet.v1.HistoryCopyAnswer.digests:type_name -> limpet.v1.HistoryDigest
-	31, // 35: limpet.v1.HistoryCopyAnswer.skipped:type_name -> limpet.v1.HistoryPosition
-	31, // 36: limpet.v1.HistoryCopyAnswer.next:type_name -> limpet.v1.HistoryPosition
-	37, // [37:37] is the sub-list for method output_type
-	37, // [37:37] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	36, // 20: limpet.v1.PeerFrame.waits_request:type_name -> limpet.v1.ReportWaitsRequest
+	37, // 21: limpet.v1.PeerFrame.waits_answer:type_name -> limpet.v1.ReportWaitsResponse
+	6,  // 22: limpet.v1.PeerFrame.traced:type_name -> limpet.v1.PeerTraced
+	0,  // 23: limpet.v1.PeerRefused.reason:type_name -> limpet.v1.PeerRefused.Reason
+	10, // 24: limpet.v1.PeerRefused.memory:type_name -> limpet.v1.PeerMemory
+	12, // 25: limpet.v1.PeerVouchers.vouchers:type_name -> limpet.v1.Voucher
+	10, // 26: limpet.v1.PeerVouchers.memory:type_name -> limpet.v1.PeerMemory
+	33, // 27: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
+	20, // 28: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
+	19, // 29: limpet.v1.NodeStatusAnswer.limits:type_name -> limpet.v1.NodeLimit
+	1,  // 30: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
+	2,  // 31: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
+	3,  // 32: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
+	31, // 33: limpet.v1.HistoryCopyRequest.before:type_name -> limpet.v1.HistoryPosition
+	34, // 34: limpet.v1.HistoryCopyRequest.digests:type_name -> limpet.v1.HistoryCopyRequest.Digests
+	35, // 35: limpet.v1.HistoryCopyRequest.records:type_name -> limpet.v1.HistoryCopyRequest.Records
+	32, // 36: limpet.v1.HistoryCopyAnswer.digests:type_name -> limpet.v1.HistoryDigest
+	31, // 37: limpet.v1.HistoryCopyAnswer.skipped:type_name -> limpet.v1.HistoryPosition
+	31, // 38: limpet.v1.HistoryCopyAnswer.next:type_name -> limpet.v1.HistoryPosition
+	39, // [39:39] is the sub-list for method output_type
+	39, // [39:39] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_peer_proto_init() }
@@ -3134,6 +3172,7 @@ func file_limpet_v1_peer_proto_init() {
 	if File_limpet_v1_peer_proto != nil {
 		return
 	}
+	file_limpet_v1_member_proto_init()
 	file_limpet_v1_peer_proto_msgTypes[1].OneofWrappers = []any{
 		(*PeerFrame_Hello)(nil),
 		(*PeerFrame_Commands)(nil),
@@ -3155,6 +3194,8 @@ func file_limpet_v1_peer_proto_init() {
 		(*PeerFrame_ProgressAnswer)(nil),
 		(*PeerFrame_HistoryCopyRequest)(nil),
 		(*PeerFrame_HistoryCopyAnswer)(nil),
+		(*PeerFrame_WaitsRequest)(nil),
+		(*PeerFrame_WaitsAnswer)(nil),
 		(*PeerFrame_Traced)(nil),
 	}
 	file_limpet_v1_peer_proto_msgTypes[25].OneofWrappers = []any{

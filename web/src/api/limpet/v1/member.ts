@@ -5,8 +5,8 @@
 import type { DrainKeys } from "./command";
 
 /**
- * The API for agents and for workers of the Go SDK. It contains calls that the protocol of the published SDKs doesn't
- * have. Every node serves it on its gRPC port, to all tokens that workers can use.
+ * The API for agents and for Limpet's own libraries. It contains calls that the protocol of the published SDKs doesn't
+ * have. Every node serves it on its gRPC port.
  */
 
 export interface GetNodesRequest {
@@ -21,6 +21,10 @@ export interface GetNodesResponse {
   gossipLabel: string;
   /** Time in milliseconds after which a silent worker loses its lease. */
   leaseTtlMs: string;
+  /** The size limit for inputs, outputs and chunks at this node, in bytes. */
+  maxMessage: string;
+  /** True if the output of a method may have the member "hints". Nodes of release 0.1.0 would show it to HTTP callers. */
+  acceptsHints: boolean;
 }
 
 export interface MemberNode {
@@ -177,6 +181,8 @@ export const StreamedCall_Kind = {
   REPORT: "REPORT",
   /** CANCEL - Cancels the earlier call with this ID. That call still gets an answer, and may have taken effect. */
   CANCEL: "CANCEL",
+  /** TEXT - Member.PutText. */
+  TEXT: "TEXT",
 } as const;
 
 export type StreamedCall_Kind = typeof StreamedCall_Kind[keyof typeof StreamedCall_Kind];
@@ -187,12 +193,15 @@ export namespace StreamedCall_Kind {
   export type TRIGGER_AND_WAIT = typeof StreamedCall_Kind.TRIGGER_AND_WAIT;
   export type REPORT = typeof StreamedCall_Kind.REPORT;
   export type CANCEL = typeof StreamedCall_Kind.CANCEL;
+  export type TEXT = typeof StreamedCall_Kind.TEXT;
 }
 
 export interface StreamCallsResponse {
   answers: StreamedAnswer[];
   /** True if the node is the leader, so that calls need no further hop. */
   isLeader: boolean;
+  /** True in the first response if the node knows the kind TEXT. */
+  acceptsText: boolean;
 }
 
 export interface StreamedAnswer {
@@ -208,6 +217,76 @@ export interface StreamedAnswer {
    * than 16 KiB. Dispatcher.SubscribeToWorkflowRuns then returns the result.
    */
   result: Uint8Array;
+}
+
+export interface StartCallRequest {
+  /** The encoded request of WorkflowService.TriggerWorkflow. */
+  trigger: Uint8Array;
+  /** Up to 255 bytes. The cluster remembers it for an hour. */
+  idempotencyKey: string;
+}
+
+export interface StartCallResponse {
+  runId: string;
+}
+
+export interface GetCallRequest {
+  runId: string;
+}
+
+export interface GetCallResponse {
+  workflow: string;
+  /** The sticky key of the run, without its space. */
+  key: string;
+  /** QUEUED, RUNNING, COMPLETED, FAILED or CANCELLED. */
+  status: string;
+  /** For a run that has failed or was cancelled: the code for programs, and the message without a stack trace. */
+  code: string;
+  error: string;
+}
+
+export interface PutTextRequest {
+  taskRunId: string;
+  attempt: number;
+  /** Up to 1,000 chunks. */
+  chunks: TextChunk[];
+}
+
+export interface TextChunk {
+  /** The position of the chunk in the text of the attempt, from 0. */
+  index: string;
+  text: string;
+}
+
+export interface PutTextResponse {
+}
+
+export interface ReportWaitsRequest {
+  workerId: string;
+  /** Up to 1,000 waits. */
+  waits: CallWait[];
+}
+
+/** CallWait means that a method or hook waits for the end of a run. */
+export interface CallWait {
+  /** The task run of the method or hook. */
+  taskRunId: string;
+  /** The sticky key that it holds, written like chat/17. */
+  key: string;
+  runId: string;
+}
+
+export interface ReportWaitsResponse {
+  circles: Circle[];
+}
+
+/** Circle describes keys that wait for each other. The worker must end the wait, which is the newest one in the circle. */
+export interface Circle {
+  wait?:
+    | CallWait
+    | undefined;
+  /** Each key waits for the next one. The first and the last are the key of the wait. */
+  keys: string[];
 }
 
 export interface Member {
@@ -232,4 +311,20 @@ export interface Member {
    * method. The node first sends a response without answers. Calls are served and answered in any order.
    */
   StreamCalls(request: AsyncIterable<StreamCallsRequest>): AsyncIterable<StreamCallsResponse>;
+  /** Like GetNodes, but without the data for gossip, so that callers can use it too. */
+  DescribeCluster(request: GetNodesRequest): Promise<GetNodesResponse>;
+  /**
+   * Starts a call of a method with an idempotency key, or returns the run of an earlier call with this key. The keys are
+   * the same as in the HTTP header Idempotency-Key.
+   */
+  StartCall(request: StartCallRequest): Promise<StartCallResponse>;
+  /** Returns what a run is a call of, and why it has failed. It doesn't wait. */
+  GetCall(request: GetCallRequest): Promise<GetCallResponse>;
+  /** Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. */
+  PutText(request: PutTextRequest): Promise<PutTextResponse>;
+  /**
+   * Reports all calls that the methods and hooks of a worker wait for, and returns the waits that can never end. The
+   * report counts for three seconds, or until the next one.
+   */
+  ReportWaits(request: ReportWaitsRequest): Promise<ReportWaitsResponse>;
 }

@@ -1,0 +1,154 @@
+// Package circles finds sticky keys whose calls wait for each other.
+//
+// The calls of a key run one at a time. So if a method of the key A waits for a call of B, and a method of B waits for a
+// call of A, both wait until a timeout. The replicated state has these calls, but only the workers know whether a method
+// waits for one. So each worker reports its waits that last for a while, and the leader collects the reports in memory:
+//
+//	key of the waiting method --wait--> key of the awaited run
+//
+// A circle of such edges can never end. Its newest wait for a call that is still blocked has closed it, and the worker of
+// this wait gets the circle as the answer to its report. So exactly one wait ends, whichever worker reports first.
+//
+// Nothing here changes the state. A new leader knows all waits a second later, because workers repeat their reports.
+package circles
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+const (
+	// reportTTL is how long a report counts. Workers repeat it every second.
+	reportTTL = 3 * time.Second
+	// maxSteps limits the edges that the search for one report follows.
+	maxSteps = 20_000
+)
+
+// Finder collects the waits of all workers. The zero value is ready to use.
+type Finder struct {
+	mu        sync.Mutex
+	reports   map[state.WorkerID]report
+	edges     map[state.KeyID][]*edge // by the key of the waiting method
+	lastSweep time.Time
+}
+
+type report struct {
+	at    time.Time
+	edges []*edge
+}
+
+type edge struct {
+	wait     *limpetv1.CallWait
+	worker   state.WorkerID
+	from, to state.KeyID
+	// waiter is the run of the waiting method, and awaited is the run that it waits for.
+	waiter, awaited state.RunID
+}
+
+// Report replaces the waits of a worker, and returns the circles that this worker must break.
+func (f *Finder) Report(view state.View, r *limpetv1.ReportWaitsRequest) *limpetv1.ReportWaitsResponse {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.reports == nil {
+		f.reports, f.edges = map[state.WorkerID]report{}, map[state.KeyID][]*edge{}
+	}
+	if time.Since(f.lastSweep) >= time.Second {
+		f.lastSweep = time.Now()
+		for _, worker := range slices.Collect(maps.Keys(f.reports)) {
+			if time.Since(f.reports[worker].at) > reportTTL {
+				f.remove(worker)
+			}
+		}
+	}
+	worker := state.WorkerID(r.GetWorkerId())
+	f.remove(worker)
+	own := report{at: time.Now()}
+	for _, wait := range r.GetWaits() {
+		if e := newEdge(view, worker, wait); e != nil {
+			own.edges, f.edges[e.from] = append(own.edges, e), append(f.edges[e.from], e)
+		}
+	}
+	f.reports[worker] = own
+
+	out, s := &limpetv1.ReportWaitsResponse{}, search{edges: f.edges, view: view}
+	for _, e := range own.edges {
+		if keys := s.circleClosedBy(e); keys != nil {
+			out.Circles = append(out.Circles, &limpetv1.Circle{Wait: e.wait, Keys: keys})
+		}
+	}
+	return out
+}
+
+func (f *Finder) remove(worker state.WorkerID) {
+	for _, e := range f.reports[worker].edges {
+		if f.edges[e.from] = slices.DeleteFunc(f.edges[e.from], func(x *edge) bool { return x.worker == worker }); len(f.edges[e.from]) == 0 {
+			delete(f.edges, e.from)
+		}
+	}
+	delete(f.reports, worker)
+}
+
+// newEdge returns nil if the wait has ended, or if its run has no sticky key.
+func newEdge(view state.View, worker state.WorkerID, wait *limpetv1.CallWait) *edge {
+	t, hasTask := view.TaskRun(state.TaskRunID(wait.GetTaskRunId()))
+	run, hasRun := view.Run(state.RunID(wait.GetRunId()))
+	if !hasTask || !hasRun || run.Tenant != t.Tenant || !run.UsesKey() {
+		return nil
+	}
+	e := &edge{wait: wait, worker: worker, from: state.KeyID(string(t.Tenant) + "/" + wait.GetKey()), to: run.Sticky.ID, waiter: t.Run, awaited: run.ID}
+	if !e.lasts(view) {
+		return nil
+	}
+	return e
+}
+
+// lasts reports whether the method is still running at its worker, and the awaited run is unfinished.
+func (e *edge) lasts(view state.View) bool {
+	t, hasTask := view.TaskRun(state.TaskRunID(e.wait.GetTaskRunId()))
+	run, hasRun := view.Run(e.awaited)
+	return hasTask && hasRun && t.Status.Held() && t.Worker == e.worker && !run.Status.Final()
+}
+
+type search struct {
+	edges map[state.KeyID][]*edge
+	view  state.View
+	steps int
+}
+
+// isBlocked reports whether the awaited run waits for its turn. Otherwise, its own method is the next waiter.
+func (s *search) isBlocked(e *edge) bool {
+	return !slices.ContainsFunc(s.edges[e.to], func(next *edge) bool { return next.waiter == e.awaited })
+}
+
+// circleClosedBy returns the keys of a circle in which last is the newest wait for a blocked run, or nil.
+func (s *search) circleClosedBy(last *edge) []string {
+	if len(s.edges[last.to]) == 0 || !s.isBlocked(last) {
+		return nil
+	}
+	seen := map[state.KeyID]bool{}
+	var walk func(path []string, at state.KeyID) []string
+	walk = func(path []string, at state.KeyID) []string {
+		if path = append(path, at.Name()); at == last.from {
+			return path
+		}
+		seen[at] = true
+		for _, e := range s.edges[at] {
+			if s.steps++; s.steps > maxSteps {
+				return nil
+			}
+			if seen[e.to] || !e.lasts(s.view) || e.awaited > last.awaited && s.isBlocked(e) { // IDs begin with the time of their creation
+				continue
+			}
+			if circle := walk(path, e.to); circle != nil {
+				return circle
+			}
+		}
+		return nil
+	}
+	return walk([]string{last.from.Name()}, last.to)
+}

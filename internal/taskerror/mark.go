@@ -1,0 +1,71 @@
+package taskerror
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// The codes of errors that a method hasn't chosen itself. A method's own code never begins with OwnPrefix.
+const (
+	OwnPrefix   = "limpet."
+	BadArgument = OwnPrefix + "bad_argument"
+	Timeout     = OwnPrefix + "timeout"
+	NotStarted  = OwnPrefix + "not_started"
+	Cancelled   = OwnPrefix + "cancelled"
+	// Circle is the code of a wait that the caller's library has ended. No run has it.
+	Circle = OwnPrefix + "circle"
+	// Crash is the code of all other errors.
+	Crash = OwnPrefix + "crash"
+)
+
+// The libraries for classes report an error as its message, its stack trace, and a last line with the code and the length
+// of the message:
+//
+//	ValueError: no such item
+//	Traceback (most recent call last): ...
+//	    at limpet: code=limpet.crash bytes=24
+//
+// The length is necessary because a message can quote a stack trace. The line looks like a part of a stack trace, so that
+// nodes and callers of release 0.1.0 hide it.
+const markStart = "\n    at limpet: "
+
+var markFields = regexp.MustCompile(`^code=([\w.-]{1,64}) bytes=(\d{1,9})$`)
+
+type marked struct{ code, message, stack string }
+
+func cutMark(text string) (marked, bool) {
+	at := strings.LastIndex(text, markStart)
+	if at < 0 {
+		return marked{}, false
+	}
+	fields := markFields.FindStringSubmatch(text[at+len(markStart):])
+	if fields == nil {
+		return marked{}, false
+	}
+	length, _ := strconv.Atoi(fields[2]) // the pattern allows only small numbers
+	if length > at {
+		return marked{}, false
+	}
+	return marked{code: fields[1], message: text[:length], stack: text[length:at]}, true
+}
+
+// Code returns the code in the error of a task, or Crash if there is none.
+func Code(text string) string {
+	if m, ok := cutMark(text); ok {
+		return m.code
+	}
+	return Crash
+}
+
+// IsMarked reports whether a library for classes has reported the error, so that its code and message are exact.
+func IsMarked(text string) bool {
+	_, ok := cutMark(text)
+	return ok
+}
+
+// Mark returns the text that reports an error. The stack trace is empty, or begins with a line break.
+func Mark(code, message, stack string) string {
+	return fmt.Sprintf("%s%s%scode=%s bytes=%d", message, stack, markStart, code, len(message))
+}

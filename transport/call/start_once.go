@@ -1,0 +1,110 @@
+package call
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/apierror"
+)
+
+const (
+	// DefaultIdempotencyTTL is short, because all keys are in the memory of every node.
+	DefaultIdempotencyTTL = time.Hour
+	maxIdempotencyKey     = 255 // bytes
+	maxKeyInError         = 200 // bytes
+)
+
+// IdempotencyKey is the key with which a caller makes a call safe to repeat.
+type IdempotencyKey struct {
+	// Field names the header or field in errors, and Text is its value.
+	Field, Text string
+	// StickyKey is empty unless a method is called. It belongs to the scope of the key, like the workflow, so that two
+	// conversations can number their messages independently.
+	StickyKey string
+	TTL       time.Duration
+}
+
+// StartOnce starts a run, or returns the run of an earlier call with the same key. spec must have the exact name of its
+// workflow.
+func (d *Cluster) StartOnce(ctx context.Context, t state.TenantID, spec *limpetv1.RunSpec, key IdempotencyKey) (state.RunID, error) {
+	if key.Text == "" {
+		return "", input.Invalid(key.Field, "", "must not be empty", "use a new UUID for each call, and the same one to repeat the call")
+	}
+	if err := input.Text(key.Field, key.Text, maxIdempotencyKey); err != nil {
+		return "", err
+	}
+	scope := sha256.Sum256([]byte(spec.GetWorkflow() + "\x00" + key.StickyKey))
+	spec.CallerKey, spec.CallerKeyTtl = fmt.Sprintf("call/%x/%s", scope[:12], key.Text), int64(key.TTL)
+	// A repeated call needs no log entry, so it also succeeds while the cluster refuses new runs.
+	holder, err := d.findKeyHolder(ctx, t, spec.GetCallerKey())
+	if err != nil {
+		return "", err
+	}
+	if holder != "" {
+		return holder, d.checkRepeatedCall(ctx, t, key, holder, spec.GetInput())
+	}
+	id, err := d.Trigger(ctx, t, spec)
+	if taken, ok := errors.AsType[*apierror.CollisionError](err); ok {
+		// The run can also have met the workflow's own idempotency key, which is an error.
+		holder = state.RunID(taken.Collisions[0].HolderRunID)
+		if x, ok := d.Backend.View().KeyHold(t, spec.GetCallerKey()); ok && x.Run == holder {
+			return holder, d.checkRepeatedCall(ctx, t, key, holder, spec.GetInput())
+		}
+	}
+	return state.RunID(id), err
+}
+
+// findKeyHolder returns the run that holds an idempotency key. It returns "" if this node knows of none.
+func (d *Cluster) findKeyHolder(ctx context.Context, t state.TenantID, key string) (state.RunID, error) {
+	if _, ok := d.Backend.View().KeyHold(t, key); !ok {
+		return "", nil
+	}
+	if err := d.WaitUpToDate(ctx); err != nil { // the key may have been released through another node
+		return "", err
+	}
+	if x, ok := d.Backend.View().KeyHold(t, key); ok {
+		return x.Run, nil
+	}
+	return "", nil
+}
+
+// checkRepeatedCall returns an error unless the run that holds the key has the given input.
+func (d *Cluster) checkRepeatedCall(ctx context.Context, t state.TenantID, key IdempotencyKey, holder state.RunID, in []byte) error {
+	conflict := func(want, hint string) error {
+		return &fsm.Refusal{Code: fsm.CodeConflict, Field: key.Field, Got: input.Clean(input.Cut(key.Text, maxKeyInError)), Want: want, Hint: hint}
+	}
+	_, run, err := d.Run(ctx, t, "run", holder)
+	if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
+		return conflict("an earlier call with this key has started run "+string(holder)+", but no node that answers has its result",
+			"use a new key only if the call should run again")
+	}
+	if err == nil && !isSameInput(run.Input, in, key.StickyKey != "") {
+		return conflict("an earlier call with this key had another input, and has started run "+string(holder), "use a new key for each new call")
+	}
+	return err
+}
+
+// isSameInput reports whether two inputs differ only in white space, escapes and the order of members. For a method, it
+// also ignores the hints, which HTTP callers don't send.
+func isSameInput(a, b []byte, isMethod bool) bool {
+	parse := func(text []byte) (value map[string]any) {
+		in := json.NewDecoder(bytes.NewReader(text))
+		in.UseNumber()
+		_ = in.Decode(&value) // callers have checked that the text is an object
+		if isMethod {
+			delete(value, "hints")
+		}
+		return value
+	}
+	return bytes.Equal(a, b) || reflect.DeepEqual(parse(a), parse(b))
+}
