@@ -1,14 +1,11 @@
 package limpet
 
 import (
-	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"reflect"
 	"regexp"
-	"strings"
 	"time"
 
 	"github.com/limpet-dev/limpet/api/compat/v1"
@@ -167,17 +164,6 @@ func (saveOption) applyToMethod(m *methodSettings) { m.save = true }
 // it gets the result from LastCall. If the method or Save fails, the instance is closed, and the next call loads a new one.
 func WithSave() MethodOption { return saveOption{} }
 
-// callInput and callOutput are the input and the output of the run of a method, in all languages.
-type (
-	callInput struct {
-		Key   string          `json:"key"`
-		Input json.RawMessage `json:"input,omitempty"`
-	}
-	callOutput struct {
-		Output json.RawMessage `json:"output"`
-	}
-)
-
 // NewMethod adds a method to a class. fn is usually a method expression, such as (*Chat).Say. The name follows the rules
 // for names of classes. The argument and the result are encoded as JSON; use struct{} for a method without one of them.
 //
@@ -186,24 +172,21 @@ type (
 func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Context, In) (Out, error), opts ...MethodOption) *Method[In, Out] {
 	m := &methodSettings{workflow: newWorkflow(c.client, c.name+"."+name)}
 	WithStickyKey(c.name, "input.key").applyToWorkflow(m.workflow)
-	m.task = addTask(m.workflow, name, func(ctx Context, call struct{ Input json.RawMessage }) (callOutput, error) {
-		in, err := decodeArgument[In](call.Input)
+	m.task = addTask(m.workflow, name, func(ctx Context, call callInput) (callOutput, error) {
+		in, err := decodeArgument[In](call)
 		if err != nil {
-			return callOutput{}, NonRetryable(fmt.Errorf("invalid argument of %s.%s: %w", c.name, name, err))
+			return callOutput{}, markMethodError(badArgumentError{fmt.Errorf("invalid argument of %s.%s: %w", c.name, name, err)})
 		}
-		out, err := ctx.Worker().worker.instances[c.name].call(ctx, m.save, func(ctx Context, instance Stateful) (json.RawMessage, error) {
+		w := ctx.Worker().worker
+		out, err := w.instances[c.name].call(ctx, m.save, func(ctx Context, instance Stateful) (callOutput, error) {
 			out, err := fn(instance.(T), ctx, in) //nolint:forcetypeassert // the class has created the instance
 			if err != nil {
-				return nil, err
+				return callOutput{}, err
 			}
 			// The result can point into the state, so it is encoded before the key's next call starts.
-			raw, err := encodeValue(out)
-			if err != nil {
-				return nil, NonRetryable(fmt.Errorf("could not encode the result of %s.%s as JSON: %w", c.name, name, err))
-			}
-			return raw, nil
+			return w.encodeResult(c.name+"."+name, out)
 		})
-		return callOutput{out}, err
+		return out, markMethodError(err)
 	})
 	m.task.Timeout = defaultMethodTimeout.String()
 	for _, o := range opts {
@@ -227,33 +210,19 @@ func (c *class) addMethod(name string, m *methodSettings) {
 	c.methods = append(c.methods, m.workflow)
 }
 
-// encodeValue encodes an argument or a result. It returns nil for struct{}, which stands for no value.
-func encodeValue(v any) (json.RawMessage, error) {
-	if _, isEmpty := v.(struct{}); isEmpty {
-		return nil, nil
+// encodeResult encodes the result of a method. It fails now for a result that the cluster would refuse after Save.
+func (w *Worker) encodeResult(method string, result any) (out callOutput, err error) {
+	if out.Output, out.Hints, err = encodeValue("output", result); err != nil {
+		return out, NonRetryable(fmt.Errorf("could not encode the result of %s as JSON: %w", method, err))
 	}
-	return json.Marshal(v)
-}
-
-// decodeArgument decodes the argument of a call. It is stricter than [json.Unmarshal], which would turn a missing argument
-// or a misspelled field into a zero value.
-func decodeArgument[In any](raw json.RawMessage) (in In, err error) {
-	if len(raw) == 0 || string(raw) == "null" {
-		switch t := reflect.TypeFor[In](); t.Kind() {
-		case reflect.Pointer, reflect.Interface, reflect.Slice, reflect.Map:
-		default:
-			if t != reflect.TypeFor[struct{}]() {
-				err = fmt.Errorf("the argument is missing: must be a %v", t)
-			}
-		}
-		return in, err
+	cluster := w.member.Cluster()
+	if !cluster.GetAcceptsHints() {
+		out.Hints = nil
 	}
-	decoder := json.NewDecoder(bytes.NewReader(raw))
-	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&in); err != nil {
-		return in, errors.New(strings.TrimPrefix(err.Error(), "json: "))
+	if size, limit := int64(len(out.Output)+len(`{"output":}`)), cluster.GetMaxMessage(); limit > 0 && size > limit {
+		return out, NonRetryable(fmt.Errorf("the result of %d bytes is too large (max-message is %d); store large data elsewhere, and return a reference", size, limit))
 	}
-	return in, nil
+	return out, nil
 }
 
 // WithClasses adds classes that the worker serves, beside its workflows. When the worker stops, it saves all keys and hands

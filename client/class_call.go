@@ -3,15 +3,19 @@ package limpet
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 	"sync"
-	"sync/atomic"
 	"unicode/utf8"
 
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/limpet-dev/limpet/api/compat"
+	"github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 )
 
@@ -42,28 +46,71 @@ func (m *Method[In, Out]) Call(ctx context.Context, key string, in In, opts ...R
 		var none Out
 		return none, err
 	}
-	return call.Result(ctx)
+	out, err := call.Result(ctx)
+	if failed, ok := errors.AsType[*RunError](err); ok && failed.Code == CodeCircle {
+		err = errors.Join(err, call.Cancel(ctx)) // the call must not run after its caller has failed
+	}
+	return out, err
+}
+
+// WithIdempotencyKey makes the call of a method safe to repeat. Within an hour, calls of one method and key with the same
+// text share one run, also with calls over HTTP. The text has 1 to 255 bytes. A repeated call with another argument fails.
+func WithIdempotencyKey(text string) RunOption {
+	return func(t *runOptions) { t.idempotencyKey = &text }
+}
+
+// startOnce starts the run of a call with an idempotency key.
+func (c *Client) startOnce(ctx context.Context, trigger *compatv1.TriggerWorkflowRequest, key string) (*RunRef, error) {
+	encoded, err := proto.Marshal(trigger)
+	if err != nil {
+		return nil, err
+	}
+	var res *limpetv1.StartCallResponse
+	err = c.call(ctx, fmt.Sprintf("call %s", trigger.GetName()), func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+		res, err = limpetv1.NewMemberClient(warningConn{conn, c}).StartCall(withParentIncarnation(ctx), &limpetv1.StartCallRequest{Trigger: encoded, IdempotencyKey: key})
+		return err
+	})
+	if err != nil {
+		return nil, explainOldCluster(err)
+	}
+	return &RunRef{client: c, id: res.GetRunId()}, nil
+}
+
+// Attach returns a call that any process has started. It returns an error unless the run is a call of this method and key,
+// so the ID can come from a user.
+func (m *Method[In, Out]) Attach(ctx context.Context, key, runID string) (*Call[Out], error) {
+	name := m.workflow.request.GetName()
+	run, err := m.workflow.client.getCall(ctx, runID)
+	if err == nil && (run.GetWorkflow() != name || run.GetKey() != key) {
+		err = fmt.Errorf("it is no call of %s for this key", name)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("limpet: attach to run %.100q: %w", runID, err)
+	}
+	return &Call[Out]{&RunRef{client: m.workflow.client, id: strings.ToLower(runID)}}, nil
 }
 
 // Start starts a call, and returns when the cluster has stored it. The key has 1 to 256 bytes. In a task or a method, pass
 // its [Context], so that the call is a child run. If the task is retried, its calls with the same key and argument get the
 // runs of the earlier attempt. A method or hook that calls its own key gets [ErrOwnKey].
 func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...RunOption) (*Call[Out], error) {
-	argument, err := encodeValue(in)
+	argument, hints, err := encodeValue("input", in)
 	if key == "" || len(key) > maxKeyBytes || !utf8.ValidString(key) {
 		err = fmt.Errorf("the key is %.100q: must be UTF-8 text of 1 to %d bytes", key, maxKeyBytes)
 	}
-	if isHeld, ok := ctx.Value(heldKey{m.class, key}).(*atomic.Bool); ok && isHeld.Load() {
+	if parent := parentOf(ctx); parent != nil && parent.scope != nil && parent.scope.class == m.class && parent.scope.key == key {
 		err = NonRetryable(ErrOwnKey)
 	}
 	if err := errors.Join(m.problem, err); err != nil {
 		return nil, fmt.Errorf("limpet: call %s: %w", m.workflow.request.GetName(), err)
 	}
-	if parent, ok := ctx.Value(taskContextKey{}).(*taskContext); ok && parent.durable == nil {
+	if parent := parentOf(ctx); parent != nil && parent.durable != nil {
+		hints = nil // a step must have the same input in every attempt, also after an upgrade
+	} else if parent != nil {
 		childKey := parent.classCalls.nextKey(m.workflow.request.GetName(), key, argument)
 		opts = append([]RunOption{WithRunKey(childKey)}, opts...) // the caller's own key replaces it
 	}
-	run, err := m.workflow.start(ctx, callInput{Key: key, Input: argument}, opts)
+	run, err := m.workflow.start(ctx, callInput{Key: key, Input: argument, Hints: hints}, opts)
 	if err != nil {
 		return nil, err
 	}
@@ -94,13 +141,21 @@ func (c *callCounter) nextKey(workflow, key string, argument []byte) string {
 // Call is a call of a method that was started.
 type Call[Out any] struct{ run *RunRef }
 
-// RunID returns the id of the call's run, for example for [Client.Cancel].
+// RunID returns the id of the call's run, for example for [Method.Attach].
 func (c *Call[Out]) RunID() string { return c.run.id }
+
+// Cancel cancels the call, unless it has ended.
+func (c *Call[Out]) Cancel(ctx context.Context) error { return c.run.client.Cancel(ctx, c.run.id) }
 
 // Result waits until the call has ended, and returns the result of the method. It returns a [*RunError] if the call has
 // failed or was cancelled. If ctx ends first, the call continues.
 func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
-	res, err := c.run.Result(ctx)
+	wait, done := watchWait(ctx, c.run.id)
+	defer done()
+	res, err := c.run.Result(wait)
+	if failed, ok := errors.AsType[*RunError](err); ok && failed.Code == "" {
+		return out, c.run.client.describeFailure(ctx, failed)
+	}
 	if err != nil {
 		return out, err
 	}
@@ -109,12 +164,12 @@ func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
 		if err := res.Into(task, &result); err != nil || len(result.Output) == 0 {
 			return out, err
 		}
-		if err := json.Unmarshal(result.Output, &out); err != nil {
+		if out, err = decodeResult[Out](result); err != nil {
 			return out, fmt.Errorf("limpet: could not decode the result of run %s as %T: %w", c.run.id, out, err)
 		}
 		return out, nil
 	}
-	return out, &RunError{RunID: c.run.id, Message: "the call was cancelled"}
+	return out, &RunError{RunID: c.run.id, Message: "the call was cancelled", Code: CodeCancelled}
 }
 
 // Chunk is a part of the text that a method has sent with [Context.Stream], or the mark of a new attempt.
@@ -122,6 +177,8 @@ type Chunk struct {
 	Text string
 	// NewAttempt is true if the method starts again, for example after a lost worker. Discard the text so far. Text is empty.
 	NewAttempt bool
+	// Missing is the number of chunks before this one that were lost. Only workers of release 0.1.0 lose chunks.
+	Missing int64
 }
 
 // Stream returns the text of the call from its beginning, until the call has ended. If a node fails, the stream continues at
@@ -130,6 +187,8 @@ type Chunk struct {
 // Take the final answer from [Call.Result], because an attempt that finds its result in [Instance.LastCall] sends no text.
 func (c *Call[Out]) Stream(ctx context.Context) iter.Seq2[Chunk, error] {
 	return func(yield func(Chunk, error) bool) {
+		ctx, done := watchWait(ctx, c.run.id)
+		defer done()
 		r := &chunkReader{client: c.run.client, run: c.run.id, yield: func(chunk Chunk) bool { return yield(chunk, nil) }}
 		if err := r.read(ctx); err != nil {
 			yield(Chunk{}, fmt.Errorf("limpet: stream run %s: %w", c.run.id, err))
@@ -214,8 +273,12 @@ func (r *chunkReader) deliver(at chunkPosition, e *compat.WorkflowEvent) bool {
 	if at.text > r.last.text && !r.markNewAttempt() {
 		return false
 	}
+	missing := at.index
+	if at.text == r.last.text {
+		missing -= r.last.index + 1
+	}
 	r.last, r.attempt, r.hasText = at, e.GetRetryCount(), true
-	return r.yield(Chunk{Text: e.GetEventPayload()})
+	return r.yield(Chunk{Text: e.GetEventPayload(), Missing: missing})
 }
 
 // markNewAttempt sends the mark of a new attempt, if the caller has text to discard. It returns false if yield does.

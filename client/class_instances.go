@@ -28,6 +28,8 @@ const (
 	sweepTimeout = 5 * time.Second
 	// maxKeysPerSweepCall is the number of keys that a node checks in one call.
 	maxKeysPerSweepCall = 1000
+	// stalledAfter is how long a requested release waits for a method whose call has ended.
+	stalledAfter = 20 * time.Second
 	// defaultKeyIdle is the cluster's default for [ClassOptions.Idle].
 	defaultKeyIdle = 15 * time.Minute
 )
@@ -67,12 +69,15 @@ type instanceEntry struct {
 
 // lastCall is the content of [Instance.LastCall], in all languages.
 type lastCall struct {
-	RunID  string          `json:"run_id"`
-	Output json.RawMessage `json:"output"`
+	RunID string `json:"run_id"`
+	callOutput
 }
 
-// heldKey is the context key for a flag that is true while the context's task holds the lock of a key.
-type heldKey struct{ class, key string }
+// classScope is one execution of a method or hook. Goroutines that it starts can outlive it, and keep its context.
+type classScope struct {
+	class, key string
+	hasEnded   atomic.Bool
+}
 
 func newInstanceSet(w *Worker, c *class) *instanceSet {
 	return &instanceSet{
@@ -82,10 +87,10 @@ func newInstanceSet(w *Worker, c *class) *instanceSet {
 }
 
 // call executes one attempt of a call, and returns the result. It loads an instance if necessary.
-func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful) (json.RawMessage, error)) (out json.RawMessage, err error) {
+func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
 	key, _ := StickyKeyOf(ctx)
 	if key.Fence == 0 {
-		return nil, NonRetryable(errors.New("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD"))
+		return out, NonRetryable(errors.New("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD"))
 	}
 	err = s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) error {
 		if e.instance != nil && e.fence > key.Fence {
@@ -105,7 +110,7 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 		if save {
 			out, err = s.callAndSave(task, e, method)
 		} else {
-			out, err = method(task, e.instance)
+			out, err = s.runMethod(task, e, method)
 		}
 		return err
 	})
@@ -113,7 +118,7 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 }
 
 // callAndSave calls a method with [WithSave], unless the instance has the result of this run.
-func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method func(Context, Stateful) (json.RawMessage, error)) (json.RawMessage, error) {
+func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method func(Context, Stateful) (callOutput, error)) (none callOutput, _ error) {
 	matchesStore := false
 	defer func() { // also after a panic
 		if !matchesStore {
@@ -123,31 +128,56 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 	base := e.instance.instance()
 	var last lastCall
 	if json.Unmarshal([]byte(cmp.Or(base.LastCall, "{}")), &last) != nil {
-		return nil, NonRetryable(fmt.Errorf("LastCall of %s is %.100q: Load must set it to the text that Save has stored", s.title(e), base.LastCall))
+		return none, NonRetryable(fmt.Errorf("LastCall of %s is %.100q: Load must set it to the text that Save has stored", s.title(e), base.LastCall))
 	}
 	if last.RunID == task.RunID() {
 		matchesStore = true
-		return last.Output, nil
+		return last.callOutput, nil
 	}
-	out, err := method(task, e.instance)
+	out, err := s.runMethod(task, e, method)
 	if err = cmp.Or(err, context.Cause(task)); err != nil {
-		return nil, err
+		return none, err
 	}
-	text, err := json.Marshal(lastCall{RunID: task.RunID(), Output: out})
+	text, err := json.Marshal(lastCall{RunID: task.RunID(), callOutput: out})
 	if err != nil {
-		return nil, err
+		return none, err
 	}
 	base.LastCall = string(text)
 	if err := s.save(task, e); err != nil {
-		return nil, err
+		return none, err
 	}
 	matchesStore = true
 	return out, nil
 }
 
+// runMethod calls a method in a scope of its own.
+func (s *instanceSet) runMethod(task *taskContext, e *instanceEntry, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
+	scope := s.openScope(task, e)
+	defer scope.scope.hasEnded.Store(true)
+	err = recovered(func() (err error) {
+		out, err = method(scope, e.instance)
+		return err
+	})
+	if err == nil && task.streamed.endsInsideCharacter() {
+		err = NonRetryable(errors.New("the streamed text ends inside a character"))
+	}
+	return out, err
+}
+
+func (s *instanceSet) openScope(task *taskContext, e *instanceEntry) *taskContext {
+	scope := task.withContext(task.Context)
+	scope.scope = &classScope{class: s.class.name, key: e.key}
+	return scope
+}
+
 // free executes one attempt of a free run. After a failed Save, it keeps the instance if another attempt follows.
 func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
-	return s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) (err error) {
+	if key.Reason == "released" || key.Reason == "moved" {
+		if err := s.dropIfStalled(ctx, key); err != nil {
+			return markMethodError(err)
+		}
+	}
+	return markMethodError(s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) (err error) {
 		if e.instance == nil || e.fence > key.Fence { // a late free run must not drop newer state
 			return nil
 		}
@@ -155,14 +185,33 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 			err = s.save(task, e)
 		}
 		if err != nil {
-			if _, isFinal := errors.AsType[permanentError](err); !isFinal && task.RetryCount() < cleanupRetries {
+			if _, isFinal := errors.AsType[permanentError](markMethodError(err)); !isFinal && task.RetryCount() < cleanupRetries {
 				return err
 			}
 			s.log.Error("limpet: a key leaves this worker without being saved", "key", e.key)
 		}
 		s.close(e)
 		return err
-	})
+	}))
+}
+
+// dropIfStalled gives up the instance of a key if its method doesn't return in time. The method may be changing the
+// instance, so it can't be saved, and it is closed only if the method returns after all.
+func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
+	wait, cancel := context.WithTimeout(ctx, stalledAfter)
+	defer cancel()
+	if s.withLock(wait, key.Key, func(*taskContext, *instanceEntry) error { return nil }) == nil || ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	e := s.entries[key.Key]
+	if e == nil || e.users == 0 {
+		return nil
+	}
+	delete(s.entries, key.Key)
+	s.log.Error("limpet: a key leaves this worker without being saved, because its method doesn't return", "key", key.Key)
+	return NonRetryable(fmt.Errorf("%s leaves this worker without being saved: its method doesn't return", s.title(e)))
 }
 
 // withLock calls do while it holds the lock of a key, unless ctx ends first. ctx must belong to a task.
@@ -184,11 +233,8 @@ func (s *instanceSet) withLock(ctx context.Context, key string, do func(*taskCon
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	isHeld := new(atomic.Bool) // goroutines of a method can outlive the call, and keep its context
-	isHeld.Store(true)
-	defer isHeld.Store(false)
 	task, _ := ctx.Value(taskContextKey{}).(*taskContext)
-	return do(task.withContext(context.WithValue(ctx, heldKey{s.class.name, key}, isHeld)), e)
+	return do(task.withContext(ctx), e)
 }
 
 // leave ends one use of an entry. If the worker has stopped, the last user closes the instance.
@@ -196,8 +242,9 @@ func (s *instanceSet) leave(e *instanceEntry) {
 	s.mu.Lock()
 	e.users--
 	e.lastUse = time.Now()
-	isRemoved := e.users == 0 && (e.instance == nil || s.stopped)
-	if isRemoved {
+	isListed := s.entries[e.key] == e
+	isRemoved := e.users == 0 && (e.instance == nil || s.stopped || !isListed)
+	if isRemoved && isListed {
 		delete(s.entries, e.key)
 	}
 	s.mu.Unlock()
@@ -240,7 +287,8 @@ func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, 
 	// The cluster recognizes a child run by its number, and only some attempts call a hook. With shared numbers, the method
 	// would get the children of Load in the next attempt.
 	const firstNumber, numbers = 1 << 20, 1 << 30
-	scope := task.withContext(task.Context)
+	scope := s.openScope(task, e)
+	defer scope.scope.hasEnded.Store(true)
 	scope.childCount = new(atomic.Int32)
 	scope.childCount.Store(firstNumber + rand.Int32N(numbers)) //nolint:gosec // needs no secure random number
 	scope.classCalls = &callCounter{prefix: uuid.NewString()}
@@ -268,7 +316,7 @@ func (s *instanceSet) close(e *instanceEntry) {
 func recovered(fn func() error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
+			err = panicError{p, debug.Stack()}
 		}
 	}()
 	return fn()

@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -18,6 +20,7 @@ import (
 
 	"github.com/limpet-dev/limpet/client/internal/callstream"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
+	"github.com/limpet-dev/limpet/internal/devenv"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
 
@@ -54,7 +57,7 @@ type config struct {
 type Option func(*config)
 
 // WithToken sets the API token. The default is the value of LIMPET_TOKEN, then
-// HATCHET_CLIENT_TOKEN.
+// HATCHET_CLIENT_TOKEN. Without a token and an address, the client uses a `limpet dev` that runs in the current folder.
 func WithToken(token string) Option { return func(c *config) { c.token = token } }
 
 // WithEndpoints adds addresses of nodes, as host:port. One address is enough: workers learn the
@@ -123,7 +126,8 @@ func (c *Client) Close() error {
 }
 
 func (c *config) setDefaultsAndCheck() error {
-	c.token = strings.TrimSpace(firstNonEmpty(c.token, os.Getenv("LIMPET_TOKEN"), os.Getenv("HATCHET_CLIENT_TOKEN")))
+	getenv := c.chooseEnvironment()
+	c.token = strings.TrimSpace(firstNonEmpty(c.token, getenv("LIMPET_TOKEN"), getenv("HATCHET_CLIENT_TOKEN")))
 	if c.token == "" {
 		return errors.New("limpet: the token is missing: use WithToken, or set LIMPET_TOKEN; to create a token, use `limpet token create`")
 	}
@@ -132,7 +136,7 @@ func (c *config) setDefaultsAndCheck() error {
 		return err
 	}
 	if len(c.endpoints) == 0 {
-		c.endpoints = nodes.SplitAddrs(firstNonEmpty(os.Getenv("LIMPET_ADDR"), os.Getenv("HATCHET_CLIENT_HOST_PORT"), claims.Address))
+		c.endpoints = nodes.SplitAddrs(firstNonEmpty(getenv("LIMPET_ADDR"), getenv("HATCHET_CLIENT_HOST_PORT"), claims.Address))
 	}
 	if len(c.endpoints) == 0 {
 		return errors.New("limpet: the address of a node is missing: use WithEndpoints, or set LIMPET_ADDR")
@@ -140,7 +144,21 @@ func (c *config) setDefaultsAndCheck() error {
 	if c.prefersLeader && !c.usesCallStream() {
 		return errors.New("limpet: WithPreferLeader needs the stream for calls: add WithCallStream(true)")
 	}
-	return c.configureTLS()
+	return c.configureTLS(getenv)
+}
+
+// chooseEnvironment returns the variables of a `limpet dev` in the current folder if nothing else names a cluster, and
+// otherwise those of the process.
+func (c *config) chooseEnvironment() (getenv func(string) string) {
+	isSet := func(name string) bool { return os.Getenv(name) != "" }
+	if c.token != "" || len(c.endpoints) > 0 || slices.ContainsFunc([]string{"LIMPET_TOKEN", "LIMPET_ADDR", "HATCHET_CLIENT_TOKEN", "HATCHET_CLIENT_HOST_PORT"}, isSet) {
+		return os.Getenv
+	}
+	dev := devenv.Read(filepath.Join(devenv.DefaultDir, "env"))
+	if len(dev) == 0 || isSet("LIMPET_URL") && os.Getenv("LIMPET_URL") != dev["LIMPET_URL"] {
+		return os.Getenv
+	}
+	return func(name string) string { return dev[name] }
 }
 
 func (c *config) usesCallStream() bool {
@@ -152,12 +170,12 @@ func (c *config) usesCallStream() bool {
 
 // configureTLS sets how connections are encrypted: by the settings of the program, or else by the
 // environment variables.
-func (c *config) configureTLS() error {
+func (c *config) configureTLS(getenv func(string) string) error {
 	if c.tls != nil {
 		c.tlsConfig = func() *tls.Config { return c.tls }
 		return nil
 	}
-	settings, err := tlsfiles.Settings{}.WithEnvironment(os.Getenv)
+	settings, err := tlsfiles.Settings{}.WithEnvironment(getenv)
 	if err == nil {
 		c.tlsConfig, err = settings.Config()
 	}

@@ -3,6 +3,7 @@ package limpet
 import (
 	"errors"
 	"fmt"
+	"time"
 )
 
 // These errors are the causes of the cancelled context of a task. Use [context.Cause] to get them.
@@ -41,8 +42,11 @@ type RunError struct {
 	// Task is the name of the first task that failed. It is empty if the error concerns the whole run, for example
 	// because the cluster has no results of the run.
 	Task string
-	// Message is the error message that the worker or the cluster reported.
+	// Message is the error message that the worker or the cluster reported. For a call of a method, it has no stack trace.
 	Message string
+	// Code is empty unless the run is a call of a method. Then it is the code of the method's [AppError], or a constant such
+	// as [CodeTimeout].
+	Code string
 }
 
 // Error returns a message with the run, the task and the reported error.
@@ -66,4 +70,22 @@ func NonRetryable(err error) error {
 		return nil
 	}
 	return permanentError{err}
+}
+
+// delayedError wraps an error whose next attempt must wait.
+type delayedError struct {
+	error
+	after time.Duration
+}
+
+// Unwrap returns the wrapped error.
+func (d delayedError) Unwrap() error { return d.error }
+
+// RetryAfter wraps the error of a task or method so that the next attempt starts after the given time, whatever the backoff
+// is. The attempt uses one of the retries. RetryAfter returns nil if err is nil.
+func RetryAfter(err error, after time.Duration) error {
+	if err == nil {
+		return nil
+	}
+	return delayedError{err, after}
 }

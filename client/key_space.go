@@ -70,7 +70,11 @@ func (w *Worker) addKeySpaces() error {
 		if o.Free != nil {
 			name := space + "-free"
 			words = append(words, "free="+name)
-			free := newCleanupWorkflow(w.client, name, "free", FreedKey.isUsedBy, o.Free)
+			isUsedBy := FreedKey.isUsedBy
+			if w.instances[space] != nil { // the lock of the key makes the free run wait
+				isUsedBy = func(FreedKey, *execution) bool { return false }
+			}
+			free := newCleanupWorkflow(w.client, name, "free", isUsedBy, o.Free)
 			if w.instances[space] != nil {
 				WithBackoff(1, time.Second).applyToTask(free, free.request.GetTasks()[0]) // gives the store time to recover
 			}

@@ -2,6 +2,7 @@ package limpet
 
 import (
 	"crypto/tls"
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -43,12 +44,12 @@ func TestBackoffGrowsUpToOneSecond(t *testing.T) {
 func TestWithTLSOverridesEnvironment(t *testing.T) {
 	t.Setenv("LIMPET_TLS", "false")
 	var c config
-	if err := c.configureTLS(); err != nil || c.tlsConfig != nil {
+	if err := c.configureTLS(os.Getenv); err != nil || c.tlsConfig != nil {
 		t.Errorf("got TLS %v and error %v, want no TLS", c.tlsConfig != nil, err)
 	}
 	own := &tls.Config{MinVersion: tls.VersionTLS13}
 	WithTLS(own)(&c)
-	if err := c.configureTLS(); err != nil || c.tlsConfig == nil || c.tlsConfig() != own {
+	if err := c.configureTLS(os.Getenv); err != nil || c.tlsConfig == nil || c.tlsConfig() != own {
 		t.Errorf("got another TLS configuration than the program has set; error %v", err)
 	}
 }

@@ -46,7 +46,9 @@ type runOptions struct {
 	key          string
 	worker       string
 	awaitsResult bool
-	problem      error // set by an option with an invalid value
+	// idempotencyKey is only for calls of methods.
+	idempotencyKey *string
+	problem        error // set by an option with an invalid value
 }
 
 // WithRunSticky starts a child run on the worker of its parent task. Starting the run fails if its
@@ -201,6 +203,9 @@ func (w *workflow) start(ctx context.Context, in any, opts []RunOption) (*RunRef
 	if err != nil {
 		return nil, err
 	}
+	if options.idempotencyKey != nil {
+		return w.client.startOnce(ctx, request, *options.idempotencyKey)
+	}
 	action := fmt.Sprintf("start workflow %q", w.request.GetName())
 	if parent := durableParent(ctx); parent != nil {
 		refs, err := parent.startRuns(ctx, action, w, []*compatv1.TriggerWorkflowRequest{request})
@@ -265,7 +270,7 @@ func (w *workflow) startMany(ctx context.Context, in []any, opts []RunOption) ([
 // task. The incarnation identifies the process of the worker. Nodes accept child runs only from the
 // process that executes the parent.
 func withParentIncarnation(ctx context.Context) context.Context {
-	if parent, ok := ctx.Value(taskContextKey{}).(*taskContext); ok {
+	if parent := parentOf(ctx); parent != nil {
 		return parent.worker.withIncarnation(ctx)
 	}
 	return ctx
@@ -274,6 +279,9 @@ func withParentIncarnation(ctx context.Context) context.Context {
 // triggerRequest returns the request that starts one run.
 func (w *workflow) triggerRequest(ctx context.Context, in any, t *runOptions) (*compatv1.TriggerWorkflowRequest, error) {
 	payload, err := encodeObject("input", in)
+	if _, isCall := in.(callInput); t.idempotencyKey != nil && (!isCall || durableParent(ctx) != nil) {
+		err = errors.New("WithIdempotencyKey is only for calls of methods, and not in durable tasks, whose steps run once anyway")
+	}
 	if err := errors.Join(err, t.problem); err != nil {
 		return nil, fmt.Errorf("limpet: start workflow %q: %w", w.request.GetName(), err)
 	}
@@ -295,7 +303,7 @@ func (w *workflow) triggerRequest(ctx context.Context, in any, t *runOptions) (*
 		}
 		r.AdditionalMetadata = new(string(raw))
 	}
-	if parent, ok := ctx.Value(taskContextKey{}).(*taskContext); ok {
+	if parent := parentOf(ctx); parent != nil {
 		parent.addParent(r, t)
 	}
 	return r, nil

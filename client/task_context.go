@@ -3,10 +3,14 @@ package limpet
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
+	"unicode/utf8"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -49,7 +53,7 @@ type Context interface {
 	// line within 12 seconds, the line is lost.
 	Log(format string, args ...any)
 	// Stream sends a chunk of output to the subscribers of the run. It returns when a node has
-	// accepted the chunk.
+	// accepted the chunk. The chunks of a method are UTF-8 text, and one of them can end inside a character.
 	Stream(chunk []byte) error
 	// RefreshTimeout extends the execution timeout of the attempt by the given time.
 	RefreshTimeout(by time.Duration) error
@@ -99,15 +103,63 @@ type taskContextKey struct{}
 type taskContext struct {
 	context.Context //nolint:containedctx // taskContext implements context.Context
 
-	worker           *Worker
-	action           *compat.AssignedAction
-	payload          assignmentPayload
-	workflow         string
-	durable          *durableAttempt // nil if the task is not durable
-	start            *startReport
-	childCount       *atomic.Int32
-	classCalls       *callCounter
-	streamChunkCount *atomic.Int64
+	worker     *Worker
+	action     *compat.AssignedAction
+	payload    assignmentPayload
+	workflow   string
+	durable    *durableAttempt // nil if the task is not durable
+	start      *startReport
+	childCount *atomic.Int32
+	classCalls *callCounter
+	streamed   *streamedText
+	scope      *classScope // nil outside of the methods and hooks of classes
+}
+
+// parentOf returns the task whose child a new run is, or nil. Work that has outlived its method or hook has no parent.
+func parentOf(ctx context.Context) *taskContext {
+	task, _ := ctx.Value(taskContextKey{}).(*taskContext)
+	if task != nil && task.scope != nil && task.scope.hasEnded.Load() {
+		return nil
+	}
+	return task
+}
+
+// streamedText numbers the chunks of an attempt.
+type streamedText struct {
+	mu   sync.Mutex
+	next int64
+	// tail is the beginning of a character, with which the latest chunk of a method has ended.
+	tail []byte
+}
+
+// add returns the index and the bytes of the next chunk. For text, it keeps an incomplete character for the next call, and
+// returns no bytes if there is nothing else.
+func (s *streamedText) add(chunk []byte, isText bool) (index int64, whole []byte, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if isText {
+		chunk = slices.Concat(s.tail, chunk)
+		end := len(chunk)
+		for i := end - 1; i >= max(0, len(chunk)-utf8.UTFMax+1); i-- {
+			if utf8.RuneStart(chunk[i]) && !utf8.FullRune(chunk[i:]) {
+				end = i
+			}
+		}
+		if !utf8.Valid(chunk[:end]) {
+			return 0, nil, fmt.Errorf("limpet: the chunk is %.100q: must be UTF-8 text", chunk)
+		}
+		if chunk, s.tail = chunk[:end], chunk[end:]; end == 0 {
+			return 0, nil, nil
+		}
+	}
+	s.next++
+	return s.next - 1, chunk, nil
+}
+
+func (s *streamedText) endsInsideCharacter() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.tail) > 0
 }
 
 // assignmentPayload is the JSON payload of an assignment.
@@ -170,9 +222,16 @@ func (c *taskContext) Log(format string, args ...any) {
 }
 
 func (c *taskContext) Stream(chunk []byte) error {
+	if c.scope != nil && c.scope.hasEnded.Load() {
+		return errors.New("limpet: the method or hook of this context has returned, so nobody gets the chunk")
+	}
+	index, chunk, err := c.streamed.add(chunk, c.scope != nil)
+	if err != nil || c.scope != nil && len(chunk) == 0 {
+		return err
+	}
 	c.start.sendNow() // so that subscribers usually see the start of the task before its output
 	r := &compat.PutStreamEventRequest{
-		TaskRunExternalId: c.TaskRunID(), CreatedAt: timestamppb.Now(), Message: chunk, Metadata: "{}", EventIndex: new(c.streamChunkCount.Add(1) - 1),
+		TaskRunExternalId: c.TaskRunID(), CreatedAt: timestamppb.Now(), Message: chunk, Metadata: "{}", EventIndex: &index,
 	}
 	return c.worker.client.call(c, "stream a chunk", func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		_, err := compat.NewEventsServiceClient(conn).PutStreamEvent(c.worker.withIncarnation(ctx), r)

@@ -113,11 +113,14 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 	case cause != nil && err != nil && (errors.Is(cause, ErrCancelled) || errors.Is(cause, ErrSuperseded) || errors.Is(cause, ErrFenced) || errors.Is(cause, ErrStopped)):
 		return // no report is needed, because the cluster has ended this attempt or assigns it again
 	case err == nil:
-		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, string(raw), false)
+		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, string(raw), nil)
 	default:
-		var final permanentError
 		w.log.Warn("task failed", "task", a.GetActionId(), "task_run", a.GetTaskRunExternalId(), "attempt", a.GetRetryCount(), "error", err)
-		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, err.Error(), errors.As(err, &final))
+		text := err.Error()
+		if marked, ok := errors.AsType[markedError](err); ok {
+			text = marked.text
+		}
+		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, text, err)
 	}
 }
 
@@ -129,7 +132,7 @@ func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, dura
 	if !ok {
 		return nil, NonRetryable(fmt.Errorf("worker %q has no task %q", w.name, a.GetActionId()))
 	}
-	task := &taskContext{worker: w, action: a, durable: durable, start: start, workflow: w.workflowByAction[action], childCount: new(atomic.Int32), classCalls: new(callCounter), streamChunkCount: new(atomic.Int64)}
+	task := &taskContext{worker: w, action: a, durable: durable, start: start, workflow: w.workflowByAction[action], childCount: new(atomic.Int32), classCalls: new(callCounter), streamed: new(streamedText)}
 	if err := json.Unmarshal([]byte(a.GetActionPayload()), &task.payload); err != nil {
 		return nil, NonRetryable(fmt.Errorf("could not decode the assignment of task %q: %w", a.GetTaskName(), err))
 	}
@@ -156,17 +159,20 @@ func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, dura
 	return out, err
 }
 
-// report sends a report about an attempt, and repeats it until a node accepts or rejects it. If final is true, the
-// cluster does not retry the task.
-func (w *Worker) report(a *compat.AssignedAction, kind compat.StepActionEventType, text string, final bool) {
+// report sends a report about an attempt, and repeats it until a node accepts or rejects it. failure is nil unless the
+// attempt has failed.
+func (w *Worker) report(a *compat.AssignedAction, kind compat.StepActionEventType, text string, failure error) {
 	text = input.Clean(text) // gRPC rejects invalid UTF-8, and without the report the attempt would never end
 	e := &compat.StepActionEvent{
 		WorkerId: w.ID(), JobId: a.GetJobId(), JobRunId: a.GetJobRunId(), TaskId: a.GetTaskId(),
 		TaskRunExternalId: a.GetTaskRunExternalId(), ActionId: a.GetActionId(), EventTimestamp: timestamppb.Now(),
 		EventType: kind, EventPayload: text, RetryCount: new(a.GetRetryCount()),
 	}
-	if final {
-		e.ShouldNotRetry = &final
+	if _, isFinal := errors.AsType[permanentError](failure); isFinal {
+		e.ShouldNotRetry = &isFinal
+	}
+	if delayed, ok := errors.AsType[delayedError](failure); ok {
+		e.RetryAfterMs = new(delayed.after.Milliseconds())
 	}
 	err := w.client.call(w.reportContext, "report "+kind.String(), func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		_, err := compat.NewDispatcherClient(conn).SendStepActionEvent(ctx, e)

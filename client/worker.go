@@ -58,6 +58,7 @@ type Worker struct {
 	stopReporting  context.CancelFunc
 	backgroundWork sync.WaitGroup
 	member         *member.Member
+	waits          waitReporter
 	steps          *stepStream // for the steps of durable tasks
 	// lastDrain is the latest progress of the drain, or nil if no node has reported any. Run reads it after the drain.
 	lastDrain *limpetv1.DrainInfo

@@ -6,9 +6,11 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 )
 
@@ -52,7 +54,7 @@ func (w *Worker) listen(ctx context.Context) error {
 // receiveAssignments handles the assignments that a node sends. It returns the error that ended the
 // stream.
 func (w *Worker) receiveAssignments(ctx context.Context, conn *nodes.Conn, b *backoff) error {
-	ctx, cancel := context.WithCancel(w.withIncarnation(ctx))
+	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(w.withIncarnation(ctx), limpetv1.HeaderFiltersRepeats, "true"))
 	defer cancel()
 	stream, err := compat.NewDispatcherClient(conn.ClientConn).ListenV2(ctx, &compat.WorkerListenRequest{WorkerId: w.ID()})
 	if err != nil {

@@ -173,7 +173,7 @@ func (n *node) start(r *run) {
 		n.update(func() {
 			if r.isExecuting(attempt) {
 				n.interrupt(r)
-				n.fail(r, fmt.Sprintf("the task has timed out after %v", limit), false)
+				n.fail(r, fmt.Sprintf("TIMED_OUT: the task has timed out after %v", limit), false)
 			}
 		})
 	})

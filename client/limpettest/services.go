@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"strconv"
+	"strings"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
@@ -102,6 +105,35 @@ func (s workflowService) TriggerWorkflow(_ context.Context, request *compatv1.Tr
 		return nil, status.Errorf(codes.NotFound, "limpettest: no worker has the workflow %q: pass its class to StartWorker", request.GetName())
 	}
 	return &compat.TriggerWorkflowResponse{WorkflowRunId: r.id}, nil
+}
+
+func (s memberService) StartCall(ctx context.Context, request *limpetv1.StartCallRequest) (*limpetv1.StartCallResponse, error) {
+	var trigger compatv1.TriggerWorkflowRequest
+	var input struct{ Key string }
+	if err := errors.Join(proto.Unmarshal(request.GetTrigger(), &trigger), json.Unmarshal([]byte(trigger.GetInput()), &input)); err != nil {
+		return nil, err
+	}
+	// Like a child, such a call is identified by its name.
+	trigger.ParentId, trigger.ChildKey = new(trigger.GetName()+"/"+input.Key), new(request.GetIdempotencyKey())
+	res, err := workflowService{node: s.node}.TriggerWorkflow(ctx, &trigger)
+	if err == nil && s.read(func() bool { return string(s.runs[res.GetWorkflowRunId()].input) != trigger.GetInput() }) {
+		err = status.Errorf(codes.FailedPrecondition, "limpettest: an earlier call with the idempotency key %q had another input", request.GetIdempotencyKey())
+	}
+	return &limpetv1.StartCallResponse{RunId: res.GetWorkflowRunId()}, err
+}
+
+// GetCall returns no code, so that the client reads it from the error.
+func (s memberService) GetCall(_ context.Context, request *limpetv1.GetCallRequest) (res *limpetv1.GetCallResponse, _ error) {
+	s.update(func() {
+		if r := s.runs[request.GetRunId()]; r != nil {
+			workflow, _, _ := strings.Cut(r.task.GetAction(), ":")
+			res = &limpetv1.GetCallResponse{Workflow: workflow, Key: r.key.key}
+		}
+	})
+	if res == nil {
+		return nil, status.Errorf(codes.NotFound, "limpettest: there is no run %q", request.GetRunId())
+	}
+	return res, nil
 }
 
 func (s dispatcherService) Register(context.Context, *compat.WorkerRegisterRequest) (*compat.WorkerRegisterResponse, error) {

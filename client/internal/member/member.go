@@ -67,6 +67,13 @@ type Member struct {
 	tokenRejected bool
 }
 
+// Cluster returns the latest answer of a node about the cluster, or nil if there is none. The caller must not change it.
+func (m *Member) Cluster() *limpetv1.GetNodesResponse {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.lastResponse
+}
+
 // Start requests the list of nodes and joins their gossip. It waits up to 5 seconds for the first
 // answer, and then continues in the background. It returns an error only if ctx ends. If the server
 // does not support gossip, the member works without it.

@@ -1,0 +1,143 @@
+package limpet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/taskerror"
+)
+
+// The values of [RunError.Code] for a call, unless its method has returned an [AppError].
+const (
+	// CodeBadArgument means that the argument doesn't fit the method.
+	CodeBadArgument = taskerror.BadArgument
+	// CodeTimeout means that the last attempt has taken too long.
+	CodeTimeout = taskerror.Timeout
+	// CodeNotStarted means that no worker has taken the call in time.
+	CodeNotStarted = taskerror.NotStarted
+	// CodeCancelled means that the call was cancelled.
+	CodeCancelled = taskerror.Cancelled
+	// CodeCircle means that the caller is a method, and that the called key waits for the caller's key.
+	CodeCircle = taskerror.Circle
+	// CodeCrash stands for all other errors.
+	CodeCrash = taskerror.Crash
+)
+
+// maxMarkedBytes limits the message and the stack trace of an error, because nodes cut off the end of a long report.
+const maxMarkedBytes = 256 << 10
+
+var appCodePattern = regexp.MustCompile(`^[\w.-]{1,64}$`)
+
+// AppError is an expected failure of a method. Callers get its code and its message in a [RunError], and the call isn't
+// retried. A method can also return an error that wraps it.
+type AppError struct {
+	// Code has 1 to 64 letters, digits, underscores, dots and hyphens, and doesn't begin with "limpet.".
+	Code    string
+	Message string
+}
+
+// Error returns the message.
+func (e *AppError) Error() string { return e.Message }
+
+// badArgumentError wraps the error of an argument that doesn't fit its method.
+type badArgumentError struct{ error }
+
+// panicError is a panic of a method or hook.
+type panicError struct {
+	value any
+	stack []byte
+}
+
+// Error returns the value of the panic, and the stack trace.
+func (p panicError) Error() string { return fmt.Sprintf("panic: %v\n%s", p.value, p.stack) }
+
+// markedError is the error of a method, with the text that tells callers its code and its message.
+type markedError struct {
+	error
+	text string
+}
+
+// Unwrap returns the error of the method.
+func (m markedError) Unwrap() error { return m.error }
+
+// markMethodError prepares the error of a method or hook for its report.
+func markMethodError(err error) error {
+	if err == nil {
+		return nil
+	}
+	code, message, stack := CodeCrash, err.Error(), ""
+	if p, ok := errors.AsType[panicError](err); ok {
+		message, _, _ = strings.Cut(message, "\n"+string(p.stack))
+		stack = "\n" + string(p.stack)
+	}
+	if app, ok := errors.AsType[*AppError](err); ok {
+		if err = NonRetryable(err); appCodePattern.MatchString(app.Code) && !strings.HasPrefix(app.Code, taskerror.OwnPrefix) {
+			code, message = app.Code, app.Message
+		} else {
+			message = fmt.Sprintf(`AppError.Code is %.100q: must have 1 to 64 of the characters a-z, A-Z, 0-9, _, . and -, and not begin with "limpet."; its message is: %s`, app.Code, app.Message)
+		}
+	}
+	if _, ok := errors.AsType[badArgumentError](err); ok {
+		code, err = CodeBadArgument, NonRetryable(err)
+	}
+	if inner, ok := errors.AsType[*RunError](err); ok && inner.Code == CodeCircle { // a retry would get the cancelled call
+		err = NonRetryable(err)
+	}
+	message, stack = input.Cut(input.Clean(message), maxMarkedBytes), input.Cut(input.Clean(stack), maxMarkedBytes)
+	if guessed := guessFailure(message + stack); message != "" && guessed.Code == code && guessed.Message == message {
+		return markedError{err, message + stack} // callers of release 0.1.0 would show the mark
+	}
+	return markedError{err, taskerror.Mark(code, message, stack)}
+}
+
+// guessFailure returns the code and the message in the error of a call, for the cases in which no node can describe it.
+func guessFailure(text string) RunError {
+	out := RunError{Code: taskerror.Code(text), Message: taskerror.Message(text)}
+	switch prefix, _, _ := strings.Cut(text, ":"); {
+	case taskerror.IsMarked(text):
+	case prefix == "TIMED_OUT":
+		out.Code = CodeTimeout
+	case prefix == "SCHEDULE_TIMEOUT":
+		out.Code = CodeNotStarted
+	}
+	return out
+}
+
+// describeFailure sets the code of a call's error, and removes the stack trace from its message.
+func (c *Client) describeFailure(ctx context.Context, failed *RunError) *RunError {
+	guessed := guessFailure(failed.Message)
+	out := &RunError{RunID: failed.RunID, Task: failed.Task, Message: guessed.Message, Code: guessed.Code}
+	if taskerror.IsMarked(failed.Message) {
+		return out
+	}
+	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
+	defer cancel()
+	if run, err := c.getCall(ctx, failed.RunID); err == nil && run.GetCode() != "" {
+		out.Code, out.Message = run.GetCode(), run.GetError()
+	}
+	return out
+}
+
+func (c *Client) getCall(ctx context.Context, id string) (run *limpetv1.GetCallResponse, err error) {
+	err = c.call(ctx, "read the call", func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+		run, err = limpetv1.NewMemberClient(conn).GetCall(ctx, &limpetv1.GetCallRequest{RunId: id})
+		return err
+	})
+	return run, explainOldCluster(err)
+}
+
+func explainOldCluster(err error) error {
+	if status.Code(err) == codes.Unimplemented {
+		return fmt.Errorf("the cluster is too old for this feature; upgrade its nodes: %w", err)
+	}
+	return err
+}

@@ -1,0 +1,321 @@
+package limpet
+
+import (
+	"bytes"
+	"cmp"
+	"encoding"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+)
+
+// This file encodes the arguments and results of methods. A value arrives equal, or an error names its field.
+//
+// Each language has its own JSON for bytes. Go's is a Base64 string, and Python's is a plain string if the bytes are UTF-8.
+// Hints beside the value have the paths of such strings. All other bytes are an object with the member bytesMember.
+
+const (
+	bytesMember = "$limpet.bytes"
+	// maxValueDepth is the limit of encoding/json.
+	maxValueDepth = 10_000
+)
+
+// callInput and callOutput are the input and the output of the run of a method, in all languages.
+type (
+	callInput struct {
+		Key   string          `json:"key"`
+		Input json.RawMessage `json:"input,omitempty"`
+		Hints *valueHints     `json:"hints,omitempty"`
+	}
+	callOutput struct {
+		Output json.RawMessage `json:"output"`
+		Hints  *valueHints     `json:"hints,omitempty"`
+	}
+)
+
+// valueHints contains the paths of strings that are bytes.
+type valueHints struct {
+	Base64 []valuePath `json:"base64,omitempty"`
+	UTF8   []valuePath `json:"utf8,omitempty"`
+}
+
+// valuePath contains the names of members and the indexes of items.
+type valuePath []any
+
+func (p valuePath) name(root string) string {
+	parts := []string{root}
+	for _, part := range p {
+		parts = append(parts, fmt.Sprint(part))
+	}
+	return strings.Join(parts, ".")
+}
+
+// encodeValue encodes an argument or a result. It returns nil for struct{}, which stands for no value. root begins the names
+// of fields in errors.
+func encodeValue(root string, v any) (json.RawMessage, *valueHints, error) {
+	if _, isEmpty := v.(struct{}); isEmpty {
+		return nil, nil, nil
+	}
+	check := &sentValue{root: root}
+	if err := check.walk(reflect.ValueOf(v), nil); err != nil {
+		return nil, nil, err
+	}
+	raw, err := json.Marshal(v)
+	if err != nil || len(check.bytes) == 0 {
+		return raw, nil, err
+	}
+	// The walk also finds fields that encoding/json leaves out.
+	var decoded any
+	_ = json.Unmarshal(raw, &decoded) // it was encoded just now
+	paths := slices.DeleteFunc(check.bytes, func(p valuePath) bool { return !hasString(decoded, p) })
+	if len(paths) == 0 {
+		return raw, nil, nil
+	}
+	return raw, &valueHints{Base64: paths}, nil
+}
+
+func hasString(decoded any, path valuePath) bool {
+	for _, part := range path {
+		members, _ := decoded.(map[string]any)
+		items, _ := decoded.([]any)
+		if i, isIndex := part.(int); isIndex && i < len(items) {
+			decoded = items[i]
+		} else {
+			decoded = members[fmt.Sprint(part)]
+		}
+	}
+	_, ok := decoded.(string)
+	return ok
+}
+
+// sentValue searches a value for the parts that JSON would change, and collects the paths of its bytes.
+type sentValue struct {
+	root  string
+	bytes []valuePath
+}
+
+func (s *sentValue) walk(v reflect.Value, path valuePath) error {
+	for depth := len(path); v.Kind() == reflect.Pointer || v.Kind() == reflect.Interface || depth > maxValueDepth; depth++ {
+		if depth > maxValueDepth {
+			return fmt.Errorf("%s contains itself, or is nested too deeply", s.root)
+		}
+		v = v.Elem()
+	}
+	switch kind := v.Kind(); {
+	case !v.IsValid() || implements[json.Marshaler](v.Type()) || implements[encoding.TextMarshaler](v.Type()):
+	case kind == reflect.String && !utf8.ValidString(v.String()):
+		return fmt.Errorf("%s is %.100q: must be UTF-8 text, or else a []byte", path.name(s.root), v.String())
+	case v.CanFloat() && (math.IsNaN(v.Float()) || math.IsInf(v.Float(), 0)):
+		return fmt.Errorf("%s is %v: must be a finite number", path.name(s.root), v.Float())
+	case isBytes(v.Type()):
+		s.bytes = append(s.bytes, append(valuePath{}, path...))
+	default:
+		return s.walkParts(v, path)
+	}
+	return nil
+}
+
+func (s *sentValue) walkParts(v reflect.Value, path valuePath) (err error) {
+	switch kind := v.Kind(); {
+	case kind == reflect.Slice || kind == reflect.Array:
+		for i := 0; i < v.Len() && err == nil; i++ {
+			err = s.walk(v.Index(i), append(path, i))
+		}
+	case kind == reflect.Map:
+		// The paths are sorted, because a repeated call must have the same input.
+		keys := v.MapKeys()
+		slices.SortFunc(keys, func(a, b reflect.Value) int { return cmp.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
+		for _, key := range keys {
+			if err = cmp.Or(s.walk(key, path), s.walk(v.MapIndex(key), append(path, fmt.Sprint(key)))); err != nil {
+				break
+			}
+		}
+	case kind == reflect.Struct:
+		for _, f := range jsonFields(v.Type()) {
+			if field, nilEmbedded := v.FieldByIndexErr(f.Index); nilEmbedded == nil && err == nil {
+				err = s.walk(field, append(path, f.Name))
+			}
+		}
+	}
+	return err
+}
+
+func implements[I any](t reflect.Type) bool {
+	return t.Implements(reflect.TypeFor[I]()) || reflect.PointerTo(t).Implements(reflect.TypeFor[I]())
+}
+
+func isBytes(t reflect.Type) bool {
+	return t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Uint8
+}
+
+// jsonFields returns the fields of a struct that encoding/json uses, with their names in JSON.
+func jsonFields(t reflect.Type) (fields []reflect.StructField) {
+	var opaque []int // the latest embedded struct whose fields aren't promoted in JSON
+	for _, f := range reflect.VisibleFields(t) {
+		if len(opaque) > 0 && len(f.Index) > len(opaque) && slices.Equal(f.Index[:len(opaque)], opaque) {
+			continue
+		}
+		tag := f.Tag.Get("json")
+		name, _, _ := strings.Cut(tag, ",")
+		if f.Anonymous && name == "" && withoutPointers(f.Type).Kind() == reflect.Struct {
+			continue
+		}
+		if opaque = f.Index; f.IsExported() && tag != "-" {
+			f.Name = cmp.Or(name, f.Name)
+			fields = append(fields, f)
+		}
+	}
+	return fields
+}
+
+func withoutPointers(t reflect.Type) reflect.Type {
+	for t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return t
+}
+
+var (
+	// mayChange matches JSON that encoding/json may decode wrongly.
+	mayChange = regexp.MustCompile(`\$limpet\.bytes|\d{16}`)
+	// surrogateEscapes matches a backslash, a whole pair of surrogates, or a lone one, which is its group.
+	surrogateEscapes = regexp.MustCompile(`(?i)\\\\|\\ud[89ab]..\\ud[c-f]..|(\\ud[89a-f]..)`)
+)
+
+// adaptValue returns JSON that encoding/json decodes correctly into a value of the type t.
+func adaptValue(root string, raw json.RawMessage, hints *valueHints, t reflect.Type) (json.RawMessage, error) {
+	if implements[json.Unmarshaler](withoutPointers(t)) {
+		return raw, nil
+	}
+	for _, escape := range surrogateEscapes.FindAllSubmatch(raw, -1) {
+		if len(escape[1]) > 0 {
+			return nil, fmt.Errorf("%s contains %s, which is half of a character", root, escape[1])
+		}
+	}
+	r := &receivedValue{root: root, utf8: map[string]bool{}}
+	for _, path := range cmp.Or(hints, &valueHints{}).UTF8 {
+		r.utf8[fmt.Sprintf("%q", path.parts())] = true
+	}
+	if len(r.utf8) == 0 && !mayChange.Match(raw) {
+		return raw, nil
+	}
+	var decoded any
+	in := json.NewDecoder(bytes.NewReader(raw))
+	in.UseNumber()
+	if err := in.Decode(&decoded); err != nil {
+		return nil, err
+	}
+	if decoded = r.adapt(decoded, t, nil); r.err != nil || !r.hasChanged {
+		return raw, r.err
+	}
+	return json.Marshal(decoded)
+}
+
+// parts returns the path as texts. An index that was decoded from JSON is a float64.
+func (p valuePath) parts() (texts []string) {
+	for _, part := range p {
+		if index, ok := part.(float64); ok {
+			part = int(index)
+		}
+		texts = append(texts, fmt.Sprint(part))
+	}
+	return texts
+}
+
+// receivedValue converts the bytes of other languages to Base64, and finds numbers that would lose digits.
+type receivedValue struct {
+	root       string
+	utf8       map[string]bool // by quoted path
+	hasChanged bool
+	err        error
+}
+
+func (r *receivedValue) adapt(value any, t reflect.Type, path valuePath) any {
+	if t = withoutPointers(t); implements[json.Unmarshaler](t) {
+		return value
+	}
+	switch v := value.(type) {
+	case json.Number:
+		if f, _ := v.Float64(); t.Kind() == reflect.Interface && !strings.ContainsAny(v.String(), ".eE") && strconv.FormatFloat(f, 'f', -1, 64) != v.String() {
+			r.err = cmp.Or(r.err, fmt.Errorf("%s is %s: must be at most 2^53 for the type any; send it as a string, or use an int64", path.name(r.root), v))
+		}
+	case string:
+		if isBytes(t) && r.utf8[fmt.Sprintf("%q", path.parts())] {
+			r.hasChanged = true
+			return base64.StdEncoding.EncodeToString([]byte(v))
+		}
+	case []any:
+		for i := range v {
+			v[i] = r.adapt(v[i], partType(t, ""), append(path, i))
+		}
+	case map[string]any:
+		if text, ok := v[bytesMember]; ok && isBytes(t) {
+			r.hasChanged = true
+			return text
+		}
+		for name := range v {
+			v[name] = r.adapt(v[name], partType(t, name), append(path, name))
+		}
+	}
+	return value
+}
+
+// partType returns the type of a member or an item. If t has none, it returns a type that adapt leaves alone.
+func partType(t reflect.Type, member string) reflect.Type {
+	switch kind := t.Kind(); {
+	case kind == reflect.Interface:
+		return t
+	case kind == reflect.Slice || kind == reflect.Array || kind == reflect.Map:
+		return t.Elem()
+	case kind == reflect.Struct:
+		for _, f := range jsonFields(t) {
+			if strings.EqualFold(f.Name, member) {
+				return f.Type
+			}
+		}
+	}
+	return reflect.TypeFor[json.RawMessage]()
+}
+
+// decodeArgument decodes the argument of a call. It is stricter than [json.Unmarshal], which would turn a missing argument
+// or a misspelled field into a zero value.
+func decodeArgument[In any](call callInput) (in In, err error) {
+	t := reflect.TypeFor[In]()
+	if len(call.Input) == 0 || string(call.Input) == "null" {
+		switch t.Kind() {
+		case reflect.Pointer, reflect.Interface, reflect.Slice, reflect.Map:
+		default:
+			if t != reflect.TypeFor[struct{}]() {
+				err = fmt.Errorf("the argument is missing: must be a %v", t)
+			}
+		}
+		return in, err
+	}
+	raw, err := adaptValue("input", call.Input, call.Hints, t)
+	if err != nil {
+		return in, err
+	}
+	decoder := json.NewDecoder(bytes.NewReader(raw))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&in); err != nil {
+		return in, errors.New(strings.TrimPrefix(err.Error(), "json: "))
+	}
+	return in, nil
+}
+
+// decodeResult decodes the result of a call.
+func decodeResult[Out any](result callOutput) (out Out, err error) {
+	raw, err := adaptValue("output", result.Output, result.Hints, reflect.TypeFor[Out]())
+	if err == nil && len(raw) > 0 {
+		err = json.Unmarshal(raw, &out)
+	}
+	return out, err
+}
